@@ -41,8 +41,8 @@ def _as_literals(app: Any, what: str, name: str, obj: Any, options: Any, lines: 
 
 
 def _to_copies(app: Any, name: str, source: list[str]) -> None:
-    """Let the links to notebooks, which lead to the repository's, lead to the copies here."""
-    source[0] = source[0].replace("](../notebooks/", "](notebooks/")
+    """Let the links between pages and notebooks, which lead to the repository's, lead to the copies here."""
+    source[0] = source[0].replace("](../notebooks/", "](notebooks/").replace("](../docs/", "](../")
 
 
 def setup(app: Any) -> None:

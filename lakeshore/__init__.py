@@ -6,6 +6,7 @@ Type checkers read `__init__.pyi` instead.
 
 from __future__ import annotations
 
+import sys
 from importlib import import_module
 from typing import Any
 
@@ -16,6 +17,7 @@ from lakeshore.version import __version__
 _MODULE_OF = {
     "Claimed": "planes.contract",
     "Dispatch": "planes.sqlite",
+    "Executor": "executor",
     "HttpDispatch": "planes.http",
     "Job": "queues.job",
     "Plane": "planes.contract",
@@ -29,6 +31,8 @@ _MODULE_OF = {
     "Topic": "queues.stream",
     "UDF": "functions.udf",
     "WorkerThread": "worker.thread",
+    "notebook_job": "notebook_jobs.job",
+    "result_of": "functions.thunk",
     "run": "context",
     "run_worker": "worker.loop",
     "scope": "context",
@@ -63,11 +67,14 @@ def _later(module: str, name: str) -> Any:
     return call
 
 
+if "joblib" in sys.modules:
+    sys.modules["joblib"].register_parallel_backend("lakeshore", _later("joblib", "Backend"))
 hooks.register("start_worker", _later("worker.thread", "start_worker"))
 hooks.register("show_stream", _later("notebook.panel", "show_stream"))
 hooks.register("show_queue", _later("notebook.panel", "show_queue"))
 hooks.register("show_worker", _later("notebook.worker", "show_worker"))
 hooks.register("load_pickled", _later("functions.pickler", "loads"))
+hooks.register("save_notebook", _later("notebook_jobs.saved", "save_notebook"))
 hooks.register("fetch_key", _later("planes.default", "fetch_key"))
 
 

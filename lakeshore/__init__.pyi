@@ -8,11 +8,14 @@ from lakeshore.context import RunContext as RunContext
 from lakeshore.context import run as run
 from lakeshore.context import scope as scope
 from lakeshore.errors import *  # noqa: F403 - every error is public here, too
+from lakeshore.executor import Executor as Executor
 from lakeshore.functions.thunk import Thunk as Thunk
+from lakeshore.functions.thunk import result_of as result_of
 from lakeshore.functions.thunk import thunk as thunk
 from lakeshore.functions.track import track as track
 from lakeshore.functions.udf import UDF as UDF
 from lakeshore.functions.udf import udf as udf
+from lakeshore.notebook_jobs.job import notebook_job as notebook_job
 from lakeshore.planes.contract import Claimed as Claimed
 from lakeshore.planes.contract import Plane as Plane
 from lakeshore.planes.contract import Submission as Submission

@@ -1,4 +1,4 @@
-"""A job's files, progress and displays: `run` and `scope`.
+"""A job's files, progress, displays and checkpoints: `run` and `scope`.
 
 A key is a relative POSIX path below the current scope, and a scope is a prefix below a root. Keys are checked
 before anything is written, and never lead outside the root.
@@ -60,7 +60,7 @@ class _ProgressLimiter:
 
 
 class RunContext:
-    """What a job can use while it runs: files by key, progress, displays, and its own id.
+    """What a job can use while it runs: files by key, progress, displays, checkpoints, and its own id.
 
     Attributes
     ----------
@@ -77,8 +77,8 @@ class RunContext:
     """
 
     __slots__ = (
-        "_base", "_cancelled", "_on_display", "_on_missing", "_outer", "_progress", "_written",
-        "attempt", "fence", "invocation_id", "prefix", "root",
+        "_base", "_cancelled", "_on_checkpoint", "_on_display", "_on_missing", "_on_resume", "_outer",
+        "_progress", "_saved", "_stopping", "_written", "attempt", "fence", "invocation_id", "prefix", "root",
     )  # fmt: skip
 
     def __init__(
@@ -92,14 +92,20 @@ class RunContext:
         on_progress: Callable[[float, float | None, str | None], None] | None = None,
         on_display: Callable[[object], None] | None = None,
         on_missing: Callable[[str, Path], bool] | None = None,
+        on_checkpoint: Callable[[object, list[str]], None] | None = None,
+        on_resume: Callable[[Any], Any] | None = None,
         cancelled: Callable[[], bool] | None = None,
+        stopping: Callable[[], bool] | None = None,
     ) -> None:
         self.prefix, self.root = prefix, root
         self.invocation_id, self.attempt, self.fence = invocation_id, attempt, fence
         self._progress = None if on_progress is None else _ProgressLimiter(on_progress)
-        self._on_display, self._on_missing, self._cancelled = on_display, on_missing, cancelled
+        self._on_display, self._on_missing = on_display, on_missing
+        self._on_checkpoint, self._on_resume = on_checkpoint, on_resume
+        self._cancelled, self._stopping = cancelled, stopping
         self._base = prefix
         self._written: dict[str, tuple[str, Path]] = {}
+        self._saved: set[str] = set()  # the written keys that a checkpoint names
         self._outer: RunContext | None = None
 
     def __repr__(self) -> str:
@@ -111,6 +117,11 @@ class RunContext:
         """Whether this job must stop; a long loop can check this and return early."""
         return self._cancelled is not None and self._cancelled()
 
+    @property
+    def stopping(self) -> bool:
+        """Whether the worker is to stop, while its grace still runs: the time for a last `checkpoint`."""
+        return self._stopping is not None and self._stopping()
+
     def _below(self, prefix: str, root: Path, *, fresh: bool) -> RunContext:
         """Return the context of a nested scope; `fresh` starts a key contract of its own."""
         new = copy.copy(self)
@@ -118,7 +129,7 @@ class RunContext:
         if root != self.root:
             new._on_missing = None
         if fresh:
-            new._base, new._written = prefix, {}
+            new._base, new._written, new._saved = prefix, {}, set()
         return new
 
     def write(self, key: str, dir: bool = False) -> Path:
@@ -219,8 +230,53 @@ class RunContext:
         else:
             getattr(builtins, "display", print)(obj)
 
+    def resume(self, default: Any = None) -> Any:
+        """Return the value of the job's newest `checkpoint`, or `default` where there is none.
+
+        Call it before the first ``yield`` and the first `checkpoint`. A job that does not call it starts
+        anew, and its earlier values and checkpoint are dropped.
+
+        Raises
+        ------
+        DispatchError
+            When the job has yielded a value or saved a checkpoint before the first call.
+        """
+        return default if self._on_resume is None else self._on_resume(default)
+
+    def checkpoint(self, value: object) -> None:
+        """Save `value` for `resume`, in place of the one before; outside a job, do nothing.
+
+        While `stopping`, this call ends the function once the checkpoint is stored. The job returns to its
+        queue, and the next worker continues it from there.
+
+        Parameters
+        ----------
+        value : object
+            Anything that this job takes as an argument. A key of `write` in it counts as returned, and
+            its file is there for the next worker too.
+
+        Raises
+        ------
+        JobCancelled
+            To end the function while `stopping`; ``finally`` and ``with`` blocks run.
+        PackError
+            When the value has no form on the wire.
+        """
+        if self._on_checkpoint is None:
+            return
+        keys: list[str] = []
+        if self._written:
+            given = {posixpath.normpath(key) for key in strings(value)}
+            keys = [full for full, (key, _) in self._written.items() if self._is_given(full, key, given)]
+        self._saved.update(keys)
+        self._on_checkpoint(value, keys)
+
+    def _is_given(self, full: str, key: str, given: set[str]) -> bool:
+        """Whether normal paths name a written key, as it was written or from the scope of the job."""
+        return not given.isdisjoint((posixpath.normpath(key), posixpath.relpath(full, self._base or ".")))
+
     def check_keys(self, result: object, yielded: frozenset[str] | set[str] = frozenset()) -> None:
-        """Check that each written key was returned or yielded, and that its file exists.
+        """Check that each written key was returned, yielded or saved, and that its file exists.
 
         Raises
         ------
@@ -232,7 +288,9 @@ class RunContext:
             return
         given = {posixpath.normpath(key) for key in (*strings(result), *yielded)}
         for full, (key, path) in self._written.items():
-            if given.isdisjoint((posixpath.normpath(key), posixpath.relpath(full, self._base or "."))):
+            if not self._is_given(full, key, given):
+                if full in self._saved:  # the file of an earlier checkpoint may be gone
+                    continue
                 if str(path) in given or str(path) in strings(result, kind=PurePath):
                     raise KeyContractError(
                         f"key {key!r} was written, and you returned the path that run.write gave; "
@@ -348,12 +406,16 @@ def job_context(
     on_progress: Callable[[float, float | None, str | None], None] | None = None,
     on_display: Callable[[object], None] | None = None,
     on_missing: Callable[[str, Path], bool] | None = None,
+    on_checkpoint: Callable[[object, list[str]], None] | None = None,
+    on_resume: Callable[[Any], Any] | None = None,
     cancelled: Callable[[], bool] | None = None,
+    stopping: Callable[[], bool] | None = None,
 ) -> _Entered:
     """Return a context manager for a job's context; called by the worker.
 
     `root` None is the current working directory. `on_missing` takes a key's path from the root and the path
-    of its missing file; it downloads the file, or returns False.
+    of its missing file; it downloads the file, or returns False. `on_checkpoint` takes a value, and the
+    written keys in it as paths from the root. `on_resume` takes a default.
 
     Raises
     ------
@@ -374,7 +436,10 @@ def job_context(
             on_progress=on_progress,
             on_display=on_display,
             on_missing=on_missing,
+            on_checkpoint=on_checkpoint,
+            on_resume=on_resume,
             cancelled=cancelled,
+            stopping=stopping,
         )
     )
 
@@ -438,7 +503,7 @@ def stamped(path: Path) -> str:
     when = (int(time.time()) - 1) * 1_000_000_000
     for file in _files(path):
         os.utime(file, ns=(when, when))
-    return _stamp(path)
+    return stamp_of(path)
 
 
 def mark(path: Path, stamp: str) -> None:
@@ -461,7 +526,7 @@ def own(path: Path, root: Path | None = None) -> None:
 def is_changed(path: Path) -> bool:
     """Whether a copy was written to since its download."""
     try:
-        return _mark_path(path).read_text() != _stamp(path)
+        return _mark_path(path).read_text() != stamp_of(path)
     except OSError:
         return False
 
@@ -480,7 +545,8 @@ def _files(path: Path) -> Iterator[Path]:
         yield from (Path(folder, name) for name in sorted(files))
 
 
-def _stamp(path: Path) -> str:
+def stamp_of(path: Path) -> str:
+    """Return a text that any write to a file, or to a file of a folder, changes."""
     digest = hashlib.sha256()
     for file in _files(path):
         stat, name = file.lstat(), os.fsencode(file.relative_to(path))

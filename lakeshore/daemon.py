@@ -265,6 +265,7 @@ def _work(
     from lakeshore.queues.sync import SyncQueue
     from lakeshore.worker.loop import Worker, expire_leases_of
 
+    os_process.reuse_memory()
     q = SyncQueue(flags.queue, dispatch=plane)
     worker = signals.worker = Worker(
         q,
@@ -287,7 +288,7 @@ def _work(
     try:
         executed = worker.run()
     except LakeshoreError as exc:
-        _log.error("%s", exc)
+        _log.error("%s", exc.for_command_line())
         return 3 if isinstance(exc, DispatchError) else 1
     if not flags.once:
         _log.info("drained: %d job%s executed", executed, "" if executed == 1 else "s")

@@ -72,6 +72,7 @@ OPTIONS: Final = {
     "base_url": "--url (or LAKESHORE_URL)",
     "insecure": "--insecure",
     "pass_token": "give --token-file FILE",
+    "token": "--token-file (or LAKESHORE_CLIENT_TOKEN)",
 }
 """How a command line names it."""
 
@@ -168,7 +169,9 @@ class InvocationFailed(DispatchError):
     ) -> None:
         self.type, self.message, self.traceback, self.id = type, message, traceback, id
         head = f"invocation {id!r} failed: " if id else ""
-        tail = f"\n\n{traceback.rstrip()}" if traceback else ""
+        text = (traceback or "").rstrip()
+        has_frames = len(text.removesuffix(f"{type}: {message}").split()) > 1  # else it repeats the message
+        tail = f"\n\n{text}" if has_frames else ""
         super().__init__(f"{head}{type}: {message}{tail}" if message else f"{head}{type}{tail}")
 
     @classmethod
@@ -342,9 +345,10 @@ class Detached(KeyboardInterrupt):
 
     @classmethod
     def of(cls, *ids: str) -> Detached:
-        """Say that these jobs still run, and how to cancel them."""
+        """Say that these jobs go on, queued or running, and how to cancel them."""
         shown = " ".join(ids[:8]) + (" …" if len(ids) > 8 else "")
-        return cls(f"detached: {shown} still {'runs' if len(ids) == 1 else 'run'}; {cls.command} {shown}")
+        run, end = ("goes on", "ends it") if len(ids) == 1 else ("go on", "ends them")
+        return cls(f"detached: {shown} {run}; {cls.command} {shown} {end}")
 
     def _render_traceback_(self) -> list[str]:
         return [str(self)]

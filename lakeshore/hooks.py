@@ -19,7 +19,7 @@ def register(name: str, function: Callable[..., Any]) -> None:
     name : str
         ``"start_worker"`` takes a queue and returns a running `WorkerThread`. ``"show_stream"``,
         ``"show_queue"`` and ``"show_worker"`` show a panel. ``"fetch_key"`` downloads a key's file.
-        ``"load_pickled"`` loads the pickle of a result.
+        ``"load_pickled"`` loads the pickle of a result. ``"save_notebook"`` writes an executed notebook.
     function : callable
         Takes the arguments of `call`.
     """

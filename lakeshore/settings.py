@@ -22,19 +22,23 @@ _SURELY_SECONDS: Final = 3600.0
 """A number from here on is no number of days."""
 _URL = "LAKESHORE_URL"
 _TOKEN = "LAKESHORE_CLIENT_TOKEN"  # noqa: S105 - the name of its variable
+_NOTIFY = "LAKESHORE_NOTIFY"
+RUNNING_NOTEBOOK: Final = "LAKESHORE_NOTEBOOK"
+"""In the kernel of a notebook's job: the path of that notebook."""
 
 
 @dataclass(frozen=True, slots=True)
 class Settings:
     """The environment's variables, as `read` returns them."""
 
-    home: Path  # LAKESHORE_HOME, default ~/.lakeshore
+    home: Path  # LAKESHORE_HOME, default ~/.lakeshore; absolute
     url: str | None  # LAKESHORE_URL: a control plane or postgresql://…; None is the local file
     token: str | None = field(repr=False)  # LAKESHORE_CLIENT_TOKEN
     namespace: str  # LAKESHORE_NAMESPACE, default "default"
     queue: str | None  # LAKESHORE_QUEUE, of a daemon
     root: str | None  # LAKESHORE_ROOT, of a daemon
     runtime_policy: str  # LAKESHORE_RUNTIME_POLICY: strict, minor (the default) or off
+    notify: str | None = field(repr=False)  # LAKESHORE_NOTIFY: a webhook's address, or a command
     keep: float | None  # LAKESHORE_KEEP, as 30d, in seconds; None keeps all jobs
     allow_network_fs: bool  # LAKESHORE_ALLOW_NETWORK_FS=1, true, yes or on
     insecure: bool  # LAKESHORE_INSECURE, the same: plain http to another machine
@@ -126,13 +130,18 @@ def max_payload() -> int:
     return payload_limit() or _MAX_PAYLOAD
 
 
+def running_notebook() -> str | None:
+    """Return the path of the notebook that runs as a job in this kernel, or None."""
+    return os.environ.get(RUNNING_NOTEBOOK)
+
+
 def without_token() -> dict[str, str]:
     """Return the environment for a process that may not open the plane.
 
-    It lacks the token and the password in LAKESHORE_URL, but not the URL: so the plane refuses what a body
-    submits, which would else go to a local file.
+    It lacks the token, LAKESHORE_NOTIFY and the password in LAKESHORE_URL, but not the URL: so the plane
+    refuses what a body submits, which would else go to a local file.
     """
-    environment = {name: value for name, value in os.environ.items() if name != _TOKEN}
+    environment = {name: value for name, value in os.environ.items() if name not in (_TOKEN, _NOTIFY)}
     if (url := environment.get(_URL)) is not None:
         environment[_URL] = _without_password(url)
     return environment
@@ -161,13 +170,14 @@ def read() -> Settings:
     max_payload()  # checked here, and read by each submit
     home = _text("LAKESHORE_HOME")
     return Settings(
-        home=Path(os.path.expandvars(home)).expanduser() if home else Path.home() / ".lakeshore",
+        home=Path(os.path.expandvars(home or "~/.lakeshore")).expanduser().absolute(),
         url=_text(_URL),
         token=_text(_TOKEN),
         namespace=_text("LAKESHORE_NAMESPACE") or "default",
         queue=_text("LAKESHORE_QUEUE"),
         root=_text("LAKESHORE_ROOT"),
         runtime_policy=_parsed("LAKESHORE_RUNTIME_POLICY", _parse_policy, "minor"),
+        notify=_text(_NOTIFY),
         keep=_parsed("LAKESHORE_KEEP", _parse_keep, None),
         allow_network_fs=_parsed("LAKESHORE_ALLOW_NETWORK_FS", parse_switch, False),
         insecure=_parsed("LAKESHORE_INSECURE", parse_switch, False),

@@ -55,6 +55,8 @@ TRANSITIONS: Final = (
     Transition("nack_retry", _RUNNING, State.QUEUED, guarded=True),
     Transition("nack_fail", _RUNNING, State.FAILED, guarded=True),
     Transition("release", _RUNNING, State.QUEUED, guarded=True),
+    Transition("hold", _OPEN, State.QUEUED),
+    Transition("fail_dependent", frozenset({State.QUEUED}), State.FAILED),
     Transition("cancel", _OPEN, State.CANCELLED),
     Transition("requeue", frozenset({State.FAILED, State.CANCELLED}), State.QUEUED),
 )

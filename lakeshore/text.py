@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import ast
+import contextlib
+import datetime as dt
 import math
 import re
 import time
 from collections.abc import Iterable
-from typing import Final
+from typing import Any, Final
 
 _DURATION_UNITS: Final = {
     name: seconds
@@ -67,6 +70,46 @@ def parse_age(text: str) -> float:
             f"{text!r}: of what? Write the unit: {number}d (days), {number}h, {number}m or {number}s"
         )
     return parse_duration(number)
+
+
+def parse_moment(text: str) -> float:
+    """Return a time in Unix seconds: an age such as ``"2d"``, or a local date as ``"2026-05-04 12:30"``.
+
+    Raises
+    ------
+    ValueError
+        For any other text.
+    """
+    try:
+        return dt.datetime.fromisoformat(text.strip()).timestamp()
+    except (ValueError, OverflowError, OSError):
+        pass
+    try:
+        return time.time() - parse_age(text)
+    except ValueError:
+        raise ValueError(
+            f"{text!r} is no time; write how long ago it was, as 2d or 3h, or a date as 2026-05-04"
+        ) from None
+
+
+def parse_argument(text: str) -> tuple[str, Any]:
+    """Return name and value of ``NAME=VALUE``: a Python literal, ``true`` or ``false``, else the text itself.
+
+    Raises
+    ------
+    ValueError
+        Without a name or a sign.
+    """
+    name, sign, value = text.partition("=")
+    name, word = name.strip(), value.strip()
+    if not sign or not name.isidentifier():
+        raise ValueError(f"{text!r}: wants NAME=VALUE, such as lr=0.1")
+    if word.lower() in ("true", "false"):
+        return name, word.lower() == "true"
+    try:
+        return name, ast.literal_eval(word)
+    except (ValueError, SyntaxError, MemoryError, RecursionError):
+        return name, value
 
 
 def parse_size(text: str) -> int:
@@ -144,13 +187,20 @@ def age(at: float) -> str:
     return f"{duration(past)} ago" if past > -1 else f"in {duration(-past)}"
 
 
-def timestamp(at: float, *, utc: bool = False) -> str:
+def timestamp(at: float, *, utc: bool = False, tz: str | None = None) -> str:
     """Write Unix seconds as a date and a time: ``2026-05-04 12:30:00``, by the local clock or in UTC.
 
-    A time outside the years 1970 to 9999 is shown as the first or the last day of them.
+    With a time zone `tz` it is ``2026-05-04 12:30:00+02:00``, or in UTC where this machine lacks the zone. A
+    time outside the years 1970 to 9999 is shown as the first or the last day of them.
     """
     at = _in_calendar(at)
-    if utc:
+    if tz is not None and tz != "UTC":
+        import zoneinfo  # only schedules need it
+        from datetime import datetime
+
+        with contextlib.suppress(zoneinfo.ZoneInfoNotFoundError, ValueError, OSError):
+            return datetime.fromtimestamp(at, zoneinfo.ZoneInfo(tz)).isoformat(" ", "seconds")
+    if utc or tz is not None:
         return time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(at))
     return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(at))
 
@@ -223,7 +273,7 @@ def first_line(text: str, limit: int = 80) -> str:
 _COMMANDS: Final = {
     word: command
     for command, words in (
-        ("submit", "add call exec execute queue run"),
+        ("submit", "add call exec execute run"),
         ("ls", "history job jobs list ps"),
         ("show", "describe get info inspect status"),
         ("result", "wait"),

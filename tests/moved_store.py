@@ -20,7 +20,7 @@ def fill(engine: Store) -> str:
     plane = NamespaceStore(engine, "default")
     plane.submit_many("q", [Submission(envelope=b"e%d" % n, id=f"m{n}", priority=n % 3) for n in range(20)])
     plane.submit("q", b"", id="keyed", key=ODD, priority=-1e308, parent="m0")
-    plane.submit("q", b"later", id="delayed", delay=3600.0)
+    plane.submit("q", b"later", id="delayed", delay=3600.0, tags=["paper-2", ODD[:10]])
     plane.submit("big", b"B" * 100_000, id="large")
     for state in ("succeeded", "failed", "retried", "released", "lapsed", "cancelled", "requeued"):
         plane.submit("w", state.encode(), id=state)

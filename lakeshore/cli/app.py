@@ -9,8 +9,9 @@ from typing import Annotated, Any
 import typer
 from typer import Option
 
-from lakeshore.cli import jobs, store, submit
+from lakeshore.cli import jobs, notebook, queues, store, submit
 from lakeshore.cli.demo import demo
+from lakeshore.cli.open import open_page
 from lakeshore.cli.output import FAILED, INTERRUPTED, UNREACHABLE, USAGE, explain, to_json
 from lakeshore.cli.server import serve, token_app
 from lakeshore.cli.worker import worker_app
@@ -36,19 +37,28 @@ app = typer.Typer(
     rich_markup_mode=None,
 )
 app.command()(submit.submit)
+app.command()(notebook.run)
 app.command("ls")(jobs.list_jobs)
 app.command()(jobs.show)
+app.command()(jobs.why)
 app.command()(jobs.result)
 app.command()(jobs.stream)
 app.command()(jobs.logs)
+app.command()(notebook.notebook)
 app.command()(submit.put)
 app.command()(submit.fetch)
 app.command()(jobs.cancel)
 app.command()(jobs.requeue)
+app.command()(jobs.tag)
 app.command()(jobs.prune)
-app.command("queues")(jobs.list_queues)
+app.command("queues")(queues.list_queues)
+app.command()(queues.pause)
+app.command()(queues.resume)
+app.command()(queues.limit)
+app.command()(queues.schedules)
 app.command("workers")(jobs.list_workers)
 app.add_typer(worker_app, name="worker")
+app.command("open")(open_page)
 app.command()(serve)
 app.add_typer(token_app, name="token")
 app.add_typer(store.db_app, name="db")
@@ -80,6 +90,8 @@ def run(argv: list[str]) -> int:
         message = exc.format_message().removeprefix("Invalid value: ")
         if unknown := re.match("No such command '(.*?)'", message):
             message = f"{unknown[0]}.{nearest_command(unknown[1], exc.ctx.command.commands)}"
+        if type(exc).__name__ == "NoSuchOption" and (place := _place_of(exc.option_name, exc.ctx)):
+            message = f"No such option: {exc.option_name}. {place}"
         return _report(message, USAGE, "usage", json=json)
     except typer.Exit as exc:
         return exc.exit_code
@@ -93,6 +105,17 @@ def run(argv: list[str]) -> int:
     if code == INTERRUPTED:  # typer returns this for Ctrl-C, or raises, by version
         return _report("interrupted; jobs go on", code, "interrupted", json=json)
     return code if isinstance(code, int) else 0
+
+
+def _place_of(option: str, context: Any) -> str:
+    """Return where a word belongs that was given as an option here; empty for one that is known nowhere."""
+    name = option.removeprefix("--")
+    if any(each.param_type_name == "argument" and each.name == name for each in context.command.params):
+        return f"{name.upper()} is an argument: write it without {option}."
+    commands = getattr(context.command, "commands", {})
+    if any(option in each.opts for command in commands.values() for each in command.params):
+        return f"Write it after the command: {context.command_path} COMMAND {option}"
+    return ""
 
 
 def _report(message: str, exit_code: int, error_code: str, *, json: bool) -> int:

@@ -1,4 +1,4 @@
-"""The commands on jobs, queues and workers."""
+"""The commands on jobs and workers."""
 
 from __future__ import annotations
 
@@ -8,58 +8,133 @@ import sys
 import time
 import warnings
 from collections.abc import Callable, Collection, Iterator
-from functools import partial
-from typing import Annotated, Any
+from dataclasses import asdict
+from functools import partial, wraps
+from typing import Annotated, Any, Concatenate, cast
 
 import typer
-from typer import Option
+from typer import Argument, Option
 
-from lakeshore.cli import output
-from lakeshore.cli.options import Id, Ids, Json, Queue, QueueOption, States, Timeout, read_value, with_plane
+from lakeshore.cli import options, output
+from lakeshore.cli.options import (
+    Id,
+    Ids,
+    Json,
+    P,
+    Queue,
+    QueueOption,
+    R,
+    States,
+    Timeout,
+    complete_tags,
+    read_value,
+    with_any_plane,
+    with_options,
+    with_plane,
+)
 from lakeshore.cli.output import FAILED, answer, progress_bar
 from lakeshore.errors import DispatchError, NotSupported, UnknownInvocation, WaitTimeout
-from lakeshore.planes.contract import Plane, capabilities
+from lakeshore.planes.base import capabilities
+from lakeshore.planes.contract import (
+    Need,
+    Plane,
+)
 from lakeshore.planes.default import call_of, name_of
-from lakeshore.planes.workers import is_gone
+from lakeshore.planes.health import limits_of, limits_text, needs_of, open_needs, origin_of, shell_command
+from lakeshore.planes.workers import is_gone, none_for
 from lakeshore.queues.find import find_ids, rows_of
-from lakeshore.queues.stream import Stream, Watch, decode, stalled, timed_out
+from lakeshore.queues.stream import Stream, decode
+from lakeshore.queues.why import Why, explain
 from lakeshore.states import TERMINAL, TRANSITIONS, State, parse_states
-from lakeshore.text import nearest, parse_age, parse_duration, plural, visible
+from lakeshore.text import (
+    nearest,
+    parse_age,
+    parse_argument,
+    parse_duration,
+    parse_moment,
+    plural,
+    visible,
+)
 from lakeshore.wire import Assembler
 
 Since = Annotated[int, Option(help="Continue after this frame.")]
 _PRUNE_LIMIT = 2000
 _REFRESH_SECONDS = 0.5
+_FIRST_CHECK = 5.0
+"""Seconds after which a wait for a job checks whether it can run; then it does each `_CHECK_EVERY`."""
+_CHECK_EVERY = 30.0
 _OUTAGE_SECONDS = 300.0
 """How long a command that waits for a job outlasts its control plane: an upgrade, a restart."""
 _MAX_REMOTE_NAMES = 50
 """Jobs whose names are read one by one from a plane that is no file of this machine."""
 
 
-@with_plane
+@with_any_plane
 def list_jobs(
     plane: Plane,
     queue: Queue = None,
     queue_option: QueueOption = None,
     state: States = None,
+    tag: Annotated[
+        list[str] | None,
+        Option(help="Only jobs with this tag (repeatable: with all).", autocompletion=complete_tags),
+    ] = None,
+    name: Annotated[str | None, Option(help="Only jobs of this name, or of this function.")] = None,
+    arg: Annotated[
+        list[str] | None,
+        Option("--arg", "-a", metavar="NAME=VALUE", help="Only calls with this argument (repeatable)."),
+    ] = None,
+    since: Annotated[
+        str | None, Option(metavar="AGE", help="Only jobs submitted since then: 2d, 3h, 2026-05-04.")
+    ] = None,
+    until: Annotated[str | None, Option(metavar="AGE", help="Only jobs submitted before then.")] = None,
     limit: Annotated[int, Option("-n", "--limit", min=1, help="At most so many.")] = 20,
+    before: Annotated[
+        str | None, Option(metavar="ID", help="Go on after this job, the last of the page before.")
+    ] = None,
     json: Json = False,
 ) -> None:
     """List jobs, newest first."""
     queue = queue or queue_option
     states = _states(state, tuple(State))
+    search: dict[str, Any] = {
+        "tags": tag,
+        "name": name,
+        "args": dict(read_value(parse_argument, text, "--arg") for text in arg or ()),
+        "since": None if since is None else read_value(parse_moment, since, "--since"),
+        "until": None if until is None else read_value(parse_moment, until, "--until"),
+    }
+    search = {name: value for name, value in search.items() if value}
     if queue in tuple(State) and queue not in plane.queues():
         raise typer.BadParameter(
             f"{queue!r} is a state and no queue. Give --state {','.join([*(states or ()), queue])}."
         )
-    rows = list(rows_of(plane, queue, state=states, limit=limit))
+    rows = list(rows_of(plane, queue, state=states, limit=limit, before=before, **search))
     is_local = capabilities(plane).path is not None
-    if not json and (is_local or (sys.stdout.isatty() and len(rows) <= _MAX_REMOTE_NAMES)):
+    if json and is_local:
+        rows = [{"id": row["id"], "name": name_of(plane, row["id"]), **row} for row in rows]
+    elif is_local or (not json and sys.stdout.isatty() and len(rows) <= _MAX_REMOTE_NAMES):
         with contextlib.suppress(DispatchError):  # an older control plane has no names
-            rows = [{**row, "name": call_of(plane, row["id"])} for row in rows]
+            rows = [
+                {**row, "name": call_of(plane, row["id"]), "needs": _open_needs(plane, row)} for row in rows
+            ]
     answer(rows, output.print_jobs, json=json)
-    if not (rows or json or queue is None) and queue not in (queues := plane.queues()):
+    if json:
+        return
+    if len(rows) == limit and sys.stderr.isatty():
+        typer.echo(f"lakeshore: for older jobs, add --before {rows[-1]['id']}", err=True)
+    if not (rows or queue is None) and queue not in (queues := plane.queues()):
         typer.echo(f"lakeshore: there is no queue {visible(queue)!r}.{nearest(queue, queues)}", err=True)
+    shown = {queue} if queue else {row["queue"] for row in rows if row["state"] == State.QUEUED}
+    for name, limits in limits_of(plane, queue).items():
+        if name in shown:
+            status = "is paused. Run:" if limits.paused else f"has limits: {limits_text(limits)}. See:"
+            command = shell_command("resume" if limits.paused else "limit", name)
+            typer.echo(f"lakeshore: queue {visible(name)!r} {status} {visible(command)}", err=True)
+
+
+def _open_needs(plane: Plane, row: dict[str, Any]) -> list[Need]:
+    return open_needs(plane, row["id"]) if row["state"] == State.QUEUED else []
 
 
 @with_plane
@@ -69,19 +144,50 @@ def show(plane: Plane, ref: Id, json: Json = False) -> None:
     row = plane.get(id) or {}
     with contextlib.suppress(NotSupported):
         row = {"id": id, "name": name_of(plane, id), **row}
-    if (problem := stalled(plane, id)) is not None:
-        row["problem"] = problem
+    row["needs"] = [need._asdict() for need in needs_of(plane, id)]
+    if (problem := _problem_of(plane, id)) is not None:
+        row["problem"] = str(problem)
     answer(row, output.print_job, json=json)
 
 
+def _problem_of(plane: Plane, id: str) -> Why | None:
+    """Return why a job does not go on; None for one that does, has ended, or cannot be asked for."""
+    with contextlib.suppress(DispatchError):
+        why = explain(plane, id)
+        if why.cause not in ("running", "turn", *TERMINAL):
+            return why
+    return None
+
+
 @with_plane
+def why(plane: Plane, ref: Id, json: Json = False) -> None:
+    """Say why a job does not run, and which command helps."""
+    id = find_id(plane, ref)
+    reason = explain(plane, id)
+    answer({"id": id, **asdict(reason)}, str(reason), json=json)
+
+
+def _with_patient_plane(command: Callable[Concatenate[Plane, P], R]) -> Callable[P, R]:
+    """Do as `with_plane` for a command that waits for a job: its control plane may be away for longer."""
+
+    @wraps(command)
+    def call(plane_options: options.PlaneOptions, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        timeout = _seconds(cast("str | None", kwargs.get("timeout")))
+        patience = _OUTAGE_SECONDS if timeout is None else min(timeout, _OUTAGE_SECONDS)
+        with plane_options.opened(patience=max(patience, options.FIRST_TIMEOUT)) as plane:
+            return command(plane, *args, **kwargs)
+
+    return with_options(call)
+
+
+@_with_patient_plane
 def result(plane: Plane, ref: Id, timeout: Timeout = None, json: Json = False) -> None:
     """Wait for a job and print its result."""
     packed = wait_for(plane, find_id(plane, ref), _seconds(timeout), quiet=json)
     answer(decode(packed, plane), output.print_value, json=json)
 
 
-def _patient(plane: Plane) -> Plane:
+def patient(plane: Plane) -> Plane:
     """Return the plane with more patience for a control plane that is away."""
     remote = capabilities(plane).remote
     return plane if remote is None else remote.with_timeout(_OUTAGE_SECONDS)
@@ -93,25 +199,31 @@ def _seconds(timeout: str | None) -> float | None:
 
 def wait_for(plane: Plane, id: str, timeout: float | None, *, quiet: bool) -> bytes:
     """Wait for the packed result; a terminal shows the job's progress meanwhile."""
-    plane = _patient(plane)
+    patient_plane = patient(plane)
     end = math.inf if timeout is None else time.monotonic() + timeout
-    watch, has_bar = Watch(plane), sys.stderr.isatty() and not quiet
-    read_progress = _progress_of(plane, id)
+    check_at, cause = time.monotonic() + _FIRST_CHECK, ""
+    has_bar, read_progress = sys.stderr.isatty() and not quiet, progress_of(patient_plane, id)
     with progress_bar(id, quiet=quiet) as show_progress:
         while True:
             if has_bar:
                 show_progress(*read_progress())
-            pause = min(_REFRESH_SECONDS if has_bar else math.inf, watch.pause, end - time.monotonic())
+            pause = min(_REFRESH_SECONDS if has_bar else math.inf, min(check_at, end) - time.monotonic())
             with contextlib.suppress(WaitTimeout):
-                return plane.result(id, timeout=max(0.0, pause))
-            if timeout is not None and time.monotonic() >= end:
-                error = f"result: {id} has not ended within {timeout:g} s. It goes on; ask again with its id."
-                raise timed_out(plane, id, timeout, WaitTimeout(error))
-            if (problem := watch.check(id)) is not None:
-                typer.echo(f"lakeshore: {id} {problem}", err=True)
+                return patient_plane.result(id, timeout=max(0.0, pause))
+            now = time.monotonic()
+            if now >= end:
+                problem = _problem_of(plane, id)
+                state = ". It goes on; ask again with its id." if problem is None else f": {problem}"
+                raise WaitTimeout(f"result: {id} has not ended within {timeout:g} s{state}")
+            if now >= check_at:
+                check_at = now + _CHECK_EVERY
+                problem = _problem_of(plane, id)
+                if problem is not None and problem.cause != cause:
+                    typer.echo(f"lakeshore: {id} does not run yet: {problem}", err=True)
+                cause = "" if problem is None else problem.cause
 
 
-def _progress_of(plane: Plane, id: str) -> Callable[[], tuple[float, float | None, str | None]]:
+def progress_of(plane: Plane, id: str) -> Callable[[], tuple[float, float | None, str | None]]:
     """Return a function that reads a job's newest progress, or its state where it reports none."""
     cursor = -1
     newest: dict[str, Any] = {}
@@ -142,10 +254,10 @@ def _finite(value: Any) -> float | None:
     return number if math.isfinite(number) else None
 
 
-@with_plane
+@_with_patient_plane
 def stream(plane: Plane, ref: Id, since: Since = -1, timeout: Timeout = None, json: Json = False) -> None:
     """Print what a job yields, a line a value, as it comes."""
-    values = Stream(_patient(plane), find_id(plane, ref), since=since, timeout=_seconds(timeout))
+    values = Stream(patient(plane), find_id(plane, ref), since=since, timeout=_seconds(timeout))
     run: int | None = None
     with _reading(values, "stream", "yielded"):
         for value in values:
@@ -155,7 +267,7 @@ def stream(plane: Plane, ref: Id, since: Since = -1, timeout: Timeout = None, js
             output.print_line(value, json=json)
 
 
-@with_plane
+@_with_patient_plane
 def logs(
     plane: Plane,
     ref: Id,
@@ -167,7 +279,7 @@ def logs(
 ) -> None:
     """Print what a job prints, as it comes."""
     id = find_id(plane, ref)
-    read = partial(Stream, _patient(plane), id, journal=f"{id}.log", raises=False)
+    read = partial(Stream, patient(plane), id, journal=f"{id}.log", raises=False)
     coloured: set[bool] = set()
     try:
         if tail is not None or not follow:
@@ -176,13 +288,13 @@ def logs(
             with contextlib.suppress(WaitTimeout):
                 earlier.extend(entries)
             for entry in earlier if tail is None else output.last_lines(earlier, tail):
-                _print_entry(entry, coloured, json=json)
+                print_entry(entry, coloured, json=json)
             since = entries.cursor
         if follow:
             entries = read(since=since, timeout=_seconds(timeout))
             with _reading(entries, "logs", "printed"):
                 for entry in entries:
-                    _print_entry(entry, coloured, json=json)
+                    print_entry(entry, coloured, json=json)
             row = None if json else plane.get(id)
             if row is not None and row["state"] == State.FAILED:
                 reason = visible(str(row["error"]).partition("\n")[0])
@@ -192,7 +304,7 @@ def logs(
             typer.echo(output.RESET, nl=False, err=err)
 
 
-def _print_entry(entry: dict[str, Any], coloured: set[bool], *, json: bool) -> None:
+def print_entry(entry: dict[str, Any], coloured: set[bool], *, json: bool) -> None:
     """Print an entry of a log; `coloured` gets whether that was on stderr, if it set a colour."""
     if json:
         output.print_line(entry, json=True)
@@ -214,17 +326,23 @@ def _print_entry(entry: dict[str, Any], coloured: set[bool], *, json: bool) -> N
 def _reading(values: Stream, command: str, did: str) -> Iterator[None]:
     """Report a timeout in the terms of the command that reads, with how to continue."""
     try:
-        with _warnings_as_messages():
+        with warnings_as_messages():
             yield
     except WaitTimeout:
         id = values.id
         since = f" --since {values.cursor}" if values.cursor >= 0 else ""
-        state = stalled(values.plane, id) or f"goes on; read on with: lakeshore {command} {id}{since}"
-        raise WaitTimeout(f"{command}: {id} has {did} nothing for {values.timeout:g} s. It {state}") from None
+        problem = _problem_of(values.plane, id)
+        state = (
+            f". It goes on; read on with: lakeshore {command} {id}{since}"
+            if problem is None
+            else f": {problem}"
+        )
+        raise WaitTimeout(f"{command}: {id} has {did} nothing for {values.timeout:g} s{state}") from None
 
 
 @contextlib.contextmanager
-def _warnings_as_messages() -> Iterator[None]:
+def warnings_as_messages() -> Iterator[None]:
+    """Print the warnings of a block without the place in our code that warns."""
     with warnings.catch_warnings():
         warnings.simplefilter("always")
         warnings.showwarning = lambda message, *_: typer.echo(f"lakeshore: {message}", err=True)
@@ -246,7 +364,8 @@ def cancel(
 ) -> None:
     """Cancel queued or running jobs."""
     ids = _choose(plane, "cancel", refs, state, queue, yes=yes)
-    _change(ids, plane.cancel, "cancelled", "had ended already", json=json)
+    changed = {id: bool(plane.cancel(id)) for id in ids}
+    _answer_changed(changed, "cancelled", dict.fromkeys(ids, "had ended already"), json=json)
 
 
 @with_plane
@@ -255,12 +374,29 @@ def requeue(
     refs: Ids = None,
     state: States = None,
     queue: OfQueue = None,
+    resume: Annotated[
+        bool, Option("--resume", help="Go on from the job's checkpoint, where it saved one.")
+    ] = False,
     yes: Yes = False,
     json: Json = False,
 ) -> None:
-    """Queue failed or cancelled jobs again."""
+    """Queue failed or cancelled jobs again.
+
+    Jobs that failed because of them are queued again too.
+    """
     ids = _choose(plane, "requeue", refs, state, queue, yes=yes)
-    _change(ids, plane.requeue, "queued again", "is neither failed nor cancelled", json=json)
+    changed, reasons = dict.fromkeys(ids, False), dict.fromkeys(ids, "is neither failed nor cancelled")
+    for id in reversed(ids):  # older ones first, for which others may wait
+        try:
+            changed[id] = plane.requeue(id, resume=True) if resume else plane.requeue(id)
+        except DispatchError:
+            if (origin := origin_of(plane, id)) == id:
+                raise
+            reasons[id] = f"failed because of {origin}. Requeue that one"
+    for id in ids:  # those that failed because of another one were queued with it
+        if not changed[id] and any(need.id in changed for need in needs_of(plane, id)):
+            changed[id] = (plane.get(id) or {}).get("state") in (State.QUEUED, State.RUNNING)
+    _answer_changed(changed, "queued again", reasons, json=json)
 
 
 def _choose(
@@ -293,21 +429,34 @@ def _choose(
     return ids
 
 
-def _change(ids: list[str], change: Callable[[str], bool], done: str, refused: str, *, json: bool) -> None:
-    changed = {id: bool(change(id)) for id in ids}
-    lines = [f"{id} {done if is_changed else refused}" for id, is_changed in changed.items()]
+def _answer_changed(changed: dict[str, bool], done: str, reasons: dict[str, str], *, json: bool) -> None:
+    """Report which jobs were changed, and the reasons of the others; exit with 1 where there are some."""
+    lines = [f"{id} {done if is_changed else reasons[id]}" for id, is_changed in changed.items()]
     answer(changed, "\n".join(lines or ["no such jobs"]), json=json)
     if not all(changed.values()):
         raise typer.Exit(FAILED)
 
 
 @with_plane
-def list_queues(plane: Plane, json: Json = False) -> None:
-    """Count the jobs of each queue by state."""
-    answer(plane.queues(), output.print_queues, json=json)
+def tag(
+    plane: Plane,
+    ref: Id,
+    tags: Annotated[
+        list[str] | None, Argument(metavar="TAG", help="Tags to add.", autocompletion=complete_tags)
+    ] = None,
+    remove: Annotated[
+        list[str] | None,
+        Option(metavar="TAG", help="Remove this tag (repeatable).", autocompletion=complete_tags),
+    ] = None,
+    json: Json = False,
+) -> None:
+    """Add tags to a job, or remove some, and print those that it has."""
+    id = find_id(plane, ref)
+    now = capabilities(plane).tag(id, tags or (), remove or ())
+    answer({"id": id, "tags": now}, ", ".join(now) or "no tags", json=json)
 
 
-@with_plane
+@with_any_plane
 def list_workers(
     plane: Plane,
     queue: Queue = None,
@@ -316,8 +465,12 @@ def list_workers(
     json: Json = False,
 ) -> None:
     """List the workers that asked for jobs."""
-    rows = [{**worker, "gone": is_gone(worker)} for worker in plane.workers(queue or queue_option)]
-    answer(rows, partial(output.print_workers, with_gone=everyone), json=json)
+    queue = queue or queue_option
+    rows = [{**worker, "gone": is_gone(worker)} for worker in plane.workers(queue)]
+    empty = None
+    if queue is not None and all(row["gone"] for row in rows):
+        empty = none_for(queue, [worker for worker in plane.workers() if not is_gone(worker)])
+    answer(rows, partial(output.print_workers, with_gone=everyone, if_empty=empty), json=json)
 
 
 @with_plane

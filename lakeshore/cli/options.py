@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import inspect
 import re
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, replace
 from functools import cached_property, wraps
 from pathlib import Path
+from threading import Timer
 from typing import Annotated, Any, Concatenate, ParamSpec, TypeVar
 
 import typer
@@ -16,19 +18,23 @@ from typer import Argument, Option
 
 from lakeshore import settings
 from lakeshore.errors import LakeshoreError, NotSupported, PlaneUnavailable
-from lakeshore.planes.contract import Plane, capabilities
+from lakeshore.planes.base import capabilities
+from lakeshore.planes.contract import Plane
 from lakeshore.planes.default import default_plane, is_postgres, open_plane, open_postgres
 from lakeshore.planes.sqlite import Dispatch
 from lakeshore.planes.sqlite.files import make_home
 from lakeshore.planes.store import Store
 from lakeshore.settings import Settings, read_secret
 from lakeshore.states import State
+from lakeshore.text import exact_duration
 
 P = ParamSpec("P")
 R = TypeVar("R")
 
-FIRST_TIMEOUT = 3.0
+FIRST_TIMEOUT = 30.0
 """Seconds that a control plane has to answer a command's first request."""
+NOTICE_SECONDS = 3.0
+"""Seconds without an answer after which a terminal shows that the command still tries."""
 _KEY_VALUE = re.compile(r"(?:^|\s)(?:host|hostaddr|dbname|user|password|service)\s*=")
 _HOST_AND_PORT = re.compile(r"(localhost|[\w-]+(\.[\w-]+)+):\d{1,5}")
 _MAX_COMPLETIONS = 50
@@ -130,10 +136,11 @@ class PlaneOptions:
             raise typer.BadParameter(f"--plane {file!r}: there is no file {str(path)!r}.{hint}")
         return path
 
-    def open(self, *, make: bool = False) -> Plane:
+    def open(self, *, make: bool = False, patience: float | None = None) -> Plane:
         """Open the plane; `make` the default file where it is missing.
 
-        The caller closes it, unless it is the process default.
+        A control plane has `patience` seconds to answer, default `FIRST_TIMEOUT`. The caller closes the
+        plane, unless it is the process default.
         """
         path = self.path
         if path is not None and not path.exists():
@@ -149,12 +156,19 @@ class PlaneOptions:
             ns = self.environment.namespace
             plane = open_plane(self.environment) if path is None else Dispatch(path, ns=ns)
         remote = capabilities(plane).remote
-        if remote is not None:  # report soon that it does not answer
+        if remote is not None:
+            seconds = FIRST_TIMEOUT if patience is None else patience
+            notice = f"the control plane does not answer yet; trying for {exact_duration(seconds)}"
+            timer = Timer(NOTICE_SECONDS, typer.echo, (f"lakeshore: {notice}",), {"err": True})
+            if sys.stderr.isatty():
+                timer.start()
             try:
-                remote.with_timeout(FIRST_TIMEOUT).get("0")
+                remote.with_timeout(seconds).get("0")
             except BaseException:
                 self.close(plane)
                 raise
+            finally:
+                timer.cancel()
         return plane
 
     def close(self, plane: Plane) -> None:
@@ -163,9 +177,9 @@ class PlaneOptions:
             plane.close()
 
     @contextmanager
-    def opened(self, *, make: bool = False) -> Iterator[Plane]:
+    def opened(self, *, make: bool = False, patience: float | None = None) -> Iterator[Plane]:
         """Open the plane for a block, as `open` does."""
-        plane = self.open(make=make)
+        plane = self.open(make=make, patience=patience)
         try:
             yield plane
         finally:
@@ -188,13 +202,37 @@ def with_options(command: Callable[Concatenate[PlaneOptions, P], R]) -> Callable
     return call  # type: ignore[return-value]
 
 
-def with_plane(command: Callable[Concatenate[Plane, P], R]) -> Callable[P, R]:
+def with_plane(command: Callable[Concatenate[Plane, P], R], *, make: bool = False) -> Callable[P, R]:
     """Give `command` the options that name a plane, and that plane, open, as its first argument."""
 
     @wraps(command)
     def call(options: PlaneOptions, /, *args: P.args, **kwargs: P.kwargs) -> R:
-        with options.opened() as plane:
+        with options.opened(make=make) as plane:
             return command(plane, *args, **kwargs)
+
+    return with_options(call)
+
+
+def with_made_plane(command: Callable[Concatenate[Plane, P], R]) -> Callable[P, R]:
+    """Do as `with_plane` for a command that may come before the first job: it makes the default file."""
+    return with_plane(command, make=True)
+
+
+def with_any_plane(command: Callable[Concatenate[Plane, P], R]) -> Callable[P, R]:
+    """Do as `with_plane` for a command that lists: before the first job it gets an empty plane."""
+
+    @wraps(command)
+    def call(options: PlaneOptions, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        path = options.path
+        if path is None or path.exists():
+            with options.opened() as plane:
+                return command(plane, *args, **kwargs)
+        with Dispatch(":memory:") as plane:
+            answer = command(plane, *args, **kwargs)
+        if not kwargs.get("json"):
+            text = "To begin: lakeshore demo, or lakeshore submit MODULE:FUNCTION --queue NAME"
+            typer.echo(f"lakeshore: there is no file {str(path)!r} yet. {text}", err=True)
+        return answer
 
     return with_options(call)
 
@@ -242,15 +280,17 @@ def find_store(command: str, address: str | None, file: Path | None) -> str | Pa
         When it is a control plane, whose store is elsewhere.
     """
     environment = settings.read()
-    address = read_address(address, file) or environment.url
+    named = read_address(address, file)
+    address = named or environment.url
     if address is None:
         return default_file(environment)
     if is_postgres(address):
         return address
     if not is_file(address):
+        origin = "" if named else " (LAKESHORE_URL)"
         raise NotSupported(
-            f"{command}: {address.partition('://')[0]}://… is no store. Run this where the store is, and "
-            "name that: --store PATH, or --store postgresql://…"
+            f"{command}: {address.partition('://')[0]}://…{origin} is no store. Run this where the store is, "
+            f"and name that: --store PATH, such as {default_file(environment)}, or --store postgresql://…"
         )
     return path_of(address, environment)
 
@@ -272,7 +312,7 @@ def open_store(address: str | None, environment: Settings) -> Store:
             f"--store {scheme}://…: wants a SQLite file (PATH or sqlite:///PATH) or postgresql://…"
         )
     path = path_of(address, environment)
-    if path == environment.database.absolute():
+    if path == environment.database:
         make_home(environment.home)
     return Dispatch(path, ns=environment.namespace)
 
@@ -317,6 +357,21 @@ def complete_queues(ctx: typer.Context, incomplete: str) -> list[str]:
         return [] if plane is None else [name for name in plane.queues() if name.startswith(incomplete)]
 
 
+def complete_schedules(ctx: typer.Context, incomplete: str) -> list[tuple[str, str]]:
+    """Return the schedules whose names begin so, with their queues and times."""
+    with _completion_plane(ctx) as plane:
+        schedules = [] if plane is None else capabilities(plane).schedules()
+    return [
+        (each.name, f"{each.queue} {each.cron}") for each in schedules if each.name.startswith(incomplete)
+    ]
+
+
+def complete_tags(ctx: typer.Context, incomplete: str) -> list[str]:
+    """Return the tags that begin so."""
+    with _completion_plane(ctx) as plane:
+        return [tag for tag in plane.tags() if tag.startswith(incomplete)] if isinstance(plane, Store) else []
+
+
 def complete_states(incomplete: str) -> list[str]:
     """Return the states whose names begin so."""
     return [state for state in State if state.startswith(incomplete)]
@@ -341,6 +396,7 @@ States = Annotated[
 Queue = Annotated[
     str | None, Argument(metavar="QUEUE", help="Only this queue.", autocompletion=complete_queues)
 ]
+QueueName = Annotated[str, Argument(metavar="QUEUE", help="The queue.", autocompletion=complete_queues)]
 QueueOption = Annotated[
     str | None, Option("--queue", help="The same as QUEUE.", autocompletion=complete_queues)
 ]

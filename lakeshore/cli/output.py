@@ -9,6 +9,7 @@ import base64
 import contextlib
 import dataclasses
 import datetime as dt
+import functools
 import json as jsonlib
 import math
 import os
@@ -18,11 +19,17 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pprint import pformat
-from typing import Any, Final, TextIO
+from typing import TYPE_CHECKING, Any, Final, TextIO
 
 from lakeshore.errors import LakeshoreError
+from lakeshore.planes.health import limits_text
+from lakeshore.planes.limits import Limits
 from lakeshore.planes.workers import absence, problem_of
+from lakeshore.states import State
 from lakeshore.text import age, first_line, one_line, plural, timestamp, visible
+
+if TYPE_CHECKING:
+    from rich.text import Text
 
 FAILED: Final = 1
 """The exit code when a job failed, a check found a fault, or something could not be done."""
@@ -30,8 +37,12 @@ USAGE: Final = 2
 UNREACHABLE: Final = 3
 INTERRUPTED: Final = 130
 
+_COLUMN_WIDTH = 20
+"""A column after the first may be cut to this width."""
 _LAST_COLUMN_WIDTH = 12
 """The last column of a table may be cut to this width."""
+_ID_BEGINNING = 10
+"""Characters of an id that tell it from those of other moments."""
 _STYLES = {"queued": "dim", "running": "cyan", "succeeded": "green", "failed": "red", "cancelled": "yellow"}
 
 
@@ -61,14 +72,17 @@ def print_jobs(rows: list[dict[str, Any]]) -> None:
     """Print a list of jobs."""
     from rich.text import Text
 
-    with_names = any(row.get("name") for row in rows)
+    with_names, with_due = any(row.get("name") for row in rows), any(map(_due, rows))
+    with_tags = any(row.get("tags") for row in rows)
     print_table(
         [
             {
                 "id": row["id"],
-                **({"name": row["name"]} if with_names else {}),
+                **({"name": _on_one_line(row["name"] or "")} if with_names else {}),
                 "queue": row["queue"],
                 "state": Text(row["state"], style=_STYLES.get(row["state"], "")),
+                **({"tags": ", ".join(row["tags"])} if with_tags else {}),
+                **({"due": _due(row)} if with_due else {}),
                 "attempt": row["attempt"],
                 "submitted": age(row["submitted_at"]),
                 "took": _run_time(row),
@@ -76,9 +90,26 @@ def print_jobs(rows: list[dict[str, Any]]) -> None:
             }
             for row in rows
         ],
-        optional=("attempt", "took", "submitted", "error", "name", "queue"),
+        optional=("attempt", "took", "submitted", "tags", "error", "name", "queue"),
         if_empty="no jobs",
     )
+
+
+def _on_one_line(call: str) -> Text:
+    """Return a call for a column that is cut rather than wrapped."""
+    from rich.text import Text
+
+    return Text(first_line(call, 64), no_wrap=True, overflow="ellipsis")
+
+
+def _due(row: dict[str, Any]) -> str:
+    """Return when a queued job may start, or after which other one; empty for at once."""
+    if row["state"] != State.QUEUED:
+        return ""
+    if needs := row.get("needs"):
+        id, more = needs[0].id, f" +{len(needs) - 1}" if len(needs) > 1 else ""
+        return f"after {id if len(id) <= _ID_BEGINNING else f'{id[:_ID_BEGINNING]}…'}{more}"
+    return age(row["not_before"]) if (row["not_before"] or 0.0) > time.time() else ""
 
 
 def _run_time(row: dict[str, Any]) -> str:
@@ -90,10 +121,16 @@ def _run_time(row: dict[str, Any]) -> str:
 def print_job(row: dict[str, Any]) -> None:
     """Print one job."""
     for name, value in row.items():
-        if value is None or name in ("result", "traceback"):
+        if value in (None, []) or name in ("result", "traceback"):
             continue
-        is_time = name.endswith("_at") or name == "not_before"
-        text = f"{timestamp(value)} ({age(value)})" if is_time else str(value)
+        if name.endswith("_at") or name == "not_before":
+            text = f"{timestamp(value)} ({age(value)})"
+        elif name == "tags":
+            text = ", ".join(value)
+        elif name == "needs":
+            text = ", ".join(f"{need['id']} {need['state'] or 'deleted'}" for need in value)
+        else:
+            text = str(value)
         label = "lost workers" if name == "losses" else name
         _print(f"{label:>16}  {one_line(text)}")
     if row.get("result") is not None:
@@ -102,16 +139,38 @@ def print_job(row: dict[str, Any]) -> None:
         _print(f"\n{row['traceback'].rstrip()}")
 
 
-def print_queues(counts: Mapping[str, Mapping[str, int]]) -> None:
-    """Print how many jobs each queue has in each state."""
+def print_queues(counts: Mapping[str, Mapping[str, int]], limits: Mapping[str, Limits]) -> None:
+    """Print how many jobs each queue has in each state, and the limits where there are some."""
     rows = [
-        {"queue": name, **{state: by_state.get(state, 0) for state in _STYLES}}
-        for name, by_state in sorted(counts.items())
+        {
+            "queue": name,
+            **{state: counts.get(name, {}).get(state, 0) for state in _STYLES},
+            **({"limits": limits_text(limits.get(name, Limits()))} if limits else {}),
+        }
+        for name in sorted({*counts, *limits})
     ]
     print_table(rows, if_empty="no queues")
 
 
-def print_workers(rows: list[dict[str, Any]], *, with_gone: bool) -> None:
+def print_schedules(rows: list[dict[str, Any]]) -> None:
+    """Print a list of schedules, with the states of their newest jobs."""
+    print_table(
+        [
+            {
+                **{name: row[name] for name in ("name", "queue", "cron", "tz")},
+                "next": "paused"
+                if row["paused"]
+                else f"{timestamp(row['next_at'], tz=row['tz'])} ({age(row['next_at'])})",
+                "last job": row["last_state"],
+            }
+            for row in rows
+        ],
+        optional=("last job", "tz", "queue"),
+        if_empty="no schedules. Make one: lakeshore submit MODULE:FUNCTION --cron '0 3 * * *'",
+    )
+
+
+def print_workers(rows: list[dict[str, Any]], *, with_gone: bool, if_empty: str | None = None) -> None:
     """Print a list of workers; those that are gone are only counted, unless `with_gone`."""
     gone = [row for row in rows if row["gone"]]
     print_table(
@@ -127,7 +186,7 @@ def print_workers(rows: list[dict[str, Any]], *, with_gone: bool) -> None:
             if with_gone or not row["gone"]
         ],
         optional=("version", "host", "pid", "seen", "queue"),
-        if_empty=f"no worker {'is here now' if rows else 'has asked for a job'}. "
+        if_empty=f"{if_empty or ('no worker is here now' if rows else 'no worker has asked for a job')}. "
         "Start one: lakeshore worker start --queue NAME",
     )
     if gone and not with_gone:
@@ -190,7 +249,7 @@ def print_table(rows: list[dict[str, Any]], *, if_empty: str, optional: Sequence
     from rich.table import Table
     from rich.text import Text
 
-    console = Console(width=None if sys.stdout.isatty() else 200, highlight=False, markup=False)
+    console = Console(width=None if sys.stdout.isatty() else 240, highlight=False, markup=False)
     if not rows:
         return console.print(if_empty)
     cells = [
@@ -202,7 +261,8 @@ def print_table(rows: list[dict[str, Any]], *, if_empty: str, optional: Sequence
     ]
     widths = {name: max(len(name), *(row[name].cell_len for row in cells)) for name in rows[0]}
     for name in optional:
-        *others, last = widths.values()
+        first, *others = widths.values()
+        *others, last = first, *(min(width, _COLUMN_WIDTH) for width in others)
         if sum(others) + 2 * len(others) + min(last, _LAST_COLUMN_WIDTH) <= console.width:
             break
         widths.pop(name, None)
@@ -262,7 +322,18 @@ def _plain(value: Any) -> Any:
     for method in ("to_pylist", "to_dicts", "tolist", "model_dump"):  # of pyarrow, polars, numpy and pydantic
         if not isinstance(value, type) and callable(convert := getattr(value, method, None)):
             return _plain(convert())
+    if type(value).__module__.partition(".")[0] not in sys.stdlib_module_names:  # such as a Decimal or a Path
+        _say_as_text(type(value).__name__)
     return str(value)
+
+
+@functools.cache  # once for each type, also in a long stream
+def _say_as_text(kind: str) -> None:
+    print(  # noqa: T201 - as above
+        f"lakeshore: JSON has no form for a {visible(kind)}, so its text is printed. In Python, q.result(ID) "
+        "returns the object.",
+        file=sys.stderr,
+    )
 
 
 _PANDAS: Final = (("pandas", "Series"), ("pandas", "DataFrame"))

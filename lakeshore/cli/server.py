@@ -118,7 +118,7 @@ def serve(
             if token.text is not None:
                 lines.append(f"admin token (shown this once): {token.text}")
             if is_local:
-                lines.append(f"this user's programs on this machine find one in {token.file}")
+                lines.append(f"this user's programs on this machine find an admin token in {token.file}")
         if options.auth and not is_local:
             lines.append("elsewhere: LAKESHORE_CLIENT_TOKEN=TOKEN; make one: lakeshore token create")
         lines += [f"use it: export LAKESHORE_URL={url}", "ready; Ctrl-C stops"]

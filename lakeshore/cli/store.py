@@ -199,8 +199,8 @@ def migrate(
                 if already:
                     text = f"{from_store.shown} was moved to {to_store.shown} before: there is nothing to do"
                 else:
-                    rows = ", ".join(f"{count:,} {name}s" for name, count in counts.items())
-                    text = f"{from_store.shown} ({rows}) can be moved to {to_store.shown}"
+                    rows = ", ".join(f"{count:,} {name}" for name, count in counts.items())
+                    text = f"{from_store.shown} (rows: {rows}) can be moved to {to_store.shown}"
                     if busy:
                         text += f"\nbut first its workers must stop: {transfer.told(busy)}"
                 return answer(data, text, json=json)

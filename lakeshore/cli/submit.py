@@ -6,78 +6,211 @@ import ast
 import contextlib
 import importlib
 import inspect
+import itertools
+import os
 import shutil
 import sys
 from collections.abc import Callable
 from operator import attrgetter
 from pathlib import Path
-from typing import Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 from typer import Argument, Option
 
 from lakeshore import settings
 from lakeshore.cli import output
-from lakeshore.cli.jobs import find_id, wait_for
-from lakeshore.cli.options import Id, Json, PlaneOptions, with_options, with_plane
+from lakeshore.cli.jobs import find_id, wait_for, warnings_as_messages
+from lakeshore.cli.options import (
+    Id,
+    Json,
+    PlaneOptions,
+    complete_ids,
+    complete_queues,
+    complete_tags,
+    read_value,
+    with_options,
+    with_plane,
+)
+from lakeshore.cli.queues import schedule_row
 from lakeshore.context import scope
-from lakeshore.planes.contract import Plane, capabilities
+from lakeshore.errors import DispatchError
+from lakeshore.planes.base import capabilities
+from lakeshore.planes.contract import Plane
+from lakeshore.planes.health import shell_command
+from lakeshore.planes.schedules import MISSED
 from lakeshore.queues.stream import decode
 from lakeshore.queues.sync import SyncQueue
+from lakeshore.queues.why import of_queue
+from lakeshore.text import nearest, parse_duration
+
+if TYPE_CHECKING:
+    from lakeshore.functions.thunk import Thunk
 
 Key = Annotated[str, Argument(metavar="KEY", help="The key, as run.read and run.write take it.")]
 Root = Annotated[
     Path | None,
     Option(metavar="DIR", help="On a local plane: the worker's --root (default: LAKESHORE_ROOT, or here)."),
 ]
+After = Annotated[
+    list[str] | None,
+    Option(
+        metavar="JOB",
+        help="Start when this job has succeeded; fail with it (repeatable).",
+        autocompletion=complete_ids,
+    ),
+]
+AfterAny = Annotated[
+    list[str] | None,
+    Option(
+        metavar="JOB",
+        help="Start when this job has ended, however (repeatable).",
+        autocompletion=complete_ids,
+    ),
+]
+Arguments = Annotated[
+    list[str] | None,
+    Option("--arg", "-a", metavar="NAME=VALUE", help="An argument: a Python literal, else text."),
+]
 
 
 @with_options
 def submit(
     options: PlaneOptions,
-    function: Annotated[str, Argument(metavar="MODULE:FUNCTION", help="Such as train:main.")],
-    arg: Annotated[
+    function: Annotated[
+        str, Argument(metavar="MODULE:FUNCTION", help="Such as train:main; or a notebook, train.ipynb.")
+    ],
+    arg: Arguments = None,
+    grid: Annotated[
         list[str] | None,
+        Option(metavar="NAME=LIST", help="One job for each value, such as lr=[0.1,0.2] (repeatable)."),
+    ] = None,
+    queue: Annotated[
+        str | None, Option(help="The queue (default: LAKESHORE_QUEUE).", autocompletion=complete_queues)
+    ] = None,
+    name: Annotated[str | None, Option(help="Its name (default: the function's).")] = None,
+    tag: Annotated[
+        list[str] | None,
+        Option(help="A tag by which the job is found again (repeatable).", autocompletion=complete_tags),
+    ] = None,
+    priority: Annotated[float, Option(metavar="N", help="Higher runs earlier.")] = 0.0,
+    delay: Annotated[str | None, Option(metavar="S", help="Not before so many seconds (or 5m, 2h).")] = None,
+    retries: Annotated[
+        int | None, Option(metavar="N", help="Attempts after a failure (default: the worker's, which is 1).")
+    ] = None,
+    timeout: Annotated[
+        str | None, Option(metavar="S", help="Fail an attempt that takes longer (seconds, or 5m, 2h).")
+    ] = None,
+    after: After = None,
+    after_any: AfterAny = None,
+    notify: Annotated[
+        bool, Option("--notify", help="Tell when it has ended, at the worker's LAKESHORE_NOTIFY.")
+    ] = False,
+    wait: Annotated[bool, Option("--wait", "-w", help="Wait for the end, and print the result.")] = False,
+    cron: Annotated[
+        str | None,
         Option(
-            "--arg",
-            "-a",
-            metavar="NAME=VALUE",
-            help="An argument: a Python literal, else text.",
+            metavar="TIMES",
+            help="Make a schedule instead, which queues the call at these times. '0 3 * * *' is each night "
+            "at 3 (minute, hour, day, month, weekday). With --name it replaces the one of that name.",
         ),
     ] = None,
-    queue: Annotated[str | None, Option(help="The queue (default: LAKESHORE_QUEUE).")] = None,
-    name: Annotated[str | None, Option(help="The job's name (default: the function's).")] = None,
-    wait: Annotated[bool, Option("--wait", "-w", help="Wait for the end, and print the result.")] = False,
+    tz: Annotated[
+        str | None, Option(metavar="ZONE", help="With --cron: whose clock, such as Europe/Berlin (UTC).")
+    ] = None,
+    missed: Annotated[
+        str | None,
+        Option(
+            metavar="once|skip|all",
+            help="With --cron: how often it runs for the times when no worker did (once).",
+            autocompletion=lambda: list(MISSED),
+        ),
+    ] = None,
+    overlap: Annotated[
+        bool, Option("--overlap", help="With --cron: run also while the run before has not ended.")
+    ] = False,
     json: Json = False,
 ) -> None:
     """Queue a call of a function, and print the job's id."""
-    from lakeshore.functions.thunk import thunk  # 10 ms that other commands need not spend
-
     queue = queue or settings.read().queue
     if not queue:
         raise typer.BadParameter("submit: no queue. Give --queue NAME, or set LAKESHORE_QUEUE.")
-    body = _load(function)
-    arguments = dict(_read_argument(text, body) for text in arg or ())
-    try:
-        call = thunk(body, **arguments).with_options(name=name)
-    except TypeError as exc:  # the arguments do not fit
-        raise typer.BadParameter(f"submit: {exc}") from None
+    if cron is None and (tz or missed or overlap):
+        raise typer.BadParameter("submit: --tz, --missed and --overlap are of a schedule. Give --cron too.")
+    if cron is not None and (wait or delay or after or after_any):
+        raise typer.BadParameter(
+            "submit: --cron makes a schedule. Leave out --wait, --delay, --after and --after-any."
+        )
+    if wait and function.endswith(".ipynb"):
+        raise typer.BadParameter(f"submit: to wait for a notebook, use: {shell_command('run', function)}")
+    if grid and (cron is not None or wait):
+        raise typer.BadParameter("submit: --grid queues several jobs. Leave out --cron and --wait.")
+    body, points = _load(function), itertools.product(*(_read_grid(text) for text in grid or ()))
+    seconds = None if timeout is None else read_value(parse_duration, timeout, "--timeout")
+    later = 0.0 if delay is None else read_value(parse_duration, delay, "--delay")
+    calls = [
+        make_call(body, arg, **dict(point)).with_options(
+            name=name, tags=tag, retries=retries, timeout=seconds
+        )
+        for point in points
+    ]
     with options.opened(make=True) as plane:
-        id = SyncQueue(queue, dispatch=plane).submit(call)
+        q = SyncQueue(queue, dispatch=plane)
+        if cron is not None:
+            queues = {schedule.name: schedule.queue for schedule in capabilities(plane).schedules()}
+            with warnings_as_messages():
+                schedule = q.schedule(
+                    calls[0],
+                    cron,
+                    name=name,
+                    tz=tz or "UTC",
+                    missed=missed or "once",
+                    overlap=overlap,
+                    priority=priority,
+                    notify=notify,
+                )
+            if schedule.name in queues:
+                replaced = f"{schedule.name!r} of queue {queues[schedule.name]!r}"
+                typer.echo(f"lakeshore: replaced the schedule {replaced}", err=True)
+            _say_without_worker(plane, queue)
+            row = schedule_row(plane, schedule)
+            return output.answer(row, lambda row: output.print_schedules([row]), json=json)
+        needs = [find_id(plane, ref) for ref in after or ()]
+        ends = [find_id(plane, ref) for ref in after_any or ()]
+        with warnings_as_messages():
+            ids = q.submit_many(
+                [call.after(*needs).after(*ends, any_ending=True) for call in calls],
+                priority=priority,
+                delay=later,
+                notify=notify,
+            )
         if not wait:
-            return output.answer({"id": id}, id, json=json)
+            _say_without_worker(plane, queue)
+            return output.answer({"ids": ids} if grid else {"id": ids[0]}, "\n".join(ids), json=json)
+        id = ids[0]
         typer.echo(f"submitted {id}", err=True)
         return output.answer(
             decode(wait_for(plane, id, None, quiet=json), plane), output.print_value, json=json
         )
 
 
+def _say_without_worker(plane: Plane, queue: str) -> None:
+    """Print that no worker takes the jobs of a queue: its name may have a typing error."""
+    with contextlib.suppress(DispatchError):  # the job is stored in any case
+        if (problem := of_queue(plane, queue)) is not None:
+            typer.echo(f"lakeshore: {problem}", err=True)
+
+
 def _load(function: str) -> Callable[..., Any]:
-    """Import a function that ``module:function`` or ``folder/file.py:function`` names."""
+    """Import a function that ``module:function`` or ``folder/file.py:function`` names, or read a notebook."""
+    if function.endswith(".ipynb"):
+        from lakeshore.notebook_jobs.job import Notebook
+
+        return Notebook(function)
     module, _, name = function.rpartition(":")
     if not module or not name:
         raise typer.BadParameter(f"{function!r}: wants MODULE:FUNCTION, such as train:main.")
-    folder = Path.cwd()
+    folder, file = Path.cwd(), None
     if module.endswith(".py"):
         file = Path(module).expanduser().absolute()
         if not file.is_file():
@@ -85,12 +218,41 @@ def _load(function: str) -> Callable[..., Any]:
         folder, module = file.parent, file.stem
     sys.path.insert(0, str(folder))
     try:
-        found = attrgetter(name)(importlib.import_module(module))
-    except Exception as exc:  # whatever the module raises
-        raise typer.BadParameter(f"{function!r}: cannot be imported ({type(exc).__name__}: {exc}).") from exc
+        imported = importlib.import_module(module)
+        if file is not None and not file.samefile(getattr(imported, "__file__", None) or os.devnull):
+            raise ImportError(f"Python has another module {module!r}; rename the file")
+        found = attrgetter(name)(imported)
+    except (Exception, SystemExit) as exc:  # whatever the module raises
+        meant = ""
+        if isinstance(exc, AttributeError) and exc.name == name:
+            meant = nearest(name, dir(exc.obj))
+        message = f"{function!r}: cannot be imported ({type(exc).__name__}: {exc}).{meant}"
+        raise typer.BadParameter(message) from exc
     if not callable(found):
         raise typer.BadParameter(f"{function!r}: wants a function, got {type(found).__name__}.")
     return found  # type: ignore[no-any-return]
+
+
+def make_call(function: Callable[..., Any], arg: list[str] | None, **more: Any) -> Thunk:
+    """Return a function's call with the arguments of ``--arg``, and `more`."""
+    from lakeshore.functions.thunk import thunk  # 10 ms that other commands need not spend
+
+    try:
+        return thunk(function, **dict(_read_argument(text, function) for text in arg or ()), **more)
+    except TypeError as exc:  # the arguments do not fit
+        raise typer.BadParameter(f"{exc}") from None
+
+
+def _read_grid(text: str) -> list[tuple[str, Any]]:
+    """Return the name with each value of a ``--grid NAME=LIST``."""
+    name, _, values = text.partition("=")
+    try:
+        items = list(ast.literal_eval(values.strip()))
+    except (ValueError, SyntaxError, TypeError):
+        items = []
+    if not items or not name.strip().isidentifier():
+        raise typer.BadParameter(f"--grid {text!r}: wants NAME=LIST, such as lr=[0.1,0.2].")
+    return [(name.strip(), item) for item in items]
 
 
 def _read_argument(text: str, function: Callable[..., Any]) -> tuple[str, Any]:

@@ -19,12 +19,13 @@ from lakeshore import settings
 from lakeshore.cli import output
 from lakeshore.cli.gpus import gpu_environments, visible_gpus
 from lakeshore.cli.jobs import list_workers
-from lakeshore.cli.options import Json, PlaneOptions, Queue, default_file, read_value, with_plane
+from lakeshore.cli.options import Json, PlaneOptions, Queue, default_file, read_value, with_any_plane
 from lakeshore.cli.output import FAILED
 from lakeshore.cli.processes import Process, Supervisor, run_once
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.default import is_postgres
-from lakeshore.text import parse_duration, plural
+from lakeshore.planes.workers import is_gone, none_for
+from lakeshore.text import nearest, parse_duration, plural
 
 worker_app = typer.Typer(help="Run, list and stop workers.", no_args_is_help=True, rich_markup_mode=None)
 
@@ -53,20 +54,22 @@ def start(
     elif workers > 1 and (visible := visible_gpus()):
         shared = f"{len(visible)} {plural(len(visible), 'GPU')}"
         typer.echo(f"lakeshore: {workers} workers share {shared}. A GPU for each: --gpus all", err=True)
-    raise typer.Exit(Supervisor(_daemon_arguments(context.args), environments * workers).run())
+    raise typer.Exit(
+        Supervisor(_daemon_arguments(context.args, context.command), environments * workers).run()
+    )
 
 
 @worker_app.command(**_DAEMON_FLAGS)
 def once(context: typer.Context) -> None:
     """Run at most one job, then leave."""
-    raise typer.Exit(run_once(_daemon_arguments(context.args)))
+    raise typer.Exit(run_once(_daemon_arguments(context.args, context.command)))
 
 
 worker_app.command("status")(list_workers)
 
 
 @worker_app.command()
-@with_plane
+@with_any_plane
 def stop(
     plane: Plane,
     queue: Queue = None,
@@ -102,15 +105,20 @@ def stop(
                 show_progress(done, len(draining), f"{done} of {len(draining)}")
                 has_ended = process.ended_within(max(0.0, end - time.monotonic()))
                 row["outcome"] = "stopped" if has_ended else "drains"
-    output.answer(rows, partial(output.print_table, if_empty="no worker runs on this machine"), json=json)
+    empty = "no worker runs on this machine"
+    if not rows and queue is not None:
+        others = [worker for worker in plane.workers() if worker["host"] == host and not is_gone(worker)]
+        empty = none_for(queue, others) or empty
+    output.answer(rows, partial(output.print_table, if_empty=empty), json=json)
     if any(row["outcome"] == "drains" for row in rows):
         raise typer.Exit(FAILED)
 
 
-def _daemon_arguments(arguments: list[str]) -> list[str]:
+def _daemon_arguments(arguments: list[str], command: Any = None) -> list[str]:
     """Check a daemon's arguments before it starts, and return them without the plane's and the token.
 
-    These go on by the environment, since other users may list a process's arguments.
+    These go on by the environment, since other users may list a process's arguments. The options of `command`
+    are among those that a typing error is compared with.
     """
     from lakeshore import daemon  # loads what runs jobs
     from lakeshore.planes.http.access import Address
@@ -124,6 +132,11 @@ def _daemon_arguments(arguments: list[str]) -> list[str]:
         own, arguments = parser.parse_known_args(arguments)
     except argparse.ArgumentError as exc:
         raise typer.BadParameter(f"{exc.argument_name}: wants a value.") from None
+    own_flags = [flag for parameter in getattr(command, "params", ()) for flag in parameter.opts]
+    known = [*own_flags, *parser._option_string_actions, *daemon.parser()._option_string_actions]
+    for name in (word.partition("=")[0] for word in arguments if word.startswith("--")):
+        if name not in known:
+            raise typer.BadParameter(f"No such option: {name}.{nearest(name, known)}")
     url, file = PlaneOptions(plane=own.plane, store_file=own.store_file, url=own.url).address
     if file is not None:
         os.environ["LAKESHORE_HOME"] = str(_home_of(file))

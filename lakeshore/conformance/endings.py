@@ -8,7 +8,13 @@ from typing import Any
 
 from lakeshore.conformance.case import TINY_LEASE, Case, holds, lapse, raises, same
 from lakeshore.errors import ClaimLost
-from lakeshore.planes.contract import Claimed, ClaimSpec, Ending, Submission, capabilities
+from lakeshore.planes.base import capabilities
+from lakeshore.planes.contract import (
+    Claimed,
+    ClaimSpec,
+    Ending,
+    Submission,
+)
 
 _End = Callable[..., Any]
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from lakeshore import wire
 from lakeshore.conformance.case import TINY_LEASE, Case, holds, lapse, raises, same, together
 from lakeshore.errors import ClaimLost, WaitTimeout
+from lakeshore.planes.base import capabilities
 
 
 def _append(case: Case, *frames: bytes, journal: str | None = None) -> None:
@@ -249,3 +250,57 @@ def a_topic_waits_for_its_first_frame(case: Case) -> None:
     """An id without a job and frames is a topic: a read waits."""
     error = raises(WaitTimeout, "a read", case.read, f"t {case.id()}", timeout=0.05)
     holds(isinstance(error, TimeoutError), "WaitTimeout is a TimeoutError")
+
+
+def newest_returns_what_has_changed(case: Case) -> None:
+    """Newest returns rows that have changed, first with the envelope, and frames beyond the cursors."""
+    newest, envelope = capabilities(case.plane).newest, b"e" * 2000
+    topic, nobody = f"t {case.id()}", case.id("nobody")
+    case.submit(envelope=envelope)
+    case.submit("b")
+    _append(case, b"0", b"1", journal=topic)
+    rows, journals, is_all = newest(
+        dict.fromkeys((case.id(), case.id("b"), nobody)), {topic: -1, case.id(): -1}, most=8
+    )
+    same((journals, is_all), ({topic: [(0, b"0"), (1, b"1")]}, True), "journals")
+    row = rows[case.id()][1]
+    same(row and (row["state"], row["envelope"]), ("queued", envelope), "row")
+    same(rows[nobody][1], None, "no row")
+    marks = {id: mark for id, (mark, _) in rows.items()}
+    same(newest(marks, {topic: 1}, most=8), ({}, {}, True), "nothing new")
+    case.plane.ack(case.claim().id, "w", result=b"r", frame=b"end")
+    rows, journals, _ = newest(marks, {topic: 1, case.id(): -1}, most=8)
+    same(journals, {case.id(): [(0, b"end")]}, "the journal that ended")
+    same(
+        [(id, row and row["result"]) for id, (_, row) in rows.items()],
+        [(case.id(), b"r")],
+        "the row that ended",
+    )
+    raises(ValueError, "most 1", newest, {}, {}, most=1)
+
+
+def newest_leaves_frames_out(case: Case) -> None:
+    """Of many frames newest returns so many at most, in order, the last of them without a gap."""
+    many, few = f"many {case.id()}", f"few {case.id()}"
+    frames = [(n, b"%d" % n) for n in range(1000)]
+    case.plane.journal_extend(many, [data for _, data in frames])
+    case.plane.journal_extend(few, [b"0", b"x" * 5000, b"2"])
+    for most in (2, 7, 64):
+        found = capabilities(case.plane).newest({}, {many: -1, few: 0}, most=most).journals
+        same(len(found[many]), most, "frames")
+        same(found[many][-(most // 2) :], frames[-(most // 2) :], "the newest")
+        holds(found[many] == sorted(set(found[many]) & set(frames)), "other frames, or another order")
+        same(found[few], [(2, b"2")], "small frames beyond the cursor")
+
+
+def newest_begins_with_the_attempt(case: Case) -> None:
+    """Frames of an earlier attempt are not among the newest, whatever the cursor."""
+    claimed = case.claimed()
+    _append(case, b"0", b"1", b"2")
+    case.plane.nack(claimed.id, "w", error="E", retry=False)
+    case.plane.requeue(claimed.id)
+    case.claim()
+    _append(case, b"3", b"4")
+    for since in (-1, 0):
+        frames = capabilities(case.plane).newest({}, {claimed.id: since}, most=8).journals[claimed.id]
+        same([data for _, data in frames if len(data) == 1], [b"3", b"4"], f"frames after {since}")

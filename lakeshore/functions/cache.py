@@ -6,6 +6,7 @@ list, an object or a class of this process, that may have changed inside, and th
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterable
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
@@ -29,6 +30,7 @@ class _Known(NamedTuple):
     described: dict[str, Any]
     functions: list[tuple[FunctionType, tuple[str, ...]]]  # with the globals that each one uses
     parts: list[Any]  # all that these consist of; held, so that no id is used again
+    modules: int  # how many were imported: a pickle names the imported submodules that it uses
 
 
 _known: dict[int, _Known] = {}
@@ -38,7 +40,7 @@ _lock = Lock()
 def look_up(body: object) -> dict[str, Any] | None:
     """Return the description of a function that is still what it was, or None."""
     known = _known.get(id(body))
-    if known is None:
+    if known is None or known.modules != len(sys.modules):
         return None
     parts = _parts(known.functions)
     same = len(parts) == len(known.parts) and all(map(_is, parts, known.parts))
@@ -56,7 +58,7 @@ def keep(body: object, described: dict[str, Any], functions: Iterable[FunctionTy
     with _lock:
         if len(_known) >= MOST:
             _known.clear()
-        _known[id(body)] = _Known(described, used, parts)
+        _known[id(body)] = _Known(described, used, parts, len(sys.modules))
 
 
 def _globals_of(function: FunctionType) -> set[str]:

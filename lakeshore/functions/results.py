@@ -5,10 +5,11 @@ Stored results refer to this module and to `find_class` by name.
 
 from __future__ import annotations
 
-import contextlib
 import io
 import reprlib
 import sys
+from collections.abc import Mapping
+from contextvars import ContextVar
 from importlib import import_module
 from types import FunctionType
 from typing import Any, Final
@@ -16,8 +17,11 @@ from typing import Any, Final
 from lakeshore.errors import PackError
 from lakeshore.functions.capture import path_to
 from lakeshore.functions.pickler import PROTOCOL, Pickler, dumps, loads
-from lakeshore.wire import Pickled, pack
+from lakeshore.queues.numbers import numbers_in
+from lakeshore.wire import Pickled, pack_apart
 
+own_names: ContextVar[Mapping[str, Any]] = ContextVar("lakeshore_own_names")
+"""The names of the function for which a value is loaded. Its classes may have come with it, by value."""
 _REMOVED: Final = "<not stored: "
 _TEXT_CHARACTERS: Final = 1000
 _REPR: Final = reprlib.Repr()  # reads the first items only, and catches what a value's repr raises
@@ -38,7 +42,10 @@ class _ResultPickler(Pickler):
 
 
 def find_class(module: str, qualname: str, pickled: bytes) -> Any:
-    """Return the class of this name where this process has it, and otherwise the one in the pickle."""
+    """Return the class of this name that the function has, else this process, else the one in the pickle."""
+    own = own_names.get({}).get(qualname)
+    if isinstance(own, type) and own.__module__ == module:
+        return own
     try:
         found: Any = sys.modules.get(module) or import_module(module)
         for name in qualname.split("."):
@@ -78,29 +85,10 @@ def pickled(value: object) -> Pickled:
         reason = f"{type(error).__name__}: {error}"[:500]
         path = path_to(value, pickler.last)
     else:
-        return Pickled(*described(value), file.getvalue())
+        return Pickled(*described(value), file.getvalue(), numbers_in(value))
     part = value if path is None else pickler.last
     place = f" at {path}" if path else ""
     raise PackError(f"cannot store value{place}: a {type(part).__qualname__} cannot be pickled ({reason})")
-
-
-def pickled_parts(value: object) -> Any:
-    """Return a dict with a pickle in place of each item that has no exact form, else as `pickled` does.
-
-    So the numbers beside a model can be shown without it.
-    """
-    if type(value) is dict:
-        with contextlib.suppress(PackError):  # `pickled` names the whole path
-            return {key: item if _has_form(item) else pickled(item) for key, item in value.items()}
-    return pickled(value)
-
-
-def _has_form(value: object) -> bool:
-    try:
-        pack(value)
-    except PackError:
-        return False
-    return True
 
 
 def storable(value: Any) -> Any:
@@ -115,6 +103,17 @@ def storable(value: Any) -> Any:
 
 def _removed(value: object) -> str:
     return f"{_REMOVED}{type(value).__qualname__}>"
+
+
+def shown(value: object) -> Any:
+    """Return what lists of jobs show of an argument: itself if it is small, or its `repr` in a line."""
+    try:
+        pack_apart(value, limit=_TEXT_CHARACTERS)
+    except PackError as error:
+        is_data = error.too_large or hasattr(value, "__array__")  # such as a table
+        kind, text = ("", "") if is_data else described(value)
+        return Pickled(kind, " ".join(text.split()), b"")
+    return value
 
 
 def described(value: object) -> tuple[str, str]:

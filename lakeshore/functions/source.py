@@ -258,6 +258,8 @@ def shown_file(file: str) -> str:
     if _CELL_FILE.search(file):
         number = _cell_number(file)
         return "cell" if number is None else f"cell {number}"
+    if traveled := re.fullmatch(r"<lakeshore (?:.* )?(cell [\d.]+)>", file):
+        return traveled[1]
     if file.startswith("<"):
         return file.strip("<>")
     return "/".join(PurePath(file).parts[-2:]).removeprefix("/")

@@ -7,9 +7,9 @@ import copy
 import difflib
 import inspect
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
-from typing import Any, cast
+from typing import Any, NamedTuple, cast
 from weakref import WeakKeyDictionary
 
 from lakeshore.context import active_context
@@ -17,8 +17,16 @@ from lakeshore.errors import PackError
 from lakeshore.functions.logs import logging_setup
 from lakeshore.functions.reference import by_reference, with_code
 from lakeshore.functions.source import label_of, signature_of
-from lakeshore.planes.contract import Plane, capabilities, check_name, check_number
-from lakeshore.wire import Envelope, pack, pack_apart
+from lakeshore.ids import new_id
+from lakeshore.planes.base import capabilities
+from lakeshore.planes.contract import (
+    Plane,
+    check_id,
+    check_name,
+    check_number,
+    check_tags,
+)
+from lakeshore.wire import Envelope, ResultOf, pack, pack_apart
 
 MAX_RETRIES = 100
 MAX_BACKOFF = 86400.0
@@ -90,11 +98,21 @@ class Options:
 
 NO_OPTIONS = Options()
 
-_signatures: WeakKeyDictionary[Any, tuple[inspect.Signature, int, float] | None] = WeakKeyDictionary()
+
+class _Signature(NamedTuple):
+    """A signature, the fewest and most arguments by position alone, and the names of those parameters."""
+
+    signature: inspect.Signature
+    fewest: int
+    most: float
+    names: list[str]
 
 
-def _signature(fn: Callable[..., Any]) -> tuple[inspect.Signature, int, float] | None:
-    """Return the signature, and the fewest and most arguments by position alone; None if there is none."""
+_signatures: WeakKeyDictionary[Any, _Signature | None] = WeakKeyDictionary()
+
+
+def _signature(fn: Callable[..., Any]) -> _Signature | None:
+    """Return the signature, or None if there is none."""
     try:
         return _signatures[fn]
     except (KeyError, TypeError):  # not seen yet, or neither hashable nor weakly referable
@@ -105,17 +123,18 @@ def _signature(fn: Callable[..., Any]) -> tuple[inspect.Signature, int, float] |
     except (ValueError, TypeError):  # a builtin without a signature
         pass
     else:
-        fewest, most = 0, 0.0
+        fewest, most, names = 0, 0.0, []
         for parameter in signature.parameters.values():
             required = parameter.default is parameter.empty
             if parameter.kind in (parameter.POSITIONAL_ONLY, parameter.POSITIONAL_OR_KEYWORD):
                 fewest, most = fewest + required, most + 1
+                names.append(parameter.name)
             elif parameter.kind is parameter.VAR_POSITIONAL:
                 most = math.inf
             elif parameter.kind is parameter.KEYWORD_ONLY and required:
                 most = -1  # no call by position alone fits
                 break
-        known = signature, fewest, most
+        known = _Signature(signature, fewest, most, names)
     with contextlib.suppress(TypeError):
         _signatures[fn] = known
     return known
@@ -124,16 +143,19 @@ def _signature(fn: Callable[..., Any]) -> tuple[inspect.Signature, int, float] |
 def _check_call(fn: Callable[..., Any], args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> None:
     """Raise a `TypeError` that names function and argument where the arguments do not fit the signature."""
     known = _signature(fn)
-    if known is None or (not kwargs and known[1] <= len(args) <= known[2]):
+    if known is None or (not kwargs and known.fewest <= len(args) <= known.most):
         return
-    signature = known[0]
+    signature = known.signature
     try:
         signature.bind(*args, **kwargs)
     except TypeError as error:
         unknown = [name for name in kwargs if name not in signature.parameters]
         near = difflib.get_close_matches(unknown[0], signature.parameters, 1) if unknown else []
         hint = f" Did you mean {near[0]!r}?" if near else ""
-        raise TypeError(f"{label_of(fn)}(): {error}. It takes {signature}.{hint}") from None
+        reason = (
+            f"got an unexpected keyword argument {unknown[0]!r}" if near else error
+        )  # not what it left out
+        raise TypeError(f"{label_of(fn)}(): {reason}. It takes {signature}.{hint}") from None
 
 
 _NO_ARGS, _NO_KWARGS = pack([]), pack({})
@@ -145,7 +167,7 @@ class Thunk:
     The function and its captures travel as they are at each submit.
     """
 
-    __slots__ = ("_shared", "args", "fn", "kwargs", "options")
+    __slots__ = ("_after", "_after_any", "_id", "_shared", "args", "fn", "kwargs", "options", "tags")
 
     def __init__(
         self,
@@ -160,6 +182,10 @@ class Thunk:
             )
         self.fn, self.args, self.kwargs, self.options = fn, args, dict(kwargs or {}), options
         self._shared: list[Any] | None = None
+        self._id: str | None = None
+        self._after: tuple[str, ...] = ()
+        self._after_any: tuple[str, ...] = ()
+        self.tags: tuple[str, ...] = ()
         _check_call(fn, args, self.kwargs)
 
     def __repr__(self) -> str:
@@ -175,8 +201,14 @@ class Thunk:
         log: bool | None = None,
         transport: str | None = None,
         capture_limit: int | None = None,
+        tags: str | Iterable[str] | None = None,
     ) -> Thunk:
         """Return the same call with other options, described in `Options`; None leaves one as it is.
+
+        Parameters
+        ----------
+        tags : iterable of str
+            Of its job; see `SyncQueue.submit`.
 
         Raises
         ------
@@ -184,7 +216,9 @@ class Thunk:
             When an option has a value that it cannot have.
         """
         call = copy.copy(self)
-        call._shared = None
+        call._shared = call._id = None
+        if tags is not None:
+            call.tags = check_tags(tags)
         call.options = self.options.updated(
             retries=retries,
             backoff=backoff,
@@ -195,6 +229,34 @@ class Thunk:
             capture_limit=capture_limit,
         )
         return call
+
+    def after(self, *jobs: str | Thunk, any_ending: bool = False) -> Thunk:
+        """Return this call as one that starts after other jobs.
+
+        Parameters
+        ----------
+        jobs : str or Thunk
+            Ids, or calls that are submitted before it or in the same `submit_many`.
+        any_ending : bool
+            Start however they end. Default False: when one fails, this one fails too.
+        """
+        call, ids = copy.copy(self), tuple(id_of(job) for job in jobs)
+        call._shared = call._id = None
+        if any_ending:
+            call._after_any += ids
+        else:
+            call._after += ids
+        return call
+
+    @property
+    def waits(self) -> dict[str, tuple[str, ...]]:
+        """The jobs after which it starts, as ``after`` and ``after_any``."""
+        return {"after": self._after, "after_any": self._after_any}
+
+    @property
+    def id(self) -> str | None:
+        """The id that its job will have; None unless `after` or `result_of` named this call."""
+        return self._id
 
     def sharing(self, shared: list[Any]) -> Thunk:
         """Return this call; all calls with the same list `shared` describe their function once."""
@@ -247,6 +309,12 @@ class Thunk:
             described = describe(
                 fn, transport=transport, capture_limit=limit, args=self.args, kwargs=self.kwargs
             )
+            from lakeshore.functions.results import shown  # loads cloudpickle, too
+
+            cfg["shown"] = [
+                pack([shown(value) for value in self.args]),
+                pack({name: shown(value) for name, value in self.kwargs.items()}),
+            ]
         elif known:
             described, code, setup = known[0]
         else:
@@ -257,6 +325,8 @@ class Thunk:
             described, code = pushed or (describe(fn, transport=transport, capture_limit=limit), None)
             if known is not None:
                 known.append((described, code, setup))
+        if self.args and (signature := _signature(fn)) is not None:
+            cfg["params"] = signature.names[: len(self.args)]
         if code is not None:
             cfg["code"] = code
         if setup is not None:
@@ -275,6 +345,39 @@ class Thunk:
         return batch.setdefault(key, (self.fn, []))[1]  # with the function, or another could get its id
 
 
+def id_of(job: str | Thunk) -> str:
+    """Return a job's id, or that which the job of a call will have."""
+    if isinstance(job, Thunk):
+        if job._id is None:
+            job._id = new_id()
+        return job._id
+    return check_id(job)
+
+
+def result_of(job: str | Thunk | list[Any] | tuple[Any, ...] | Mapping[Any, Any]) -> Any:
+    """Stand for the result of a job in the arguments of a later one, which starts when that has succeeded.
+
+    The result is read where the later job runs; it is not copied into the queue.
+
+    Parameters
+    ----------
+    job : str or Thunk
+        A job's id, or a call that is submitted before, or in the same `submit_many`. A list or tuple of jobs
+        gives a list that stands for their results, and a dict of jobs a dict.
+
+    Examples
+    --------
+    >>> model = q.submit(thunk(train, 100))
+    >>> score = q.submit(thunk(evaluate, result_of(model)))
+    >>> best = q.submit(thunk(max, result_of([score, other])))
+    """
+    if isinstance(job, (list, tuple)):
+        return [result_of(item) for item in job]
+    if isinstance(job, Mapping):
+        return {key: result_of(item) for key, item in job.items()}
+    return ResultOf(id_of(job))
+
+
 def thunk(fn: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Thunk:
     """Return the call ``fn(*args, **kwargs)`` without making it, to be submitted.
 
@@ -288,4 +391,5 @@ def thunk(fn: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Thunk:
     >>> inv = q.submit(thunk(train, 0.1, epochs=3))
     """
     options = getattr(type(fn), "thunk_options", None)
-    return Thunk(fn, args, kwargs, options(fn) if options is not None else NO_OPTIONS)
+    kind: type[Thunk] = getattr(type(fn), "thunk_type", Thunk)
+    return kind(fn, args, kwargs, options(fn) if options is not None else NO_OPTIONS)

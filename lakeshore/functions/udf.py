@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 P = ParamSpec("P")
 R = TypeVar("R")
 
-_QUEUE_OPTIONS = ("_key", "_priority", "_delay", "_parent")
+_QUEUE_OPTIONS = ("_key", "_priority", "_delay", "_parent", "_tags")
 _CALL_OPTIONS = ("_retries", "_backoff", "_timeout", "_name")
 _SUBMIT_OPTIONS = ("_queue", "_dispatch", *_QUEUE_OPTIONS, *_CALL_OPTIONS)
 
@@ -46,7 +46,7 @@ class UDF(BodyWrapper, Generic[P, R]):
     there, so no job waits for another worker. `.local`, `.remote` and `.submit` choose, whatever the queue.
 
     Options of a submit start with an underscore, since every other keyword is the body's:
-    ``_queue _key _priority _delay _parent _dispatch _retries _backoff _timeout _name``.
+    ``_queue _key _priority _delay _parent _tags _dispatch _retries _backoff _timeout _name``.
 
     Attributes
     ----------
@@ -128,7 +128,7 @@ class UDF(BodyWrapper, Generic[P, R]):
         ----------
         *args, **kwargs
             The body's arguments, and options that start with an underscore: ``_queue`` (name or
-            queue), ``_key``, ``_priority``, ``_delay`` (seconds), ``_parent`` (id), ``_dispatch``
+            queue), ``_key``, ``_priority``, ``_delay`` (seconds), ``_parent`` (id), ``_tags``, ``_dispatch``
             (plane), ``_retries``, ``_backoff``, ``_timeout`` (seconds), ``_name``.
 
         Raises

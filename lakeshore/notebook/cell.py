@@ -41,6 +41,8 @@ _IPYTHON = frozenset({"display", "exit", "quit"})
 _NAMES_SHOWN = 4
 _WRAPPERS = frozenset({"partial", "lru_cache", "cache", "udf"})
 """What these return can be the job, as the function that they wrap."""
+_CHANGE_THEIR_OBJECT = frozenset({"add", "append", "extend", "fit", "partial_fit", "update"})
+"""Methods that are called for what they do to their object."""
 _NOT_IN_NAMES = re.compile(r"[^\w.-]+")
 
 
@@ -96,6 +98,7 @@ def plan(
     name: str | None = None,
     fn: str | None = None,
     whole: bool = False,
+    result: str | None = None,
     flags: int = 0,
 ) -> Plan:
     """Decide what a cell submits; nothing of it has run when a `UsageError` or `SyntaxError` is raised.
@@ -110,10 +113,12 @@ def plan(
         The job's name.
     fn, whole : str, bool
         Submit this function (`--fn`), or the whole cell (`--cell`).
+    result : str, optional
+        The variable that gets the result (`--result`).
     flags : int
         Compiler flags of the `__future__` features in force.
     """
-    planner = _Planner(source, namespace, number, name, flags)
+    planner = _Planner(source, namespace, number, name, result, flags)
     if fn is not None:
         return planner.as_def(fn)
     if whole or source.indivisible:
@@ -127,10 +132,16 @@ def plan(
 
 class _Planner:
     def __init__(
-        self, source: Source, namespace: Mapping[str, Any], number: str, name: str | None, flags: int
+        self,
+        source: Source,
+        namespace: Mapping[str, Any],
+        number: str,
+        name: str | None,
+        result: str | None,
+        flags: int,
     ) -> None:
         self.source, self.namespace, self.number = source, namespace, number
-        self.name, self.flags = name, flags
+        self.name, self.result, self.flags = name, result, flags
         self.body = source.tree.body
         self.callees = _Callees(source.bound, namespace)
         self.defs = {stmt.name: stmt for stmt in self.body if isinstance(stmt, FUNCTIONS)}
@@ -262,7 +273,7 @@ class _Planner:
         plan = self.make("cell", f"cell-{self.number}", label, ast.Module([], []), captures=captures)
         code = compile_module(self.source.tree, plan.filename, flags=self.flags)
         missing = self.missing_names(captures, code)
-        return replace(plan, code=code, hints=(*missing, *self.hints()))
+        return replace(plan, code=code, hints=(*missing, *self.hints(), *self.changed_copies(captures)))
 
     def missing_names(self, captures: Iterable[str], code: CodeType) -> list[str]:
         """Refuse a name that nobody defines and the job surely reads; return hints on other such names."""
@@ -292,6 +303,22 @@ class _Planner:
             if name in missing and not name.startswith("__")
         ]
 
+    def changed_copies(self, captures: Iterable[str]) -> Iterable[str]:
+        """Say which of the notebook's objects the job changes, such as a model that it fits."""
+        last = self.body[-1]
+        is_value = isinstance(last, ast.Expr) and not isinstance(last.value, ast.Call)
+        seen = {self.result, *(loads(last) if is_value else ())}  # what comes back
+        for call in _calls_below(self.body):
+            match call.func:
+                case ast.Attribute(value=ast.Name(id=name), attr=verb) if verb in _CHANGE_THEIR_OBJECT:
+                    if name in seen or name not in captures or isinstance(self.namespace[name], ModuleType):
+                        continue
+                    seen.add(name)
+                    yield (
+                        f"the job changes a copy of `{name}`, and yours stays as it is. To get the copy, "
+                        f"end the cell with `{name}` and add --wait -r {name}"
+                    )
+
     def hints(self) -> Iterable[str]:
         last = self.body[-1]
         yield from _import_hints(self.body)
@@ -304,6 +331,16 @@ class _Planner:
                 value = "its value" if names == assigned else f"the value of `{names[0]}`"
                 result = f": {value if len(names) == 1 else 'what the last line assigns'} is the result"
             yield f"the whole cell is the job; {shown}{more} {verb} on the worker{result}"
+        for call in _calls_below(self.body):
+            callee = self.callees.of(call.func)
+            arguments = [*call.args, *(keyword.value for keyword in call.keywords)]
+            for inner in arguments if callee is not None and callee.is_users else ():
+                if isinstance(inner, ast.Call) and _last_name(inner.func) == "result_of":
+                    text = ast.unparse(inner)
+                    yield (
+                        f"line {inner.lineno}: {text} gives no result within a whole cell. "
+                        f"Assign it in a cell before, such as value = {text}, and use that name here"
+                    )
         if isinstance(last, ast.For):
             for call in _calls_below(last.body):
                 callee = self.callees.of(call.func)

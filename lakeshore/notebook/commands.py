@@ -16,9 +16,10 @@ from IPython.core import completer as ipython_completer
 from IPython.core.error import UsageError
 
 from lakeshore.errors import LakeshoreError
+from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.states import TERMINAL, State, parse_states
-from lakeshore.text import nearest, nearest_command, parse_age, parse_duration, parse_size
+from lakeshore.text import nearest, nearest_command, parse_age, parse_duration, parse_moment, parse_size
 
 MAX_SIZE = 10 * 1024 * 1024
 """The default of `--max-size`, in bytes."""
@@ -62,8 +63,14 @@ def parse_line(line: str, cell: str | None, evaluate: Callable[[str], Any]) -> t
         command = "help"
     if command == "submit" and cell is None and ("-h" in rest or "--help" in rest):
         command, rest = "help", ["submit"]
-    check(command, cell)
-    return command, parse(command, rest)
+    notebook = None
+    if command == "submit" and cell is None and rest and rest[0].endswith(".ipynb"):
+        notebook, *rest = rest
+    elif command != "submit" or cell is not None or not any(word.startswith("--fn") for word in rest):
+        check(command, cell)
+    options = parse(command, rest)
+    options.notebook = notebook
+    return command, options
 
 
 def check(command: str, cell: str | None = "") -> None:
@@ -75,7 +82,10 @@ def check(command: str, cell: str | None = "") -> None:
             hint = f" Did you mean %%lakeshore submit {command or 'QUEUE'}?"
         raise UsageError(f"%lakeshore: {problem}{hint} There are: {', '.join(COMMANDS)}")
     if command == "submit" and cell is None:
-        raise UsageError("submit needs a cell: write %%lakeshore submit QUEUE as its first line")
+        raise UsageError(
+            "submit needs a cell: write %%lakeshore submit QUEUE as its first line. Or name a notebook, in "
+            "quotes if it has spaces: %lakeshore submit train.ipynb QUEUE"
+        )
     if command not in ("submit", "help") and cell is not None and cell.strip():
         raise UsageError(f"{command} takes no cell: use %lakeshore {command} on a line of its own")
 
@@ -182,13 +192,41 @@ def _submit(p: Parser) -> None:
     add("-p", "--priority", type=_finite, default=0.0, help="higher runs earlier (default 0)")
     add("--delay", type=_seconds, default=0.0, metavar="SECONDS", help="not before this many seconds (or 5m)")
     add(
+        "--tag",
+        metavar="TAG",
+        action="append",
+        default=[],
+        dest="tags",
+        help="a tag by which the job is found again; repeatable",
+    )
+    for flag, ending in (("--after", "succeeded"), ("--after-any", "ended, however it ends")):
+        what = f"start when this job has {ending}; repeatable"
+        add(flag, metavar="JOB", action="append", default=[], help=what)
+    add(
+        "--notify",
+        action="store_true",
+        help="tell when all have ended: in the browser, and at the worker's LAKESHORE_NOTIFY",
+    )
+    add("--cron", metavar="TIMES", help="submit it at these times: '0 3 * * *' is each night at three")
+    add("--tz", metavar="ZONE", help="with --cron: the time zone, such as Europe/Berlin (default UTC)")
+    add("--missed", metavar="once|skip|all", help="with --cron: jobs for the times when no worker ran")
+    add("--overlap", action="store_true", help="with --cron: submit also while the job before has not ended")
+    add(
         "-a",
         "--arg",
         metavar="NAME=EXPR",
         type=_assignment,
         action="append",
         default=[],
-        help="argument of a def",
+        help="argument of a def, or of a notebook",
+    )
+    add(
+        "--grid",
+        metavar="NAME=LIST",
+        type=_assignment,
+        action="append",
+        default=[],
+        help="one job for each value, such as lr=[0.1, 0.2]; repeatable",
     )
     add("--fn", metavar="NAME", help="submit this function; the cell runs here")
     add("--cell", action="store_true", help="submit the whole cell")
@@ -239,9 +277,22 @@ def _state(p: Parser, allowed: Collection[State]) -> None:
 def _ls(p: Parser) -> None:
     p.add_argument("queue", nargs="?", metavar="QUEUE", help="only this queue")
     _state(p, tuple(State))
-    p.add_argument(
-        "-n", type=_count, default=20, metavar="N", help="at most so many, newest first (default 20)"
+    add = p.add_argument
+    add("--tag", metavar="TAG", action="append", dest="tags", help="only jobs with this tag; repeatable")
+    add("--name", metavar="NAME", help="only jobs of this name, or of this function")
+    what = "only calls with this argument; repeatable"
+    add("-a", "--arg", metavar="NAME=EXPR", type=_assignment, action="append", default=[], help=what)
+    add("--since", metavar="AGE", type=_type(parse_moment), help="submitted since then: 2d, 3h, 2026-05-04")
+    add("--until", metavar="AGE", type=_type(parse_moment), help="submitted before then")
+    add(
+        "-n",
+        "--limit",
+        type=_count,
+        default=20,
+        metavar="N",
+        help="at most so many, newest first (default 20)",
     )
+    add("--before", metavar="ID", help="go on after this job, the last of the page before")
 
 
 def _stream(p: Parser) -> None:
@@ -251,6 +302,11 @@ def _stream(p: Parser) -> None:
     )
     p.add_argument("--wait", action="store_true", help="hold the cell until the end")
     p.add_argument("--text", action="store_true", help="plain text, no widget")
+
+
+def _logs(p: Parser) -> None:
+    _one(p)
+    p.add_argument("-n", "--tail", type=_count, metavar="N", help="only the last so many lines")
 
 
 def _one(p: Parser) -> None:
@@ -271,10 +327,49 @@ def _result(p: Parser) -> None:
     )
 
 
+def _notebook(p: Parser) -> None:
+    _one(p)
+    p.add_argument("file", metavar="FILE", help="where to save it")
+    p.add_argument("--html", action="store_true", help="write a web page beside it, too")
+
+
 def _cancel(p: Parser) -> None:
     p.add_argument("refs", nargs="*", metavar="REF", help="ids, unique prefixes, variables or keys")
     p.add_argument("--queue", metavar="Q", help="with --all: this queue")
     p.add_argument("--all", action="store_true", help="all that is queued or running in --queue")
+
+
+def _requeue(p: Parser) -> None:
+    _one(p)
+    p.add_argument(
+        "--resume", action="store_true", help="go on from the job's checkpoint, not from the start"
+    )
+
+
+def _tag(p: Parser) -> None:
+    _one(p)
+    p.add_argument("tags", nargs="*", metavar="TAG", help="tags to add")
+    p.add_argument("--remove", metavar="TAG", action="append", help="remove this tag; repeatable")
+
+
+def _queue(p: Parser) -> None:
+    p.add_argument("queue", metavar="QUEUE")
+
+
+def _limit(p: Parser) -> None:
+    _queue(p)
+    p.add_argument("--running", type=_count, metavar="N", help="at most so many jobs at once")
+    p.add_argument(
+        "--per-minute", type=_finite, metavar="N", help="start at most so many jobs a minute, evenly spaced"
+    )
+    p.add_argument("--name", metavar="NAME", help="limit only the jobs with this name")
+    p.add_argument("--none", action="store_true", help="end the limits of the queue, or of --name")
+
+
+def _schedules(p: Parser) -> None:
+    actions = p.add_subparsers(dest="action", metavar="remove|run|pause|resume", parser_class=Parser)
+    for name, what in SCHEDULE_ACTIONS.items():
+        actions.add_parser(name, help=what).add_argument("name", metavar="NAME")
 
 
 def _worker(p: Parser) -> None:
@@ -328,19 +423,36 @@ def _no_arguments(p: Parser) -> None:
     pass
 
 
+SCHEDULE_ACTIONS: Mapping[str, str] = {
+    "remove": "remove a schedule, and keep its jobs",
+    "run": "submit its job now, beside its times",
+    "pause": "submit no job until resume",
+    "resume": "submit jobs again, from the next time on",
+}
+"""Action of `schedules` -> what it does."""
+
 COMMANDS: Mapping[str, tuple[Callable[[Parser], None], str]] = {
     "submit": (_submit, "submit the cell below to a queue"),
     "status": (_no_arguments, "queues, workers, and what to do next"),
     "ls": (_ls, "list jobs, newest first"),
     "stream": (_stream, "show a job's live panel"),
-    "logs": (_one, "what a job printed"),
+    "logs": (_logs, "what a job printed"),
     "wait": (_wait, "hold the cell until jobs end"),
     "result": (_result, "a job's result"),
+    "table": (_one, "arguments and newest numbers of jobs, as a pandas table"),
+    "notebook": (_notebook, "save the executed notebook of a job, as far as it is"),
     "show": (_one, "all that is known of a job"),
     "cancel": (_cancel, "cancel jobs"),
-    "requeue": (_one, "queue a failed or cancelled job again"),
+    "requeue": (_requeue, "queue a failed or cancelled job again"),
+    "why": (_one, "why a job does not run, and what helps"),
+    "tag": (_tag, "add tags to a job, or remove some"),
+    "pause": (_queue, "start no job of a queue; running ones go on"),
+    "resume": (_queue, "start the jobs of a paused queue again"),
+    "limit": (_limit, "show or set how many jobs of a queue run"),
+    "schedules": (_schedules, "jobs that are submitted again and again"),
     "worker": (_worker, "run jobs in this kernel, or beside it"),
     "workers": (_workers, "the workers that ask for jobs, here and elsewhere"),
+    "open": (_no_arguments, "the web page of queues, jobs and workers"),
     "plane": (_plane, "show or change where jobs are kept"),
     "queues": (_no_arguments, "queues and their counts by state"),
     "prune": (_prune, "delete old finished jobs"),
@@ -379,7 +491,10 @@ def parse(command: str, words: list[str]) -> argparse.Namespace:
     namespace, unknown = command_parser.parse_known_args(_bind_values(command, words))
     if unknown:
         word = unknown[0].partition("=")[0]
-        command_parser.error(f"unknown argument {unknown[0]!r}.{nearest(word, flags(command))}")
+        hint = nearest(word, flags(command))
+        if not hint and not word.startswith("-"):
+            hint = " Text with spaces needs quotes."
+        command_parser.error(f"unknown argument {unknown[0]!r}.{hint}")
     return namespace
 
 
@@ -413,6 +528,7 @@ def summary() -> str:
         "Submit a cell as a durable job, and look after jobs, queues and workers.",
         "",
         "    %%lakeshore submit QUEUE [flags]     the cell below is the job",
+        "    %lakeshore submit FILE.ipynb QUEUE [flags]   a whole notebook is the job",
         "    %lakeshore COMMAND [arguments]       alone: status",
         "",
         *(f"    {name:<9} {what}" for name, (_, what) in COMMANDS.items()),
@@ -430,6 +546,8 @@ def overview() -> str:
     return "\n".join([summary(), *(inner.format_help() for inner in parsers)])
 
 
+_SOURCE_FLAGS = ("-a", "--arg", "--grid")
+"""The flags whose value is Python source."""
 _DOLLAR = re.compile(r"\$([^\W\d]\w*(?:\.[^\W\d]\w*)*)")
 _OPEN, _CLOSE = "([{", ")]}"
 
@@ -495,16 +613,16 @@ def _split(line: str, *, brackets: bool) -> list[str]:
 
 def _in_source(words: list[str], word: str | None) -> bool:
     """Whether a quote belongs to Python source, not to the line: after the sign of ``-a name='text'``."""
-    if word is None or "=" not in word.removeprefix("--arg="):
+    if word is None or "=" not in word.removeprefix("--arg=").removeprefix("--grid="):
         return False
-    return word.startswith("--arg=") or (bool(words) and words[-1] in ("-a", "--arg"))
+    return word.startswith(("--arg=", "--grid=")) or (bool(words) and words[-1] in _SOURCE_FLAGS)
 
 
 def expand_all(words: list[str], evaluate: Callable[[str], Any]) -> list[str]:
     """Expand each argument; the one after `-a` is Python source."""
     out: list[str] = []
     for word in words:
-        code = word.startswith("--arg=") or (bool(out) and out[-1] in ("-a", "--arg"))
+        code = word.startswith(("--arg=", "--grid=")) or (bool(out) and out[-1] in _SOURCE_FLAGS)
         out.append(expand(word, evaluate, code=code))
     return out
 
@@ -610,8 +728,11 @@ def _is_literal(text: str) -> bool:
 
 _LINE = re.compile(r"^\s*(?:[\w.,\s]+=\s*)?%lakeshore(\s+.*)?$")
 _CELL = re.compile(r"^%%lakeshore(\s+.*)?$")
-_REFS = frozenset({"stream", "logs", "wait", "result", "show", "cancel", "requeue"})
-_QUEUES = frozenset({"submit", "ls", "start", "stop", "status", "workers"})
+_REFS = frozenset(
+    {"notebook", "tag", "stream", "logs", "wait", "result", "table", "show", "cancel", "requeue", "why"}
+)
+_REF_FLAGS = frozenset({"--after", "--after-any"})
+_QUEUES = frozenset({"submit", "ls", "start", "stop", "status", "workers", "pause", "resume", "limit"})
 _IDS = 50
 _HAS_CONTEXTS = hasattr(ipython_completer, "context_matcher")  # from IPython 8.6 on; Colab has 7
 
@@ -675,11 +796,15 @@ def _candidates(words: list[str], word: str, plane: Callable[[], Plane], *, cell
         return list(COMMANDS)
     if command == "worker" and len(words) == 1:
         return ["start", "stop", "status"]
+    if command == "schedules" and len(words) == 1:
+        return list(SCHEDULE_ACTIONS)
     last = words[1] if command == "worker" else command
     try:
-        if last in _QUEUES or words[-1] == "--queue":
+        if command == "schedules":
+            return [schedule.name for schedule in capabilities(plane()).schedules()]
+        if words[-1] == "--queue" or (last in _QUEUES and words[-1] not in _REF_FLAGS):
             return sorted(plane().queues())
-        if last in _REFS:
+        if last in _REFS or words[-1] in _REF_FLAGS:
             return [row["id"] for row in plane().invocations(limit=_IDS)]
     except LakeshoreError:  # the plane is not available, and Tab must not raise
         pass

@@ -6,25 +6,26 @@ frame is counted. No widget and no IPython here, so that a test can poll by hand
 
 from __future__ import annotations
 
+import re
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
+from lakeshore import wire
 from lakeshore.errors import UnknownInvocation
-from lakeshore.notebook.planes import start_worker
-from lakeshore.notebook.reader import BatchReader, Cursor, reader_of
-from lakeshore.notebook.render import group
+from lakeshore.notebook.planes import impatient, start_worker
+from lakeshore.notebook.reader import BatchReader, Cursor, WaitNotes, reader_of
 from lakeshore.notebook.render import panel as job_panel
-from lakeshore.notebook.render.group import GroupState, JobOutput, QueueState
 from lakeshore.notebook.render.images import Figure
-from lakeshore.notebook.render.numbers import as_float, is_number
-from lakeshore.notebook.render.state import Metric, PanelState, Progress
+from lakeshore.notebook.render.queue import QueueState
+from lakeshore.notebook.render.state import PanelState
+from lakeshore.notebook.render.sweep import SweepState, live_parts, sweep_record, sweep_text
 from lakeshore.notebook.render.terminal import Terminal
-from lakeshore.notebook.render.text import RECORD_LINES, RECORD_ROWS, progress_text, record_text, status_line
+from lakeshore.notebook.render.text import RECORD_LINES, RECORD_ROWS, record_text, status_line
 from lakeshore.notebook.render.values import (
-    MAX_FIELDS,
     Shown,
     bundle_figure,
     bundle_text,
@@ -39,10 +40,15 @@ from lakeshore.notebook.render.values import (
     text_figure,
 )
 from lakeshore.planes.contract import Plane
-from lakeshore.planes.health import PRESENT_SECONDS
+from lakeshore.planes.health import PRESENT_SECONDS, limits_of, limits_text, origin_of
+from lakeshore.planes.limits import Limits
 from lakeshore.planes.workers import absence, is_gone
+from lakeshore.queues.notice import text_of_ending
+from lakeshore.queues.numbers import add_numbers, reported_progress, yielded_progress
+from lakeshore.queues.sweep import Sweep
 from lakeshore.states import TERMINAL, State
 from lakeshore.text import timestamp
+from lakeshore.worker import checkpoints
 
 POLL_SECONDS = 0.05
 """The longest time that one poll spends on frames."""
@@ -56,12 +62,10 @@ DISPLAYS_SHOWN, DISPLAY_BYTES = 8, 2 * 1024 * 1024
 """A panel shows the newest displays: at most so many, and so many bytes unless it is one."""
 RECENT = 10
 """Jobs on the page of a queue."""
-VALUES_SHOWN, VALUE_TEXT = 5, 100
-"""Of each job in a fan-out: its last values, and the characters of each."""
 
 _PLAIN_TYPES = frozenset({str, int, float, bool, type(None), dict, list, tuple, bytes})
-_ROW_SHOWN = ("state", "queue", "attempt", "worker_id", "error", "started_at", "finished_at")
-"""The columns that a group shows; the lease changes without being seen."""
+_SLOT = re.compile(r"\.\d+$")
+"""Ends the id of a worker that is one of several in its process."""
 
 
 class JobFeed:
@@ -78,6 +82,10 @@ class JobFeed:
     """
 
     gestures = ("cancel", "requeue", "detach", "freeze")
+    view = "StreamView"
+    """The class of `lakeshore_widgets` that shows it."""
+    pause = 4.0
+    """A panel pauses this many times as long as its last poll took, and draws as seldom."""
 
     def __init__(
         self,
@@ -92,6 +100,7 @@ class JobFeed:
         self._reader = reader_of(plane)
         self.panel = PanelState(id, name)
         self.ended = False
+        self._since = since
         self._values = Cursor(self._reader, id, since)
         self._log = Cursor(self._reader, f"{id}.log")
         self._progress = Cursor(self._reader, f"{id}.progress")
@@ -103,7 +112,11 @@ class JobFeed:
         self._display_ids: set[str] = set()
         self._reports_progress = False
         self._counts: deque[tuple[float, int]] = deque()
+        self._claims = 0
+        self._begun: int | None = None
+        """The attempt that began the values anew; None for the first one."""
         self._workers_at, self._has_worker = 0.0, True
+        self._wait_notes = WaitNotes(plane)
         self._is_job = self._row() is not None
         if not self._is_job:
             self.panel.state = "topic"
@@ -117,6 +130,11 @@ class JobFeed:
     def state(self) -> str:
         """The job's state at the last poll."""
         return self.panel.state
+
+    @property
+    def stays(self) -> bool:
+        """Whether the live view is of use after the end: a failed job can run again."""
+        return self.state == State.FAILED
 
     @property
     def backlog(self) -> bool:
@@ -149,8 +167,10 @@ class JobFeed:
         self.ended = finished
         changed |= self._take_figure()
         self._take_rate()
-        if self.panel.state == State.QUEUED and self.panel.queue is not None and not self._worker_present():
-            notes.append(no_worker_note(self.panel.queue, self.plane))
+        if row is not None and row["state"] == State.QUEUED:
+            notes += self._wait_notes.of(row)
+            if not self._worker_present():
+                notes.append(no_worker_note(row["queue"], self.plane))
         if row is not None and (fault := absence(row, self._clock())):
             if fault == "silent":
                 fault += f"; its lease expired at {timestamp(row['lease_expires_at'])}"
@@ -178,7 +198,7 @@ class JobFeed:
         """Queue the job again from the start; one that has not ended is cancelled first."""
         if self._is_job and self.state not in TERMINAL:
             self.plane.cancel(self.id)
-        self.plane.requeue(self.id)
+        self.plane.requeue(origin_of(self.plane, self.id))
         self._forget_row()
         self.ended, self.panel.following = False, "live"
 
@@ -190,12 +210,20 @@ class JobFeed:
         """Return what a button asks before it acts, or an empty text."""
         return "Cancel and run again?" if gesture == "requeue" and self.state not in TERMINAL else ""
 
+    def parts(self) -> dict[str, Callable[[], Any]]:
+        """Return what makes each part of the live panel, by the attribute of its view."""
+        return {"html": self.html, "figure": self.figure}
+
+    def ended_parts(self) -> dict[str, Callable[[], Any]]:
+        """Return the parts of a panel that has ended: the record."""
+        return {"html": self.record, "figure": str}
+
     def html(self) -> str:
         """Return the live panel."""
         return job_panel.panel_html(self.panel, self._clock())
 
     def figure(self) -> str:
-        """Return the live panel's figure, or an empty text."""
+        """Return the live panel's figure or curve, or an empty text."""
         return job_panel.figure_html(self.panel)
 
     def opening(self) -> str:
@@ -210,6 +238,13 @@ class JobFeed:
         """Return the record as plain text."""
         return record_text(self.panel, self._clock())
 
+    def notice(self, name: str) -> str:
+        """Return how the job `name` has ended, as a notice says it."""
+        panel = self.panel
+        began, ended = panel.started_at, panel.finished_at
+        seconds = None if began is None or ended is None else ended - began
+        return text_of_ending(name, [panel.state], seconds)
+
     def line(self) -> str:
         """Return the job's state as one line of text."""
         return status_line(self.panel, self._clock())
@@ -222,12 +257,17 @@ class JobFeed:
 
     def _take_row(self, row: dict[str, Any]) -> None:
         panel = self.panel
-        if row["attempt"] < panel.attempt:
+        if row["attempt"] < panel.attempt:  # released or requeued: a checkpoint keeps the values before it
             self._restart()
             self._forget_displays()
+            self._values = Cursor(self._reader, self.id, self._since)
         if row["state"] == State.SUCCEEDED and panel.state != State.SUCCEEDED:
             panel.result = result_shown(row["result"])
+        if row["state"] in (State.FAILED, State.CANCELLED) and panel.state != row["state"]:
+            panel.origin = origin_of(self.plane, self.id)
+            panel.has_checkpoint = checkpoints.last_attempt(self.plane, panel.origin) > 0
         panel.queue, panel.state, panel.attempt = row["queue"], row["state"], row["attempt"]
+        self._claims = row["fence"]
         panel.worker = row["worker_id"] if row["state"] != State.QUEUED else None
         panel.submitted_at, panel.not_before = row["submitted_at"], row["not_before"]
         panel.started_at, panel.finished_at = row["started_at"], row["finished_at"]
@@ -240,7 +280,7 @@ class JobFeed:
         panel = self.panel
         panel.frames, panel.rate, panel.progress, panel.figure = 0, 0.0, None, None
         panel.metrics, panel.tail = {}, []
-        self._rich, self._reports_progress = None, False
+        self._rich, self._reports_progress, self._begun = None, False, None
         self._counts.clear()
 
     def _forget_displays(self) -> None:
@@ -266,6 +306,7 @@ class JobFeed:
                 self._restart()
                 attempt = (event.meta or {}).get("attempt")
                 self.panel.attempt = attempt if type(attempt) is int else self.panel.attempt
+                self._begun = self.panel.attempt
         shown = [value if isinstance(value, Shown) else show(value) for value in newest]
         self.panel.tail = [*self.panel.tail, *shown][-RECORD_ROWS:]
         self.panel.gap = self._values.gap
@@ -273,32 +314,15 @@ class JobFeed:
 
     def _take_numbers(self, value: Any) -> None:
         """Take metrics and progress from a dict, and remember the newest rich value for the figure."""
+        if type(value) is wire.Pickled:
+            value = value.numbers or value
         if type(value) is not dict:
             if type(value) not in _PLAIN_TYPES and is_rich(value):
                 self._rich = value
             return
-        used = () if self._reports_progress else self._infer_progress(value)
-        metrics = self.panel.metrics
-        for key, item in value.items():
-            is_metric = type(item) is float or type(item) is int or is_number(item)
-            if not is_metric or type(key) is not str or key in used:
-                continue
-            if key not in metrics:
-                if len(metrics) >= MAX_FIELDS:
-                    continue
-                metrics[key] = Metric(key)
-            metrics[key].add(item)
-
-    def _infer_progress(self, value: dict[Any, Any]) -> tuple[str, ...]:
-        """Take progress from a dict that holds it; return the keys that are no metrics then."""
-        fraction, step, total = value.get("progress"), value.get("step"), value.get("total")
-        if is_number(fraction) and 0 <= fraction <= 1:
-            self.panel.progress = Progress(as_float(fraction), 1.0)
-            return ("progress",)
-        if is_number(step) and is_number(total) and total > 0:
-            self.panel.progress = Progress(as_float(step), as_float(total))
-            return ("total",)
-        return ()
+        progress, key = (None, "") if self._reports_progress else yielded_progress(value)
+        self.panel.progress = progress or self.panel.progress
+        add_numbers(self.panel.metrics, value, None, key)
 
     def _take_log(self, deadline: float) -> bool:
         changed = False
@@ -347,15 +371,8 @@ class JobFeed:
             changed = True
             if event.kind == "attempt":
                 self.panel.progress, self._reports_progress = None, False
-            elif isinstance(event.value, dict):
-                done, total, note = (event.value.get(key) for key in ("done", "total", "note"))
-                if is_number(done):
-                    self._reports_progress = True
-                    self.panel.progress = Progress(
-                        as_float(done),
-                        as_float(total) if is_number(total) else None,
-                        note if isinstance(note, str) else None,
-                    )
+            elif progress := reported_progress(event.value):
+                self.panel.progress, self._reports_progress = progress, True
         return changed
 
     def _take_figure(self) -> bool:
@@ -389,7 +406,9 @@ class JobFeed:
             self._counts.popleft()
         if panel.finished_at and panel.started_at:
             seconds = panel.finished_at - panel.started_at
-            panel.rate = panel.frames / seconds if panel.frames > 1 and seconds > 0 else 0.0
+            # After a checkpoint, the frames are also those of earlier attempts, and the time is not.
+            is_of_attempt = self._since < 0 and (self._claims <= 1 or self._begun == panel.attempt)
+            panel.rate = panel.frames / seconds if is_of_attempt and panel.frames > 1 and seconds > 0 else 0.0
         else:
             seconds, frames = now - self._counts[0][0], panel.frames - self._counts[0][1]
             panel.rate = frames / seconds if seconds >= 0.5 else 0.0
@@ -430,10 +449,12 @@ def no_worker_note(queue: str, plane: Plane) -> str:
 
 
 class GroupFeed:
-    """The panel state of a fan-out. A poll reads the jobs that have not ended, as many as time allows."""
+    """The panel state of a sweep: many jobs, which are read together."""
 
-    gestures = ("cancel", "detach", "freeze")
-    backlog = False
+    gestures = ("cancel", "requeue", "detach", "freeze")
+    view = "SweepView"
+    pause = 50.0
+    stays = True  # its table can be sorted
 
     def __init__(
         self,
@@ -445,54 +466,41 @@ class GroupFeed:
     ) -> None:
         self.plane, self._clock = plane, clock
         self._reader = reader_of(plane)
-        self._rows: dict[str, dict[str, Any] | None] = dict.fromkeys(ids)
-        self._open = list(self._rows)
-        self._missing: set[str] = set()
-        self._feeds: dict[str, JobFeed | None] = {}
-        self.panel = GroupState(name)
+        self._sweep = Sweep(impatient(plane), ids)
+        self._wait_notes = WaitNotes(plane)
+        self.panel = SweepState(name)
         self.ended = not ids
 
     @property
     def id(self) -> str:
         """The first job's id, or ``""``."""
-        return next(iter(self._rows), "")
+        return next(iter(self._sweep.jobs), "")
 
     @property
     def state(self) -> str:
         """``"running"`` while a job has not ended; then ``"failed"`` if one failed, and so on."""
-        states = {row["state"] for row in self._rows.values() if row is not None}
+        states = {job.state for job in self.panel.jobs}
         order = (State.RUNNING, State.QUEUED, State.FAILED, State.CANCELLED, State.SUCCEEDED)
         return next((state for state in order if state in states), State.QUEUED)
 
+    @property
+    def backlog(self) -> bool:
+        """Whether the last poll left something for the next one."""
+        return self._sweep.is_behind
+
     def require(self) -> None:
         """Raise `UnknownInvocation` when one of the jobs does not exist."""
-        if self._missing:
+        missing = [id for id, job in self._sweep.jobs.items() if job.is_complete and job.row is None]
+        if missing:
             raise UnknownInvocation(
-                f"no invocation {min(self._missing)!r} on this plane; `%lakeshore ls` lists what is there"
+                f"no invocation {min(missing)!r} on this plane; `%lakeshore ls` lists what is there"
             )
 
     def poll(self) -> bool:
-        """Read the jobs that have not ended; return whether the panel changes."""
-        deadline = time.monotonic() + POLL_SECONDS
-        changed = False
-        n_read = 0
-        still_open = []
-        for id in self._open:
-            if n_read and time.monotonic() > deadline:
-                break
-            n_read += 1
-            row, before = self._reader.get(id), self._rows[id]
-            if row is None:
-                self._missing.add(id)
-                continue
-            changed |= before is None or any(row[name] != before[name] for name in _ROW_SHOWN)
-            self._rows[id] = row
-            if row["state"] not in TERMINAL:
-                still_open.append(id)
-        self._open = self._open[n_read:] + still_open  # those that were not read are first the next time
-        self.panel.rows = [row for row in self._rows.values() if row is not None]
-        self.ended = not self._open
-        changed |= self._take_names(deadline) | self._take_outputs(deadline)
+        """Read what is new; return whether the panel changes."""
+        changed = self._sweep.poll()
+        self.panel.jobs = [job for job in self._sweep.jobs.values() if job.row is not None]
+        self.ended = not self._sweep.unfinished
         notes = self._notes()
         changed, self.panel.notes = changed or notes != self.panel.notes, notes
         return changed or self.ended
@@ -508,89 +516,84 @@ class GroupFeed:
 
     def cancel(self) -> None:
         """Cancel every job that has not ended."""
-        for id in self._open:
-            self.plane.cancel(id)
+        for job in self._sweep.unfinished:
+            self.plane.cancel(job.id)
+
+    def requeue(self) -> None:
+        """Queue the failed jobs again, and those that made them fail."""
+        failed = [job.id for job in self.panel.jobs if job.state == State.FAILED]
+        for id in dict.fromkeys(origin_of(self.plane, id) for id in failed):
+            self.plane.requeue(id)
+        self._sweep.follow_again(failed)
+        self.ended = False
 
     def question(self, gesture: str) -> str:
         """Return what a button asks before it acts, or an empty text."""
-        return f"Cancel {len(self._open)} jobs?" if gesture == "cancel" and len(self._open) > 1 else ""
-
-    def html(self) -> str:
-        """Return the live panel."""
-        return group.group_html(self.panel, self._clock())
-
-    def figure(self) -> str:
-        """Return an empty text: a group has no figure."""
-        return ""
+        n = len(self._sweep.unfinished)
+        return f"Cancel {n} jobs?" if gesture == "cancel" and n > 1 else ""
 
     def opening(self) -> str:
         """Return one line of HTML for places that show no widget."""
-        return (
-            f'<div class="{job_panel.PANEL}">{len(self._rows)} jobs, the first <code>{self.id}</code></div>'
-        )
+        n = len(self._sweep.jobs)
+        return f'<div class="{job_panel.PANEL}">{n} jobs, the first <code>{self.id}</code></div>'
+
+    def arrange(self, gesture: str) -> None:
+        """Sort the table, or show another page of it."""
+        if gesture.startswith("sort "):
+            self.panel.sort_by(gesture.removeprefix("sort "))
+        else:
+            self.panel.turn(1 if gesture == "next" else -1)
+
+    def parts(self) -> dict[str, Callable[[], Any]]:
+        """Return what makes each part of the live panel, by the attribute of its view."""
+        parts = live_parts(self.panel, self._clock())
+        return {name: partial(getattr, parts, name) for name in parts._fields}
+
+    def ended_parts(self) -> dict[str, Callable[[], Any]]:
+        """Return the parts of a panel that has ended: it can still be sorted."""
+        return self.parts()
 
     def record(self) -> str:
         """Return the static HTML record."""
-        return group.group_record(self.panel, self._clock())
+        return sweep_record(self.panel, self._clock())
 
     def text(self) -> str:
         """Return the record as plain text."""
-        return group.group_text(self.panel, self._clock())
+        return sweep_text(self.panel, self._clock())
+
+    def notice(self, name: str) -> str:
+        """Return how the jobs have ended, as a notice says it; `name` is what they have in common."""
+        jobs = self.panel.jobs
+        rows = [job.row for job in jobs if job.row is not None]
+        ended, began = [row["finished_at"] for row in rows], [row["submitted_at"] for row in rows]
+        seconds = max(ended) - min(began) if rows else None  # they may have been pruned meanwhile
+        return text_of_ending(name, [job.state for job in jobs], seconds)
 
     def line(self) -> str:
         """Return the counts by state as one line of text."""
         return self.text().partition("\n")[0]
 
-    def _take_names(self, deadline: float) -> bool:
-        ids = [row["id"] for row in group.most_urgent(self.panel.rows) if row["id"] not in self.panel.names]
-        for id in ids:
-            if time.monotonic() > deadline and not self.ended:
-                break
-            self.panel.names[id] = call_shown(self.plane.envelope(id))
-        return bool(ids)
-
-    def _take_outputs(self, deadline: float) -> bool:
-        """Poll the shown jobs that have begun; those that had no turn are first the next time."""
-        shown = [row["id"] for row in group.most_urgent(self.panel.rows) if row["started_at"] is not None]
-        self._feeds = {id: feed for id, feed in self._feeds.items() if id in shown}
-        for id in shown:
-            if id not in self._feeds:
-                self._feeds[id] = JobFeed(self.plane, id, clock=self._clock)
-        changed = False
-        for id, feed in list(self._feeds.items()):
-            if feed is None:  # its output is complete
-                continue
-            if time.monotonic() > deadline and not self.ended:
-                break
-            feed.poll()
-            output = _output(feed, self._clock())
-            changed |= output != self.panel.outputs.get(id)
-            self.panel.outputs[id] = output
-            del self._feeds[id]
-            self._feeds[id] = None if feed.ended else feed
-        return changed
-
     def _notes(self) -> list[str]:
         now = self._clock()
-        running = [row for row in self.panel.rows if row["state"] == State.RUNNING]
-        absent = next(((row, fault) for row in running if (fault := absence(row, now))), None)
-        waiting = next((row for row in self.panel.rows if row["state"] == State.QUEUED), None)
+        rows = [job.row for job in self.panel.jobs if job.row is not None]
+        running = [row for row in rows if row["state"] == State.RUNNING]
+        running.sort(key=lambda row: row["lease_expires_at"] or 0.0, reverse=True)
+        last_of_process = {_SLOT.sub("", str(row["worker_id"])): row for row in running}
+        absent = next(
+            ((row, fault) for row in last_of_process.values() if (fault := absence(row, now))), None
+        )
+        waiting = next((row for row in rows if row["state"] == State.QUEUED), None)
+        notes = [] if waiting is None else self._wait_notes.of(waiting)
         queue = (absent[0] if absent else waiting or {}).get("queue")
         if queue is None or (running and not absent):
-            return []
+            return notes
         present = worker_present(self._reader, queue, now)
         if absent:
-            return [_absent_note(absent[0]["worker_id"], absent[1], present)]
-        return [] if present else [no_worker_note(queue, self.plane)]
+            return [*notes, _absent_note(absent[0]["worker_id"], absent[1], present)]
+        return notes if present else [*notes, no_worker_note(queue, self.plane)]
 
 
 Feed = JobFeed | GroupFeed
-
-
-def _output(feed: JobFeed, now: float) -> JobOutput:
-    shown = [*feed.panel.tail[-VALUES_SHOWN:], *([feed.panel.result] if feed.panel.result else [])]
-    values = tuple(clip(" ".join(value.text.split()), VALUE_TEXT) for value in shown)
-    return JobOutput(progress_text(feed.panel, now), values)
 
 
 def queue_state(plane: Plane, name: str, now: float) -> QueueState:
@@ -600,5 +603,7 @@ def queue_state(plane: Plane, name: str, now: float) -> QueueState:
     rows = plane.invocations(name, limit=RECENT)
     names = {row["id"]: call_shown(plane.envelope(row["id"])) for row in rows}
     notes = [] if has_worker else [no_worker_note(name, plane)]
+    if limits := limits_text(limits_of(plane, name).get(name, Limits())):
+        notes.append(f"limits: {limits}")
     workers = [worker for worker in plane.workers(name) if not is_gone(worker)]
     return QueueState(name, counts, rows, workers, notes, names)

@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import contextlib
+import copy
 import math
+import shlex
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeGuard
+
+from IPython.core.error import UsageError
 
 from lakeshore import wire
 from lakeshore.errors import (
@@ -23,17 +28,29 @@ from lakeshore.notebook.planes import start_worker
 from lakeshore.planes.contract import Plane, check_id
 from lakeshore.queues.find import find_ids
 from lakeshore.queues.stream import Stream, Watch, decode
-from lakeshore.text import duration
+from lakeshore.text import duration, first_line
+
+if TYPE_CHECKING:
+    from lakeshore.planes.health import Why
 
 LOOK_SECONDS = 0.2
 """Between two checks of a wait: the longest that Ctrl-C takes."""
 
 
-def resolve(plane: Plane, ref: str, namespace: Mapping[str, Any]) -> list[str]:
+def evaluate(name: str, text: str, namespace: dict[str, Any]) -> Any:
+    """Return the value of ``-a NAME=EXPR``; a `UsageError` has the expression's error."""
+    __tracebackhide__ = True
+    try:
+        return eval(text, namespace)  # noqa: S307 - the user's own expression
+    except Exception as error:
+        raise UsageError(f"-a {name}={text}: {type(error).__name__}: {error}") from error
+
+
+def resolve(plane: Plane, ref: str, namespace: Mapping[str, Any], *, newest: bool = False) -> list[str]:
     """Return the ids that a REF names; `UnknownInvocation` when no job fits, or several.
 
     A REF is a variable of `namespace` that holds an id or a shape of ids, an id, a unique prefix of one, a
-    key or a name.
+    key or a name. With `newest`, it may be the name of several jobs: then a line says which one is meant.
     """
     held = list(ids_in(namespace[ref])) if ref.isidentifier() and ref in namespace else []
     if held and all(plane.get(id) is not None for id in held):
@@ -41,6 +58,9 @@ def resolve(plane: Plane, ref: str, namespace: Mapping[str, Any]) -> list[str]:
     ids = find_ids(plane, ref)
     if len(ids) == 1:
         return ids
+    if ids and newest:
+        sys.stdout.write(f"lakeshore: {len(ids)} jobs are named {ref!r}; this is the newest, {ids[0]}\n")
+        return ids[:1]
     if ids:
         shown = ", ".join(ids[:5]) + (", …" if len(ids) > 5 else "")
         raise UnknownInvocation(f"{ref!r} fits {len(ids)} jobs: {shown}. Write an id.")
@@ -56,15 +76,28 @@ def resolve(plane: Plane, ref: str, namespace: Mapping[str, Any]) -> list[str]:
 
 
 def ids_in(value: object) -> Iterator[str]:
-    """Yield the ids in a value: text, something with an `id`, or a list, tuple or dict of these."""
+    """Yield the ids in a value: text, a job's row or object, a list, tuple or dict of these, or a table."""
+    value = listed(value)
     if isinstance(value, str):
         if _is_id(value):
             yield value
+    elif _is_row(value):
+        yield value["id"]
     elif isinstance(value, (Mapping, list, tuple)):
         for item in value.values() if isinstance(value, Mapping) else value:
             yield from ids_in(item)
     elif not isinstance(value, type) and isinstance(getattr(value, "id", None), str):
         yield from ids_in(getattr(value, "id", None))
+
+
+def listed(value: object) -> object:
+    """Return the ids of a table that `%lakeshore table` made as a list, and any other value as it is."""
+    index: Any = getattr(value, "index", None)
+    return list(index) if getattr(index, "name", None) == "id" else value
+
+
+def _is_row(value: object) -> TypeGuard[Mapping[str, Any]]:
+    return isinstance(value, Mapping) and {"id", "state", "queue"} <= value.keys()
 
 
 def _is_id(text: str) -> bool:
@@ -76,16 +109,17 @@ def _is_id(text: str) -> bool:
 
 
 def map_shape(shape: object, convert: Callable[[Any], Any]) -> Any:
-    """Return lists, tuples and dicts as they are, with each leaf converted."""
-    if isinstance(shape, Mapping):
+    """Return a shape of lists, tuples and dicts with each leaf converted; a job's row is a leaf."""
+    if isinstance(shape, Mapping) and not _is_row(shape):
         return {key: map_shape(item, convert) for key, item in shape.items()}
     if isinstance(shape, (list, tuple)):
-        return type(shape)(map_shape(item, convert) for item in shape)
+        items = [map_shape(item, convert) for item in shape]
+        return tuple(items) if isinstance(shape, tuple) else items
     return convert(shape)
 
 
-def wait(plane: Plane, ids: Sequence[str], *, timeout: float = math.inf, results: bool = True) -> list[Any]:
-    """Wait until all jobs have ended, at most `timeout` seconds; return their results, or None for each.
+def wait(plane: Plane, ids: Sequence[str], *, timeout: float = math.inf) -> list[Any]:
+    """Wait until all jobs have ended, at most `timeout` seconds; return their results.
 
     Raises
     ------
@@ -94,11 +128,16 @@ def wait(plane: Plane, ids: Sequence[str], *, timeout: float = math.inf, results
     WaitTimeout
         After `timeout` seconds.
     """
-    outcomes = outcomes_of(plane, ids, timeout=timeout, results=results)
+    outcomes = outcomes_of(plane, ids, timeout=timeout)
+    raise_failure(outcomes)
+    return outcomes
+
+
+def raise_failure(outcomes: Iterable[Any]) -> None:
+    """Raise the error of the first job without a result, if there is one."""
     for outcome in outcomes:
         if isinstance(outcome, Failure):
             raise outcome.error
-    return outcomes
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,7 +153,7 @@ def outcomes_of(
 ) -> list[Any]:
     """Wait as `wait` does; return the result of each job that succeeded, and a `Failure` for the others."""
     deadline = time.monotonic() + timeout
-    watch = Watch(plane, start_worker)
+    watch = Watch(plane, why)
     outcomes: list[Any] = []
     for id in ids:
         while True:
@@ -127,11 +166,25 @@ def outcomes_of(
             except WaitTimeout:
                 if remaining > LOOK_SECONDS:
                     if (problem := watch.check(id)) is not None:
-                        sys.stderr.write(f"waiting for {id}: it {problem}\n")
+                        sys.stderr.write(f"waiting for {id}: {problem}\n")
                     continue
                 raise _timeout_error(plane, ids, timeout) from None
             break
     return outcomes
+
+
+def fill_shape(shape: object, outcomes: Iterable[Any]) -> Any:
+    """Return `shape` with the result of each job in it, or its error with a message of one line."""
+
+    def value(outcome: Any) -> Any:
+        if not isinstance(outcome, Failure):
+            return outcome
+        error = copy.copy(outcome.error)  # its attribute `traceback` keeps the rest
+        error.args = (first_line(str(outcome.error)),)
+        return error
+
+    values = map(value, outcomes)
+    return map_shape(shape, lambda leaf: next(values) if any(ids_in(leaf)) else leaf)
 
 
 def _timeout_error(plane: Plane, ids: Iterable[str], timeout: float) -> WaitTimeout:
@@ -169,8 +222,23 @@ def _detached(plane: Plane, ids: Sequence[str], on_interrupt: str) -> Detached:
     if any(row["state"] != "queued" for row in rows):
         return Detached.of(*open_ids)
     shown = " ".join(open_ids[:8]) + (" …" if len(open_ids) > 8 else "")
-    run = "still runs once a worker takes it" if len(rows) == 1 else "still run once a worker takes them"
-    return Detached(f"detached: {shown} {run}; {Detached.command} {shown}")
+    run, them = ("still runs", "it") if len(rows) == 1 else ("still run", "them")
+    return Detached(
+        f"detached: {shown} {run} once a worker takes {them}; {Detached.command} {shown} ends {them}"
+    )
+
+
+def why(plane: Plane, row: Mapping[str, Any]) -> Why:
+    """Return why the job of this row has not ended, and the magic that helps."""
+    from lakeshore.planes import health  # it loads SQLite
+
+    return health.why(plane, row, partial(_magic, plane))
+
+
+def _magic(plane: Plane, command: str, argument: str) -> str:
+    if command.startswith("worker start"):
+        return start_worker(plane, argument).strip("`")
+    return f"%lakeshore {command} {shlex.quote(argument)}"
 
 
 def log_lines(plane: Plane, id: str) -> Iterator[str]:

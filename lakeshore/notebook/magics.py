@@ -12,7 +12,8 @@ import shlex
 import sys
 import time
 import traceback
-from typing import Any
+from dataclasses import asdict
+from typing import TYPE_CHECKING, Any
 
 from IPython.core.error import UsageError
 from IPython.core.magic import Magics, line_cell_magic, magics_class, needs_local_scope, no_var_expand
@@ -22,12 +23,18 @@ from lakeshore.notebook import commands, jobs
 from lakeshore.notebook.errors import show_syntax_error
 from lakeshore.notebook.planes import TAB_SECONDS, answers, impatient, named_planes, open_at, plane_at
 from lakeshore.notebook.tables import Count, Record, Table, Text, plain
-from lakeshore.planes.contract import Plane, capabilities
+from lakeshore.planes.base import capabilities
+from lakeshore.planes.contract import Plane
 from lakeshore.planes.default import default_plane, name_of, set_default_plane
+from lakeshore.planes.limits import Limits
 from lakeshore.planes.workers import problem_of
 from lakeshore.queues.find import rows_of
 from lakeshore.states import TERMINAL, State
-from lakeshore.text import age, duration, exact_duration, first_line, plural, timestamp
+from lakeshore.text import age, duration, exact_duration, first_line, nearest, plural, timestamp
+
+if TYPE_CHECKING:
+    from lakeshore.planes.health import Why
+    from lakeshore.queues.sync import SyncQueue
 
 _STATES = tuple(str(state) for state in State)
 FAILURES_SHOWN = 20
@@ -73,8 +80,10 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
         except commands.HelpWanted as text:
             sys.stdout.write(str(text))
             return None
+        if options.notebook is not None:
+            return self._submit_notebook(options)
         if command == "submit":
-            return self._submit(options, f"%%lakeshore {line}", cell or "")
+            return self._submit(options, f"%%lakeshore {line}", "pass" if cell is None else cell)
         names = {**self.shell.user_ns, **(local_ns or {})}
         value = getattr(self, f"_{command}")(options, names)
         return None if self._is_silenced() else value
@@ -98,6 +107,13 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
             if str(error.filename).startswith(("<lakeshore ", "<tokenize>")):
                 show_syntax_error(self.shell, error, header=header, body=body, number=number)
             raise error.with_traceback(None) from None
+
+    def _submit_notebook(self, options: argparse.Namespace) -> None:
+        __tracebackhide__ = True
+        from lakeshore.notebook.submit import submit_notebook
+
+        plane = default_plane() if options.plane is None else plane_at(options.plane)
+        submit_notebook(self.shell, options, options.notebook, plane=plane)
 
     def _cell_number(self, body: str) -> str:
         """Return the cell's execution count; ``7.2`` for the second text that runs under one count."""
@@ -129,8 +145,11 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
         from lakeshore.notebook.render.values import call_shown
 
         plane = impatient(default_plane())
+        search = {name: getattr(options, name) for name in ("before", "tags", "name", "since", "until")}
+        search["args"] = {name: jobs.evaluate(name, text, names) for name, text in options.arg}
+        search = {name: value for name, value in search.items() if value}
         rows = []
-        for row in rows_of(plane, options.queue, state=options.state, limit=options.n):
+        for row in rows_of(plane, options.queue, state=options.state, limit=options.limit, **search):
             start, end = row["started_at"], row["finished_at"]
             took = duration(end - start) if start is not None and end is not None else ""
             rows.append(
@@ -139,15 +158,20 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
                     "name": name_of(plane, row["id"]),
                     "job": call_shown(plane.envelope(row["id"])),
                     "submitted": age(row["submitted_at"]),
+                    "due": _due(plane, row),
                     "took": took,
                     "error": problem_of(row),
                 }
             )
-        columns = ("id", "job", "queue", "state", "attempt", "submitted", "took", "key", "error")
+        due = ["due"] if any(row["due"] for row in rows) else []
+        tags = ["tags"] if any(row.get("tags") for row in rows) else []
+        columns = ("id", "job", "queue", "state", *tags, *due, "attempt", "submitted", "took", "key", "error")
         formats = dict.fromkeys(("job", "error"), lambda value: first_line(plain(value)))
-        return Table(
-            rows, columns, formats, empty="no jobs" + (f" in {options.queue}" if options.queue else "")
-        )
+        formats["tags"] = ", ".join
+        empty = "no jobs" + (f" in {options.queue}" if options.queue else "")
+        if not (rows or plane.queues()):
+            empty = "no jobs yet; %%lakeshore submit QUEUE"
+        return Table(rows, columns, formats, empty=empty)
 
     def _queues(self, options: argparse.Namespace, names: dict[str, Any]) -> Table:
         return _queues(impatient(default_plane()))
@@ -155,6 +179,7 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
     def _show(self, options: argparse.Namespace, names: dict[str, Any]) -> Record:
         plane, id = _find_one(options.ref, names)
         row = plane.get(id) or {}
+        why = jobs.why(plane, row)
         result = row.pop("result", None)
         record = Record(row)
         for name, value in row.items():
@@ -167,13 +192,26 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
             fn = envelope.fn
             record["function"] = fn.get("where") or f"{fn.get('module')}:{fn.get('qualname')}"
             record["transport"] = fn.get("kind")
-            record["options"] = envelope.cfg or None
+            record["arguments"] = envelope.arguments() or None
+            record["options"] = {
+                name: value for name, value in envelope.cfg.items() if name not in ("params", "shown")
+            } or None
             record["source"] = fn.get("source")
+        record["why"] = str(why) if row["state"] == State.QUEUED else None
         record["result_bytes"] = None if result is None else len(result)
         return Record({name: value for name, value in record.items() if value is not None})
 
     def _logs(self, options: argparse.Namespace, names: dict[str, Any]) -> Text:
-        return Text("".join(jobs.log_lines(*_find_one(options.ref, names))))
+        text = "".join(jobs.log_lines(*_find_one(options.ref, names)))
+        return Text(
+            text if options.tail is None else "".join(text.splitlines(keepends=True)[-options.tail :])
+        )
+
+    def _notebook(self, options: argparse.Namespace, names: dict[str, Any]) -> Text:
+        from lakeshore.queues.sync import SyncQueue
+
+        plane, id = _find_one(options.ref, names)
+        return Text(SyncQueue("-", dispatch=plane).notebook(id, options.file, html=options.html))
 
     def _stream(self, options: argparse.Namespace, names: dict[str, Any]) -> Any:
         from lakeshore.notebook.panel import show_jobs
@@ -210,14 +248,16 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
             sys.stdout.write(_failures_text(plane, failures, len(ids)))
         if len(failures) == len(ids):
             raise failures[0].error
-        shape = names.get(options.ref)
-        if len(ids) == 1 and not isinstance(shape, (list, tuple, dict)):
+        shape = jobs.listed(names.get(options.ref))
+        if list(jobs.ids_in(shape)) != ids:  # an id, a key or a name, of one job
             return outcomes[0]
-        for failure in failures:
-            # The value shows one line for each; the attribute `traceback` keeps the rest.
-            failure.error.args = (first_line(str(failure.error)),)
-        remaining = (item.error if isinstance(item, jobs.Failure) else item for item in outcomes)
-        return jobs.map_shape(shape, lambda _: next(remaining))
+        return jobs.fill_shape(shape, outcomes)
+
+    def _table(self, options: argparse.Namespace, names: dict[str, Any]) -> Any:
+        from lakeshore.queues.sweep import table
+
+        plane, ids = _find(options.ref, names)
+        return table(impatient(plane), ids)
 
     def _cancel(self, options: argparse.Namespace, names: dict[str, Any]) -> Table:
         if bool(options.refs) == options.all or options.all != (options.queue is not None):
@@ -228,7 +268,7 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
             rows = (row for state in states for row in rows_of(plane, options.queue, state=state))
             chosen = [(plane, row["id"]) for row in rows]
         else:
-            groups = (_find(ref, names) for ref in options.refs)
+            groups = (_find(ref, names, newest=False) for ref in options.refs)
             chosen = [(impatient(plane), id) for plane, ids in groups for id in ids]
         return Table(
             [{"id": id, "cancelled": plane.cancel(id), "state": _state(plane, id)} for plane, id in chosen],
@@ -237,10 +277,77 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
         )
 
     def _requeue(self, options: argparse.Namespace, names: dict[str, Any]) -> Table:
-        plane, ids = _find(options.ref, names)
+        from lakeshore.planes.health import origin_of
+
+        plane, ids = _find(options.ref, names, newest=False)
         plane = impatient(plane)
-        rows = [{"id": id, "requeued": plane.requeue(id), "state": _state(plane, id)} for id in ids]
+        how = {"resume": True} if options.resume else {}
+        states, requeued, remaining = {id: _state(plane, id) for id in ids}, {}, ids
+        while remaining:
+            refused = []  # those that failed because of another one, which takes them along
+            for id in remaining:
+                try:
+                    requeued[id] = plane.requeue(id, **how) or _state(plane, id) != states[id]
+                except DispatchError:
+                    refused.append(id)
+                    if len(refused) == len(remaining):
+                        if (origin := origin_of(plane, id)) == id:
+                            raise
+                        raise UsageError(f"{id} failed because of {origin}. Requeue that one") from None
+            remaining = refused
+        rows = [{"id": id, "requeued": requeued[id], "state": _state(plane, id)} for id in ids]
         return Table(rows, ("id", "requeued", "state"))
+
+    def _why(self, options: argparse.Namespace, names: dict[str, Any]) -> Why:
+        plane, id = _find_one(options.ref, names)
+        return jobs.why(plane, plane.get(id) or {})
+
+    def _tag(self, options: argparse.Namespace, names: dict[str, Any]) -> Record | Table:
+        plane, ids = _find(options.ref, names, newest=False)
+        tag = capabilities(impatient(plane)).tag
+        rows = [{"id": id, "tags": ", ".join(tag(id, options.tags, options.remove or ()))} for id in ids]
+        return Record(**rows[0]) if len(rows) == 1 else Table(rows, ("id", "tags"))
+
+    def _pause(self, options: argparse.Namespace, names: dict[str, Any]) -> Record:
+        queue = _queue_of(options, names)
+        queue.pause()
+        return _limits(queue)
+
+    def _resume(self, options: argparse.Namespace, names: dict[str, Any]) -> Record:
+        queue = _queue_of(options, names)
+        queue.resume()
+        return _limits(queue)
+
+    def _limit(self, options: argparse.Namespace, names: dict[str, Any]) -> Record:
+        from lakeshore.planes.health import unknown_name
+
+        queue = _queue_of(options, names)
+        limits = {name: getattr(options, name) for name in ("running", "per_minute")}
+        limits = {name: number for name, number in limits.items() if number is not None}
+        if options.none or limits:
+            before = Limits() if options.none else queue.limits().of(options.name)
+            limits = {"running": before.running, "per_minute": before.per_minute, **limits}
+            queue.limit(**limits, name=options.name)
+            if options.name is not None and (note := unknown_name(queue.plane, queue.name, options.name)):
+                sys.stdout.write(f"lakeshore: {note}\n")
+        return _limits(queue)
+
+    def _schedules(self, options: argparse.Namespace, names: dict[str, Any]) -> Table:
+        from lakeshore.queues.sync import SyncQueue
+
+        queue = SyncQueue("-", dispatch=impatient(default_plane()))  # schedules have names of their own
+        if options.action == "run":
+            id = self.shell.user_ns["_lakeshore"] = queue.run_schedule(options.name)
+            return Table(
+                [{"name": options.name, "id": id, "state": _state(queue.plane, id)}], ("name", "id", "state")
+            )
+        if options.action == "pause":
+            queue.pause_schedule(options.name)
+        elif options.action == "resume":
+            queue.resume_schedule(options.name)
+        elif options.action == "remove" and not queue.unschedule(options.name):
+            raise UsageError(f"%lakeshore schedules: there is none named {options.name!r}")
+        return _schedules(queue.plane)
 
     def _prune(self, options: argparse.Namespace, names: dict[str, Any]) -> Count:
         from lakeshore.notebook.surface import can_ask
@@ -280,13 +387,18 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
             if difference := worker.difference(started, **wanted):
                 sys.stdout.write(f"lakeshore: {difference}\n")
             return started
-        stop = options.action == "stop"
-        return worker.table(worker.stop(options.queue) if stop else worker.workers_of(options.queue))
+        workers = (worker.stop if options.action == "stop" else worker.workers_of)(options.queue)
+        return worker.table(workers, options.queue)
 
     def _workers(self, options: argparse.Namespace, names: dict[str, Any]) -> Table:
         from lakeshore.notebook import worker
 
         return worker.table_of_all(impatient(default_plane()), options.queue)
+
+    def _open(self, options: argparse.Namespace, names: dict[str, Any]) -> None:
+        from lakeshore.notebook.page import open_page
+
+        open_page(default_plane())
 
     def _plane(self, options: argparse.Namespace, names: dict[str, Any]) -> Record:
         if options.where is not None:
@@ -335,14 +447,17 @@ class DisplayedPanel:
         pass
 
 
-def _find(ref: str, names: dict[str, Any]) -> tuple[Plane, list[str]]:
-    """Return the ids that a REF names and their plane: the default one, or one that a `--plane` named."""
+def _find(ref: str, names: dict[str, Any], *, newest: bool = True) -> tuple[Plane, list[str]]:
+    """Return the ids that a REF names and their plane: the default one, or one that a `--plane` named.
+
+    Of several jobs with one name it is the newest, but for commands that change jobs.
+    """
     try:
-        return default_plane(), jobs.resolve(impatient(default_plane()), ref, names)
+        return default_plane(), jobs.resolve(impatient(default_plane()), ref, names, newest=newest)
     except UnknownInvocation:
         for plane in named_planes():
             with contextlib.suppress(DispatchError):  # no such job there, or no answer
-                return plane, jobs.resolve(impatient(plane), ref, names)
+                return plane, jobs.resolve(impatient(plane), ref, names, newest=newest)
         raise
 
 
@@ -376,23 +491,89 @@ def _describe(plane: Plane) -> dict[str, Any]:
 
 
 def _queues(plane: Plane) -> Table:
+    from lakeshore.planes.health import limits_of, limits_text
+
+    limits, queues = limits_of(plane), plane.queues()
     rows = [
-        {"queue": queue, **{state: counts.get(state, 0) for state in _STATES}}
-        for queue, counts in plane.queues().items()
+        {
+            "queue": queue,
+            **{state: queues.get(queue, {}).get(state, 0) for state in _STATES},
+            **({"limits": limits_text(limits.get(queue, Limits()))} if limits else {}),
+        }
+        for queue in {**queues, **limits}
     ]
-    return Table(rows, ("queue", *_STATES), empty="no queues yet; %%lakeshore submit QUEUE")
+    columns = ("queue", *_STATES, *(["limits"] if limits else []))
+    return Table(rows, columns, empty="no queues yet; %%lakeshore submit QUEUE")
+
+
+def _queue_of(options: argparse.Namespace, names: dict[str, Any]) -> SyncQueue:
+    """Return the named queue; refuse a job's name, and print a hint where the queue has no jobs."""
+    from lakeshore.queues.sync import SyncQueue
+
+    plane, name = impatient(default_plane()), options.queue
+    if not plane.invocations(name, limit=1):
+        with contextlib.suppress(UnknownInvocation):
+            jobs.resolve(plane, name, names)
+            raise UsageError(
+                f"{name!r} is a job, and this takes a queue. To go on from the job's checkpoint: "
+                f"%lakeshore requeue {name} --resume"
+            )
+        sys.stdout.write(f"lakeshore: queue {name!r} has no jobs yet.{nearest(name, plane.queues())}\n")
+    return SyncQueue(name, dispatch=plane)
+
+
+def _due(plane: Plane, row: dict[str, Any]) -> str:
+    """Return when a queued job may start, or after which other one; empty for at once."""
+    from lakeshore.planes.health import open_needs
+
+    if row["state"] != State.QUEUED:
+        return ""
+    if needs := open_needs(plane, row["id"]):
+        more = f" +{len(needs) - 1}" if len(needs) > 1 else ""
+        return f"after {name_of(plane, needs[0].id) or needs[0].id}{more}"
+    return age(row["not_before"]) if (row["not_before"] or 0.0) > time.time() else ""
+
+
+def _limits(queue: SyncQueue) -> Record:
+    from lakeshore.planes.health import limits_text
+
+    limits = queue.limits()
+    record = Record(queue=queue.name, **asdict(limits))
+    record.shown = {**record, "names": limits_text(Limits(names=limits.names)) or None}
+    return record
+
+
+def _schedules(plane: Plane) -> Table:
+    from lakeshore.notebook.render.values import call_shown
+
+    rows = []
+    for schedule in capabilities(plane).schedules():
+        row = asdict(schedule)
+        row["job"] = call_shown(row.pop("envelope"))
+        row["next"] = (
+            "paused"
+            if schedule.paused
+            else f"{timestamp(schedule.next_at, tz=schedule.tz)} ({age(schedule.next_at)})"
+        )
+        row["last"] = schedule.last_id and _state(plane, schedule.last_id)
+        rows.append(row)
+    columns = ("name", "job", "queue", "cron", "tz", "next", "last", "last_id")
+    return Table(
+        rows, columns, empty="no schedules yet; %%lakeshore submit QUEUE --cron '0 3 * * *' makes one"
+    )
 
 
 def _next_steps(queues: Table, with_worker: set[str], last: object) -> list[str]:
     """Return the commands that help with the queues as they are."""
     if not queues:
         return ["%lakeshore worker start gpu", "%%lakeshore submit gpu, above a cell, runs the cell as a job"]
-    steps = [
-        f"%lakeshore worker start {shlex.quote(row['queue'])} runs its {row['queued']} queued "
-        f"{plural(row['queued'], 'job')}"
-        for row in queues
-        if row["queued"] and row["queue"] not in with_worker
-    ]
+    steps = []
+    for row in queues:
+        is_paused = row.get("limits", "").startswith("paused")
+        if row["queued"] and (is_paused or row["queue"] not in with_worker):
+            command = "resume" if is_paused else "worker start"
+            jobs_shown = f"{row['queued']} queued {plural(row['queued'], 'job')}"
+            steps.append(f"%lakeshore {command} {shlex.quote(row['queue'])} runs its {jobs_shown}")
     if any(row["failed"] for row in queues):
         steps.append("%lakeshore ls --state failed shows what failed, and why")
     if last is not None:

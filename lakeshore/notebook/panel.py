@@ -20,7 +20,7 @@ from lakeshore.errors import Detached, PlaneUnavailable, WaitTimeout
 from lakeshore.locks import Lock
 from lakeshore.notebook.feed import Feed, GroupFeed, JobFeed, queue_state
 from lakeshore.notebook.reader import recover, thread_of
-from lakeshore.notebook.render.group import queue_html, queue_text
+from lakeshore.notebook.render.queue import queue_html, queue_text
 from lakeshore.notebook.surface import (
     UI_THREAD,
     ReplacedSurface,
@@ -39,8 +39,6 @@ LOOK_SECONDS = 0.1
 """Between two checks of `Panel.wait`."""
 CATCH_UP_SECONDS, CATCH_UP_ENDED_SECONDS, CATCH_UP_ALONE_SECONDS = 0.3, 2.0, 60.0
 """How long `show` reads the backlog: of a running job, of an ended one, and without a UI thread."""
-POLL_SHARE = 4.0
-"""A panel pauses this many times as long as its last poll took: a slow plane is polled less often."""
 CONFIRM_SECONDS = 5.0
 """How long the second click may follow that confirms the first."""
 REPEAT_SECONDS = 30.0
@@ -65,8 +63,9 @@ class Panel:
         Its state when it was last read: queued, running, succeeded, failed or cancelled.
     """
 
-    def __init__(self, feed: Feed, surface: Surface) -> None:
+    def __init__(self, feed: Feed, surface: Surface, *, notify: str | None = None) -> None:
         self._feed, self._surface = feed, surface
+        self._notify = notify
         self._gestures: deque[str] = deque()
         """Buttons and methods that the UI thread has to carry out."""
         self._commands: deque[str] = deque()
@@ -77,7 +76,7 @@ class Panel:
         self._polling = False
         self._feed_lock = Lock()
         self._fault: Exception | None = None
-        self._next_poll = self._polled_at = self._drawn_at = 0.0
+        self._next_poll = self._polled_at = self._next_draw = self._drawn_at = 0.0
         self._changed = True
         self._clicked: tuple[str, float] | None = None
         """The button that waits for a second click, and when it had the first."""
@@ -104,7 +103,7 @@ class Panel:
     @property
     def over(self) -> bool:
         """Whether the UI thread has nothing more to do for it."""
-        return self._settled.is_set() and time.monotonic() >= self._repeat_until
+        return self._settled.is_set() and not self._gestures and time.monotonic() >= self._repeat_until
 
     def is_late(self, since: float) -> bool:
         """Return whether it may show less than the plane held at `since`; if so, the next tick reads it."""
@@ -187,12 +186,14 @@ class Panel:
             if self._feed.ended or not self._feed.backlog or time.monotonic() - began > seconds:
                 break
         self._feed.require()
-        if self._feed.ended:
+        if self._feed.ended and self._notify is None:
             self._feed.end("ended")
             self._surface.open_ended(self._feed, self._on_gesture)
             self._settled.set()
             return self
         self._surface.open(self._feed, self._on_gesture)
+        if self._notify is not None:
+            self._surface.notify("")
         if self._surface.live:
             self._drawn_at = time.monotonic()
             UI_THREAD.add(self)
@@ -201,12 +202,12 @@ class Panel:
     def _on_gesture(self, gesture: str) -> None:
         """Let the UI thread carry out what a button or a method asks for; callable from any thread."""
         if self._settled.is_set():
-            if gesture != "requeue":
+            if gesture in ("cancel", "detach", "freeze"):
                 return
-            # Only the record of a failed job has this button: the panel follows its next run.
-            self._repeat_until = 0.0
             self._gestures.append(gesture)
-            self._settled.clear()
+            if gesture == "requeue":  # the panel follows the next run
+                self._repeat_until = 0.0
+                self._settled.clear()
             UI_THREAD.add(self)
             return
         self._gestures.append(gesture)
@@ -219,7 +220,7 @@ class Panel:
         """Update the panel; return the number of messages. Called by the UI thread alone."""
         try:
             if self._settled.is_set():
-                return self._repeat()
+                return self._repeat() + self._rearrange()
             self._carry_out(now)
             if self._settled.is_set():
                 return SETTLING
@@ -252,13 +253,24 @@ class Panel:
             self._forget_click()
             if gesture in ("freeze", "detach"):
                 self._settle("frozen" if gesture == "freeze" else "detached")
+            elif isinstance(self._feed, GroupFeed) and gesture not in self._feed.gestures:
+                self._feed.arrange(gesture)
             elif (question := self._feed.question(gesture)) and not is_confirmed:
                 # The first click may be a slip that ends hours of work.
                 self._clicked = gesture, now
                 self._surface.label(gesture, question)
             else:
                 self._commands.append(gesture)
-            self._changed = True
+            self._changed, self._next_draw = True, 0.0
+
+    def _rearrange(self) -> int:
+        """Sort or turn the table of a sweep that has ended; return the number of messages."""
+        if not self._gestures or not isinstance(self._feed, GroupFeed):
+            return 0
+        while self._gestures:
+            self._feed.arrange(self._gestures.popleft())
+        self._surface.rearrange(self._feed)
+        return SETTLING
 
     def _forget_click(self) -> None:
         if self._clicked is not None:
@@ -280,7 +292,7 @@ class Panel:
             while self._commands:
                 if self._commands[0] == "cancel":
                     self._feed.cancel()
-                elif isinstance(self._feed, JobFeed):
+                else:
                     self._feed.requeue()
                 self._commands.popleft()
             changed = self._feed.poll()
@@ -292,7 +304,7 @@ class Panel:
         finally:
             self._polled_at = now
         n_waiting = 0 if self._thread is None else self._thread.n_waiting
-        self._next_poll = now + POLL_SHARE * (1 + n_waiting) * (time.monotonic() - now)
+        self._next_poll = now + self._feed.pause * (1 + n_waiting) * (time.monotonic() - now)
 
     def _draw(self, now: float) -> int:
         if not self._feed_lock.acquire(blocking=False):
@@ -301,11 +313,17 @@ class Panel:
             if self._fault is not None:
                 raise self._fault
             if self._feed.ended and not self._commands:
+                if self._notify is not None:  # while the view is there
+                    self._surface.notify(self._feed.notice(self._notify))
+                    self._notify = None
+                    return 1
                 self._settle("ended")
                 return SETTLING
-            if not self._changed and now - self._drawn_at < REDRAW_SECONDS:
+            if now < self._next_draw or (not self._changed and now - self._drawn_at < REDRAW_SECONDS):
                 return 0
+            used = time.thread_time()  # a busy cell holds up this thread, which costs nothing
             n_messages = self._surface.update(self._feed)
+            self._next_draw = now + self._feed.pause * (time.thread_time() - used)
             if n_messages or not self._changed:
                 self._changed, self._drawn_at = False, now
             return n_messages
@@ -349,6 +367,7 @@ def show_jobs(
     since: int = -1,
     text: bool = False,
     waits: bool = False,
+    notify: str | None = None,
 ) -> Panel:
     """Show a job or topic, or several jobs as a fan-out: live until they end, then as a static record.
 
@@ -362,6 +381,8 @@ def show_jobs(
         Plain text, no widget.
     waits : bool
         Whether the cell calls `Panel.wait`, without which Colab may show no updates.
+    notify : str, optional
+        Show a notice of the browser, with this name, when all have ended. For where `shows_notices`.
 
     Raises
     ------
@@ -381,7 +402,7 @@ def show_jobs(
     feed = JobFeed(plane, ids[0], name=name, since=since) if one else GroupFeed(plane, ids, name=name)
     place = place or surface(text=text)
     place.waits = waits
-    return Panel(feed, place).show()
+    return Panel(feed, place, notify=notify).show()
 
 
 def show_stream(stream: Any) -> Panel:

@@ -8,7 +8,8 @@ from pathlib import Path
 
 from lakeshore import settings
 from lakeshore.errors import NotSupported, PlaneUnavailable
-from lakeshore.planes.contract import Plane, capabilities
+from lakeshore.planes.base import capabilities
+from lakeshore.planes.contract import Plane
 from lakeshore.planes.default import default_plane, open_plane
 
 LOOK_SECONDS = 3.0

@@ -8,10 +8,11 @@ the plane is a control plane with that route.
 from __future__ import annotations
 
 import contextvars
+import math
 import queue
 import threading
 import time
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator, Iterator, Mapping
 from contextlib import closing
 from dataclasses import dataclass, field
 from typing import Any, Final
@@ -19,8 +20,12 @@ from typing import Any, Final
 from lakeshore import wire
 from lakeshore.errors import LakeshoreError, NotSupported, PlaneUnavailable, WaitTimeout, WireError
 from lakeshore.locks import Lock
+from lakeshore.notebook import jobs
 from lakeshore.notebook.render.values import clip
-from lakeshore.planes.contract import Plane, capabilities
+from lakeshore.planes.base import capabilities
+from lakeshore.planes.contract import Plane
+from lakeshore.planes.default import name_of
+from lakeshore.planes.health import open_needs
 from lakeshore.planes.sqlite import Dispatch
 from lakeshore.text import size
 
@@ -39,6 +44,8 @@ CACHED_BYTES, UNREAD_BYTES = 1024 * 1024, 4 * 1024 * 1024
 """Frames of one journal: already read, but kept for a second panel; and not yet read."""
 NAMES_BYTES: Final = 40_000
 """The names in one request, together."""
+NEEDS_SHOWN: Final = 5
+"""Of the jobs that a queued one waits for."""
 IDLE_SECONDS = 2.0
 """A `PlaneThread` without work ends after so long."""
 
@@ -105,6 +112,33 @@ class Cursor:
         except WireError as error:
             self._assembler = wire.Assembler()
             return f"a frame that cannot be read: {clip(str(error), 200)}"
+
+
+class WaitNotes:
+    """The notes on why a queued job does not start: other jobs, or a pause or limit of its queue."""
+
+    def __init__(self, plane: Plane) -> None:
+        self._plane, self._read_at = plane, -math.inf
+        self._notes: list[str] = []
+
+    def of(self, row: Mapping[str, Any]) -> list[str]:
+        """Return the notes on a queued job, or on the one before it, at most `WORKERS_SECONDS` old."""
+        now = time.monotonic()
+        if now - self._read_at > WORKERS_SECONDS:
+            self._read_at = now
+            self._notes = self._read(row)
+        return self._notes
+
+    def _read(self, row: Mapping[str, Any]) -> list[str]:
+        if needs := open_needs(self._plane, row["id"]):
+            names = [
+                f"{name_of(self._plane, need.id) or need.id} ({need.state})" for need in needs[:NEEDS_SHOWN]
+            ]
+            more = f" and {len(needs) - len(names)} more" if len(needs) > len(names) else ""
+            return [f"waits for {', '.join(names)}{more}"]
+        why = jobs.why(self._plane, row)
+        is_of_queue = why.cause in ("paused", "limit", "rate")
+        return [f"{why.text}; `{why.command}` changes that"] if is_of_queue else []
 
 
 class PlaneThread:

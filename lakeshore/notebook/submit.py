@@ -8,13 +8,14 @@ import ast
 import asyncio
 import contextlib
 import contextvars
+import itertools
 import linecache
 import math
 import sys
 import threading
 import time
 import warnings
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from types import CodeType
 from typing import Any
@@ -29,10 +30,16 @@ from lakeshore.functions.source import signature_of
 from lakeshore.functions.thunk import Thunk, thunk
 from lakeshore.notebook import cell, jobs, source, whole
 from lakeshore.notebook.tables import Table
-from lakeshore.planes.contract import Plane, Submission
+from lakeshore.planes.base import capabilities
+from lakeshore.planes.contract import (
+    Plane,
+    Submission,
+)
 from lakeshore.planes.default import name_of
 from lakeshore.queues.job import submission
-from lakeshore.text import age, nearest, size
+from lakeshore.queues.notice import NotifyWarning, common_name, submit_with_notice
+from lakeshore.queues.sync import SyncQueue
+from lakeshore.text import age, first_line, nearest, size, timestamp
 
 INTERRUPT_SECONDS = 0.2
 """The longest time that Ctrl-C takes to reach awaiting code."""
@@ -74,10 +81,7 @@ def submit(
         The cell's number, for tracebacks.
     """
     __tracebackhide__ = True
-    if options.result and options.wait is None:
-        raise UsageError("-r/--result wants -w/--wait; without it use: %lakeshore result REF")
-    if options.fn and options.cell:
-        raise UsageError("--fn submits one function, --cell the whole cell: give one of them")
+    _check(shell, options, plane)
     flags = shell.compile.flags & _FUTURES
     code = source.read(
         body,
@@ -87,19 +91,71 @@ def submit(
         flags=flags,
     )
     plan = cell.plan(
-        code, shell.user_ns, number=number, name=options.name, fn=options.fn, whole=options.cell, flags=flags
+        code,
+        shell.user_ns,
+        number=number,
+        name=options.name,
+        fn=options.fn,
+        whole=options.cell,
+        result=options.result,
+        flags=flags,
     )
-    if options.arg and plan.shape != "def":
-        raise UsageError(f"-a/--arg is for a cell that ends in a def; this one submits {plan.label}")
+    if (options.arg or options.grid) and plan.shape != "def":
+        flag = "-a/--arg" if options.arg else "--grid"
+        raise UsageError(f"{flag} is for a cell that ends in a def; this one submits {plan.label}")
     lines = code.lines if plan.code is None else code.as_function(plan.name)
     linecache.cache[plan.filename] = (sum(map(len, lines)), None, list(lines), plan.filename)
     shape, calls = _make_calls(shell, plan, options, code, flags)
+    _submit_calls(shell, plan, shape, calls, options, plane)
+
+
+def submit_notebook(shell: Any, options: argparse.Namespace, file: str, *, plane: Plane) -> None:
+    """Submit the run of a whole notebook, or one for each point of a grid."""
+    __tracebackhide__ = True
+    from lakeshore.notebook_jobs.job import Notebook, runs_here, submits_itself
+
+    if options.fn or options.cell:
+        raise UsageError(f"--fn and --cell are for a cell; this submits {file}")
+    if runs_here(file):  # its other cells are worth running, so this is no error
+        sys.stdout.write(f"lakeshore: {submits_itself(file)}\n")
+        return
+    _check(shell, options, plane)
+    notebook = Notebook(file)
+    plan = cell.Plan("def", options.name or notebook.__name__, notebook.__name__, "", ast.Module([], []))
+    shape, calls = _calls_of(notebook, notebook.__name__, shell.user_ns, options)
+    _submit_calls(shell, plan, shape, calls, options, plane)
+
+
+def _check(shell: Any, options: argparse.Namespace, plane: Plane) -> None:
+    """Refuse flags that do not go together, and find the jobs that others name."""
+    if options.result and options.wait is None:
+        raise UsageError("-r/--result wants -w/--wait; without it use: %lakeshore result REF")
+    if options.fn and options.cell:
+        raise UsageError("--fn submits one function, --cell the whole cell: give one of them")
+    _check_schedule(options)
+    for refs in (options.after, options.after_any):
+        refs[:] = [id for ref in refs for id in jobs.resolve(plane, ref, shell.user_ns, newest=True)]
+
+
+def _submit_calls(
+    shell: Any, plan: cell.Plan, shape: Any, calls: list[Call], options: argparse.Namespace, plane: Plane
+) -> None:
+    """Store the calls, show their jobs, and wait for them where the flags say so."""
+    __tracebackhide__ = True
     with _warnings_as_lines():
         if options.dry_run:
             _show_dry_run(plan, calls, options, plane)
             return
+        if options.cron is not None:
+            _schedule(plan, calls, options, plane)
+            return
         items = _submissions(plan, calls, options, plane)
-        ids = plane.submit_many(options.queue, items)
+        has_page = False
+        if options.notify and not options.quiet:
+            from lakeshore.notebook.surface import shows_notices  # as in `_show`
+
+            has_page = shows_notices(text=options.text)
+        ids = submit_with_notice(plane, options.queue, items, options.notify, has_page=has_page)
         for call, id in zip(calls, ids, strict=True):
             call.id = id
         shape = jobs.map_shape(shape, lambda call: call.id)
@@ -107,16 +163,21 @@ def submit(
     if options.quiet and options.wait is None:
         return
     with jobs.interruptible(plane, ids, options.on_interrupt):
-        panel = None if options.quiet else _show(plan, items, ids, options, plane)
+        panel = None if options.quiet else _show(plan, items, ids, options, plane, has_page)
         if options.wait is None:
             return
         started = time.monotonic()
         if panel is not None:
             panel.wait(None if options.wait == math.inf else options.wait)
         remaining = max(0.0, options.wait - (time.monotonic() - started))
-        results = iter(jobs.wait(plane, ids, timeout=remaining, results=bool(options.result)))
-    if options.result:
-        shell.user_ns[options.result] = jobs.map_shape(shape, lambda _: next(results))
+        outcomes = jobs.outcomes_of(plane, ids, timeout=remaining, results=bool(options.result))
+    is_alone = isinstance(shape, str)
+    if options.result and not (is_alone and isinstance(outcomes[0], jobs.Failure)):
+        shell.user_ns[options.result] = jobs.fill_shape(shape, outcomes)
+    if panel is not None and is_alone and isinstance(outcomes[0], jobs.Failure):
+        error = outcomes[0].error
+        error.args = (first_line(str(error), 300),)  # its traceback stands in the panel
+    jobs.raise_failure(outcomes)
 
 
 def _make_calls(
@@ -138,8 +199,11 @@ def _make_calls(
         expression = compile(plan.calls, plan.filename, "eval", flags, dont_inherit=True)
     _run_locally(local, namespace)
     if expression is None:
-        call = _call_of(plan.fn or "", namespace, options)
-        return call, [call]
+        name = plan.fn or ""
+        fn = namespace.get(name)
+        if not callable(fn):
+            raise UsageError(f"{name} is a {type(fn).__name__} and cannot be called: no job")
+        return _calls_of(fn, name, namespace, options)
     calls: list[Call] = []
 
     def collect(fn: Any, /, *args: Any, **kwargs: Any) -> Call:
@@ -191,39 +255,44 @@ def _run_loop(loop: asyncio.AbstractEventLoop, task: asyncio.Task[Any]) -> None:
         loop.close()
 
 
-def _call_of(name: str, namespace: dict[str, Any], options: argparse.Namespace) -> Call:
-    """Return the call of a def, with the arguments that `-a` gives."""
+def _calls_of(
+    fn: Callable[..., Any], name: str, namespace: dict[str, Any], options: argparse.Namespace
+) -> tuple[Any, list[Call]]:
+    """Return the call with the arguments that `-a` gives, or a list with one for each point of `--grid`."""
     __tracebackhide__ = True
-    fn = namespace.get(name)
-    if not callable(fn):
-        raise UsageError(f"{name} is a {type(fn).__name__} and cannot be called: no job")
     parameters = None
     with contextlib.suppress(TypeError, ValueError):  # a callable without a signature
         parameters = signature_of(fn).parameters
     takes_any = parameters is None or any(p.kind is p.VAR_KEYWORD for p in parameters.values())
     kwargs: dict[str, Any] = {}
-    for key, text in options.arg:
+    for key, text in [*options.arg, *options.grid]:
         if key in kwargs:
-            raise UsageError(f"-a {key} is given twice")
+            raise UsageError(f"{key} is given twice")
         if not takes_any and key not in (parameters or ()):
             has = f"it has {', '.join(map(repr, parameters))}" if parameters else "it takes none"
             hint = nearest(key, parameters or ())
             raise UsageError(f"{name}() has no parameter {key!r}; {has}.{hint}".rstrip("."))
-        try:
-            kwargs[key] = eval(text, namespace)  # noqa: S307 - the user's own expression
-        except Exception as error:
-            raise UsageError(f"-a {key}={text}: {type(error).__name__}: {error}") from error
-    return Call(fn, (), kwargs)
+        kwargs[key] = jobs.evaluate(key, text, namespace)
+    if not options.grid:
+        call = Call(fn, (), kwargs)
+        return call, [call]
+    for key, text in options.grid:
+        if isinstance(kwargs[key], str) or not isinstance(kwargs[key], Iterable):
+            raise UsageError(f"--grid {key}={text}: wants a list of values, such as {key}=[0.1, 0.2]")
+    axes = [[(key, value) for value in kwargs[key]] for key, _ in options.grid]
+    calls = [Call(fn, (), {**kwargs, **dict(point)}) for point in itertools.product(*axes)]
+    return calls, calls
 
 
 @contextlib.contextmanager
 def _warnings_as_lines() -> Iterator[None]:
     """Print the warnings of a submit as lines of the cell, without the place in our code that warns."""
     with warnings.catch_warnings():
+        warnings.simplefilter("always", NotifyWarning)  # of each cell, not of the first alone
         show_others = warnings.showwarning
 
         def show(message: Warning | str, category: type[Warning], *place: Any, **more: Any) -> None:
-            if issubclass(category, (LargeCaptureWarning, UndefinedNameWarning)):
+            if issubclass(category, (LargeCaptureWarning, NotifyWarning, UndefinedNameWarning)):
                 sys.stdout.write(f"lakeshore: {message}\n")
             else:
                 show_others(message, category, *place, **more)
@@ -237,7 +306,7 @@ def _thunk(call: Call, plan: cell.Plan, options: argparse.Namespace) -> Thunk:
     try:
         made = thunk(call.fn, *call.args, **call.kwargs)
     except TypeError as error:  # the arguments do not fit
-        fix = " Give arguments with -a NAME=EXPR" if plan.shape == "def" else ""
+        fix = " Give arguments with -a NAME=EXPR" if plan.shape == "def" and not call.kwargs else ""
         raise UsageError(f"{error}{fix}") from error
     return made.with_options(
         retries=options.retries,
@@ -245,6 +314,7 @@ def _thunk(call: Call, plan: cell.Plan, options: argparse.Namespace) -> Thunk:
         name=name,
         log=True,
         capture_limit=options.max_size,
+        tags=options.tags,
     )
 
 
@@ -256,7 +326,7 @@ def _submissions(
     if len(calls) > 1:
         keys = [options.key and f"{options.key}:{n}" for n in range(len(calls))]
     shared: dict[Any, Any] = {}
-    order = {"priority": options.priority, "delay": options.delay}
+    order = {name: getattr(options, name) for name in ("priority", "delay", "after", "after_any")}
     try:
         return [
             submission(_thunk(call, plan, options), plane=plane, key=key, shared=shared, **order)
@@ -266,8 +336,58 @@ def _submissions(
         raise CaptureTooLarge(f"{error} Or allow more: --max-size SIZE, such as 50M.") from None
 
 
+def _check_schedule(options: argparse.Namespace) -> None:
+    """Refuse the flags of a job with `--cron`, and those of a schedule without it."""
+    if options.cron is None:
+        if options.tz or options.missed or options.overlap:
+            raise UsageError("--tz, --missed and --overlap need the times: --cron '0 3 * * *'")
+        return
+    flags = ("out", "result", "wait", "key", "delay", "after", "after_any")
+    given = [f"--{name.replace('_', '-')}" for name in flags if getattr(options, name)]
+    if given:
+        raise UsageError(f"--cron submits jobs later, and takes no {' or '.join(given)}")
+
+
+def _schedule(plan: cell.Plan, calls: list[Call], options: argparse.Namespace, plane: Plane) -> None:
+    """Make a schedule of the cell's call, and print its next time."""
+    if len(calls) > 1:
+        raise UsageError(f"--cron takes one call, and {plan.label} makes {len(calls)}")
+    if plan.shape == "cell" and not options.name:  # with its number as the name, a second run would add one
+        raise UsageError("--cron: a whole cell has no name. Add one, such as --name nightly")
+    queues = {schedule.name: schedule.queue for schedule in capabilities(plane).schedules()}
+    schedule = SyncQueue(options.queue, dispatch=plane).schedule(
+        _thunk(calls[0], plan, options),
+        options.cron,
+        name=options.name,
+        tz=options.tz or "UTC",
+        missed=options.missed or "once",
+        overlap=options.overlap,
+        priority=options.priority,
+        notify=options.notify,
+    )
+    if not options.quiet:
+        if schedule.name in queues:
+            sys.stdout.write(
+                f"lakeshore: replaced the schedule {schedule.name!r} of queue {queues[schedule.name]!r}\n"
+            )
+        sys.stdout.write(
+            f"lakeshore: schedule {schedule.name} submits to {schedule.queue} next at "
+            f"{timestamp(schedule.next_at, tz=schedule.tz)} ({age(schedule.next_at)}); "
+            "%lakeshore schedules lists it\n"
+        )
+        from lakeshore.notebook.feed import no_worker_note, worker_present  # as in `_show`
+
+        if not worker_present(plane, schedule.queue, time.time()):
+            sys.stdout.write(f"lakeshore: {no_worker_note(schedule.queue, plane)}\n")
+
+
 def _show(
-    plan: cell.Plan, items: list[Submission], ids: list[str], options: argparse.Namespace, plane: Plane
+    plan: cell.Plan,
+    items: list[Submission],
+    ids: list[str],
+    options: argparse.Namespace,
+    plane: Plane,
+    has_page: bool,
 ) -> Any:
     """Print the hints, and show the panel of the jobs."""
     # With `--quiet` no renderer is loaded.
@@ -279,13 +399,21 @@ def _show(
         _existing_key(plan, plane, item, id) for item, id in zip(items, ids, strict=True) if id != item.id
     ]
     sys.stdout.write("".join(f"lakeshore: {line}\n" for line in lines if line))
-    name = plan.label if plan.label.startswith(f"{plan.name}(") else f"{plan.name} ({plan.label})"
+    is_named = plan.label.partition("(")[0] == plan.name
+    name = plan.label if is_named else f"{plan.name} ({plan.label})"
     if len(ids) == 1:
         call = call_shown(plane.envelope(ids[0]))
         # The values of the arguments say more than the cell's text. Some are not shown: then the text does.
         if call.startswith(f"{plan.name}(") or (call and ids[0] != items[0].id):
             name = call
-    return show_jobs(plane, ids, name=name, text=options.text, waits=options.wait is not None)
+    return show_jobs(
+        plane,
+        ids,
+        name=name,
+        text=options.text,
+        waits=options.wait is not None,
+        notify=common_name(items) if has_page else None,
+    )
 
 
 def _existing_key(plan: cell.Plan, plane: Plane, item: Submission, id: str) -> str:

@@ -38,6 +38,7 @@ STAND_INS_SECONDS = 0.25
 """Between the stand-ins of all panels: for the stylesheet of each, the browser checks the whole page."""
 CATCH_UP_SECONDS = 1.0
 """How long the end of a cell may wait for the panels."""
+NO_NOTICES = "This page may show no notices. Allow them in the browser's settings, or set LAKESHORE_NOTIFY."
 ENDED_VIEWS = 32
 """The widgets of ended jobs that stay open for a page that was reloaded."""
 
@@ -222,9 +223,15 @@ class Surface:
     def label(self, gesture: str, text: str) -> None:
         """Change the text of a button, ``""`` for its own."""
 
+    def notify(self, text: str) -> None:
+        """Show a notice of the browser, or with an empty text only ask the user to allow notices."""
+
     def settle(self, feed: Feed) -> None:
         """Show the static record for good."""
         publish(record_bundle(feed))
+
+    def rearrange(self, feed: Feed) -> None:
+        """Show the rows of a panel that has ended in another order."""
 
     def open_ended(self, feed: Feed, on_gesture: Callable[[str], None]) -> None:
         """Show a job that has ended for the first time."""
@@ -266,32 +273,34 @@ class ReplacedSurface(Surface):
 
 
 class WidgetSurface(Surface):
-    """A `StreamView`, replaced by the static record at the end.
+    """A view of `lakeshore_widgets`, replaced by the static record at the end.
 
     A front end shows a saved widget whose kernel is gone as "model not found", and nothing else of that
     output. So a second output, the stand-in, holds a recent record, which is saved with the notebook. Its
     stylesheet hides it while the widget is alive, and the message otherwise.
 
     The widget stays open at the end and shows the record, too: after a reload the page has lost the display
-    ids, and the reader sees the widget. That of a failed job stays in its place, for its button "Run again".
+    ids, and the reader sees the widget. That of a failed job stays in its place, for its button "Run again",
+    and that of a sweep, which can be sorted.
     """
 
     live = True
     _stand_ins_at = 0.0
 
-    def __init__(self, make_view: Callable[..., Any]) -> None:
-        self._make_view = make_view
+    def __init__(self, widgets: Any) -> None:
+        self._widgets = widgets
         self._display, self._stand_in = Display(), Display()
         self._view: Any = None
-        self._html_at = self._figure_at = self._stand_in_at = self._opened_at = 0.0
+        self._due: dict[str, float] = {}
+        """When each part may be sent again."""
+        self._stand_in_at = self._opened_at = 0.0
 
     def open(self, feed: Feed, on_gesture: Callable[[str], None]) -> None:
         """Send the widget, with a line of HTML and the text for places that cannot show it."""
         css = STYLE + hiding(self._stand_in.id[:8])
-        view = self._view = self._make_view(feed.html(), css=css, gestures=feed.gestures)
+        view = self._view = getattr(self._widgets, feed.view)(css=css, gestures=feed.gestures)
         view.on_gesture(on_gesture)
-        if figure := feed.figure():
-            view.figure = figure
+        self._send(feed.parts())
         self._display.show({**self._reference(), "text/html": feed.opening(), "text/plain": feed.text()})
         self._stand_in.show({"image/png": BLANK})
         self._opened_at = time.monotonic()
@@ -302,8 +311,8 @@ class WidgetSurface(Surface):
         return {"application/vnd.jupyter.widget-view+json": reference}
 
     def open_ended(self, feed: Feed, on_gesture: Callable[[str], None]) -> None:
-        """Show the record; that of a failed job with its button."""
-        if _can_run_again(feed):
+        """Show the record, or the view where that is of use."""
+        if feed.stays:
             self.open(feed, on_gesture)
             self.settle(feed)
         else:
@@ -315,43 +324,65 @@ class WidgetSurface(Surface):
         if self in _ENDED:  # the job runs again
             _ENDED.remove(self)
             self._view.resume()
-        if now >= self._html_at and (html := feed.html()) != self._view.html:
-            self._view.html = html
-            self._html_at, n_messages = now + len(html) / BYTES_PER_SECOND, n_messages + 1
-        if now >= self._figure_at and (figure := feed.figure()) != self._view.figure:
-            self._view.figure = figure
-            self._figure_at, n_messages = now + len(figure) / BYTES_PER_SECOND, n_messages + 1
+        n_messages += self._send(feed.parts())
         if now >= max(self._stand_in_at, WidgetSurface._stand_ins_at):
-            html = stand_in_html(feed.record(), self._stand_in.id[:8])
-            self._stand_in.replace({"text/html": html, "text/plain": feed.text()})
+            bundle = self._hidden_record(feed)
+            self._stand_in.replace(bundle)
             pause = min(STAND_IN_SECONDS, max(HTML_SECONDS, STAND_IN_SHARE * (now - self._opened_at)))
-            self._stand_in_at = now + max(pause, len(html) / STAND_IN_BYTES)
+            self._stand_in_at = now + max(pause, len(bundle["text/html"]) / STAND_IN_BYTES)
             WidgetSurface._stand_ins_at = now + STAND_INS_SECONDS
             n_messages += 1
         return n_messages
+
+    def _send(self, parts: dict[str, Callable[[], Any]]) -> int:
+        """Send the parts that have changed and are due; return their number."""
+        now, n_sent = time.monotonic(), 0
+        for name, make in parts.items():
+            if now >= self._due.get(name, 0.0) and (part := make()) != getattr(self._view, name):
+                setattr(self._view, name, part)
+                n_sent += 1
+                if isinstance(part, str):
+                    self._due[name] = now + len(part) / BYTES_PER_SECOND
+        return n_sent
 
     def label(self, gesture: str, text: str) -> None:
         """Change the text of a button, ``""`` for its own."""
         self._view.label(gesture, text)
 
+    def notify(self, text: str) -> None:
+        """Let the view do it."""
+        self._view.notify(text, refused=NO_NOTICES)
+
     def settle(self, feed: Feed) -> None:
-        """Replace the display by the record, and show the record in the widget without buttons."""
-        bundle = record_bundle(feed)
-        self._view.html, self._view.figure = bundle["text/html"], ""
-        if _can_run_again(feed):
-            html = stand_in_html(bundle["text/html"], self._stand_in.id[:8])
-            # Where the view cannot be shown, the stand-in says all.
-            self._display.replace({**self._reference(), "text/plain": ""}, last=True)
-            self._stand_in.replace({**bundle, "text/html": html}, last=True)
+        """Replace the display by the record, or leave the view in its place where it is still of use."""
+        self._due.clear()
+        self._send(feed.ended_parts())
+        # Before the display is replaced, which may show the view anew, and with it the notice.
+        if feed.state == State.FAILED:
             self._view.offer_again()
         else:
-            self._display.replace(bundle, last=True)
-            self._stand_in.replace({"image/png": BLANK}, last=True)
             self._view.retire()
+        if feed.stays:
+            # Where the view cannot be shown, the stand-in says all.
+            self._display.replace({**self._reference(), "text/plain": ""}, last=True)
+            self._stand_in.replace(self._hidden_record(feed), last=True)
+        else:
+            self._display.replace(record_bundle(feed), last=True)
+            self._stand_in.replace({"image/png": BLANK}, last=True)
         if self not in _ENDED:
             _ENDED.append(self)
         if len(_ENDED) > ENDED_VIEWS:
             _ENDED.popleft().close()
+
+    def rearrange(self, feed: Feed) -> None:
+        """Show the rows of a panel that has ended in another order."""
+        self._due.clear()
+        self._send(feed.ended_parts())
+        self._stand_in.replace(self._hidden_record(feed), last=True)
+
+    def _hidden_record(self, feed: Feed) -> dict[str, Any]:
+        bundle = record_bundle(feed)
+        return {**bundle, "text/html": stand_in_html(bundle["text/html"], self._stand_in.id[:8])}
 
     def close(self) -> None:
         """Close the widget; the record stays."""
@@ -359,10 +390,6 @@ class WidgetSurface(Surface):
 
 
 _ENDED: deque[WidgetSurface] = deque()
-
-
-def _can_run_again(feed: Feed) -> bool:
-    return feed.state == State.FAILED and "requeue" in feed.gestures
 
 
 def shutdown() -> None:
@@ -385,6 +412,12 @@ def is_colab() -> bool:
     return "google.colab" in sys.modules and not is_runner and output.sink() is None
 
 
+def shows_notices(*, text: bool = False) -> bool:
+    """Whether panels may show notices of the browser: not in the frames of VS Code and Colab."""
+    is_framed = is_colab() or "VSCODE_PID" in os.environ
+    return not is_framed and isinstance(surface(text=text), WidgetSurface)
+
+
 def surface(*, text: bool = False) -> Surface:
     """Return the best surface here: a widget, else HTML, else printed text; with `text` no widget or HTML."""
     shell = get_ipython()
@@ -400,4 +433,4 @@ def surface(*, text: bool = False) -> Surface:
         import lakeshore_widgets
     except ImportError:
         return ReplacedSurface()
-    return WidgetSurface(lakeshore_widgets.StreamView)
+    return WidgetSurface(lakeshore_widgets)

@@ -27,10 +27,11 @@ from lakeshore.locks import Lock
 from lakeshore.notebook.planes import flag
 from lakeshore.notebook.surface import UI_THREAD, Display, surface
 from lakeshore.notebook.tables import Table
-from lakeshore.planes.contract import Plane, capabilities
+from lakeshore.planes.base import capabilities
+from lakeshore.planes.contract import Plane
 from lakeshore.planes.default import default_plane, name_of
 from lakeshore.planes.health import PRESENT_SECONDS
-from lakeshore.planes.workers import is_gone
+from lakeshore.planes.workers import is_gone, none_for
 from lakeshore.queues.sync import SyncQueue
 from lakeshore.text import age, duration, timestamp
 from lakeshore.version import __version__
@@ -212,9 +213,9 @@ class _Process:
         if match is None:
             return
         if match[1] == "start":
-            self.executed, self.current = self.executed + 1, match[2]
+            self.current = match[2]
         elif match[2] == self.current:
-            self.current = None
+            self.executed, self.current = self.executed + 1, None
 
     @property
     def running(self) -> bool:
@@ -243,7 +244,7 @@ class _Process:
 def _environment(plane: Plane) -> dict[str, str]:
     """Return the environment in which the daemon opens this plane."""
     path, environment = capabilities(plane).path, settings.read()
-    if plane is default_plane() and (environment.url or path == environment.database.absolute()):
+    if plane is default_plane() and (environment.url or path == environment.database):
         return dict(os.environ)
     if path is None or path.name != environment.database.name:
         raise DispatchError(
@@ -372,11 +373,13 @@ def difference(
     )
 
 
-def table(workers: Iterable[KernelWorker]) -> Table:
-    """Return workers of this kernel as a table."""
+def table(workers: Iterable[KernelWorker], queue: str | None = None) -> Table:
+    """Return workers of this kernel as a table; `queue` is the one whose workers they are."""
     rows = [_row(worker) for worker in workers]
     columns = [*_COLUMNS, *(["note"] if any(row["note"] for row in rows) else [])]
-    return Table(rows, columns, empty="no worker in this kernel; %lakeshore worker start QUEUE")
+    others = [] if rows else [_row(worker) for worker in workers_of(None) if worker.running]
+    empty = none_for(queue, others) or "no worker in this kernel; %lakeshore worker start QUEUE"
+    return Table(rows, columns, empty=empty)
 
 
 def _row(worker: KernelWorker) -> dict[str, Any]:
@@ -415,7 +418,9 @@ def table_of_all(plane: Plane, queue: str | None) -> Table:
         rows.setdefault(worker, {**here, **_row(worker)})
     columns = ["worker", "queue", "host", "pid", "version", "seen", "running"]
     columns += [name for name in ("error", "note") if any(row.get(name) for row in rows.values())]
-    return Table(rows.values(), columns, empty="no worker is here now; %lakeshore worker start QUEUE")
+    others = [] if rows or queue is None else table_of_all(plane, None)
+    empty = none_for(queue, others) or "no worker is here now; %lakeshore worker start QUEUE"
+    return Table(rows.values(), columns, empty=empty)
 
 
 def _line(worker: KernelWorker | WorkerThread, kind: str, job: str | None) -> str:

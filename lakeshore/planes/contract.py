@@ -8,24 +8,24 @@ to the plane.
 
 from __future__ import annotations
 
+import graphlib
 import math
 import numbers
 import re
-from abc import abstractmethod
-from collections.abc import Iterable, Iterator, Sequence
+import reprlib
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol, cast, runtime_checkable
 
-from lakeshore.errors import DispatchError, PlaneUnavailable
+from lakeshore.errors import DispatchError
+from lakeshore.planes.search import Search
 from lakeshore.states import TERMINAL, State
 
 if TYPE_CHECKING:
-    from lakeshore.planes.health import Finding, Measure
-    from lakeshore.planes.http import HttpDispatch
+    from lakeshore.planes.base import BasePlane
 
 KINDS: tuple[str, ...] = ("fifo", "priority", "filo", "boltzmann")
-"""The orders of claims, which `Store._claim_next` carries out; "priority" is another name of "fifo"."""
+"""The orders of claims, which `Store._next_row` carries out; "priority" is another name of "fifo"."""
 POISON_LOSSES = 3
 """A job that lost its worker this often is not run again."""
 _ID = re.compile("[A-Za-z0-9_-]{1,128}")
@@ -37,8 +37,14 @@ SEQ_LIMIT = 2**62
 """Sequence numbers of frames are below this."""
 RESULT_SUFFIX = ".result"
 """Suffix of the journal that has the bytes of a large result."""
-SIBLINGS = (".log", ".progress", RESULT_SUFFIX)
+CHECKPOINT_SUFFIX = ".checkpoint"
+"""Suffix of the journal that has the newest checkpoint."""
+SIBLINGS = (".log", ".progress", RESULT_SUFFIX, CHECKPOINT_SUFFIX)
 """Suffixes of the journals that belong to an invocation beside its own."""
+MOST_TAGS = 32
+"""The most tags of a job."""
+TAG_BYTES = 64
+"""The most bytes of a tag."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,7 +75,7 @@ class Claimed:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Submission:
-    """One item of `submit_many`: the arguments of `submit`."""
+    """One item of `submit_many`: the arguments of `submit`. It may wait for others of the same call."""
 
     envelope: bytes
     id: str
@@ -77,6 +83,9 @@ class Submission:
     priority: float = 0.0
     parent: str | None = None
     delay: float = 0.0
+    after: tuple[str, ...] = ()
+    after_any: tuple[str, ...] = ()
+    tags: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,6 +96,24 @@ class ClaimSpec:
     kind: str = "fifo"
     temperature: float = 1.0
     lease: float = 30.0
+
+
+class Need(NamedTuple):
+    """A job that another one waits for.
+
+    Attributes
+    ----------
+    id : str
+        The job that must end first.
+    state : str or None
+        Its state; None when it was deleted.
+    any_ending : bool
+        Whether any ending of it will do.
+    """
+
+    id: str
+    state: str | None
+    any_ending: bool
 
 
 class Ending(NamedTuple):
@@ -147,26 +174,60 @@ class Plane(Protocol):
         priority: float = 0.0,
         parent: str | None = None,
         delay: float = 0.0,
+        after: Iterable[str] = (),
+        after_any: Iterable[str] = (),
+        tags: Iterable[str] = (),
     ) -> str:
         """Queue one job; called by producers. Returns its id.
 
         The same `key` in the same queue returns the id that has it, and writes nothing; the same
         id with the same envelope returns that id (a retried call).
 
+        Parameters
+        ----------
+        after : iterable of str
+            Jobs that must succeed first. When one fails or is cancelled, this job fails too.
+        after_any : iterable of str
+            Jobs that must end first, however they end.
+        delay : float
+            Seconds until the job is due; with `after` they begin when the last of those jobs has ended.
+        tags : iterable of str
+            Short texts by which the job is found again, at most 32. Each has at most 64 bytes of UTF-8 and no
+            comma.
+
         Raises
         ------
         DispatchError
             When `id` is taken by another envelope.
+        UnknownInvocation
+            When it is to wait for a job that does not exist.
         """
         job = check_submission(
-            Submission(envelope=envelope, id=id, key=key, priority=priority, parent=parent, delay=delay)
+            Submission(
+                envelope=envelope,
+                id=id,
+                key=key,
+                priority=priority,
+                parent=parent,
+                delay=delay,
+                after=ids_of(after, "after"),
+                after_any=ids_of(after_any, "after_any"),
+                tags=check_tags(tags),
+            )
         )
         return _base(self)._submit(check_name(queue, "queue"), job)
 
     def submit_many(self, queue: str, items: Iterable[Submission]) -> list[str]:
-        """Queue many jobs in one transaction, each as `submit` would; returns their ids in order."""
+        """Queue many jobs in one transaction, each as `submit` would; returns their ids in order.
+
+        Raises
+        ------
+        ValueError
+            Also when they wait for each other in a circle.
+        """
         check_name(queue, "queue")
         jobs = [check_submission(item) for item in items]
+        check_order(jobs)
         return _base(self)._submit_many(queue, jobs) if jobs else []
 
     def claim(
@@ -308,9 +369,12 @@ class Plane(Protocol):
         """End a queued or running job as cancelled; False when it had ended, or does not exist."""
         return _base(self)._cancel(check_id(inv_id))
 
-    def requeue(self, inv_id: str) -> bool:
-        """Queue a failed or cancelled job again, without its earlier errors; False for any other state."""
-        return _base(self)._requeue(check_id(inv_id))
+    def requeue(self, inv_id: str, *, resume: bool = False) -> bool:
+        """Queue a failed or cancelled job again, without its earlier errors; False for any other state.
+
+        It begins anew; with `resume` it goes on from its checkpoint, where it has one.
+        """
+        return _base(self)._requeue(check_id(inv_id), bool(resume))
 
     def get(self, inv_id: str) -> dict[str, Any] | None:
         """Return the row without its envelope, or None."""
@@ -349,14 +413,39 @@ class Plane(Protocol):
         state: str | None = None,
         limit: int = 100,
         before: str | None = None,
+        tags: Iterable[str] = (),
+        name: str | None = None,
+        args: Mapping[str, Any] | None = None,
+        since: float | None = None,
+        until: float | None = None,
     ) -> list[dict[str, Any]]:
-        """List rows, newest first, without envelope and result; `before` is the last id of a page."""
-        return _base(self)._invocations(
-            None if queue is None else check_name(queue, "queue"),
-            None if state is None else check_state(state),
-            check_whole(limit, "limit", 0),
-            None if before is None else check_id(before, "before"),
+        """List the rows that match all that is given, newest first, without envelope and result.
+
+        Parameters
+        ----------
+        before : str, optional
+            The last id of the page before.
+        tags : iterable of str
+            Tags that they have, all of them.
+        name : str, optional
+            The job's name, or its function's.
+        args : mapping, optional
+            Some of the call's arguments by name, with values of the exact type. Calls over 1 MiB are not
+            searched.
+        since, until : float, optional
+            Submitted at this time or later, and before this one; Unix seconds.
+        """
+        search = Search(
+            queue=None if queue is None else check_name(queue, "queue"),
+            state=None if state is None else check_state(state),
+            tags=check_tags(tags),
+            name=None if name is None else check_name(name, "name"),
+            args=_packed(args) if args else {},
+            since=None if since is None else check_number(since, "since"),
+            until=None if until is None else check_number(until, "until"),
         )
+        before = None if before is None else check_id(before, "before")
+        return _base(self)._invocations(search, check_whole(limit, "limit", 0), before)
 
     def workers(self, queue: str | None = None) -> list[dict[str, Any]]:
         """List the workers that asked for jobs: worker_id, queue, host, pid, version, seen_at, running."""
@@ -438,208 +527,15 @@ class Plane(Protocol):
         ...
 
 
-class BasePlane(Plane):
-    """The base of lakeshore's planes.
-
-    The verbs of `Plane` check their arguments and call the method of the same name with an underscore. The
-    other methods are capabilities that only some planes have; the defaults are those of a plane without them.
-    """
-
-    @property
-    def path(self) -> Path | None:
-        """The SQLite file of this plane, if it is one."""
-        return None
-
-    @property
-    def in_memory(self) -> bool:
-        """Whether only this process can use the plane."""
-        return False
-
-    @property
-    def remote(self) -> HttpDispatch | None:
-        """The client of a control plane, which also transfers files and code, and can follow many jobs."""
-        return None
-
-    def checks(self) -> Iterable[Finding]:
-        """Check what this plane depends on, for `lakeshore doctor`."""
-        return ()
-
-    def compact(self) -> None:
-        """Give the disk space of deleted jobs back, where that is much and this process can."""
-
-    def measures(self) -> Iterable[Measure]:
-        """Measure the store, for a server's metrics."""
-        return ()
-
-    def end_many(
-        self,
-        worker_id: str,
-        endings: Sequence[tuple[Claimed, Ending]],
-        *,
-        next: ClaimSpec | None = None,
-        n: int = 1,
-    ) -> Ended:
-        """End several jobs and claim up to `n` others, in one transaction where the plane can.
-
-        Each ends as by `ack`, `nack` or `release`, also where another one is refused. A call may be repeated,
-        as theirs may.
-
-        With `n` above 1 the jobs are claimed together, for a worker that runs one after the other. As soon as
-        one takes longer than a few milliseconds, the worker releases those that it has not begun, and extends
-        the lease of that one by `heartbeat`, which tells the plane that it has begun. Until then, a job
-        is counted as queued, and a lapsed lease counts neither an attempt nor a loss. It can be cancelled.
-        A job whose lease has lapsed is claimed alone.
-
-        This plane ends one after the other, and claims one job at most.
-        """
-        return end_each(self, worker_id, endings, next)
-
-    @abstractmethod
-    def _submit(self, queue: str, job: Submission) -> str: ...
-
-    @abstractmethod
-    def _submit_many(self, queue: str, jobs: list[Submission]) -> list[str]: ...
-
-    @abstractmethod
-    def _claim_many(self, spec: ClaimSpec, worker_id: str, n: int, wait: float) -> list[Claimed]: ...
-
-    @abstractmethod
-    def _heartbeat(self, inv_id: str, worker_id: str, fence: int | None, lease: float) -> None: ...
-
-    @abstractmethod
-    def _ack(
-        self,
-        inv_id: str,
-        worker_id: str,
-        fence: int | None,
-        *,
-        result: bytes | None,
-        frame: bytes | None,
-        next: ClaimSpec | None,
-    ) -> Claimed | None: ...
-
-    @abstractmethod
-    def _nack(
-        self,
-        inv_id: str,
-        worker_id: str,
-        fence: int | None,
-        *,
-        error: str | dict[str, Any],
-        retry: bool,
-        delay: float,
-        frame: bytes | None,
-        next: ClaimSpec | None,
-    ) -> Claimed | None: ...
-
-    @abstractmethod
-    def _release(self, inv_id: str, worker_id: str, fence: int | None) -> None: ...
-
-    @abstractmethod
-    def _cancel(self, inv_id: str) -> bool: ...
-
-    @abstractmethod
-    def _requeue(self, inv_id: str) -> bool: ...
-
-    @abstractmethod
-    def _get(self, inv_id: str) -> dict[str, Any] | None: ...
-
-    @abstractmethod
-    def _envelope(self, inv_id: str) -> bytes | None: ...
-
-    @abstractmethod
-    def _result(self, inv_id: str, timeout: float | None, poll: float | None) -> bytes: ...
-
-    @abstractmethod
-    def _count(self, queue: str, state: str) -> int: ...
-
-    @abstractmethod
-    def _queues(self) -> dict[str, dict[str, int]]: ...
-
-    @abstractmethod
-    def _invocations(
-        self, queue: str | None, state: str | None, limit: int, before: str | None
-    ) -> list[dict[str, Any]]: ...
-
-    @abstractmethod
-    def _workers(self, queue: str | None) -> list[dict[str, Any]]: ...
-
-    @abstractmethod
-    def _journal_append(
-        self,
-        journal: str,
-        seq: int | None,
-        frame: bytes,
-        final: bool,
-        worker_id: str | None,
-        fence: int | None,
-    ) -> int: ...
-
-    @abstractmethod
-    def _journal_extend(
-        self, journal: str, frames: list[bytes], worker_id: str | None, fence: int | None
-    ) -> int: ...
-
-    @abstractmethod
-    def _journal_read(
-        self, journal: str, since: int, timeout: float | None, poll: float | None
-    ) -> Iterator[tuple[int, bytes]]: ...
-
-    @abstractmethod
-    def _journal_trim(self, journal: str, keep_last: int) -> int: ...
-
-    @abstractmethod
-    def _prune(self, older_than: float, states: list[str], limit: int | None) -> int: ...
-
-
-def end_each(
-    plane: Plane, worker_id: str, endings: Sequence[tuple[Claimed, Ending]], next: ClaimSpec | None
-) -> Ended:
-    """End jobs one after the other by `ack`, `nack` and `release`; the last one claims the next job."""
-    claims: list[Claimed | None] = []
-    refused: dict[str, DispatchError] = {}
-    for claimed, ending in endings:
-        claim: dict[str, Any] = {"inv_id": claimed.id, "worker_id": worker_id, "fence": claimed.fence}
-        following = next if claimed is endings[-1][0] else None
-        try:
-            if ending.verb == "ack":
-                claims.append(plane.ack(**claim, result=ending.result, frame=ending.frame, next=following))
-            elif ending.verb == "nack":
-                failure: dict[str, Any] = {
-                    "error": ending.error,
-                    "retry": ending.retry,
-                    "delay": ending.delay,
-                }
-                claims.append(plane.nack(**claim, **failure, frame=ending.frame, next=following))
-            else:
-                plane.release(**claim)
-        except PlaneUnavailable:
-            raise
-        except DispatchError as exc:
-            refused[claimed.id] = exc
-    return Ended([job for job in claims if job is not None], refused)
-
-
 def _base(plane: Plane) -> BasePlane:
     """Return a plane that inherited the verbs of `Plane`; others have verbs of their own."""
     return plane  # type: ignore[return-value]
 
 
-class _ForeignPlane:
-    """Adds the defaults of `BasePlane` to a plane that does not derive from it."""
+def _packed(args: Mapping[str, Any]) -> dict[str, bytes]:
+    from lakeshore import wire  # a submit need not load it here
 
-    def __init__(self, plane: Plane) -> None:
-        self._plane = plane
-
-    def __getattr__(self, name: str) -> Any:
-        if hasattr(self._plane, name):
-            return getattr(self._plane, name)
-        return vars(BasePlane)[name].__get__(self._plane)
-
-
-def capabilities(plane: Plane) -> BasePlane:
-    """Return the plane with every capability of `BasePlane`, although it may not derive from it."""
-    return plane if isinstance(plane, BasePlane) else cast(BasePlane, _ForeignPlane(plane))
+    return {check_name(name, "args"): wire.pack(value, at=name) for name, value in args.items()}
 
 
 def invocation_of(journal: str) -> str:
@@ -653,7 +549,14 @@ def invocation_of(journal: str) -> str:
 def check_id(value: object, what: str = "id") -> str:
     """Return an invocation id that may be stored, or raise `ValueError`."""
     if not isinstance(value, str):
-        raise ValueError(f"{what} {value!r}: wants a str, got {type(value).__name__}")
+        hint = ""
+        if isinstance(value, (list, tuple)):
+            hint = ". Call it for each id"
+        elif isinstance(value, Mapping) and "id" in value:
+            hint = ". Give the row's item 'id'"
+        elif hasattr(type(value), "__envelope__"):
+            hint = ". A call has an id once it is submitted: id = q.submit(call)"
+        raise ValueError(f"{what} {reprlib.repr(value)}: wants a str, got {type(value).__name__}{hint}")
     if _ID.fullmatch(value) is None:
         raise ValueError(f"{what} {value[:140]!r}: wants 1 to 128 of A-Z a-z 0-9 _ -")
     return value
@@ -674,6 +577,8 @@ def check_name(value: object, what: str) -> str:
 
 def check_number(value: object, what: str, *, minimum: float = -math.inf) -> float:
     """Return a finite number of at least `minimum` as float, or raise `ValueError`."""
+    if type(value) is float and minimum <= value < math.inf and value != -math.inf:
+        return value
     if isinstance(value, bool) or not isinstance(value, numbers.Real):  # numpy's scalars are Real
         raise ValueError(f"{what} {value!r}: wants a number, got {type(value).__name__}")
     try:
@@ -714,10 +619,52 @@ def check_submission(item: Submission) -> Submission:
     if item.parent is not None:
         check_id(item.parent, "parent")
     envelope, priority = check_bytes(item.envelope, "envelope"), check_number(item.priority, "priority")
-    delay = check_span(item.delay, "delay")
-    if envelope is item.envelope and priority is item.priority and delay is item.delay:
+    delay, tags = check_span(item.delay, "delay"), item.tags and check_tags(item.tags)
+    if item.id in item.after or item.id in item.after_any:
+        raise ValueError(f"after: job {item.id!r} cannot wait for itself")
+    if envelope is item.envelope and priority is item.priority and delay is item.delay and tags is item.tags:
         return item  # a copy costs more than all the checks
-    return replace(item, envelope=envelope, priority=priority, delay=delay)
+    return replace(item, envelope=envelope, priority=priority, delay=delay, tags=tags)
+
+
+def ids_of(value: Iterable[str], what: str) -> tuple[str, ...]:
+    """Return the ids of jobs to wait for, or raise `ValueError`."""
+    if not value:
+        return ()
+    return tuple(check_id(id, what) for id in ([value] if isinstance(value, str) else value))
+
+
+def check_tags(value: Iterable[str]) -> tuple[str, ...]:
+    """Return tags that a job may have, sorted and each once, or raise `ValueError`."""
+    if not value:
+        return ()
+    tags = sorted({_check_tag(tag) for tag in ([value] if isinstance(value, str) else value)})
+    if len(tags) > MOST_TAGS:
+        raise ValueError(f"tags: wants at most {MOST_TAGS}, got {len(tags)}")
+    return tuple(tags)
+
+
+def _check_tag(value: object) -> str:
+    tag = check_name(value, "tag")
+    if "," in tag or tag != tag.strip() or len(tag.encode()) > TAG_BYTES:
+        raise ValueError(
+            f"tag {tag[:TAG_BYTES]!r}: wants 1 to {TAG_BYTES} bytes of UTF-8 without a comma, and no space "
+            "around them"
+        )
+    return tag
+
+
+def check_order(jobs: list[Submission]) -> None:
+    """Raise `ValueError` when jobs of one call wait for each other in a circle."""
+    graph = {job.id: {*job.after, *job.after_any} for job in jobs if job.after or job.after_any}
+    if graph:
+        try:
+            graphlib.TopologicalSorter(graph).prepare()
+        except graphlib.CycleError as error:
+            circle = " after ".join(map(repr, error.args[1]))
+            raise ValueError(
+                f"after: these jobs wait for each other, so none could begin: {circle}"
+            ) from None
 
 
 def check_claim(spec: ClaimSpec, worker_id: str, n: int, wait: float) -> ClaimSpec:

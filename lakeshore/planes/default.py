@@ -9,7 +9,8 @@ from lakeshore import settings, wire
 from lakeshore.errors import NotSupported, UnpackError
 from lakeshore.install import install_command
 from lakeshore.locks import Lock
-from lakeshore.planes.contract import Plane, capabilities
+from lakeshore.planes.base import capabilities
+from lakeshore.planes.contract import Plane
 from lakeshore.planes.store import Store
 
 _lock = Lock()
@@ -152,5 +153,4 @@ def _envelope(plane: HasEnvelopes, id: str, most: int) -> wire.Envelope | None:
 
 
 def _name(envelope: wire.Envelope | None) -> str | None:
-    name = envelope and (envelope.cfg.get("name") or envelope.fn.get("qualname"))
-    return name if isinstance(name, str) else None
+    return None if envelope is None else envelope.name or None

@@ -1,28 +1,42 @@
-"""The checks that `doctor` runs, and the names of what can be measured of a store.
+"""The checks that `doctor` runs, why a job has not ended, and the names of what can be measured of a store.
 
 A check reads only. A plane's own checks and measures are its methods `checks` and `measures`.
 """
 
 from __future__ import annotations
 
+import contextlib
 import importlib.metadata
+import itertools
 import platform
 import shlex
 import time
 from collections.abc import Callable, Iterator, Mapping
-from typing import Any, Final, Literal, NamedTuple
+from dataclasses import dataclass
+from typing import Any, Final, Literal, NamedTuple, TypeVar
 
-from lakeshore.errors import LakeshoreError, NotSupported, PlaneUnavailable
-from lakeshore.planes.contract import BasePlane, Plane, capabilities, check_name
+from lakeshore import wire
+from lakeshore.errors import LakeshoreError, NotSupported, PlaneUnavailable, WaitTimeout
+from lakeshore.planes.base import BasePlane, capabilities
+from lakeshore.planes.contract import (
+    Need,
+    Plane,
+    check_name,
+)
+from lakeshore.planes.limits import Limits, NameLimits, name_in
 from lakeshore.planes.sqlite.connection import check_sqlite_version
-from lakeshore.planes.workers import is_gone
-from lakeshore.states import State
-from lakeshore.text import duration, plural
+from lakeshore.planes.workers import absence, has_died, is_gone
+from lakeshore.states import TERMINAL, State
+from lakeshore.text import duration, first_line, nearest, plural
 from lakeshore.version import __version__
 
 PRESENT_SECONDS: Final = 30.0
 """A worker that asked for jobs within this time counts as running."""
 CLOCK_SECONDS: Final = 60.0
+_MAX_REPORTS: Final = 20_000
+"""So many of a job's reports of its progress are read for the newest."""
+
+T = TypeVar("T")
 
 Verdict = Literal["ok", "note", "fault"]
 
@@ -133,8 +147,8 @@ def versions() -> Iterator[Finding]:
 def queue_checks(
     plane: Plane, queues: dict[str, dict[str, int]], start_worker: Callable[[str], str]
 ) -> Iterator[Finding]:
-    """Check that each queue with waiting jobs has a worker."""
-    now = time.time()
+    """Check that each queue with waiting jobs has a worker and is not paused."""
+    now, limits = time.time(), limits_of(plane)
     for queue, counts in sorted(queues.items()):
         try:
             check_name(queue, "queue")
@@ -147,7 +161,7 @@ def queue_checks(
             now - worker["seen_at"] <= PRESENT_SECONDS and worker["worker_id"] not in gone
             for worker in workers
         )
-        waiting = counts.get("queued", 0)
+        waiting, is_paused = counts.get("queued", 0), limits.get(queue, Limits()).paused
         running = plane.invocations(queue, state=State.RUNNING) if counts.get("running") else []
         orphans = [row for row in running if row["worker_id"] in gone]
         silent = [
@@ -160,12 +174,15 @@ def queue_checks(
             since = duration(max(silent))
             problems.append(f"{len(silent)} running, but their worker is silent: a lease expired {since} ago")
         # A worker within a job may not have asked for another for long.
-        if waiting and len(silent) + len(orphans) == len(running):
+        if waiting and not is_paused and len(silent) + len(orphans) == len(running):
             seen = max((worker["seen_at"] for worker in workers), default=None)
             last = "never" if seen is None else f"{duration(now - seen)} ago"
             problems.append(f"{waiting} queued; a worker last asked: {last}")
         if problems and not present:
             yield Finding(f"queue {queue}", "fault", "; ".join(problems), start_worker(queue))
+        elif waiting and is_paused:
+            found = f"{waiting} queued, and it is paused"
+            yield Finding(f"queue {queue}", "note", found, shell_command("resume", queue))
         else:
             here = len(workers) - len(gone)
             yield Finding(f"queue {queue}", "ok", f"{waiting} queued, {here} {plural(here, 'worker')}")
@@ -185,6 +202,228 @@ def clock(plane: Plane) -> Iterator[Finding]:
         )
     else:
         yield Finding("clock", "ok", time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime()))
+
+
+# Why one job has not ended
+
+
+@dataclass(frozen=True, slots=True, repr=False)
+class Why:
+    """The one cause for which a job has not ended, or how it has.
+
+    Attributes
+    ----------
+    cause : str
+        ``waits`` (for another job), ``paused``, ``later``, ``retry``, ``limit``, ``rate``, ``no_worker``,
+        ``turn`` (workers are busy with other jobs), ``running``, ``lost`` (its worker is gone), or the state
+        of a job that has ended.
+    text : str
+        The cause as a sentence.
+    command : str
+        The command that helps; empty where there is none.
+    """
+
+    cause: str
+    text: str
+    command: str = ""
+
+    def __str__(self) -> str:
+        return f"{self.text.removesuffix('.')}. Run: {self.command}" if self.command else self.text
+
+    __repr__ = __str__
+
+
+Command = Callable[[str, str], str]
+"""Takes a command of `lakeshore` and its argument, and returns the line that runs it."""
+
+
+def shell_command(command: str, argument: str) -> str:
+    """Return the line of a shell."""
+    return f"lakeshore {command} {shlex.quote(argument)}"
+
+
+def why(plane: Plane, row: Mapping[str, Any], command: Command = shell_command) -> Why:
+    """Return why the job of this row has not ended, and the `command` that helps."""
+    id, state, now = row["id"], row["state"], time.time()
+    if state == State.QUEUED:
+        return next(_of_queued(plane, row, command))
+    if state == State.RUNNING:
+        if not (fault := absence(row, now)):
+            since = duration(now - (row["started_at"] or now))
+            return Why("running", f"it has been running for {since}, on worker {row['worker_id']}")
+        text = f"its worker {row['worker_id']} is {fault}"
+        if fault == "silent":
+            text += f": its lease expired {duration(now - row['lease_expires_at'])} ago"
+        if _is_served(plane, row["queue"]):
+            return Why("lost", f"{text}. Another worker will run it again")
+        return Why("lost", f"{text}, and there is no other", command("worker start --queue", row["queue"]))
+    if state == State.SUCCEEDED:
+        return Why("succeeded", "it has succeeded")
+    who, origin = "it", origin_of(plane, id)
+    if origin != id and (needed := plane.get(origin)) is not None:
+        who, row = f"it needs {origin}, {_name_of(plane, origin)}, which", needed
+    is_cancelled = row["state"] == State.CANCELLED
+    how = "was cancelled" if is_cancelled else f"failed: {first_line(row['error'] or '', 200)}"
+    return Why(str(state), f"{who} {how}", command("requeue", origin))
+
+
+def _of_queued(plane: Plane, row: Mapping[str, Any], command: Command) -> Iterator[Why]:
+    """Yield the causes for which a queued job does not run, the one that holds longest first."""
+    queue, now = row["queue"], time.time()
+    if needs := open_needs(plane, row["id"]):
+        id, state, _ = needs[0]
+        more = f", and {len(needs) - 1} more {plural(len(needs) - 1, 'job')}" if len(needs) > 1 else ""
+        progress = _progress_of(plane, id) if state == State.RUNNING else ""
+        text = f"it waits for {id}, {_name_of(plane, id)}, {state}{progress}{more}"
+        yield Why("waits", text, command("why", id))
+    limits = limits_of(plane, queue).get(queue, Limits())
+    if limits.paused:
+        yield Why("paused", f"queue {queue!r} is paused", command("resume", queue))
+    if (row["not_before"] or 0.0) > now:
+        wait = duration(row["not_before"] - now)
+        if row["error"]:
+            yield Why("retry", f"it is tried again in {wait}, after {first_line(row['error'], 200)}")
+        yield Why("later", f"it is due in {wait}")
+    if (problem := without_worker(plane, queue, command)) is not None:
+        yield problem
+    yield from _of_limits(plane, row, limits, command)
+    if plane.count(queue, State.RUNNING):
+        yield Why("turn", "it waits for its turn: the workers run other jobs")
+    asked = max((worker["seen_at"] for worker in plane.workers(queue)), default=now)
+    yield Why("turn", f"it waits for a worker; the last one asked for jobs {duration(now - asked)} ago")
+
+
+def _of_limits(plane: Plane, row: Mapping[str, Any], limits: Limits, command: Command) -> Iterator[Why]:
+    """Yield the limits of a job's queue and name that make it wait, each with a command that raises it."""
+    queue = row["queue"]
+    scopes: list[tuple[str | None, str, str]] = [(None, "", "")]
+    if limits.names:
+        own = _name_of(plane, row["id"])
+        scopes.append((own, f" of {own!r}", f" --name {shlex.quote(own)}"))
+    for name, of, option in scopes:
+        if (most := limits.of(name).running) is not None and _count_running(plane, queue, name) >= most:
+            text = f"queue {queue!r} runs {most} {plural(most, 'job')}{of} at a time"
+            yield Why("limit", text, command(f"limit --running {most + 1}{option}", queue))
+    for name, of, option in reversed(scopes):
+        if (rate := limits.of(name).per_minute) is not None:
+            text = f"queue {queue!r} starts {rate:g} {plural(rate, 'job')}{of} a minute"
+            yield Why("rate", text, command(f"limit --per-minute {2 * rate:g}{option}", queue))
+
+
+def _count_running(plane: Plane, queue: str, name: str | None) -> int:
+    if name is None:
+        return plane.count(queue, State.RUNNING)
+    return _names_in(plane, queue, State.RUNNING).count(name)
+
+
+def _name_of(plane: Plane, id: str) -> str:
+    """Return a job's name as `planes.default` does, which imports this module through the engines."""
+    return name_in(plane.envelope(id)) or "a payload"
+
+
+def _names_in(plane: Plane, queue: str, state: State | None = None, most: int = 1000) -> list[str]:
+    """Return the names of the newest jobs of a queue."""
+    ids = {row["id"] for row in plane.invocations(queue, state=state, limit=most)}
+    names = []
+    while ids and (rows := capabilities(plane).newest(dict.fromkeys(ids), {}, most=2).rows):
+        names += [name_in(row["envelope"]) for _, row in rows.values() if row]
+        ids -= rows.keys()
+    return names
+
+
+def unknown_name(plane: Plane, queue: str, name: str) -> str:
+    """Return a note where a queue has jobs and none of the newest has this name: it may be mistyped."""
+    names = set(_names_in(plane, queue, most=100))
+    if not names or name in names:
+        return ""
+    return f"none of the newest jobs of {queue!r} has the name {name!r}.{nearest(name, names)}"
+
+
+def _progress_of(plane: Plane, id: str) -> str:
+    """Return how far a running job is, as ``, 45 %``; empty for one that reports no total."""
+    newest = b""
+    with contextlib.suppress(WaitTimeout):  # after the last frame
+        for _, frame in itertools.islice(plane.journal_read(f"{id}.progress", timeout=0), _MAX_REPORTS):
+            newest = frame
+    event = wire.Assembler().feed(newest) if newest else None
+    value = event.value if event is not None and isinstance(event.value, dict) else {}
+    try:
+        return f", {100 * value['done'] / value['total']:.0f} %"
+    except (KeyError, TypeError, ValueError, ZeroDivisionError, OverflowError):
+        return ""
+
+
+def without_worker(plane: Plane, queue: str, command: Command = shell_command) -> Why | None:
+    """Return that no worker takes the jobs of a queue, and the `command` that starts one; else None."""
+    if _is_served(plane, queue):
+        return None
+    text = f"no worker has asked for {queue!r} lately"
+    return Why("no_worker", text, command("worker start --queue", queue))
+
+
+def _is_served(plane: Plane, queue: str) -> bool:
+    """Whether a worker asked for jobs of a queue lately, or runs one."""
+    now = time.time()
+    return any(
+        now - worker["seen_at"] <= PRESENT_SECONDS and not is_gone(worker) for worker in plane.workers(queue)
+    ) or any(
+        (row["lease_expires_at"] or 0.0) > now and not has_died(row["worker_id"])
+        for row in plane.invocations(queue, state=State.RUNNING)
+    )
+
+
+def needs_of(plane: Plane, id: str) -> list[Need]:
+    """Return the jobs that a job waits for, or waited for."""
+    return _or_empty(lambda: capabilities(plane).needs(id), [])
+
+
+def open_needs(plane: Plane, id: str) -> list[Need]:
+    """Return the jobs that a queued job still waits for."""
+    return [
+        need
+        for need in needs_of(plane, id)
+        if need.state not in (None, State.SUCCEEDED) and not (need.any_ending and need.state in TERMINAL)
+    ]
+
+
+def origin_of(plane: Plane, id: str) -> str:
+    """Return the job whose ending made this one fail, maybe through others between; else this one."""
+    while ended := [
+        need.id
+        for need in needs_of(plane, id)
+        if need.state in (State.FAILED, State.CANCELLED) and not need.any_ending
+    ]:
+        id = ended[0]
+    return id
+
+
+def limits_of(plane: Plane, queue: str | None = None) -> dict[str, Limits]:
+    """Return the limits of one queue, or of all that have some."""
+    return _or_empty(lambda: capabilities(plane).limits(queue), {})
+
+
+def limits_text(limits: Limits) -> str:
+    """Write limits for people: ``paused, 2 jobs at a time; fetch: 60 a minute``, or an empty text."""
+    own = ["paused", *_numbers(limits)] if limits.paused else _numbers(limits)
+    of_names = [f"{name}: {', '.join(_numbers(each))}" for name, each in limits.names.items()]
+    return "; ".join([", ".join(own), *of_names] if own else of_names)
+
+
+def _numbers(limits: Limits | NameLimits) -> list[str]:
+    parts = []
+    if limits.running is not None:
+        parts.append(f"{limits.running} {plural(limits.running, 'job')} at a time")
+    if limits.per_minute is not None:
+        parts.append(f"{limits.per_minute:g} a minute")
+    return parts
+
+
+def _or_empty(read: Callable[[], T], empty: T) -> T:
+    """Return what a plane answers, or `empty` for one that is older than the method."""
+    try:
+        return read()
+    except NotSupported:
+        return empty
 
 
 def _version(package: str) -> str | None:

@@ -64,11 +64,14 @@ class Route:
         ``"POST"`` and a path with ``{names}``; each name is one percent-encoded segment.
     extension : bool
         Only servers that send `HEADER` have it.
+    later : bool
+        Servers of the first release lack it, although they send `HEADER`.
     """
 
     method: str
     template: str
     extension: bool = False
+    later: bool = False
 
     def path(self, **names: str) -> str:
         """Return the path for these names.
@@ -87,26 +90,44 @@ class Route:
 _NS = "/v1/namespaces/{ns}"
 SUBMIT: Final = Route("POST", f"{_NS}/producer/submit")
 SUBMIT_MANY: Final = Route("POST", f"{_NS}/producer/submit-many", extension=True)
+SUBMIT_GRAPH: Final = Route("POST", f"{_NS}/producer/submit-graph", extension=True, later=True)
+"""As `SUBMIT_MANY`, for jobs that wait for others or have tags: a server that would ignore that lacks it."""
 AWAIT: Final = Route("POST", f"{_NS}/producer/await")
 STREAM: Final = Route("GET", f"{_NS}/producer/invocations/{{id}}/result/stream")
 GET: Final = Route("GET", f"{_NS}/invocations/{{id}}", extension=True)
 ENVELOPE: Final = Route("GET", f"{_NS}/invocations/{{id}}/envelope", extension=True)
 INVOCATIONS: Final = Route("GET", f"{_NS}/invocations", extension=True)
+SEARCH: Final = Route("POST", f"{_NS}/search", extension=True, later=True)
+"""As `INVOCATIONS`, by tag, name, argument and time."""
+TAG: Final = Route("POST", f"{_NS}/invocations/{{id}}/tags", extension=True, later=True)
+PAGE_CODE: Final = Route("POST", "/page/code", extension=True, later=True)
 QUEUES: Final = Route("GET", f"{_NS}/queues", extension=True)
 COUNT: Final = Route("GET", f"{_NS}/queues/{{queue}}/count", extension=True)
 WORKERS: Final = Route("GET", f"{_NS}/workers", extension=True)
 CANCEL: Final = Route("POST", f"{_NS}/invocations/{{id}}/cancel", extension=True)
 REQUEUE: Final = Route("POST", f"{_NS}/invocations/{{id}}/requeue", extension=True)
+RESUME: Final = Route("POST", f"{_NS}/invocations/{{id}}/resume", extension=True, later=True)
+NEEDS: Final = Route("GET", f"{_NS}/invocations/{{id}}/needs", extension=True, later=True)
+LIMITS: Final = Route("GET", f"{_NS}/limits", extension=True, later=True)
+SET_LIMITS: Final = Route("POST", f"{_NS}/limits/set", extension=True, later=True)
+SET_NAME_LIMITS: Final = Route("POST", f"{_NS}/limits/names/set", extension=True, later=True)
+SCHEDULES: Final = Route("GET", f"{_NS}/schedules", extension=True, later=True)
+SET_SCHEDULE: Final = Route("POST", f"{_NS}/schedules/set", extension=True, later=True)
+REMOVE_SCHEDULE: Final = Route("POST", f"{_NS}/schedules/remove", extension=True, later=True)
 PRUNE: Final = Route("POST", f"{_NS}/prune", extension=True)
 TRIM: Final = Route("POST", f"{_NS}/journals/{{id}}/trim", extension=True)
 LOOK: Final = Route("POST", f"{_NS}/journals/read", extension=True)
+NEWEST: Final = Route("POST", f"{_NS}/journals/newest", extension=True, later=True)
 POLL: Final = Route("POST", "/v1/daemon/poll")
 ACK: Final = Route("POST", "/v1/daemon/ack")
 CHUNK: Final = Route("POST", "/v1/daemon/result-chunk")
 HEARTBEAT: Final = Route("POST", "/v1/daemon/heartbeat", extension=True)
 RELEASE: Final = Route("POST", "/v1/daemon/release", extension=True)
 END_MANY: Final = Route("POST", "/v1/daemon/end-many", extension=True)
-GUARDED: Final = (ACK, CHUNK, HEARTBEAT, RELEASE)
+CHECKPOINT: Final = Route("POST", "/v1/daemon/checkpoint", extension=True, later=True)
+CHECKPOINT_CHUNK: Final = Route("POST", "/v1/daemon/checkpoint-chunk", extension=True, later=True)
+"""As `CHUNK`, for the frames of a checkpoint: older servers would take their journal for a topic."""
+GUARDED: Final = (ACK, CHUNK, HEARTBEAT, RELEASE, CHECKPOINT, CHECKPOINT_CHUNK)
 """Routes that want the caller's claim; 409 and 404 mean that it is lost."""
 
 
@@ -175,6 +196,12 @@ def submit_body(queue: str, item: Submission) -> dict[str, Any]:
         body["parent_invocation_id"] = item.parent
     if item.delay:
         body["delay"] = item.delay
+    if item.after:
+        body["after"] = item.after
+    if item.after_any:
+        body["after_any"] = item.after_any
+    if item.tags:
+        body["tags"] = item.tags
     return body
 
 
@@ -202,7 +229,7 @@ def _shown(envelope: bytes) -> tuple[str, dict[str, Any]]:
     except (ValueError, TypeError, RecursionError, msgpack.exceptions.UnpackException, UnpackError):
         return "payload", {}  # a plain payload, for a program that claims by hand
     code = read.cfg.get("code")
-    return str(read.cfg.get("name") or read.fn.get("qualname") or ""), code if isinstance(code, dict) else {}
+    return read.name, code if isinstance(code, dict) else {}
 
 
 def outcome_body(row: Mapping[str, Any] | None) -> dict[str, Any]:

@@ -11,7 +11,7 @@ import subprocess
 import sys
 import time
 import zlib
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any, Final
 
@@ -101,6 +101,12 @@ def is_gone(worker: Mapping[str, Any]) -> bool:
             if inspect(worker["pid"])[1] > worker["seen_at"] + CLOCK_SLACK:
                 return True  # the pid is another process's by now
     return not worker["running"] and time.time() - worker["seen_at"] > SILENT_SECONDS
+
+
+def none_for(queue: str | None, workers: Iterable[Mapping[str, Any]]) -> str | None:
+    """Return that a queue has no worker, and which queues have one; None where there is no queue or none."""
+    queues = ", ".join(repr(name) for name in sorted({worker["queue"] for worker in workers}))
+    return f"no worker for {queue!r}; there is one for {queues}" if queue and queues else None
 
 
 def exists(pid: int) -> bool:

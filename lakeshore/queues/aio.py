@@ -11,20 +11,32 @@ import contextlib
 import math
 import os
 import time
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Iterator
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
 from functools import cache, partial
 from pathlib import Path
-from typing import Any, Final, Never, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Never, ParamSpec, TypeVar
 
 from lakeshore.errors import Detached, InvocationCancelled, InvocationFailed, WaitTimeout
-from lakeshore.planes.contract import Claimed, Plane, capabilities, check_id
+from lakeshore.planes.base import capabilities
+from lakeshore.planes.contract import (
+    Claimed,
+    Plane,
+    check_id,
+)
+from lakeshore.planes.limits import Limits
+from lakeshore.planes.schedules import Schedule
 from lakeshore.queues import stream
 from lakeshore.queues.job import MISSING, Job, load
+from lakeshore.queues.notice import Notify
 from lakeshore.queues.stream import Stream, Topic, decode
 from lakeshore.queues.sync import SyncQueue
+from lakeshore.queues.why import Why
 from lakeshore.states import State
 from lakeshore.wire import Event, LargeResult, unpack
+
+if TYPE_CHECKING:
+    import pandas
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -87,18 +99,29 @@ class Queue:
         priority: float = 0.0,
         delay: float = 0.0,
         parent: str | None = None,
+        after: str | Iterable[str] = (),
+        after_any: str | Iterable[str] = (),
+        tags: str | Iterable[str] = (),
+        notify: Notify = False,
     ) -> str:
         """Queue one job for good and return its id; see `SyncQueue.submit`."""
         submit = partial(self.sync.submit, payload, *more, envelope=envelope, id=id, key=key)
+        submit = partial(submit, after=after, after_any=after_any, tags=tags, notify=notify)
         return await _in_thread(submit, priority=priority, delay=delay, parent=parent)
 
     async def submit_many(
-        self, payloads: Iterable[Any], *, priority: float = 0.0, delay: float = 0.0, parent: str | None = None
+        self,
+        payloads: Iterable[Any],
+        *,
+        priority: float = 0.0,
+        delay: float = 0.0,
+        parent: str | None = None,
+        tags: str | Iterable[str] = (),
+        notify: Notify = False,
     ) -> list[str]:
-        """Queue many jobs in one transaction and return their ids in order."""
-        return await _in_thread(
-            self.sync.submit_many, list(payloads), priority=priority, delay=delay, parent=parent
-        )
+        """Queue many jobs in one transaction and return their ids in order; see `SyncQueue.submit_many`."""
+        submit = partial(self.sync.submit_many, list(payloads), priority=priority, delay=delay)
+        return await _in_thread(submit, parent=parent, tags=tags, notify=notify)
 
     async def call(self, payload: Any, timeout: float | None = None) -> Any:
         """Submit and wait for the result; the default `timeout` waits for ever."""
@@ -141,6 +164,10 @@ class Queue:
         journal = f"{check_id(id)}.log"
         return AsyncStream(self.plane, id, since=since, timeout=timeout, journal=journal, raises=False)
 
+    async def notebook(self, id: str, file: str | os.PathLike[str], *, html: bool = False) -> Path:
+        """Save the executed notebook of a `notebook_job`; see `SyncQueue.notebook`."""
+        return await _in_thread(self.sync.notebook, id, file, html=html)
+
     async def status(self, id: str) -> dict[str, Any] | None:
         """Return a job's row as a dict, or None."""
         return await _in_thread(self.sync.status, id)
@@ -149,19 +176,73 @@ class Queue:
         """Cancel a queued or running job; False when it had ended, or does not exist."""
         return await _in_thread(self.sync.cancel, id)
 
-    async def requeue(self, id: str) -> bool:
-        """Queue a failed or cancelled job again; False for any other state."""
-        return await _in_thread(self.sync.requeue, id)
+    async def requeue(self, id: str, *, resume: bool = False) -> bool:
+        """Queue a failed or cancelled job again; see `SyncQueue.requeue`."""
+        return await _in_thread(self.sync.requeue, id, resume=resume)
+
+    async def tag(self, id: str, *tags: str, remove: str | Iterable[str] = ()) -> list[str]:
+        """Add tags to a job, and remove others; see `SyncQueue.tag`."""
+        return await _in_thread(self.sync.tag, id, *tags, remove=remove)
+
+    async def table(self, ids: str | Iterable[str | Mapping[str, Any]]) -> pandas.DataFrame:
+        """Return jobs as a pandas table; see `SyncQueue.table`."""
+        return await _in_thread(self.sync.table, ids)
+
+    async def why(self, id: str) -> Why:
+        """Return why a job does not run, or how it has ended; see `SyncQueue.why`."""
+        return await _in_thread(self.sync.why, id)
+
+    async def limits(self) -> Limits:
+        """Return the limits of this queue."""
+        return await _in_thread(self.sync.limits)
+
+    async def limit(
+        self, *, running: int | None = None, per_minute: float | None = None, name: str | None = None
+    ) -> None:
+        """Limit this queue, for all workers of its store; see `SyncQueue.limit`."""
+        await _in_thread(self.sync.limit, running=running, per_minute=per_minute, name=name)
+
+    async def pause(self) -> None:
+        """Start no job of this queue until `resume`."""
+        await _in_thread(self.sync.pause)
+
+    async def resume(self) -> None:
+        """Start jobs again after `pause`."""
+        await _in_thread(self.sync.resume)
+
+    async def schedule(self, payload: Any, cron: str, **options: Any) -> Schedule:
+        """Submit a job at each time of a cron expression; see `SyncQueue.schedule`."""
+        return await _in_thread(self.sync.schedule, payload, cron, **options)
+
+    async def schedules(self) -> list[Schedule]:
+        """Return the schedules of this queue, by name."""
+        return await _in_thread(self.sync.schedules)
+
+    async def run_schedule(self, name: str) -> str:
+        """Submit a schedule's job now, beside its times; returns the job's id."""
+        return await _in_thread(self.sync.run_schedule, name)
+
+    async def pause_schedule(self, name: str) -> None:
+        """Submit no job of a schedule until `resume_schedule`."""
+        await _in_thread(self.sync.pause_schedule, name)
+
+    async def resume_schedule(self, name: str) -> None:
+        """Submit the jobs of a schedule again, from its next time on."""
+        await _in_thread(self.sync.resume_schedule, name)
+
+    async def unschedule(self, name: str) -> bool:
+        """Remove a schedule, and keep its jobs; False when there is none of this name."""
+        return await _in_thread(self.sync.unschedule, name)
 
     async def count(self, state: str = State.QUEUED) -> int:
         """Count this queue's jobs in one state."""
         return await _in_thread(self.sync.count, state)
 
     async def invocations(
-        self, *, state: str | None = None, limit: int = 100, before: str | None = None
+        self, *, state: str | None = None, limit: int = 100, before: str | None = None, **search: Any
     ) -> list[dict[str, Any]]:
-        """List this queue's jobs, newest first."""
-        return await _in_thread(self.sync.invocations, state=state, limit=limit, before=before)
+        """List this queue's jobs, newest first; see `SyncQueue.invocations`."""
+        return await _in_thread(self.sync.invocations, state=state, limit=limit, before=before, **search)
 
     async def workers(self) -> list[dict[str, Any]]:
         """List the workers that asked this queue for jobs, latest first."""

@@ -9,7 +9,8 @@ from itertools import islice
 from typing import Any, Final
 
 from lakeshore.errors import NotSupported, UnknownInvocation
-from lakeshore.planes.contract import Plane, capabilities
+from lakeshore.planes.base import BasePlane
+from lakeshore.planes.contract import Plane
 from lakeshore.planes.default import name_of
 
 MAX_ROWS: Final = 10_000
@@ -21,16 +22,21 @@ _PAGE: Final = 500
 
 
 def rows_of(
-    plane: Plane, queue: str | None = None, *, state: str | Iterable[str] | None = None, limit: int = MAX_ROWS
+    plane: Plane,
+    queue: str | None = None,
+    *,
+    state: str | Iterable[str] | None = None,
+    limit: int = MAX_ROWS,
+    before: str | None = None,
+    **search: Any,
 ) -> Iterator[dict[str, Any]]:
-    """Yield rows in one or several states, newest first, up to `limit`."""
+    """Yield rows in one or several states, newest first, up to `limit`; `search` as `Plane.invocations`."""
     if state is not None and not isinstance(state, str):
-        pages = [rows_of(plane, queue, state=one, limit=limit) for one in state]
+        pages = [rows_of(plane, queue, state=one, limit=limit, before=before, **search) for one in state]
         yield from islice(heapq.merge(*pages, key=lambda row: -row["submitted_at"]), limit)
         return
-    before: str | None = None
     while limit > 0:
-        rows = plane.invocations(queue, state=state, limit=min(_PAGE, limit), before=before)
+        rows = plane.invocations(queue, state=state, limit=min(_PAGE, limit), before=before, **search)
         yield from rows
         if len(rows) < min(_PAGE, limit):
             return
@@ -61,5 +67,16 @@ def find_ids(plane: Plane, ref: str) -> list[str]:
         examples = ", ".join(ids[:3]) + (", …" if len(ids) > 3 else "")
         raise UnknownInvocation(f"{ref!r} is the beginning of {len(ids)} ids ({examples}). Give more of it.")
     ids = ids or [row["id"] for row in rows if row.get("key") == ref]
-    most = _MAX_NAMES if capabilities(plane).path is not None else _MAX_REMOTE_NAMES
-    return ids or [row["id"] for row in rows[:most] if name_of(plane, row["id"]) == ref]
+    return ids or _named(plane, ref, rows)
+
+
+def _named(plane: Plane, name: str, rows: list[dict[str, Any]]) -> list[str]:
+    """Return the ids of the newest jobs with this name."""
+    if not isinstance(plane, BasePlane):
+        return [row["id"] for row in rows[:_MAX_NAMES] if name_of(plane, row["id"]) == name]
+    try:
+        return [row["id"] for row in plane.invocations(name=name, limit=_MAX_NAMES)]
+    except ValueError:  # it can be no name
+        return []
+    except NotSupported:  # an older control plane
+        return [row["id"] for row in rows[:_MAX_REMOTE_NAMES] if name_of(plane, row["id"]) == name]

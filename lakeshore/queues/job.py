@@ -7,14 +7,15 @@ import inspect
 import reprlib
 import threading
 import traceback
-from collections.abc import Iterator
+import warnings
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 from lakeshore import settings, wire
 from lakeshore.context import active_context
 from lakeshore.errors import ClaimLost, LakeshoreError, PackError, UnpackError
-from lakeshore.planes.contract import Claimed, Plane, Submission
-from lakeshore.queues.ids import new_id
+from lakeshore.ids import new_id
+from lakeshore.planes.contract import Claimed, Plane, Submission, check_tags, ids_of
 
 
 class Job:
@@ -132,9 +133,14 @@ def submission(
     priority: float = 0.0,
     parent: str | None = None,
     delay: float = 0.0,
+    after: str | Iterable[str] = (),
+    after_any: str | Iterable[str] = (),
+    tags: str | Iterable[str] = (),
     shared: dict[Any, Any] | None = None,
 ) -> Submission:
     """Build what `Plane.submit` stores, within the payload limit; `shared` is one dict for a batch.
+
+    The job also waits for those that its call names, by `Thunk.after` or by `result_of` in its arguments.
 
     Raises
     ------
@@ -151,12 +157,13 @@ def submission(
         )
     if (payload is MISSING) == (envelope is None):
         raise TypeError("submit: wants either a payload or envelope=, not both and not neither")
+    is_call = hasattr(type(payload), "__envelope__")  # such as `lakeshore.Thunk`
     if id is None:
-        id = new_id()
+        id = (payload.id if is_call else None) or new_id()
     if parent is None and (context := active_context()) is not None:
         parent = context.invocation_id
     if envelope is None:
-        if hasattr(type(payload), "__envelope__"):  # a call, such as `lakeshore.Thunk`
+        if is_call:
             envelope = payload.__envelope__(
                 id=id, plane=plane, key=key, parent=parent, shared=shared
             ).to_bytes()
@@ -166,21 +173,39 @@ def submission(
                 f"submit: {name}(...) was called here and gave a {kind}, which runs in this process only. "
                 f"Submit the call instead: q.submit(thunk({name}, ...))"
             )
+        elif isinstance(payload, (list, tuple)) and any(
+            hasattr(type(item), "__envelope__") for item in payload
+        ):
+            raise PackError("submit: takes one call, got several. Submit them with q.submit_many([...])")
         else:
+            if payload is None:
+                warnings.warn(
+                    "submit: got None and no call. Was the function called here? Submit the call instead: "
+                    "q.submit(thunk(f, x)), not q.submit(f(x))",
+                    stacklevel=3,
+                )
             envelope = wire.pack(payload)
-    limit = settings.max_payload()
+    shared = {} if shared is None else shared
+    limit = shared.get("limit") or shared.setdefault("limit", settings.max_payload())
     if len(envelope) > limit:
         raise PackError(
             f"submit: the job is {len(envelope):,} bytes and the limit is {limit:,} (LAKESHORE_MAX_PAYLOAD). "
             "Write large data to a file (run.write) and pass its key."
         )
-    return Submission(envelope=envelope, id=id, key=key, priority=priority, parent=parent, delay=delay)
+    waits, own_tags = (payload.waits, payload.tags) if is_call else ({"after": (), "after_any": ()}, ())
+    return Submission(
+        envelope=envelope,
+        id=id,
+        key=key,
+        priority=priority,
+        parent=parent,
+        delay=delay,
+        after=(*waits["after"], *ids_of(after, "after"), *wire.results_in(envelope)),
+        after_any=(*waits["after_any"], *ids_of(after_any, "after_any")),
+        tags=check_tags((*own_tags, *check_tags(tags))),
+    )
 
 
 def load(value: Any, plane: Plane) -> Any:
-    """Return a value from this plane; where that is trusted, with what was pickled of it loaded."""
-    if type(value) is wire.Pickled:
-        return value.load() if plane.trusted else value
-    if type(value) is dict and any(type(item) is wire.Pickled for item in value.values()):
-        return {key: load(item, plane) for key, item in value.items()}
-    return value
+    """Return a value from this plane; a pickled one is loaded where the plane is trusted."""
+    return value.load() if type(value) is wire.Pickled and plane.trusted else value

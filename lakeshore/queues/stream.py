@@ -5,13 +5,12 @@ from __future__ import annotations
 import contextlib
 import os
 import re
-import shlex
 import sys
 import time
 import warnings
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from lakeshore import hooks, settings, wire
 from lakeshore.errors import (
@@ -22,10 +21,18 @@ from lakeshore.errors import (
     UnknownInvocation,
     WaitTimeout,
 )
-from lakeshore.planes.contract import Plane, capabilities, check_name
+from lakeshore.planes.base import capabilities
+from lakeshore.planes.contract import (
+    Plane,
+    check_name,
+)
 from lakeshore.queues.job import load
 from lakeshore.states import State
-from lakeshore.text import duration
+
+if TYPE_CHECKING:
+    from lakeshore.planes.health import Why
+
+    Explain = Callable[[Plane, Mapping[str, Any]], Why]
 
 NOTICE: Final = 5.0
 """Seconds after which a wait without a limit checks whether there is a worker; later checks take more."""
@@ -141,15 +148,15 @@ class Stream:
         if self._frames is None:
             self._frames = self.plane.journal_read(self._journal, since=self._last_seq, timeout=timeout)
         try:
-            seq, data = next(self._frames)
-        except StopIteration:
-            self._finished = True
-            self._raise_error()
-            raise
+            frame = next(self._frames, None)
         except BaseException:
             self._frames = None  # a generator that raised has ended; the next call continues with a new one
             raise
-        return seq, data, self._take(seq, data)
+        if frame is None:
+            self._finished = True
+            self._raise_error()
+            raise StopIteration
+        return *frame, self._take(*frame)
 
     def _take(self, seq: int, data: bytes) -> wire.Event | None:
         """Update the position after a frame; return what it completes."""
@@ -164,7 +171,9 @@ class Stream:
         elif event is not None and event.kind == "error":
             self._error = event
         self._last_seq = seq
-        if not self._assembler.open:
+        # a job that is resumed gives its next value the seq of its error
+        is_failure = self._of_row and event is not None and event.kind == "error"
+        if not self._assembler.open and not is_failure:
             self.cursor = seq
         return event
 
@@ -285,64 +294,46 @@ class Topic:
             yield (stream.cursor, value) if with_seq else value
 
 
-# Why a wait gets nothing: the job has no worker, or one that is silent.
+# Why a wait gets nothing, where the job needs more than time.
+
+_STUCK: Final = ("paused", "later", "retry", "no_worker", "lost")
+_SHORT_CHAIN: Final = 3
+"""A longer chain of waiting jobs is shown by its ends, and followed for `_LOOK_SECONDS` at most."""
 
 
-def stalled(plane: Plane, id: str, start_worker: Callable[[Plane, str], str] | None = None) -> str | None:
-    """Return why a job does not go on, and how to start a worker; None where nothing is wrong.
+def stalled(plane: Plane, id: str, explain: Explain | None = None) -> str | None:
+    """Return why a job does not go on, and the command that helps; None where it only needs time.
 
-    `start_worker` returns the command for a plane's queue; default the shell's.
+    `explain` takes a plane and a job's row, as `lakeshore.queues.why.of_row` does, which is the default.
     """
-    from lakeshore.planes.health import PRESENT_SECONDS  # other waits do not need it
-    from lakeshore.planes.workers import absence, has_died, is_gone
+    from lakeshore.planes.health import open_needs  # other waits do not need it
+    from lakeshore.queues import why
 
     remote = capabilities(plane).remote
     plane = plane if remote is None else remote.with_timeout(_LOOK_SECONDS)
+    waits: list[str] = []
+    deadline = time.monotonic() + _LOOK_SECONDS
     try:
-        row, now = plane.get(id), time.time()
-        if row is None or row["state"] not in (State.QUEUED, State.RUNNING):
-            return None
-        queue = row["queue"]
-        if row["state"] == State.RUNNING:
-            if not (fault := absence(row, now)):
-                return None
-            problem = f"is running, but its worker {row['worker_id']} is {fault}"
-            if fault == "silent":
-                problem += f": its lease expired {duration(now - row['lease_expires_at'])} ago"
-        elif (row.get("not_before") or 0.0) > now:
-            return f"is queued, due in {row['not_before'] - now:.0f} s"
-        else:
-            problem = "is queued"
-        is_served = any(
-            now - worker["seen_at"] <= PRESENT_SECONDS and not is_gone(worker)
-            for worker in plane.workers(queue)
-        ) or any(
-            (other.get("lease_expires_at") or 0.0) > now and not has_died(other["worker_id"])
-            for other in plane.invocations(queue, state=State.RUNNING)
-        )
+        while (row := plane.get(id)) is not None:
+            reason = (explain or why.of_row)(plane, row)
+            if reason.cause != "waits":
+                shown = waits if len(waits) <= _SHORT_CHAIN else [waits[0], "...", waits[-1]]
+                return ": ".join([*shown, str(reason)]) if reason.cause in _STUCK else None
+            needs = open_needs(plane, id)
+            if not needs or (len(waits) >= _SHORT_CHAIN and time.monotonic() > deadline):
+                break
+            waits.append(reason.text)
+            id = needs[0].id
     except DispatchError:  # unreachable, or older than these methods: the wait reports what it knows itself
-        return None
-    if is_served:
-        return None if row["state"] == State.QUEUED else f"{problem}. Another worker will run it again"
-    command = (start_worker or _start_worker)(plane, queue)
-    return f"{problem}, and no worker has asked for {queue!r} lately. Start one: {command}"
-
-
-def _start_worker(plane: Plane, queue: str) -> str:
-    command = f"lakeshore worker start --queue {shlex.quote(queue)}"
-    local, database = capabilities(plane), settings.read().database
-    if local.in_memory or (local.path is not None and local.path.name != database.name):
-        return "q.worker()"  # no worker of another process opens this file
-    if local.path is not None and str(local.path) != str(database):
-        command += f" --plane {shlex.quote(str(local.path.parent))}"
-    return command
+        pass
+    return None
 
 
 class Watch:
     """Checks during a wait whether somebody works on the job: after 5 s, and then ever more rarely."""
 
-    def __init__(self, plane: Plane, start_worker: Callable[[Plane, str], str] | None = None) -> None:
-        self._plane, self._start_worker = plane, start_worker
+    def __init__(self, plane: Plane, explain: Explain | None = None) -> None:
+        self._plane, self._explain = plane, explain
         self._interval = NOTICE
         self._due = time.monotonic() + NOTICE
         self._known = ""
@@ -357,7 +348,7 @@ class Watch:
         if self.pause:
             return None
         self._interval = min(2 * self._interval, _RAREST_CHECK)
-        reason = stalled(self._plane, id, self._start_worker)
+        reason = stalled(self._plane, id, self._explain)
         self._due = time.monotonic() + self._interval
         known, self._known = self._known, _TIMES.sub("", reason or "")
         return None if self._known == known else reason
@@ -371,7 +362,7 @@ def timed_out(plane: Plane, id: str, timeout: float, error: WaitTimeout) -> Wait
     reason = stalled(plane, id) if timeout >= _SHORT_WAIT else None
     if reason is None:
         return error
-    return WaitTimeout(f"result: invocation {id!r} has not ended within {timeout:g} s: it {reason}")
+    return WaitTimeout(f"result: invocation {id!r} has not ended within {timeout:g} s: {reason}")
 
 
 def warn(id: str, reason: str | None) -> None:
@@ -381,7 +372,7 @@ def warn(id: str, reason: str | None) -> None:
     frame, level = sys._getframe(1), 2
     while frame.f_back is not None and frame.f_code.co_filename.startswith(_PACKAGE):
         frame, level = frame.f_back, level + 1
-    warnings.warn(f"waiting for {id}: it {reason}", UserWarning, stacklevel=level)
+    warnings.warn(f"waiting for {id}: {reason}", UserWarning, stacklevel=level)
 
 
 def packed_result(plane: Plane, id: str, timeout: float | None) -> bytes:

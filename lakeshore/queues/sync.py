@@ -5,29 +5,39 @@ from __future__ import annotations
 import contextlib
 import os
 import shutil
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import replace
 from pathlib import Path
-from typing import Any, Never
+from typing import TYPE_CHECKING, Any, Never
 
 from lakeshore import hooks, settings, wire
 from lakeshore.context import current
-from lakeshore.errors import Detached, UnknownInvocation, UnpackError
+from lakeshore.errors import Detached, DispatchError, UnknownInvocation, UnpackError
+from lakeshore.ids import new_id
 from lakeshore.keys import KeyNotFound, inside, join
 from lakeshore.planes import files
+from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import (
     Claimed,
     ClaimSpec,
     Plane,
-    capabilities,
     check_id,
     check_name,
     check_spec,
 )
 from lakeshore.planes.default import default_plane
+from lakeshore.planes.limits import Limits, NameLimits
+from lakeshore.planes.schedules import Schedule, submissions_for
 from lakeshore.planes.workers import new_worker_id
 from lakeshore.queues.job import MISSING, Job, submission
+from lakeshore.queues.notice import Notify, submit_with_notice, with_notice
 from lakeshore.queues.stream import Stream, Topic, decode, packed_result
 from lakeshore.states import State
+
+if TYPE_CHECKING:
+    import pandas
+
+    from lakeshore.queues.why import Why
 
 
 class SyncQueue:
@@ -83,6 +93,10 @@ class SyncQueue:
         priority: float = 0.0,
         delay: float = 0.0,
         parent: str | None = None,
+        after: str | Iterable[str] = (),
+        after_any: str | Iterable[str] = (),
+        tags: str | Iterable[str] = (),
+        notify: Notify = False,
     ) -> str:
         """Queue one job for good and return its id.
 
@@ -99,9 +113,18 @@ class SyncQueue:
         priority : float
             Higher is sooner, default 0.
         delay : float
-            Seconds before it is due, default 0.
+            Seconds before it is due, default 0. With `after` they begin when those jobs have ended.
         parent : str, optional
             The invocation it belongs to; default the one whose body submits.
+        after : str or iterable of str
+            Jobs that must succeed before it starts. When one fails or is cancelled, this job fails too.
+        after_any : str or iterable of str
+            Jobs that must end before it starts, however they end.
+        tags : str or iterable of str
+            Short texts by which it is found again, at most 32, each of at most 64 bytes and without a comma.
+        notify : bool, str or list of str
+            Tell once when it has ended. True: at the address in the worker's LAKESHORE_NOTIFY. Else a
+            webhook's address, or a command, which gets the text for its argument ``{}``, or as the last one.
 
         Raises
         ------
@@ -109,8 +132,12 @@ class SyncQueue:
             When the payload cannot travel; nothing is stored.
         DispatchError
             When `id` is taken by another job.
+        UnknownInvocation
+            When there is no such job to wait for.
         TypeError
             For arguments after the payload: a call is ``thunk(f, ...)``.
+        ValueError
+            When `notify` is neither an address nor a command.
         """
         item = submission(
             payload,
@@ -122,26 +149,53 @@ class SyncQueue:
             priority=priority,
             parent=parent,
             delay=delay,
+            after=after,
+            after_any=after_any,
+            tags=tags,
         )
+        if notify is not False:
+            return submit_with_notice(self.plane, self.name, [item], notify)[0]
+        given = {name: value for name in ("after", "after_any", "tags") if (value := getattr(item, name))}
         return self.plane.submit(
-            self.name, item.envelope, id=item.id, key=key, priority=priority, parent=item.parent, delay=delay
+            self.name,
+            item.envelope,
+            id=item.id,
+            key=key,
+            priority=priority,
+            parent=item.parent,
+            delay=delay,
+            **given,
         )
 
     def submit_many(
-        self, payloads: Iterable[Any], *, priority: float = 0.0, delay: float = 0.0, parent: str | None = None
+        self,
+        payloads: Iterable[Any],
+        *,
+        priority: float = 0.0,
+        delay: float = 0.0,
+        parent: str | None = None,
+        tags: str | Iterable[str] = (),
+        notify: Notify = False,
     ) -> list[str]:
         """Queue many jobs in one transaction and return their ids in order.
 
-        A function that several of them call by value is pickled once, as it is at the first.
+        A function that several of them call by value is pickled once, as it is at the first. With `notify`,
+        as `submit` takes it, one notice comes when all have ended.
         """
         shared: dict[Any, Any] = {}
         items = [
             submission(
-                payload, plane=self.plane, priority=priority, delay=delay, parent=parent, shared=shared
+                payload,
+                plane=self.plane,
+                priority=priority,
+                delay=delay,
+                parent=parent,
+                tags=tags,
+                shared=shared,
             )
             for payload in payloads
         ]
-        return self.plane.submit_many(self.name, items)
+        return submit_with_notice(self.plane, self.name, items, notify)
 
     def call(self, payload: Any, timeout: float | None = None) -> Any:
         """Submit and wait for the result; the default `timeout` waits for ever."""
@@ -212,6 +266,28 @@ class SyncQueue:
             )
         return target
 
+    def notebook(self, id: str, file: str | os.PathLike[str], *, html: bool = False) -> Path:
+        """Save the executed notebook of a `notebook_job`, as far as it is, and return the file's path.
+
+        Parameters
+        ----------
+        id : str
+            The job, which may still run, or have failed.
+        file : path
+            Where to put it; a file that is there is replaced.
+        html : bool
+            Also write a web page beside it, default False. This needs nbconvert.
+
+        Raises
+        ------
+        LakeshoreError
+            When the job has run no cell of a notebook.
+        UnknownInvocation
+            When no job has this id.
+        """
+        path: Path = hooks.call("save_notebook", self.plane, check_id(id), file, html=html)
+        return path
+
     def stream(self, id: str, since: int = -1, timeout: float | None = 30.0) -> Stream:
         """Follow what a job yields, from the frame after `since`; see `Stream`.
 
@@ -243,19 +319,217 @@ class SyncQueue:
         """Cancel a queued or running job; False when it had ended, or does not exist."""
         return self.plane.cancel(id)
 
-    def requeue(self, id: str) -> bool:
-        """Queue a failed or cancelled job again; False for any other state."""
-        return self.plane.requeue(id)
+    def requeue(self, id: str, *, resume: bool = False) -> bool:
+        """Queue a failed or cancelled job again; False for any other state.
+
+        It begins anew, and with `resume` goes on from its checkpoint. Jobs that failed because of it wait for
+        it again.
+        """
+        return self.plane.requeue(id, resume=True) if resume else self.plane.requeue(id)
+
+    def tag(self, id: str, *tags: str, remove: str | Iterable[str] = ()) -> list[str]:
+        """Add tags to a job, and remove others; returns those that it has then.
+
+        Raises
+        ------
+        UnknownInvocation
+            When no job has this id.
+        ValueError
+            When a tag is malformed.
+        """
+        return capabilities(self.plane).tag(id, tags, remove)
+
+    def table(self, ids: str | Iterable[str | Mapping[str, Any]]) -> pandas.DataFrame:
+        """Return jobs as a pandas table with a row for each, whose index is the id.
+
+        Its columns are the arguments by name; the newest numbers that the jobs yielded or returned in dicts,
+        and what they yielded or returned without one as ``value`` and ``result``; ``state``, ``seconds``
+        and ``error``. Arrays and tables are left out. A name that is taken gets an underscore.
+
+        Parameters
+        ----------
+        ids : str or iterable
+            An id, or several ids or rows of `invocations`.
+
+        Raises
+        ------
+        UnknownInvocation
+            When a job does not exist.
+        NotSupported
+            When pandas is not installed.
+
+        Examples
+        --------
+        >>> runs = q.table(sweep)
+        >>> runs.sort_values("loss").head()
+        """
+        from lakeshore.queues.sweep import table  # other methods do not need it
+
+        return table(self.plane, ids)
+
+    def why(self, id: str) -> Why:
+        """Return why a job does not run, or how it has ended, and the command that helps.
+
+        Raises
+        ------
+        UnknownInvocation
+            When no job has this id.
+        """
+        from lakeshore.queues.why import explain  # other methods do not need it
+
+        return explain(self.plane, id)
+
+    def limits(self) -> Limits:
+        """Return the limits of this queue: ``running``, ``per_minute``, ``paused`` and ``names``."""
+        return capabilities(self.plane).limits(self.name).get(self.name, Limits())
+
+    def limit(
+        self, *, running: int | None = None, per_minute: float | None = None, name: str | None = None
+    ) -> None:
+        """Limit this queue, for all workers of its store; None is no limit.
+
+        Parameters
+        ----------
+        running : int, optional
+            The most jobs that run at once.
+        per_minute : float, optional
+            The most jobs that start in a minute, evenly spaced.
+        name : str, optional
+            Limit only the jobs with this name, which is their function's unless they were given one.
+        """
+        if name is None:
+            self._set_limits(Limits(running, per_minute, self.limits().paused))
+        else:
+            capabilities(self.plane).set_name_limits(self.name, name, NameLimits(running, per_minute))
+
+    def pause(self) -> None:
+        """Start no job of this queue until `resume`. Running ones go on, and new ones are taken."""
+        self._set_limits(replace(self.limits(), paused=True))
+
+    def resume(self) -> None:
+        """Start jobs again after `pause`."""
+        self._set_limits(replace(self.limits(), paused=False))
+
+    def _set_limits(self, limits: Limits) -> None:
+        capabilities(self.plane).set_limits(self.name, limits)
+
+    def schedule(
+        self,
+        payload: Any,
+        cron: str,
+        *,
+        name: str | None = None,
+        tz: str = "UTC",
+        missed: str = "once",
+        overlap: bool = False,
+        priority: float = 0.0,
+        tags: str | Iterable[str] = (),
+        notify: Notify = False,
+    ) -> Schedule:
+        """Submit a job at each time of a cron expression, while a worker or server of the store runs.
+
+        Parameters
+        ----------
+        payload : Any
+            As for `submit`.
+        cron : str
+            Minute, hour, day of month, month and day of week: ``"0 3 * * *"`` is each night at three.
+        name : str, optional
+            Its name; a schedule of the same name is replaced. Default the function's, which replaces only a
+            schedule of this queue with the same function and arguments.
+        tz : str
+            The time zone, such as ``"Europe/Berlin"``, default ``"UTC"``.
+        missed : {"once", "skip", "all"}
+            For times when no worker ran: one job for all of them (the default), none, or one each.
+        overlap : bool
+            Submit also while the job before has not ended, default False.
+        tags : str or iterable of str
+            Of its jobs.
+        notify : bool, str or list of str
+            Tell how each of its jobs has ended, as `submit` does.
+
+        Raises
+        ------
+        ValueError
+            When no clock ever shows such a time, or the zone does not exist. When no name was given, and
+            another queue or call has a schedule of the function's name.
+        """
+        item = submission(payload, plane=self.plane, parent="", tags=tags)
+        if item.after_any or set(item.after).difference(wire.results_in(item.envelope)):
+            raise ValueError("schedule: its jobs cannot wait with .after(). Leave it out, or use result_of")
+        if not name:
+            name, is_given = _name_of(payload)
+            if not is_given:
+                self._check_free(name, item.envelope)
+        schedule = Schedule(
+            name=name,
+            queue=self.name,
+            cron=cron,
+            tz=tz,
+            envelope=item.envelope if notify is False else with_notice(self.plane, item, notify),
+            missed=missed,
+            overlap=overlap,
+            priority=priority,
+            tags=item.tags,
+        )
+        return replace(schedule, next_at=capabilities(self.plane).set_schedule(schedule))
+
+    def _check_free(self, name: str, envelope: bytes) -> None:
+        """Raise a `ValueError` where a schedule of this name has another queue or call."""
+        for schedule in capabilities(self.plane).schedules():
+            if schedule.name == name and not (
+                schedule.queue == self.name and _is_same_call(schedule.envelope, envelope)
+            ):
+                raise ValueError(
+                    f"schedule {name!r} exists, for {_call_text(schedule.envelope)} in queue "
+                    f"{schedule.queue!r}. Give this one a name of its own (name=, --name), or the same name "
+                    "to replace that one."
+                )
+
+    def schedules(self) -> list[Schedule]:
+        """Return the schedules of this queue, by name."""
+        return [each for each in capabilities(self.plane).schedules() if each.queue == self.name]
+
+    def run_schedule(self, name: str) -> str:
+        """Submit a schedule's job now, beside its times; returns the job's id."""
+        schedule = self._schedule(name)
+        return self.plane.submit_many(schedule.queue, submissions_for(schedule, new_id()))[0]
+
+    def pause_schedule(self, name: str) -> None:
+        """Submit no job of a schedule until `resume_schedule`."""
+        capabilities(self.plane).set_schedule(replace(self._schedule(name), paused=True))
+
+    def resume_schedule(self, name: str) -> None:
+        """Submit the jobs of a schedule again, from its next time on."""
+        capabilities(self.plane).set_schedule(replace(self._schedule(name), paused=False))
+
+    def _schedule(self, name: str) -> Schedule:
+        schedules = {each.name: each for each in capabilities(self.plane).schedules()}
+        if name not in schedules:
+            known = ", ".join(schedules) or "none"
+            raise DispatchError(f"schedule: there is none named {name!r}. There are: {known}")
+        return schedules[name]
+
+    def unschedule(self, name: str) -> bool:
+        """Remove a schedule, and keep its jobs; False when there is none of this name."""
+        return capabilities(self.plane).remove_schedule(name)
 
     def count(self, state: str = State.QUEUED) -> int:
         """Count this queue's jobs in one state."""
         return self.plane.count(self.name, state)
 
     def invocations(
-        self, *, state: str | None = None, limit: int = 100, before: str | None = None
+        self, *, state: str | None = None, limit: int = 100, before: str | None = None, **search: Any
     ) -> list[dict[str, Any]]:
-        """List this queue's jobs, newest first; `before` is the last id of the previous page."""
-        return self.plane.invocations(self.name, state=state, limit=limit, before=before)
+        """List this queue's jobs, newest first; `before` is the last id of the previous page.
+
+        Parameters
+        ----------
+        **search
+            ``tags``, ``name``, ``args``, ``since`` and ``until``: only jobs that match all of them; see
+            `Plane.invocations`, which lists all queues.
+        """
+        return self.plane.invocations(self.name, state=state, limit=limit, before=before, **search)
 
     def workers(self) -> list[dict[str, Any]]:
         """List the workers that asked this queue for jobs, latest first."""
@@ -337,6 +611,45 @@ class SyncQueue:
 
     def _ipython_display_(self) -> None:
         hooks.call("show_queue", self)
+
+
+def _name_of(payload: Any) -> tuple[str, bool]:
+    """Return the name of a call, and whether it is another than the function's."""
+    fn = getattr(payload, "fn", None)
+    fn = getattr(fn, "func", fn)  # of a `functools.partial`
+    own = None if fn is None else str(getattr(fn, "__name__", type(fn).__name__))
+    name = getattr(getattr(payload, "options", None), "name", None) or own
+    if not name:
+        raise ValueError("schedule: give it a name: q.schedule(..., name='nightly')")
+    return str(name), name != own
+
+
+def _is_same_call(first: bytes, second: bytes) -> bool:
+    """Whether two envelopes call a function of the same name with the same arguments."""
+    try:
+        one, other = wire.Envelope.from_bytes(first), wire.Envelope.from_bytes(second)
+        modules = {one.fn.get("module"), other.fn.get("module")} - {None}  # a function by value has none
+        if one.fn.get("qualname") != other.fn.get("qualname") or len(modules) > 1:
+            return False
+        if (one.args, one.kwargs) == (other.args, other.kwargs):
+            return True
+        # The bytes of equal sets differ between processes.
+        return bool(
+            wire.unpack(one.args) == wire.unpack(other.args)
+            and wire.unpack(one.kwargs) == wire.unpack(other.kwargs)
+        )
+    except (UnpackError, ValueError, TypeError):  # a payload without a function, or arrays that differ
+        return first == second
+
+
+def _call_text(data: bytes) -> str:
+    """Return the call in an envelope, such as ``train(0.1)``."""
+    try:
+        envelope = wire.Envelope.from_bytes(data)
+    except UnpackError:
+        return "a plain payload"
+    name = str(envelope.fn.get("qualname")).rpartition("<locals>.")[2]
+    return f"{name}{envelope.arguments_text() or '()'}"
 
 
 def _fetch_local(inv_id: str, key: str, full: str, dest: str | os.PathLike[str] | None) -> Path:

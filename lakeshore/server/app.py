@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 from collections.abc import AsyncIterator
+from typing import Final
 
 from starlette.requests import Request
 from starlette.responses import Response
-from starlette.routing import BaseRoute, Route, Router
+from starlette.routing import Router
 from starlette.types import Receive, Scope, Send
 
 from lakeshore.errors import DispatchError, LakeshoreError
@@ -24,6 +26,8 @@ from lakeshore.server.openapi import TEXT, ApiRoute, Operation, document
 from lakeshore.server.options import Options
 from lakeshore.server.tokens import EVERYWHERE
 
+_CACHED_PATHS: Final = 1000
+
 
 class App:
     """A control plane as an ASGI application.
@@ -36,7 +40,7 @@ class App:
 
     def __init__(self, engine: Store, options: Options) -> None:
         self.context = ServerContext(engine, options)
-        self.routes: list[BaseRoute] = [
+        self.routes: list[ApiRoute] = [
             *worker.worker_routes(self.context),
             *producer.producer_routes(self.context),
             *files.file_routes(self.context),
@@ -49,18 +53,31 @@ class App:
             async with self.context.running():
                 yield
 
-        router = Router(self.routes, redirect_slashes=False, default=_not_found, lifespan=lifespan)
-        self._middleware = Middleware(router, self.context)
+        self._lifespan = Router(lifespan=lifespan)
+        self._find_route = functools.lru_cache(maxsize=_CACHED_PATHS)(self._match)
+        self._middleware = Middleware(self._answer, self.context)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Serve one request, or the start and stop of the application."""
-        await self._middleware(scope, receive, send)
+        serve = self._middleware if scope["type"] == "http" else self._lifespan
+        await serve(scope, receive, send)
 
+    async def _answer(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Answer a request by the route of its path."""
+        route, scope["path_params"] = self._find_route(scope["path"])
+        if route is not None:
+            await route.handle(scope, receive, send)
+            return
+        response = refused(Request(scope, receive), Refusal("not_found", "nothing here. Check the path."))
+        await response(scope, receive, send)
 
-async def _not_found(scope: Scope, receive: Receive, send: Send) -> None:
-    """Answer a request for an unknown path."""
-    request = Request(scope, receive)
-    await refused(request, Refusal("not_found", "nothing here. Check the path."))(scope, receive, send)
+    def _match(self, path: str) -> tuple[ApiRoute | None, dict[str, str]]:
+        """Return the route of a path, and the names in it, still percent-encoded."""
+        for route in self.routes:
+            match = route.path_regex.match(path)
+            if match is not None:
+                return route, match.groupdict()
+        return None, {}
 
 
 def create_app(plane: Plane, options: Options | None = None) -> App:
@@ -92,7 +109,7 @@ def create_app(plane: Plane, options: Options | None = None) -> App:
     return App(plane, options or Options())
 
 
-def probe_routes(context: ServerContext, routes: list[BaseRoute]) -> list[Route]:
+def probe_routes(context: ServerContext, routes: list[ApiRoute]) -> list[ApiRoute]:
     """Return the routes about the server itself: health, metrics and the OpenAPI document."""
 
     async def healthz(request: Request) -> Response:

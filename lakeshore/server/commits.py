@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, TypeVar
 
@@ -12,6 +13,7 @@ from lakeshore.planes.store.engine import Transaction
 
 T = TypeVar("T")
 Work = Callable[[Transaction], Any]
+Waiting = tuple[Work, asyncio.Future[Any]]
 MOST: Final = 100
 """The most writes in one commit, so that no other writer waits long."""
 
@@ -27,7 +29,7 @@ class GroupCommit:
 
     def __init__(self, engine: Store, in_thread: Callable[..., Awaitable[Any]]) -> None:
         self._engine, self._in_thread = engine, in_thread
-        self._waiting: list[tuple[Work, asyncio.Future[Any]]] = []
+        self._waiting: list[Waiting] = []
         self._task: asyncio.Task[None] | None = None
 
     async def run(self, work: Callable[[Transaction], T]) -> T:
@@ -43,29 +45,57 @@ class GroupCommit:
         return await future
 
     async def _commit_waiting(self) -> None:
+        loop = asyncio.get_running_loop()
         while self._waiting:
-            group, self._waiting = self._waiting[:MOST], self._waiting[MOST:]
-            for (_, future), outcome in zip(group, await self._outcomes([w for w, _ in group]), strict=True):
-                if future.done():  # its client has left
-                    continue
-                if isinstance(outcome, BaseException):
-                    future.set_exception(outcome)
-                else:
-                    future.set_result(outcome)
+            first = self._waiting[0]
+            try:
+                await self._in_thread(self._commit_groups, loop)
+            except Exception as exc:  # noqa: BLE001 - raised in the requests
+                if self._waiting and self._waiting[0] is first:  # the thread could not begin
+                    group = self._take()
+                    _finish(group, [exc] * len(group))
         self._task = None
 
-    async def _outcomes(self, works: list[Work]) -> list[Any]:
+    def _take(self) -> list[Waiting]:
+        group = self._waiting[:MOST]
+        del self._waiting[:MOST]
+        return group
+
+    def _commit_groups(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Commit until nothing waits, so that no group waits for a busy event loop.
+
+        Raises
+        ------
+        PlaneUnavailable
+            When the store was unavailable; the requests of that group get it, too.
+        """
+        while group := self._take():
+            outcomes = self._outcomes([work for work, _ in group])
+            with contextlib.suppress(RuntimeError):  # the loop is closed, so no request waits
+                loop.call_soon_threadsafe(_finish, group, outcomes)
+            for outcome in outcomes:
+                if isinstance(outcome, PlaneUnavailable):
+                    raise outcome
+
+    def _outcomes(self, works: list[Work]) -> list[Any]:
         """Return what each work returned or raised."""
         try:
-            outcomes: list[Any] = await self._in_thread(self._commit, works)
+            return self._engine._write(lambda tx: [_outcome(work, tx) for work in works])
         except Exception as exc:  # noqa: BLE001 - raised in the requests
             if len(works) == 1 or isinstance(exc, PlaneUnavailable):
                 return [exc] * len(works)
-            return [(await self._outcomes([work]))[0] for work in works]
-        return outcomes
+            return [self._outcomes([work])[0] for work in works]
 
-    def _commit(self, works: list[Work]) -> list[Any]:
-        return self._engine._write(lambda tx: [_outcome(work, tx) for work in works])
+
+def _finish(group: list[Waiting], outcomes: list[Any]) -> None:
+    """Return or raise each outcome in its request."""
+    for (_, future), outcome in zip(group, outcomes, strict=True):
+        if future.done():  # its client has left
+            continue
+        if isinstance(outcome, BaseException):
+            future.set_exception(outcome)
+        else:
+            future.set_result(outcome)
 
 
 def _outcome(work: Work, tx: Transaction) -> Any:

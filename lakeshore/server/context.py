@@ -59,6 +59,9 @@ _FORGET_SECONDS: Final = 30 * 86400.0
 _FORGET_FIRST: Final = 600.0
 """Early, so that a server which is restarted every day removes old rows, too."""
 _FORGET_EVERY: Final = 6 * 3600.0
+_DUE_SECONDS: Final = 5.0
+"""The longest time between two looks at schedules: another process may have added one."""
+_LEAST_PAUSE: Final = 0.05
 _MOVED_SECONDS: Final = 1.0
 """How often to check whether the store was moved, and to count the seconds of service."""
 
@@ -123,7 +126,7 @@ class ServerContext:
         self._was_unavailable = True
         with contextlib.suppress(PlaneUnavailable):  # then before the first write that succeeds
             await self._grant_grace()
-        for chore in (self._run_chores(), self._watch_for_move()):
+        for chore in (self._run_chores(), self._watch_for_move(), self._submit_due()):
             self._tasks.append(asyncio.get_running_loop().create_task(chore))
         try:
             yield
@@ -174,6 +177,23 @@ class ServerContext:
                     self.waiters.wake_all(draining=self.moved is not None)
                 if self._in_grace and self.moved is None:
                     self._in_grace = await self.write(self._grace.served, _MOVED_SECONDS)
+
+    async def _submit_due(self) -> None:
+        """Submit the jobs of schedules that are due, and start jobs that wait for ended ones."""
+        engine = self.engine
+        while True:
+            pause = _DUE_SECONDS
+            try:
+                for ns, due_at in await self.read(engine._read, lambda tx: tx.rows("due_namespaces", {})):
+                    seconds = due_at - engine._now()
+                    if seconds <= 0:
+                        seconds = await self.write(self.plane(ns).submit_due)
+                    pause = min(pause, seconds)
+            except DispatchError as exc:  # unavailable: each request reports that by itself
+                _log.debug("schedules wait: %s", exc)
+            except Exception:  # noqa: BLE001 - as of a schedule whose time zone this machine lacks
+                _log.exception("the jobs of schedules that are due were not submitted")
+            await asyncio.sleep(max(_LEAST_PAUSE, pause))
 
     def plane(self, ns: str, presence: Presence | None = None, token: Token | None = None) -> NamespaceStore:
         """Return a namespace of the store; a claim needs the worker's `presence` and `token`."""
@@ -313,7 +333,10 @@ class ServerContext:
         if token is None:
             return
         if token.ns not in (EVERYWHERE, ns):
-            raise Refusal("not_found", "nothing here. Check the path and the namespace.")
+            message = (
+                f"nothing here: the token is of the namespace {token.ns!r}. Set LAKESHORE_NAMESPACE to it."
+            )
+            raise Refusal("not_found", message)
         if token.role not in roles:
             wanted = " or ".join(sorted(roles))
             message = f"the token's role: wants {wanted}, got {token.role}. Use another token."
@@ -422,7 +445,7 @@ class ServerContext:
                     self.allowed(token, ns, roles)
                 request.scope["lakeshore.ns"] = ns
                 fields = body.read(sent)
-                values = query.read_query(request.query_params)
+                values = query.read_query(request.query_params) if query.fields else {}
                 call = Call(request, token, ns, self.plane(ns), names, values, fields, sent)
                 answer = await (handler(call) if older is None else older(call, handler))
             except (Refusal, ValueError, LakeshoreError) as exc:

@@ -37,9 +37,12 @@ class Field:
 
     def read(self, body: Mapping[str, Any], name: str) -> Any:
         """Return the value of this field in a body; raises `ValueError`."""
-        if self.default is not REQUIRED and body.get(name) is None:
+        value = body.get(name)
+        if value is None and self.default is not REQUIRED:
             return self.default
-        return self.check(protocol.field(body, name, self.types), name)
+        if type(value) not in self.types:
+            value = protocol.field(body, name, self.types)  # takes subclasses, and raises
+        return self.check(value, name)
 
     def read_text(self, text: str, name: str) -> Any:
         """Return the value of this field in a URL's query; raises `ValueError`."""
@@ -133,11 +136,11 @@ def text(description: str = "", *, default: Any = REQUIRED) -> Field:
     return Field((str,), described({"type": "string"}, description), default=default)
 
 
-def name(description: str = "", *, default: Any = REQUIRED) -> Field:
-    """Return a field for the name of a namespace, queue, worker, key or journal."""
+def name(description: str = "", *, format: str = "name", default: Any = REQUIRED) -> Field:
+    """Return a field for the name of a namespace, queue, worker, key or journal, or a text as short."""
     schema = {
         "type": "string",
-        "format": "name",
+        "format": format,
         "minLength": 1,
         "maxLength": 255,
         "pattern": r"^[^\u0000-\u001f\u007f-\u009f]{1,255}$",

@@ -24,7 +24,6 @@ from typing import IO, Any, Final
 
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response, StreamingResponse
-from starlette.routing import Route
 
 from lakeshore import settings
 from lakeshore.codebase.git import clean_url
@@ -175,7 +174,7 @@ REGISTER_FIELDS: Final = Fields(
 )
 
 
-def file_routes(context: ServerContext) -> list[Route]:
+def file_routes(context: ServerContext) -> list[ApiRoute]:
     """Return the routes of files and of stored code."""
     files, code, route = FileRoutes(context), CodeRoutes(context), context.route
     context.chores.append(functools.partial(context.use_storage, files.sweep, more_seconds=_SWEEP_SECONDS))

@@ -6,6 +6,7 @@ limited, too: labels are route templates, methods, statuses, states, tables, and
 
 from __future__ import annotations
 
+import functools
 import logging
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
@@ -53,12 +54,17 @@ class Metrics:
             buckets=(0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0, 30.0),
             registry=self._registry,
         )
+        self._labelled = functools.cache(self._label)  # few routes, methods and statuses
         self._store = QueryCache(lambda: list(context.engine.measures()), lambda value, took: STORE_SECONDS)
 
     def count(self, route: str, method: str, status: int, seconds: float) -> None:
         """Count one request."""
-        self._requests.labels(route, method, str(status)).inc()
-        self._seconds.labels(route).observe(seconds)
+        requests, durations = self._labelled(route, method, status)
+        requests.inc()
+        durations.observe(seconds)
+
+    def _label(self, route: str, method: str, status: int) -> tuple[Counter, Histogram]:
+        return self._requests.labels(route, method, str(status)), self._seconds.labels(route)
 
     def start(self) -> None:
         """Start to query the store, so that the first reader need not wait for it."""

@@ -34,6 +34,7 @@ _HOST: Final = re.compile(
 """A valid Host header: an IPv6 address in brackets, another address or a name, and perhaps a port."""
 _SAME_ORIGIN: Final = (b"cross-origin-resource-policy", b"same-origin")
 """This header keeps answers from the pages of other sites, even as images."""
+_BROWSER_HEADERS: Final = frozenset({b"origin", b"sec-fetch-site"})
 _UNMATCHED: Final = "unmatched"
 _METHODS: Final = frozenset({"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"})
 
@@ -49,9 +50,6 @@ class Middleware:
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Serve one request."""
-        if scope["type"] != "http":
-            await self._app(scope, receive, send)
-            return
         began, status, sent_bytes = time.perf_counter(), 0, 0
 
         async def counting_send(message: Message) -> None:
@@ -84,13 +82,16 @@ class Middleware:
 
     def _check_origin(self, request: Request) -> Refusal | None:
         """Return the refusal of a request to another host, or from another site's page."""
-        hosts = request.headers.getlist("host")
+        headers = request.scope["headers"]
+        hosts = [value.decode("latin-1") for name, value in headers if name == b"host"]
         if len(hosts) != 1 or not self._is_own_host(hosts[0]):
             return Refusal(
                 "wrong_host",
                 "the Host header names another machine. Use this server's address, or start it with "
                 "--allow-host NAME.",
             )
+        if not any(name in _BROWSER_HEADERS for name, _ in headers):
+            return None
         for origin in request.headers.getlist("origin"):
             if urlsplit(origin).netloc.lower() != hosts[0].lower():
                 return Refusal("forbidden", "the Origin header names another site. Use this server's pages.")
@@ -103,6 +104,8 @@ class Middleware:
         match = _HOST.fullmatch(header)
         if match is None:
             return False
+        if "*" in self._hosts and self._context.options.auth:
+            return True
         host = (match["six"] or match["name"]).lower()
         if host in self._hosts or host.endswith(".localhost"):
             return True

@@ -8,14 +8,15 @@ from __future__ import annotations
 
 import hashlib
 import json
-import zlib
 from collections.abc import Callable, Mapping, Sequence
+from copy import copy
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Any, Final, TypeVar
 
 from lakeshore.planes import protocol
 from lakeshore.planes.contract import (
+    CHECKPOINT_SUFFIX,
     SIBLINGS,
     Claimed,
     ClaimSpec,
@@ -29,8 +30,9 @@ from lakeshore.planes.contract import (
     check_writer,
     invocation_of,
 )
-from lakeshore.planes.store import TOGETHER, Store
+from lakeshore.planes.store import TOGETHER, Store, checkpoints
 from lakeshore.planes.store.engine import CLOSED, RESERVED, Transaction
+from lakeshore.planes.store.news import span
 from lakeshore.server.cache import QueryCache
 from lakeshore.states import TERMINAL
 
@@ -56,11 +58,12 @@ Frames = list[tuple[int, bytes]]
 
 @dataclass(frozen=True, slots=True)
 class Presence:
-    """What the list of workers shows of one."""
+    """What the list of workers shows of one, and whether it goes on from checkpoints."""
 
     host: str
     pid: int = 0
     version: str = ""
+    resumes: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -184,7 +187,8 @@ class NamespaceStore(Store):
             place = tx.rows("place", params)
             if not place:
                 return []
-            newest = {"queue": None, "state": None, "limit": 1, "window": 2, "before": place[0][0] + 1}
+            newest = {"queue": None, "state": None, "limit": 1, "window": 1}
+            newest |= {"first": place[0][0], "before": place[0][0] + 1}
             return tx.rows("list", {**params, **newest})
 
         rows = self._read(query)
@@ -209,11 +213,10 @@ class NamespaceStore(Store):
 
         def query(tx: Transaction) -> tuple[Frames, bool]:
             params = {"ns": self._ns, "id": journal, "stem": invocation_of(journal)}
-            state = tx.rows("journal_state", params)[0]
-            first, last, finished = _span(since, *state)
+            jid, first, last, finished = span(since, *tx.rows("journal_state", params)[0])
             if first >= last:
                 return [], finished
-            frames, is_all = tx.frames({"jid": state[1], "since": first, "last": last}, _PART_BYTES)
+            frames, is_all = tx.frames({"jid": jid, "since": first, "last": last}, _PART_BYTES)
             return frames[:_PART_FRAMES], finished and is_all and len(frames) <= _PART_FRAMES
 
         return self._read(query)
@@ -225,23 +228,7 @@ class NamespaceStore(Store):
 
     def progress(self, cursors: Sequence[tuple[str, int]]) -> list[tuple[bool, bool]]:
         """Return for each journal whether it has frames after its cursor, and whether it is finished."""
-        if not cursors:
-            return []
-        names = json.dumps([[journal, invocation_of(journal)] for journal, _ in cursors])
-        rows = self._read(lambda tx: tx.rows("journal_states", {"ns": self._ns, "names": names}))
-        progress = [(False, False)] * len(cursors)
-        for place, *state in rows:
-            first, last, finished = _span(cursors[place][1], *state)
-            progress[place] = first < last, finished
-        return progress
-
-    def marks(self, ids: Sequence[str]) -> dict[str, int]:
-        """Return a mark of each row that exists; it changes with state, claim, error and priority."""
-        if not ids:
-            return {}
-        params = {"ns": self._ns, "names": json.dumps([check_id(id) for id in ids])}
-        rows = self._read(lambda tx: tx.rows("row_states", params))
-        return {id: zlib.crc32(repr(state).encode()) for id, *state in rows}
+        return [(since < last, finished) for _, since, last, finished in self.spans(cursors)]
 
     # -- writes -------------------------------------------------------------------
 
@@ -338,7 +325,43 @@ class NamespaceStore(Store):
 
         return work
 
+    def checkpoint(
+        self,
+        inv_id: str,
+        worker_id: str,
+        *,
+        frame: bytes | None,
+        pieces: int = 0,
+        fence: int | None = None,
+    ) -> None:
+        """Keep the newest checkpoint of a running job; a repeated call changes nothing."""
+        claim = self._writer_guard(inv_id, worker_id, fence)
+        within = copy(self)  # its verb runs in the transaction that looks for the first call's checkpoint
+
+        def work(tx: Transaction) -> None:
+            assert claim is not None
+            self._check_claim(tx, claim)
+            if frame is None or not self._is_newest(tx, inv_id, frame, pieces):
+                within._write = lambda work, **_: work(tx)  # type: ignore[method-assign]
+                Store.checkpoint(within, inv_id, worker_id, frame=frame, pieces=pieces, fence=fence)
+
+        self._write(work, durable=False)
+
+    def _is_newest(self, tx: Transaction, id: str, frame: bytes, pieces: int) -> bool:
+        """Whether a job has this checkpoint, and has written nothing since."""
+        journal = {"ns": self._ns, "id": id + CHECKPOINT_SUFFIX, "stem": id}
+        _, jid, next_seq, first, mark = tx.rows("journal_state", journal)[0]
+        if mark is None or (first + pieces + 1, mark + 1) != (mark, next_seq):
+            return False
+        wanted = ((mark, checkpoints.mark(tx, self._ns, id)), (mark - 1, frame))
+        return all(
+            tx.frames({"jid": jid, "since": seq - 1, "last": seq}, 1)[0] == [(seq, body)]
+            for seq, body in wanted
+        )
+
     def _handed(self, tx: Transaction, row: tuple[Any, ...], until: float) -> Claimed:
+        if row[-1] > 1 and self._presence is not None and not self._presence.resumes:
+            checkpoints.drop(tx, self._ns, row[1])
         claimed = super()._handed(tx, row, until)
         if self._maker is not None:
             name, seq = note_name("claim", row[0]), 2 * claimed.fence
@@ -353,7 +376,7 @@ class NamespaceStore(Store):
         about = f"{worker_id}\0{spec.queue}\0{n}"
         sampled = self._sample(spec)
 
-        def work(tx: Transaction) -> list[Claimed]:
+        def work(tx: Transaction) -> list[Claimed] | None:
             answer = self._answer(tx, "claims", about, once)
             if answer is not None:
                 claims = [self._claimed(tx, id, worker_id, fence) for id, fence in answer]
@@ -364,7 +387,7 @@ class NamespaceStore(Store):
                 self._store_answer(tx, "claims", about, once, answer)
             return taken
 
-        return self._write(work)
+        return self._write_claims(work)
 
     def _claimed(self, tx: Transaction, id: str, worker_id: str, fence: int) -> Claimed | None:
         """Return an earlier claim, None where it is no longer current."""
@@ -407,20 +430,6 @@ class NamespaceStore(Store):
             if data.startswith(once.nonce):
                 return protocol.unpack(data[len(once.nonce) :])["answer"]
         return None
-
-
-def _span(
-    since: int, state: str | None, jid: int | None, next_seq: int, attempt_seq: int, closed: int | None
-) -> tuple[int, int, bool]:
-    """Return the seq before a journal's next frames, its last seq, and whether no more frames will come.
-
-    The parameters after `since` are a row of the statement ``journal_state``.
-    """
-    finished = state in TERMINAL or closed is not None
-    if jid is None:
-        return 0, 0, finished
-    last = next_seq - 1 if closed is None else min(closed, next_seq - 1)
-    return attempt_seq - 1 if since == -1 else since, last, finished
 
 
 def _answers_name(kind: str, ns: str, about: str) -> str:

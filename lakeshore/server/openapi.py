@@ -76,14 +76,15 @@ class ApiRoute(Route):
 
     async def handle(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Answer a request, or refuse its method."""
+        request = Request(scope, receive, send)
         if self.methods and scope["method"] not in self.methods:
             allowed = ", ".join(sorted(self.methods))
-            response = refused(Request(scope, receive), Refusal("wrong_method", f"wants {allowed}."))
+            response = refused(request, Refusal("wrong_method", f"wants {allowed}."))
             response.headers["Allow"] = allowed
-            await response(scope, receive, send)
         else:
             scope["lakeshore.route"] = self.path  # for the log and the metrics
-            await self.app(scope, receive, send)
+            response = await self.endpoint(request)
+        await response(scope, receive, send)
 
 
 def document(routes: Iterable[BaseRoute], *, auth: bool) -> dict[str, Any]:

@@ -38,7 +38,8 @@ class Options:
         The most open connections, default 10,000, or fewer where the process may open fewer files. One more
         closes the one that was idle longest.
     hosts : tuple of str
-        Valid names in the Host header, besides addresses, ``localhost`` and this machine's own.
+        Valid names in the Host header, besides addresses, ``localhost`` and this machine's own. ``"*"`` is
+        for all, where requests need tokens: those of another site's page have none.
     storage : str or None
         Where files are kept: a folder, or what fsspec reaches (``s3://bucket/path``). None is
         ``storage`` in LAKESHORE_HOME.

@@ -7,16 +7,27 @@ import contextlib
 import time
 from collections import Counter
 from collections.abc import Mapping, MutableMapping
+from dataclasses import asdict
+from functools import partial
 from typing import Any, Final
 
 from starlette.responses import Response
-from starlette.routing import Route
 from starlette.types import Receive, Scope, Send
 
 from lakeshore.errors import DispatchError
 from lakeshore.planes import protocol
-from lakeshore.planes.contract import Submission, check_name
+from lakeshore.planes.contract import (
+    CHECKPOINT_SUFFIX,
+    MOST_TAGS,
+    TAG_BYTES,
+    Submission,
+    check_name,
+    check_tags,
+)
+from lakeshore.planes.limits import Limits, NameLimits
 from lakeshore.planes.protocol import FINISHED, FRAMES, HEADER, KEEPALIVE, ROWS, VERSION
+from lakeshore.planes.schedules import MISSED, Schedule
+from lakeshore.planes.search import Search
 from lakeshore.server import legacy
 from lakeshore.server.context import PRODUCERS, WORKERS, Call, ServerContext, limited, revoked
 from lakeshore.server.fields import (
@@ -25,6 +36,7 @@ from lakeshore.server.fields import (
     anything,
     choice,
     data,
+    described,
     flag,
     invocation_id,
     name,
@@ -39,7 +51,7 @@ from lakeshore.server.fields import (
 )
 from lakeshore.server.http import JSON, Refusal, in_json
 from lakeshore.server.namespaces import Frames, NamespaceStore
-from lakeshore.server.openapi import BYTES, content_of
+from lakeshore.server.openapi import BYTES, ApiRoute, content_of
 from lakeshore.states import TERMINAL, State
 
 SEQ_LIMIT: Final = 2**62
@@ -51,6 +63,7 @@ _SIZE_LIMIT: Final = 2**64 - 1
 
 HOLD: Final = seconds("How long to wait for news; the server may answer earlier.", default=0.0)
 _STATE: Final = tuple(State)
+_TAG: Final = name(f"At most {TAG_BYTES} bytes, without a comma, and without spaces around it.", format="tag")
 _JOB: Final = {
     "invocation_id": invocation_id("The job's id, made by the client."),
     "args_blob": data("The envelope: what is to be run."),
@@ -64,6 +77,9 @@ _JOB: Final = {
     ),
     "parent_invocation_id": invocation_id("The job that submitted this one.", default=None),
     "delay": span("Seconds until the job may be claimed.", default=0.0),
+    "after": several(invocation_id(), "Jobs that must succeed first.", maximum=_ITEMS_LIMIT, default=[]),
+    "after_any": several(invocation_id(), "Jobs that must end first.", maximum=_ITEMS_LIMIT, default=[]),
+    "tags": several(_TAG, "Its tags.", maximum=MOST_TAGS, default=[]),
     "function": anything("The function's name, for display."),
     "code_context": anything("Where the function's code comes from, for display."),
 }
@@ -77,6 +93,36 @@ INVOCATIONS: Final = Fields(
     state=choice(_STATE, "Only jobs in this state.", default=None),
     limit=whole("The most jobs to return.", 0, default=100),
     before=invocation_id("Only jobs submitted before this one.", default=None),
+)
+
+
+def _check_args(args: dict[Any, Any], what: str) -> dict[str, bytes]:
+    for key, value in args.items():
+        check_name(key, what)
+        if type(value) is not bytes:
+            raise ValueError(f"{what}.{key[:40]}: wants bytes, got {type(value).__name__}")
+    return args
+
+
+SEARCH: Final = Fields(
+    **INVOCATIONS.fields,
+    tags=several(_TAG, "Only jobs with all of these tags.", maximum=MOST_TAGS, default=[]),
+    name=name("Only jobs of this name, or of a function of this name.", default=None),
+    args=Field(
+        (dict,),
+        described(
+            {"type": "object", "additionalProperties": {"type": "string", "format": "binary"}},
+            "Only jobs that were called with these arguments, each packed as in an envelope.",
+        ),
+        _check_args,
+        default={},
+    ),
+    since=number("Only jobs submitted at this time or later, Unix seconds.", default=None),
+    until=number("Only jobs submitted before this time, Unix seconds.", default=None),
+)
+TAGS: Final = Fields(
+    add=several(_TAG, "Tags that the job gets.", maximum=MOST_TAGS, default=[]),
+    remove=several(_TAG, "Tags that it loses.", maximum=MOST_TAGS, default=[]),
 )
 COUNT: Final = Fields(
     state=choice(_STATE, default=State.QUEUED.value),
@@ -111,13 +157,57 @@ WATCH: Final = Fields(
     ),
     timeout_s=HOLD,
 )
+NEWEST: Final = Fields(
+    rows=WATCH.fields["rows"],
+    journals=several(
+        row(
+            journal=name("The journal."), since=whole("The last seq that the client has.", -1, SEQ_LIMIT - 1)
+        ),
+        "Journals of which some new frames are wanted.",
+        maximum=_WATCH_LIMIT,
+        default=[],
+    ),
+    most=whole("The most frames of each journal, the newest among them.", 2, _WATCH_LIMIT),
+)
+_LIMITS: Final = {
+    "running": whole("The most jobs that run at once.", 1, 2**31 - 1, default=None),
+    "per_minute": Field(
+        (int, float),
+        described(
+            {"type": "number", "exclusiveMinimum": 0, "maximum": 1e6},
+            "The most jobs that start in a minute.",
+        ),
+        default=None,
+    ),
+}
+SET_LIMITS: Final = Fields(
+    queue=name("The queue."), **_LIMITS, paused=flag("Whether no job starts.", default=False)
+)
+SET_NAME_LIMITS: Final = Fields(queue=name("The queue."), name=name("The name of the jobs."), **_LIMITS)
+SCHEDULE: Final = Fields(
+    name=name("Its name, which no other schedule of the namespace has."),
+    queue=name("The queue of its jobs."),
+    cron=name("Minute, hour, day of month, month and day of week, as in a crontab.", format="cron"),
+    tz=name("The time zone of `cron`.", format="time-zone", default="UTC"),
+    envelope=data("What is submitted."),
+    tags=several(_TAG, "Of its jobs.", maximum=MOST_TAGS, default=[]),
+    missed=choice(MISSED, "The jobs for times when no worker or server ran.", default="once"),
+    overlap=flag("Whether a job is also submitted while the one before runs.", default=False),
+    paused=flag("Whether none is submitted.", default=False),
+    priority=number("Of its jobs.", default=0.0),
+)
+_NEED: Final = Fields(
+    id=invocation_id("The job."),
+    state=choice(_STATE, "Its state; null when it was deleted.", default=None),
+    any_ending=flag("Whether any ending of it will do."),
+)
 _JOB_ROW: Final = Fields(id=invocation_id(), ns=name(), queue=name(), state=choice(_STATE))
 _ANY_ROW: Final = nested(Fields())
 _OK: Final = content_of(ok=flag())
 _COUNTED: Final = content_of(count=whole())
 
 
-def producer_routes(context: ServerContext) -> list[Route]:
+def producer_routes(context: ServerContext) -> list[ApiRoute]:
     """Return the routes of producers."""
     jobs, watches, route = ProducerRoutes(context), WatchRoutes(context), context.route
     return [
@@ -129,13 +219,16 @@ def producer_routes(context: ServerContext) -> list[Route]:
             answers=content_of(invocation_id=invocation_id()),
             payload=True,
         ),
-        route(
-            protocol.SUBMIT_MANY,
-            jobs.submit_many,
-            PRODUCERS,
-            body=SUBMIT_MANY,
-            answers=content_of(invocation_ids=several(invocation_id())),
-            payload=True,
+        *(
+            route(
+                each,
+                jobs.submit_many,
+                PRODUCERS,
+                body=SUBMIT_MANY,
+                answers=content_of(invocation_ids=several(invocation_id())),
+                payload=True,
+            )
+            for each in (protocol.SUBMIT_MANY, protocol.SUBMIT_GRAPH)
         ),
         route(
             protocol.AWAIT,
@@ -155,6 +248,13 @@ def producer_routes(context: ServerContext) -> list[Route]:
             query=INVOCATIONS,
             answers=content_of(invocations=several(nested(_JOB_ROW))),
         ),
+        route(
+            protocol.SEARCH,
+            jobs.search,
+            body=SEARCH,
+            answers=content_of(invocations=several(nested(_JOB_ROW))),
+        ),
+        route(protocol.TAG, jobs.tag, PRODUCERS, body=TAGS, answers=content_of(tags=several(_TAG))),
         route(protocol.QUEUES, jobs.queues, answers=content_of(queues=_ANY_ROW)),
         route(protocol.COUNT, jobs.count, query=COUNT, answers=content_of(JSON, count=whole())),
         route(
@@ -165,10 +265,42 @@ def producer_routes(context: ServerContext) -> list[Route]:
         ),
         route(protocol.CANCEL, jobs.cancel, PRODUCERS, answers=_OK),
         route(protocol.REQUEUE, jobs.requeue, PRODUCERS, answers=_OK),
-        route(protocol.TRIM, jobs.trim, PRODUCERS, body=TRIM, answers=_COUNTED),
+        route(protocol.RESUME, jobs.resume, PRODUCERS, answers=_OK),
+        route(protocol.NEEDS, jobs.needs, answers=content_of(needs=several(nested(_NEED)))),
+        route(
+            protocol.LIMITS,
+            jobs.limits,
+            query=Fields(queue=name("Only the limits of this queue.", default=None)),
+            answers=content_of(limits=_ANY_ROW),
+        ),
+        route(protocol.SET_LIMITS, jobs.set_limits, PRODUCERS, body=SET_LIMITS, answers=_OK),
+        route(protocol.SET_NAME_LIMITS, jobs.set_name_limits, PRODUCERS, body=SET_NAME_LIMITS, answers=_OK),
+        route(protocol.SCHEDULES, jobs.schedules, answers=content_of(schedules=several(nested(SCHEDULE)))),
+        route(
+            protocol.SET_SCHEDULE,
+            jobs.set_schedule,
+            PRODUCERS,
+            body=SCHEDULE,
+            answers=content_of(next_at=number("Its next time, Unix seconds.")),
+            payload=True,
+        ),
+        route(
+            protocol.REMOVE_SCHEDULE,
+            jobs.remove_schedule,
+            PRODUCERS,
+            body=Fields(name=name("Its name.")),
+            answers=_OK,
+        ),
+        route(protocol.TRIM, jobs.trim, body=TRIM, answers=_COUNTED),
         route(protocol.PRUNE, jobs.prune, PRODUCERS | WORKERS, body=PRUNE, answers=_COUNTED),
         route(protocol.STREAM, jobs.stream, query=STREAM, answers={FRAMES: BYTES, ROWS: BYTES}),
         route(protocol.LOOK, watches.watch, body=WATCH, answers=content_of(journals=_ANY_ROW, rows=_ANY_ROW)),
+        route(
+            protocol.NEWEST,
+            watches.newest,
+            body=NEWEST,
+            answers=content_of(rows=_ANY_ROW, journals=_ANY_ROW, is_all=flag()),
+        ),
     ]
 
 
@@ -182,6 +314,8 @@ class ProducerRoutes:
         """Queue one job."""
         job, metadata = _submission(call.body), protocol.read_said(call.sent)
         work = call.plane.submitting(call.body["queue"], job, metadata)
+        if job.after or job.after_any:  # may be refused after a write, so not in one commit with others
+            return {"invocation_id": await self._context.write(call.plane._write, work)}
         return {"invocation_id": await self._context.commits.run(work)}
 
     async def submit_many(self, call: Call) -> dict[str, Any]:
@@ -235,6 +369,16 @@ class ProducerRoutes:
         )
         return {"invocations": rows}
 
+    async def search(self, call: Call) -> dict[str, Any]:
+        """List jobs by tag, name, argument and time, newest first."""
+        limit, before = min(call.body.pop("limit"), _LIST_LIMIT), call.body.pop("before")
+        search = Search(**{**call.body, "tags": check_tags(call.body["tags"])})
+        return {"invocations": await self._context.read(call.plane._invocations, search, limit, before)}
+
+    async def tag(self, call: Call) -> dict[str, Any]:
+        """Change the tags of a job."""
+        return {"tags": await self._context.write(call.plane.tag, call.names["id"], **call.body)}
+
     async def queues(self, call: Call) -> dict[str, Any]:
         """Count jobs by queue and state."""
         return {"queues": await self._context.read(call.plane.queues)}
@@ -256,13 +400,58 @@ class ProducerRoutes:
         """Queue a failed or cancelled job again."""
         return {"ok": await self._context.write(call.plane.requeue, call.names["id"])}
 
+    async def resume(self, call: Call) -> dict[str, Any]:
+        """Queue a failed or cancelled job again, to go on from its checkpoint."""
+        return {"ok": await self._context.write(call.plane.requeue, call.names["id"], resume=True)}
+
+    async def needs(self, call: Call) -> dict[str, Any]:
+        """Return the jobs that a job waits for, or waited for."""
+        needs = await self._context.read(call.plane.needs, call.names["id"])
+        return {"needs": [need._asdict() for need in needs]}
+
+    async def limits(self, call: Call) -> dict[str, Any]:
+        """Return the limits of the queues that have any."""
+        limits = await self._context.read(call.plane.limits, call.query["queue"])
+        return {"limits": {queue: asdict(each) for queue, each in limits.items()}}
+
+    async def set_limits(self, call: Call) -> dict[str, Any]:
+        """Limit or pause a queue; without any limit, end its limits."""
+        queue, limits = call.body.pop("queue"), Limits(**call.body)
+        await self._context.write(call.plane.set_limits, queue, limits)
+        return {"ok": True}
+
+    async def set_name_limits(self, call: Call) -> dict[str, Any]:
+        """Limit the jobs with one name in a queue; without any limit, end their limits."""
+        queue, name = call.body.pop("queue"), call.body.pop("name")
+        await self._context.write(call.plane.set_name_limits, queue, name, NameLimits(**call.body))
+        return {"ok": True}
+
+    async def schedules(self, call: Call) -> dict[str, Any]:
+        """Return all schedules, by name."""
+        return {"schedules": [asdict(each) for each in await self._context.read(call.plane.schedules)]}
+
+    async def set_schedule(self, call: Call) -> dict[str, Any]:
+        """Add a schedule, or replace the one of that name."""
+        return {"next_at": await self._context.write(call.plane.set_schedule, Schedule(**call.body))}
+
+    async def remove_schedule(self, call: Call) -> dict[str, Any]:
+        """Remove a schedule, and keep its jobs."""
+        return {"ok": await self._context.write(call.plane.remove_schedule, call.body["name"])}
+
     async def prune(self, call: Call) -> dict[str, Any]:
         """Delete jobs that ended long ago."""
         return {"count": await self._context.write(call.plane.prune, **call.body)}
 
     async def trim(self, call: Call) -> dict[str, Any]:
-        """Drop all but the last frames of a journal."""
-        return {"count": await self._context.write(call.plane.journal_trim, call.names["id"], **call.body)}
+        """Drop all but the last frames of a journal; a worker, only checkpoints of succeeded jobs."""
+        journal = call.names["id"]
+        if call.token is not None and call.token.role not in PRODUCERS:
+            job = journal.removesuffix(CHECKPOINT_SUFFIX)
+            holder = None if job == journal else await self._context.read(call.plane.holder, job)
+            if holder is None or holder.state != State.SUCCEEDED:
+                message = "a worker token may only trim the checkpoints of a job that has succeeded."
+                raise Refusal("forbidden", message)
+        return {"count": await self._context.write(call.plane.journal_trim, journal, **call.body)}
 
     async def stream(self, call: Call) -> Response:
         """Follow a journal."""
@@ -284,6 +473,9 @@ def _submission(body: Mapping[str, Any]) -> Submission:
         priority=config["priority"],
         parent=body["parent_invocation_id"],
         delay=body["delay"],
+        after=tuple(body["after"]),
+        after_any=tuple(body["after_any"]),
+        tags=tuple(body["tags"]),
     )
 
 
@@ -414,6 +606,13 @@ class WatchRoutes:
                 return await self._wait(call, cursors, marks)
             finally:
                 self._open -= 1
+
+    async def newest(self, call: Call) -> dict[str, Any]:
+        """Return the rows that have changed, and some of the newest frames."""
+        rows, journals, most = dict(call.body["rows"]), dict(call.body["journals"]), call.body["most"]
+        news = await self._context.read_repeatedly(partial(call.plane.newest, most=most), rows, journals)
+        marked = {id: {"mark": mark, "row": row} for id, (mark, row) in news.rows.items()}
+        return {"rows": marked, "journals": news.journals, "is_all": news.is_all}
 
     async def _wait(self, call: Call, cursors: list[_Cursor], marks: list[_Mark]) -> dict[str, Any]:
         context, plane = self._context, call.plane

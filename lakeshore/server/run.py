@@ -40,6 +40,9 @@ _DRAIN_SECONDS: Final = 20
 _REST_SECONDS: Final = 30.0
 """How long the rest of a refused body is read, so that its sender reads the answer."""
 
+_JOINED_BYTES: Final = 64 * 1024
+"""A larger body is not copied to join it with its head."""
+
 
 def listen(host: str, port: int) -> socket.socket:
     """Return a listening socket.
@@ -106,6 +109,40 @@ class Parser(httptools.HttpRequestParser):
                 return
 
 
+class JoinedWrites:
+    """A connection's transport that sends an answer's head and the first part of its body as one packet."""
+
+    def __init__(self, transport: asyncio.Transport, loop: asyncio.AbstractEventLoop) -> None:
+        self._transport, self._loop = transport, loop
+        self._head = b""
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._transport, name)
+
+    def write(self, data: bytes) -> None:
+        """Send bytes; an answer's head waits for the next ones, or for the next turn of the loop."""
+        if self._head:
+            head, self._head = self._head, b""
+            if len(data) > _JOINED_BYTES:
+                self._transport.write(head)
+            else:
+                data = head + data
+        elif data.startswith(b"HTTP/1.1 "):
+            self._head = data
+            self._loop.call_soon(self._flush)
+            return
+        self._transport.write(data)
+
+    def _flush(self) -> None:
+        if self._head:
+            self.write(b"")
+
+    def close(self) -> None:
+        """Send what waits, and close the connection."""
+        self._flush()
+        self._transport.close()
+
+
 class Protocol(HttpToolsProtocol):
     """uvicorn's HTTP protocol, with limits on headers, on connections, and on clients that read nothing."""
 
@@ -131,6 +168,7 @@ class Protocol(HttpToolsProtocol):
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         """Wait for the first headers, and close a connection where there are too many."""
         super().connection_made(transport)
+        self.transport = JoinedWrites(transport, self.loop)  # type: ignore[assignment]
         self._limit_time(self._header_seconds)
         if len(self.connections) <= self._connection_limit:
             return

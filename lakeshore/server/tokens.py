@@ -75,6 +75,7 @@ class Tokens:
         self._rows = SystemStore(engine)
         self._cache: dict[str, tuple[float, Token]] = {}
         self._used: dict[str, float] = {}
+        self._lent: dict[str, Token] = {}
         self._lock = Lock()
 
     def create(
@@ -101,6 +102,12 @@ class Tokens:
         token = Token(digest(text), ns, role, name, now, None if expires is None else now + expires)
         self._add(token)
         return text, token
+
+    def lend(self, *, ns: str, role: str) -> str:
+        """Make a token that is stored nowhere, and valid until this process ends."""
+        text = PREFIX + secrets.token_urlsafe(32)
+        self._lent[digest(text)] = Token(digest(text), ns, role)
+        return text
 
     def declare(self, text: str, *, ns: str, role: str, name: str = "") -> Token:
         """Add a token that was made elsewhere, such as in a deployment's secrets; a repeat changes nothing.
@@ -170,6 +177,8 @@ class Tokens:
 
     def cached(self, digest: str) -> Token | None:
         """Return what `get` returned within the last second; never blocks."""
+        if digest in self._lent:
+            return self._lent[digest]
         read_at, token = self._cache.get(digest, (0.0, None))
         is_valid = token is not None and token.live and time.monotonic() - read_at <= _TRUST_SECONDS
         return token if is_valid else None
@@ -177,7 +186,7 @@ class Tokens:
     def needs_use_stored(self, token: Token) -> bool:
         """Whether to call `store_use` for a request: once a minute is enough."""
         now = time.monotonic()
-        if now - self._used.get(token.digest, -_USED_SECONDS) < _USED_SECONDS:
+        if token.digest in self._lent or now - self._used.get(token.digest, -_USED_SECONDS) < _USED_SECONDS:
             return False
         self._used[token.digest] = now
         return True

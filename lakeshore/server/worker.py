@@ -6,8 +6,6 @@ import asyncio
 from collections.abc import Mapping
 from typing import Any, Final
 
-from starlette.routing import Route
-
 from lakeshore.errors import ClaimLost, DispatchError
 from lakeshore.planes import protocol
 from lakeshore.planes.contract import KINDS, Claimed, ClaimSpec
@@ -32,7 +30,7 @@ from lakeshore.server.fields import (
 )
 from lakeshore.server.legacy import LegacyWorkers
 from lakeshore.server.namespaces import IdempotencyKey, NamespaceStore, Presence, stem_of
-from lakeshore.server.openapi import content_of
+from lakeshore.server.openapi import ApiRoute, content_of
 from lakeshore.server.producer import HOLD, SEQ_LIMIT
 from lakeshore.states import State
 
@@ -73,6 +71,7 @@ _WORKER: Final = nested(
         host=text("The worker's machine.", default=""),
         pid=whole("Its process.", default=0),
         version=text("Its version of lakeshore.", default=""),
+        resumes=flag("Whether it goes on from checkpoints; else each job begins anew.", default=False),
     ),
     "What the list of workers shows.",
     default={},
@@ -144,6 +143,12 @@ CHUNK: Final = Fields(
         default=None,
     ),
 ).needs_one_of("bytes", "frames")
+CHECKPOINT: Final = Fields(
+    **_CLAIM,
+    invocation_id=invocation_id("The job."),
+    frame=data("The checkpoint's last frame; null drops the checkpoint.", default=None),
+    pieces=whole("How many frames that were sent before belong to it.", 0, SEQ_LIMIT - 1, default=0),
+)
 HEARTBEAT: Final = Fields(
     **_CLAIM,
     invocation_id=invocation_id("The job."),
@@ -161,7 +166,7 @@ _COMMANDS: Final = several(
 _OK: Final = content_of(ok=flag())
 
 
-def worker_routes(context: ServerContext) -> list[Route]:
+def worker_routes(context: ServerContext) -> list[ApiRoute]:
     """Return the routes of workers."""
     routes, older, route = WorkerRoutes(context), LegacyWorkers(context), context.route
     commands = content_of(commands=_COMMANDS)
@@ -173,6 +178,15 @@ def worker_routes(context: ServerContext) -> list[Route]:
         route(protocol.ACK, routes.end, WORKERS, body=END, answers=ended, payload=True, older=older.end),
         route(protocol.END_MANY, routes.end_many, WORKERS, body=END_MANY, answers=many_ended, payload=True),
         route(protocol.CHUNK, routes.chunk, body=CHUNK, answers=appended, payload=True, older=older.chunk),
+        route(protocol.CHECKPOINT_CHUNK, routes.chunk, WORKERS, body=CHUNK, answers=appended, payload=True),
+        route(
+            protocol.CHECKPOINT,
+            routes.checkpoint,
+            WORKERS,
+            body=CHECKPOINT,
+            answers=content_of(next_seqs=several(whole())),
+            payload=True,
+        ),
         route(protocol.HEARTBEAT, routes.heartbeat, WORKERS, body=HEARTBEAT, answers=_OK),
         route(protocol.RELEASE, routes.release, WORKERS, body=RELEASE, answers=_OK),
     ]
@@ -342,6 +356,17 @@ class WorkerRoutes:
         key = _idempotency_key(body)
         return plane.journal_put(journal, frames, worker_id=worker, fence=fence, once=key)
 
+    async def checkpoint(self, call: Call) -> dict[str, Any]:
+        """Keep the newest checkpoint of a job; return the next seqs of the job's journals."""
+        id, body, plane = call.body["invocation_id"], call.body, call.plane
+
+        def keep() -> list[int]:
+            _, worker, fence = self._context.claim_of(call, id, "checkpoint")
+            plane.checkpoint(id, worker, frame=body["frame"], pieces=body["pieces"], fence=fence)
+            return plane.next_seqs(id)
+
+        return {"next_seqs": await self._context.write(keep)}
+
     def _spec(self, body: Mapping[str, Any]) -> ClaimSpec:
         lease = self._context.options.field_lease if body["lease"] is None else body["lease"]
         return ClaimSpec(body["queue"], body["kind"], body["temperature"], lease)
@@ -356,4 +381,5 @@ def _presence(call: Call) -> Presence:
     client, worker = call.request.client, call.body["worker"]
     host = worker["host"] or (client.host if client else "")
     pid = worker["pid"]
-    return Presence(host[:255], pid if 0 <= pid < 2**31 else 0, worker["version"][:40])
+    pid = pid if 0 <= pid < 2**31 else 0
+    return Presence(host[:255], pid, worker["version"][:40], worker["resumes"])

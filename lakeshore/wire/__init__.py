@@ -7,7 +7,7 @@ their size justifies.
 from __future__ import annotations
 
 from lakeshore.errors import CodecError
-from lakeshore.wire.codecs import LargeResult, Pickled
+from lakeshore.wire.codecs import LargeResult, Pickled, ResultOf, fetch_result, results_in
 from lakeshore.wire.envelope import WIRE_VERSION, Envelope
 from lakeshore.wire.frames import (
     CHUNK_SIZE,
@@ -19,6 +19,7 @@ from lakeshore.wire.frames import (
     attempt_frame,
     end_frame,
     error_frame,
+    mark_frame,
     reseq,
     value_frames,
 )
@@ -39,13 +40,17 @@ __all__ = [
     "FrameReader",
     "LargeResult",
     "Pickled",
+    "ResultOf",
     "attempt_frame",
     "end_frame",
     "error_frame",
+    "fetch_result",
+    "mark_frame",
     "pack",
     "pack_apart",
     "register",
     "reseq",
+    "results_in",
     "unpack",
     "unpack_apart",
     "value_frames",

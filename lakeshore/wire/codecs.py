@@ -26,6 +26,7 @@ code  type                body
 25    re.Pattern          packed [pattern, flags], at most 64 KiB of pattern
 26    Pickled             packed [type, text, pickle]; decoding does not load the pickle
 27    LargeResult         packed [journal, type, text, sizes]; the value's bytes are in that journal
+28    ResultOf            8 marking bytes, the length of the id, the id in ASCII
 ====  ==================  =====================================================================
 
 5, 15, 16 and 23 hold any wire value; `values` packs and unpacks them.
@@ -40,14 +41,15 @@ import uuid
 import warnings
 import zoneinfo
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from contextvars import ContextVar
+from dataclasses import dataclass, field
 from decimal import Decimal
 from fractions import Fraction
 from functools import partial
 from pathlib import Path, PosixPath, PurePath, PurePosixPath, PureWindowsPath, WindowsPath
 from typing import Any
 
-from msgpack import packb, unpackb
+from msgpack import Packer, unpackb
 
 from lakeshore import hooks
 from lakeshore.errors import UnpackError
@@ -66,7 +68,13 @@ _TAGS = re.compile(
 _FLAGS = int(re.ASCII | re.IGNORECASE | re.LOCALE | re.MULTILINE | re.DOTALL | re.VERBOSE | re.UNICODE)
 
 # the buffer grows as needed: msgpack's default of 256 KiB costs a system call each time
-plain_packb: Callable[..., bytes] = partial(packb, strict_types=True, buf_size=1024)
+new_packer: Callable[..., Packer] = partial(Packer, strict_types=True, buf_size=1024)
+
+
+def plain_packb(value: Any) -> bytes:
+    """Return the bytes of a value of msgpack's own types."""
+    data: bytes = new_packer().pack(value)
+    return data
 
 
 class Refused(Exception):
@@ -244,11 +252,14 @@ class Pickled:
         The beginning of its `repr`.
     data : bytes
         The pickle.
+    numbers : dict of str to float
+        Those of a dict, so that they can be shown without its other items.
     """
 
     type: str
     text: str
     data: bytes
+    numbers: dict[str, float] = field(default_factory=dict, hash=False)
 
     def load(self) -> Any:
         """Return the value itself. A pickle can run any code, so trust whoever ran the job.
@@ -270,11 +281,22 @@ class Pickled:
         return f"<Pickled {self.type}, {len(self.data):,} bytes: {self.text}. .load() runs its code>"
 
 
+def _encode_pickled(value: Pickled) -> Any:
+    return with_raw(plain_packb([value.type, value.text, plain_packb(value.numbers)]), value.data)
+
+
 def _decode_pickled(body: bytes | memoryview) -> Pickled:
-    kind, text, data = fields(body, 3, "a pickled value")
+    kind, text, packed, data = fields(body, 4, "a pickled value")
     if type(kind) is not str or type(text) is not str or not isinstance(data, (bytes, memoryview)):
         raise ValueError("a pickled value wants a type, a text and bytes")
-    return Pickled(kind, text, bytes(data))
+    return Pickled(kind, text, bytes(data), _decode_numbers(packed))
+
+
+def _decode_numbers(packed: object) -> dict[str, float]:
+    numbers = unpackb(packed, max_array_len=0, max_ext_len=0) if type(packed) is bytes else None
+    if type(numbers) is not dict or not all(type(item) in (int, float) for item in numbers.values()):
+        raise ValueError("wants a dict of numbers")
+    return numbers
 
 
 @dataclass(frozen=True, slots=True, repr=False)
@@ -285,7 +307,7 @@ class LargeResult:
     ----------
     journal : str
         The journal. The values of its frames are pieces of the bytes.
-    type, text : str
+    type, text, numbers
         As in `Pickled`.
     sizes : list of [token, code, size]
         The bytes of the packed value, then those of each leaf that a token in it stands for.
@@ -295,6 +317,7 @@ class LargeResult:
     type: str
     text: str
     sizes: list[list[Any]]
+    numbers: dict[str, float] = field(default_factory=dict, hash=False)
 
     @property
     def size(self) -> int:
@@ -306,13 +329,61 @@ class LargeResult:
 
 
 def _decode_large_result(body: bytes) -> LargeResult:
-    journal, kind, text, sizes = unpackb(body, max_ext_len=0, max_map_len=0)
+    journal, kind, text, sizes, packed = unpackb(body, max_ext_len=0, max_map_len=0)
     if not all(type(part) is str for part in (journal, kind, text)):
         raise ValueError("a large result wants a journal, a type and a text")
     for token, code, size in sizes:
         if type(token) is not bytes or type(code) is not int or type(size) is not int or size < 0:
             raise ValueError("the sizes of a large result want a token, a code and a size each")
-    return LargeResult(journal, kind, text, sizes)
+    return LargeResult(journal, kind, text, sizes, _decode_numbers(packed))
+
+
+def _encode_large_result(value: LargeResult) -> bytes:
+    return plain_packb([value.journal, value.type, value.text, value.sizes, plain_packb(value.numbers)])
+
+
+_RESULT_MARK = b"\xf5\x9d\xc1\x8e\xf4\x85\xb2\xff"
+"""No text has these bytes, so that `results_in` finds each `ResultOf` in packed and pickled arguments."""
+fetch_result: ContextVar[Callable[[str], Any] | None] = ContextVar("lakeshore_fetch_result", default=None)
+"""Set while a worker decodes a job's arguments: returns the result of another job."""
+
+
+@dataclass(frozen=True, slots=True)
+class ResultOf:
+    """Stands for the result of a job, in the arguments of one that runs after it.
+
+    Attributes
+    ----------
+    id : str
+        The job.
+    """
+
+    id: str
+
+    def _body(self) -> bytes:
+        return _RESULT_MARK + bytes([len(self.id)]) + self.id.encode("ascii")
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _decode_result_of, (self._body(),)
+
+
+def _decode_result_of(body: bytes) -> Any:
+    ids = results_in(body)
+    if len(ids) != 1:
+        raise ValueError("a ResultOf wants its mark and an id")
+    fetch = fetch_result.get()
+    return ResultOf(ids[0]) if fetch is None else fetch(ids[0])
+
+
+def results_in(data: bytes) -> list[str]:
+    """Return the ids of all `ResultOf` in an envelope."""
+    ids = []
+    at = data.find(_RESULT_MARK)
+    while at >= 0:
+        start = at + len(_RESULT_MARK) + 1
+        ids.append(data[start : start + data[start - 1]].decode("ascii"))
+        at = data.find(_RESULT_MARK, start)
+    return list(dict.fromkeys(ids))
 
 
 _CODECS: tuple[tuple[int, tuple[type, ...], Callable[[Any], bytes | Parts], Callable[[Any], Any]], ...] = (
@@ -334,10 +405,9 @@ _CODECS: tuple[tuple[int, tuple[type, ...], Callable[[Any], bytes | Parts], Call
      lambda body: range(*_decode_ints(body, 3, "a range"))),
     (24, (bytearray,), bytes, bytearray),
     (25, (re.Pattern,), _encode_pattern, _decode_pattern),
-    (26, (Pickled,), lambda value: with_raw(plain_packb([value.type, value.text]), value.data),
-     _decode_pickled),
-    (27, (LargeResult,), lambda value: plain_packb([value.journal, value.type, value.text, value.sizes]),
-     _decode_large_result),
+    (26, (Pickled,), _encode_pickled, _decode_pickled),
+    (27, (LargeResult,), _encode_large_result, _decode_large_result),
+    (28, (ResultOf,), ResultOf._body, _decode_result_of),
 )  # fmt: skip
 ENCODERS = {kind: (code, encode) for code, kinds, encode, _ in _CODECS for kind in kinds}
 DECODERS = {code: decode for code, _, _, decode in _CODECS}

@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import itertools
+import operator
 import os
 import reprlib
 import struct
 from dataclasses import dataclass, field
 from typing import Any
 
+from msgpack import ExtType
+
 from lakeshore.errors import PackError, UnpackError
 from lakeshore.install import install_command
-from lakeshore.wire.codecs import plain_packb
+from lakeshore.wire.codecs import LargeResult, Pickled, ResultOf, plain_packb
 from lakeshore.wire.large import LARGE, Packed, take_args
 from lakeshore.wire.values import decode_plain, load_small, oversize, pack, whole
 
@@ -35,7 +39,9 @@ class Envelope:
     key : str or None
         The key of the submit, which makes it repeatable.
     cfg : dict
-        ``retries``, ``backoff``, ``timeout``, ``code``, ``name``, ``log``; all optional.
+        ``retries``, ``backoff``, ``timeout``, ``code``, ``name``, ``log``; all optional. ``params``
+        has the names of the positional arguments. ``shown`` stands for `args` and `kwargs` in lists of jobs,
+        where the arguments themselves are in the function's pickle.
     parent : str or None
         The invocation that submitted this one.
     v : int
@@ -65,10 +71,10 @@ class Envelope:
         PackError
             When a field has the wrong type or cannot travel, or the envelope is over `limit`.
         """
-        table = {name: getattr(self, name) for name in _TYPES}
-        fault = _fault(table)
-        if fault:
-            raise PackError(f"cannot pack envelope {self.id!r}: {fault}")
+        fields = _fields_of(self)
+        table = dict(zip(_TYPES, fields, strict=True))
+        if tuple(map(type, fields)) not in _SOUND:
+            raise PackError(f"cannot pack envelope {self.id!r}: {_fault(table)}")
         data = _packed(table) if len(self.args) < LARGE else _packed_around(table)
         if data is None:
             pack(table, at="envelope")  # raises an error that names the path and the reason
@@ -114,13 +120,46 @@ class Envelope:
             raise UnpackError(f"damaged envelope: {fault}")
         return cls(**fields)
 
+    @property
+    def name(self) -> str:
+        """The job's name, else its function's; empty where another program wrote neither."""
+        name = self.cfg.get("name") or self.fn.get("qualname")
+        return name if isinstance(name, str) else ""
+
+    @property
+    def shown(self) -> tuple[bytes, bytes]:
+        """The packed `args` and `kwargs` as they are shown and searched."""
+        match self.cfg.get("shown"):
+            case [bytes() as args, bytes() as kwargs]:
+                return args, kwargs
+        return self.args, self.kwargs
+
+    def arguments(self) -> dict[str, Any]:
+        """Return the arguments by name; those without a known name are ``arg1``, ``arg2``, by their position.
+
+        Arrays and tables are left out, and not decoded; other objects are texts. Of damaged arguments there
+        are none.
+        """
+        try:
+            args, kwargs = map(load_small, self.shown)
+            names = [str(name) for name in self.cfg.get("params") or ()]
+            names += [f"arg{n + 1}" for n in range(len(names), len(args))]
+            named = {**dict(zip(names, args, strict=False)), **kwargs}
+        except Exception:  # noqa: BLE001 - damaged bytes, written by another program
+            return {}
+        return {
+            str(name): value.text if type(value) is Pickled else value
+            for name, value in named.items()
+            if type(value) is not ExtType and not (type(value) is Pickled and not value.text)
+        }
+
     def arguments_text(self) -> str:
         """Return the arguments as ``(0.1, rounds=40)``, or an empty text where there are none.
 
         Arrays, tables and other objects are ``…`` and not decoded, since a server writes this text too.
         """
         try:
-            args, kwargs = load_small(self.args), load_small(self.kwargs)
+            args, kwargs = map(load_small, self.shown)
             words = [_SHORT.repr(value) for value in args]
             words += [f"{key}={_SHORT.repr(value)}" for key, value in kwargs.items()]
         except Exception:  # noqa: BLE001 - damaged bytes, written by another program
@@ -139,8 +178,23 @@ class _Short(reprlib.Repr):
     def repr_ExtType(self, value: object, level: int) -> str:
         return "\u2026"
 
+    def repr_ResultOf(self, value: ResultOf, level: int) -> str:
+        return f"result_of({value.id})"
+
+    def repr_Pickled(self, value: Pickled | LargeResult, level: int) -> str:
+        return value.text[: self.maxother] or "\u2026"
+
+    repr_LargeResult = repr_Pickled
+
 
 _SHORT = _Short()
+
+
+def short_text(value: object) -> str:
+    """Return a text as it is, and the shortened repr of anything else; other packages' objects are ``…``."""
+    return value if type(value) is str else _SHORT.repr(value)
+
+
 _TYPES: dict[str, tuple[type, ...]] = {
     "v": (int,),
     "id": (str,),
@@ -152,6 +206,9 @@ _TYPES: dict[str, tuple[type, ...]] = {
     "cfg": (dict,),
     "parent": (str, type(None)),
 }
+_SOUND = frozenset(itertools.product(*_TYPES.values()))
+"""The types of all fields of a sound envelope."""
+_fields_of = operator.attrgetter(*_TYPES)
 
 
 def _packed_around(table: dict[str, Any]) -> bytes | None:
@@ -168,7 +225,7 @@ def _packed_around(table: dict[str, Any]) -> bytes | None:
 
 def _packed(table: dict[str, Any]) -> bytes | None:
     try:
-        data: bytes = plain_packb(table)
+        data = plain_packb(table)
     except Exception:  # noqa: BLE001 - `pack` then finds the reason, outside this handler
         return None
     return data

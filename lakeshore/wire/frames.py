@@ -135,9 +135,19 @@ def value_frames(value: Any, seq: int = 0, *, limit: int | None = None) -> list[
     return frames
 
 
+def plain_frame(value: Any) -> bytes:
+    """Return the VALUE frame of lists, texts, numbers and bytes, without the checks of `value_frames`."""
+    return _frame(FrameKind.VALUE, 0, plain_packb(value))
+
+
 def attempt_frame(seq: int, attempt: int) -> bytes:
     """Return the BEGIN of a further attempt, for a journal with frames of an earlier one."""
     return _frame(FrameKind.BEGIN, seq, meta=plain_packb({"attempt": attempt}))
+
+
+def mark_frame(first: int, last: int) -> bytes:
+    """Return the frame that ends a checkpoint: the first and last seq of the job's values at that time."""
+    return _frame(FrameKind.BEGIN, 0, meta=plain_packb({"first": first, "last": last}))
 
 
 def end_frame(seq: int) -> bytes:

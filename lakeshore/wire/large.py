@@ -44,7 +44,7 @@ class Parts(list[Any]):
         return sum(memoryview(part).nbytes for part in self)
 
 
-@dataclass(frozen=True, slots=True, eq=False)
+@dataclass(slots=True, eq=False)
 class Packed:
     """A packed value whose large leaves are not copied yet.
 

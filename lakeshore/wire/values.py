@@ -15,15 +15,17 @@ from itertools import chain, compress
 from typing import Any
 
 import msgpack
-from msgpack import ExtType, unpackb
+from msgpack import ExtType, Packer, unpackb
 
 from lakeshore.errors import PackError, UnpackError
 from lakeshore.wire import large, registry
-from lakeshore.wire.codecs import DECODERS, NoCodec, Refused, plain_packb
+from lakeshore.wire.codecs import DECODERS, NoCodec, Refused, new_packer, plain_packb
 
 MAX_DEPTH = 512
 _FAST_EXTS = 4  # nested ExtTypes before Python takes over, since each level takes C stack
 _TUPLE, _SET, _FROZENSET, _SCALAR, _SLICE = 5, 15, 16, 17, 23
+_PICKLED, _RESULT_OF = 26, 28
+_EXT32 = 0xC9
 _NESTING: dict[type, int] = {tuple: _TUPLE, set: _SET, frozenset: _FROZENSET, slice: _SLICE}
 _CONTAINERS = frozenset({list, dict, *_NESTING})
 _SCALARS = frozenset({type(None), bool, float, bytes})
@@ -138,7 +140,7 @@ def _pack_fast(value: Any) -> large.Packed | None:
     leaves = large.held.leaves
     outer = len(leaves)  # a codec may pack parts of a value by itself
     try:
-        data: bytes = _packers[0](value)
+        data: bytes = _packers[0]().pack(value)
         if len(data) > MAX_DEPTH or _INEXACT_HEADER.search(data) is not None:
             _check(value, MAX_DEPTH, packing=True)
         return large.Packed(data, leaves[outer:])
@@ -155,7 +157,7 @@ def _make_default(level: int) -> Callable[[Any], ExtType]:
         if code is not None:
             if level == _FAST_EXTS:
                 raise _Walk
-            return ExtType(code, _packers[level + 1](_items(value)))
+            return ExtType(code, _packers[level + 1]().pack(_items(value)))
         codec = registry.encoder(kind)
         if codec is None:
             raise _Walk
@@ -167,8 +169,8 @@ def _make_default(level: int) -> Callable[[Any], ExtType]:
     return default
 
 
-_packers: list[Callable[[Any], bytes]] = [
-    partial(plain_packb, default=_make_default(level)) for level in range(_FAST_EXTS + 1)
+_packers: list[Callable[[], Packer]] = [
+    partial(new_packer, default=_make_default(level)) for level in range(_FAST_EXTS + 1)
 ]
 
 
@@ -475,9 +477,32 @@ def load_small(data: bytes) -> Any:
             return _build(code, load(body, hook))
         if code == _SCALAR and (decode := registry.decoder(code)) is not None:
             return decode(body).item()
+        if code == _RESULT_OF and (decode := registry.decoder(code)) is not None:
+            return decode(body)
         return DECODERS[code](body) if code in DECODERS else ExtType(code, body)
 
     return load(data, hook)
+
+
+def load_items(data: bytes, most: int) -> Any:
+    """Return the items of a large packed dict that take at most `most` bytes, or a `Pickled`.
+
+    Raises
+    ------
+    ValueError
+        When the value is neither.
+    """
+    if data[0] == _EXT32 and data[5] == _PICKLED:
+        return load_small(data)
+    reader = msgpack.Unpacker(max_buffer_size=len(data))
+    reader.feed(data)
+    items = {}
+    for _ in range(reader.read_map_header()):
+        key, start = reader.unpack(), reader.tell()
+        reader.skip()
+        if reader.tell() - start <= most:
+            items[key] = load_small(data[start : reader.tell()])
+    return items
 
 
 _hooks: list[Callable[[int, bytes], Any]] = [_make_hook(level) for level in range(_FAST_EXTS + 1)]

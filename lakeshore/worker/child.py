@@ -19,13 +19,14 @@ import sys
 import termios
 import threading
 from collections import deque
+from collections.abc import Callable, Iterable
 from dataclasses import astuple
 from pathlib import Path
 from types import FrameType
-from typing import TYPE_CHECKING, Any, Final, TextIO
+from typing import TYPE_CHECKING, Any, Final, TextIO, TypeVar
 
 from lakeshore import wire
-from lakeshore.errors import ClaimLost, JobCancelled
+from lakeshore.errors import ClaimLost, JobCancelled, UnknownInvocation
 from lakeshore.functions import transport
 from lakeshore.locks import Lock, RLock
 from lakeshore.planes.contract import Claimed
@@ -46,10 +47,20 @@ _SEND_BYTES: Final = 64 * 1024
 see new values soon; with three times as much they see them nearly twice as late."""
 
 
-class SignalCancelScope(CancelScope):
-    """Stops the function in the main thread, from a signal handler of that thread: so it takes no lock."""
+T = TypeVar("T")
 
-    __slots__ = ()
+
+class SignalCancelScope(CancelScope):
+    """Stops the function in the main thread, from a signal handler of that thread: so it takes no lock.
+
+    `is_draining` returns whether the worker is to stop.
+    """
+
+    __slots__ = ("is_draining",)
+
+    def __init__(self, is_draining: Callable[[], bool]) -> None:
+        super().__init__()
+        self.is_draining = is_draining  # type: ignore[method-assign]
 
     def stop(self, reason: Any, *, at_once: bool = False) -> None:
         """Raise `JobCancelled` now, or at the end of a ``with`` block of this object."""
@@ -114,22 +125,21 @@ class Reports:
         Held while the function, or a thread of it, prints.
     """
 
-    def __init__(self, line: ParentPipe, claimed: Claimed, cancel: CancelScope) -> None:
-        self._line, self._cancel = line, cancel
+    def __init__(
+        self, line: ParentPipe, claimed: Claimed, cancel: CancelScope, reply: Callable[[], Any]
+    ) -> None:
+        self._line, self._cancel, self._reply = line, cancel, reply
         self.process = line.process
         self.figures: Figures | None = None
         self._name = (claimed.id, claimed.fence)
         self.printing = RLock()  # a signal handler may print too
+        self._asking = Lock()  # held until the parent has replied, also to a thread that the function leaves
         self.closed = False
 
     def send(self, kind: str, *fields: Any) -> None:
         """Send one message whole, also where a signal arrives."""
-        if self.closed:
-            return
-        if threading.current_thread() is not threading.main_thread():
-            self._line.send(kind, *self._name, *fields)
-        else:
-            with self._cancel:
+        if not self.closed:
+            with self._cancel.shield():
                 self._line.send(kind, *self._name, *fields)
 
     def close(self) -> None:
@@ -137,7 +147,8 @@ class Reports:
         # A thread may be printing, and that text still belongs to this job. It may also be blocked, where the
         # function redirected stdout to a pipe that is not read: hence the timeout.
         acquired = self.printing.acquire(timeout=_PRINT_WAIT)
-        self.closed = True
+        with self._asking:
+            self.closed = True
         if acquired:
             self.printing.release()
 
@@ -152,6 +163,45 @@ class Reports:
     def result(self, frames: list[bytes]) -> None:
         """Send a piece of a large result."""
         self.send("result", frames)
+
+    def checkpoint(self, frames: list[bytes], *, more: bool = False, wait: bool = False) -> bool:
+        """Send a checkpoint, or with `more` a part of it. With `wait`, return whether it is stored."""
+        with self._cancel.shield(), self._asking:
+            if self.closed:
+                return False
+            self._line.send("checkpoint", *self._name, frames, more, wait)
+            return wait and bool(self._reply())
+
+    def resume(self, read: Callable[[Iterable[bytes]], T]) -> T:
+        """Return what `read` makes of the frames of the newest checkpoint."""
+        with self._cancel.shield(), self._asking:
+            if self.closed:
+                return read(())
+            self._line.send("resume", *self._name)
+            frames = iter(self._reply, None)
+            try:
+                return read(frames)
+            finally:
+                deque(frames, maxlen=0)  # what a damaged checkpoint leaves unread is no later reply
+
+    def result_of(self, id: str, read: Callable[[Iterable[bytes]], T]) -> T:
+        """Return what `read` makes of another job's result: its bytes, and the pieces of a large one."""
+        with self._cancel.shield():
+            self._line.send("result_of", *self._name, id)
+            pieces = iter(self._reply, None)
+            problem = next(pieces)
+            if problem:
+                next(pieces, None)  # the end
+                raise UnknownInvocation(problem)
+            value = read(pieces)
+            deque(pieces, maxlen=0)  # up to the end
+            return value
+
+    def notify(self, fn: dict[str, Any]) -> str:
+        """Have the parent tell how jobs have ended; return what went wrong, or an empty text."""
+        with self._cancel.shield():
+            self._line.send("notify", *self._name, fn)
+            return str(self._reply())
 
     def progress(self, done: float, total: float | None = None, note: str | None = None) -> None:
         """Send the newest progress."""
@@ -216,11 +266,14 @@ class ChildMain:
     def __init__(self, sock: socket.socket, grants: int, life: int) -> None:
         self._inbox = pipe.Inbox(sock, views=True)
         self._messages: deque[list[Any]] = deque()
+        self._replies: deque[Any] = deque()
         self._grants, self._granted = grants, select.poll()
         self._granted.register(grants, select.POLLIN)
-        self._number = 0  # of the job, modulo 256
+        self._number = 0  # of the job, modulo `pipe.DRAINS`
         self._line = ParentPipe(sock)
-        self._life = life
+        self._life, self._noticed = life, select.poll()
+        self._noticed.register(life, select.POLLIN)
+        self._draining = False
         self._directory, self._state = Path.cwd(), ProcessState(environ=True)
         self._cancel: SignalCancelScope | None = None
         self._rules = Rules(root=self._directory)
@@ -239,7 +292,7 @@ class ChildMain:
 
     def _may_begin(self) -> bool:
         """Wait for the grant of the next job; returns False where the parent took the job back."""
-        self._number = (self._number + 1) % 256
+        self._number = (self._number + 1) % pipe.DRAINS
         while True:
             try:
                 return os.read(self._grants, 1) == pipe.BEGIN
@@ -251,13 +304,30 @@ class ChildMain:
         if not any(stream.unread() for stream in self._streams):
             return
         reports.end("printed")
-        is_read = False
-        while not is_read and self._inbox.receive():
+        with contextlib.suppress(ClaimLost):
+            self._reply()
+
+    def _reply(self) -> Any:
+        """Wait for the parent's next reply, and keep the jobs that it sends meanwhile.
+
+        Raises
+        ------
+        ClaimLost
+            When the parent is gone.
+        """
+        while not self._replies:
+            if not self._inbox.receive():
+                raise ClaimLost("the worker is gone")
             for message in self._inbox.take():
-                if message == ["read"]:
-                    is_read = True
+                if message[0] == "reply":
+                    self._replies.append(message[1])
                 else:
                     self._messages.append(message)
+        return self._replies.popleft()
+
+    def _is_draining(self) -> bool:
+        """Whether the parent has written that it is to stop; who handles a signal may have read that."""
+        return self._draining or bool(self._noticed.poll(0))
 
     def _take_rules(self, root: str, gates: dict[str, Any], registry: dict[str, Any]) -> None:
         gates["allow_modules"] = tuple(gates["allow_modules"])
@@ -279,8 +349,8 @@ class ChildMain:
         for stream in self._streams:
             stream.restore()
         claimed = Claimed(id, envelope, attempt, queue, fence)
-        cancel = self._cancel = SignalCancelScope()
-        reports = Reports(self._line, claimed, cancel)
+        cancel = self._cancel = SignalCancelScope(self._is_draining)
+        reports = Reports(self._line, claimed, cancel, self._reply)
         try:
             outcome = perform(
                 wire.Envelope.from_bytes(envelope, copy=False), claimed, self._rules, reports, cancel
@@ -298,7 +368,7 @@ class ChildMain:
         elif isinstance(outcome, Failed):
             reports.end("failed", *astuple(outcome))
         else:
-            reports.end("stopped", outcome.traceback, outcome.frames)
+            reports.end("stopped", outcome.reason, outcome.traceback, outcome.frames)
         self._state.put_back()
 
     def _on_term(self, signum: int, frame: FrameType | None) -> None:
@@ -306,6 +376,7 @@ class ChildMain:
             numbers = os.read(self._life, 64)
         except BlockingIOError:
             numbers = b""
+        self._draining = self._draining or pipe.DRAINS in numbers
         # A SIGTERM that the parent did not announce went to all processes of a service that stops. The parent
         # then drains, and the job has its grace.
         if self._number in numbers and self._cancel is not None:
@@ -359,6 +430,7 @@ def main(descriptor: int, grants: int, parent: int) -> None:
     os.set_inheritable(grants, False)
     life = _die_with_parent(parent)
     os_process.end_by_default()
+    os_process.reuse_memory()
     if sys.version_info >= (3, 14):  # the stack of C would push the body's last prints out of the error
         faulthandler.enable(all_threads=False, c_stack=False)
     else:

@@ -10,12 +10,12 @@ import posixpath
 import sys
 import threading
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import nullcontext, suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from contextvars import copy_context
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
 
 from lakeshore import wire
-from lakeshore.context import RunContext, current, job_context
+from lakeshore.context import RunContext, current, job_context, stamp_of
 from lakeshore.errors import (
     ClaimLost,
     DispatchError,
@@ -30,13 +30,15 @@ from lakeshore.errors import (
     UnpackError,
 )
 from lakeshore.functions import transport
-from lakeshore.functions.body import BodyWrapper, run_body
+from lakeshore.functions.body import BodyWrapper, Yields, run_body
 from lakeshore.functions.logs import logs_as
 from lakeshore.keys import strings
 from lakeshore.locks import Lock
 from lakeshore.planes.contract import RESULT_SUFFIX, Claimed
+from lakeshore.queues.notice import KIND as NOTICE
+from lakeshore.queues.numbers import numbers_in
 from lakeshore.wire.large import Packed, cut
-from lakeshore.worker import display, os_process, output, patches
+from lakeshore.worker import checkpoints, display, os_process, output, patches
 from lakeshore.worker.journals import COMMIT_BYTES
 from lakeshore.worker.options import Rules
 from lakeshore.worker.outcome import Done, Failed, Outcome, Reason, Stopped, failed, user_traceback
@@ -75,7 +77,7 @@ class CancelScope:
         Why the function was stopped, or None.
     """
 
-    __slots__ = ("_lock", "_open", "_shielded", "_thread", "reason")
+    __slots__ = ("_draining", "_lock", "_open", "_shielded", "_thread", "reason")
 
     in_thread = True
 
@@ -85,13 +87,31 @@ class CancelScope:
         self._open = True
         self._shielded = True  # until `run`
         self.reason: Reason | None = None
+        self._draining = False
+
+    def drain(self) -> None:
+        """Let the function know that the worker is to stop."""
+        self._draining = True
+
+    def is_draining(self) -> bool:
+        """Whether the worker is to stop, and the function may go on for its grace."""
+        return self._draining
+
+    def end_saved(self) -> NoReturn:
+        """Stop the function from within, after its last checkpoint; its job returns to the queue."""
+        self.reason = self.reason or "saved"
+        raise JobCancelled
+
+    def shield(self) -> AbstractContextManager[None]:
+        """Return this scope in the function's thread; in others, which nothing stops, an empty context."""
+        return self if threading.get_ident() == self._thread else nullcontext()
 
     def stop(self, reason: Reason, *, at_once: bool = False) -> None:
         """Raise `JobCancelled` in the function's thread at its next bytecode, unless it has ended."""
         with self._lock:
             if not self._open:
                 return
-            if self.reason is None:
+            if self.reason in (None, "saved"):
                 self.reason = reason
             if not self._shielded:
                 _set_async_exc(self._thread, JobCancelled)
@@ -177,10 +197,16 @@ class _Run:
     __slots__ = (
         "_cancel",
         "_claimed",
+        "_earlier",
         "_envelope",
+        "_has_resumed",
+        "_has_saved",
+        "_names",
         "_published",
         "_rules",
+        "_saving",
         "_sink",
+        "_yields",
         "frames",
         "refused",
         "refused_frame",
@@ -192,9 +218,14 @@ class _Run:
         self._envelope, self._claimed, self._rules = envelope, claimed, rules
         self._sink, self._cancel = sink, cancel
         self.frames = 0
-        self._published: set[str] = set()
+        self._published: dict[str, str] = {}  # by key, what `stamp_of` returned
+        self._has_resumed = self._has_saved = False
+        self._yields = Yields()  # since the start or the checkpoint
+        self._earlier: list[Any] | None = []  # what was yielded before; None where that was not keys alone
+        self._saving = Lock()  # a function may save from several threads
         self.refused: LakeshoreError | None = None
         self.refused_frame: ClaimLost | None = None
+        self._names: Mapping[str, Any] = {}
 
     def steps(self) -> Done | Failed:
         """Run the function; a process that it forked ends here, as a script would."""
@@ -225,11 +256,17 @@ class _Run:
 
     def _call(self, mount: Mount | None) -> Done | Failed:
         rules, envelope = self._rules, self._envelope
+        if envelope.fn.get("kind") == NOTICE:
+            return self._notify()
+        fetching = wire.fetch_result.set(self._result_of)
         try:
             fn = _resolved(envelope.fn, rules, mount)
+            self._names = getattr(fn.fn if isinstance(fn, BodyWrapper) else fn, "__globals__", {})
             args, kwargs = _arguments(envelope)
         except (PickleRefused, RuntimeMismatch, StaleSource, UnpackError) as exc:
             return failed(exc, refused=True)
+        finally:
+            wire.fetch_result.reset(fetching)
         try:
             context = job_context(
                 prefix=envelope.prefix,
@@ -240,16 +277,47 @@ class _Run:
                 on_progress=self._progress,
                 on_display=self._show,
                 on_missing=None if rules.remote is None else rules.remote.fetch,
+                on_checkpoint=self._save,
+                on_resume=self._resume,
                 cancelled=self._cancel.stopping,
+                stopping=self._cancel.is_draining,
             )
         except KeyContractError as exc:
             return failed(exc, refused=True)
         setup = envelope.cfg.get("logging")
         with context as run, logs_as(setup) if isinstance(setup, dict) else nullcontext():
             value = run_body(fn, args, kwargs, emit=self.emit, check=self.check, forked=os_process.end)
+            if self._earlier != []:
+                value = self._with_earlier_keys(value)
             if rules.remote is not None:
                 self._publish(run)
         return Done(self._packed_result(value), self.frames)
+
+    def _notify(self) -> Done | Failed:
+        """Tell how other jobs have ended, at an address of the job only where that could run code as well."""
+        fn = self._envelope.fn
+        if "address" in fn and not self._rules.allow_pickled:
+            return Failed(
+                "PickleRefused",
+                "this worker takes no addresses from this plane. Submit with notify=True, which sends to the "
+                "worker's LAKESHORE_NOTIFY, or start the worker with --allow-pickled",
+                refused=True,
+            )
+        problem = self._sink.notify(fn)
+        return Failed("NotSent", problem) if problem else Done(wire.pack(None))
+
+    def _result_of(self, id: str) -> Any:
+        """Return the result of another job, which stands in the arguments of this one."""
+
+        def read(pieces: Iterable[bytes]) -> Any:
+            rest = iter(pieces)
+            packed = next(rest)
+            value = wire.unpack(packed) if packed else None
+            if type(value) is wire.LargeResult:
+                value = wire.unpack_apart(value.sizes, rest)
+            return self._loaded(value, f"result_of: the result of {id}")
+
+        return self._sink.result_of(id, read)
 
     def _packed_result(self, value: Any) -> bytes:
         """Pack the result. Of one that cannot be kept whole, the job's stream keeps the rest."""
@@ -276,7 +344,7 @@ class _Run:
                 self.refused = exc
                 raise
         journal = self._claimed.id + RESULT_SUFFIX
-        return wire.pack(wire.LargeResult(journal, *described(value), packed.sizes()))
+        return wire.pack(wire.LargeResult(journal, *described(value), packed.sizes(), numbers_in(value)))
 
     def _rest(self, value: Any, error: PackError) -> Any:
         """Return a value without the parts that cannot be stored, or raise `error` where nothing is left."""
@@ -304,10 +372,9 @@ class _Run:
             except PackError as exc:
                 if not self._takes_pickle(exc):
                     raise
-            from lakeshore.functions import results  # few jobs need it, and it loads cloudpickle
+            from lakeshore.functions.results import pickled  # few jobs need it, and it loads cloudpickle
 
-            as_pickle = results.pickled_parts if pack is wire.value_frames else results.pickled
-            return pack(as_pickle(value), *args, limit=limit)
+            return pack(pickled(value), *args, limit=limit)
         except PackError as exc:
             raise self._refused_value(exc, value) from None
 
@@ -316,13 +383,17 @@ class _Run:
         remote = self._rules.remote
         if remote is None or self._is_forked():
             return
-        written = [full for full in run.written() if full not in self._published]
-        if keys is not None:
+        written = run.written()
+        if keys is None:  # the file of an earlier checkpoint may be gone
+            chosen = [full for full, path in written.items() if path.exists()]
+        else:
             given = set(keys)
-            written = [full for full in written if given & {full, posixpath.relpath(full, run.prefix or ".")}]
+            chosen = [full for full in written if given & {full, posixpath.relpath(full, run.prefix or ".")}]
+        stamps = {full: stamp_of(written[full]) if written[full].exists() else "" for full in chosen}
+        changed = {full: stamp for full, stamp in stamps.items() if self._published.get(full) != stamp}
         claimed = self._claimed
-        remote.publish(claimed.id, claimed.fence, run.root, written, self._cancel.stopping)
-        self._published.update(written)
+        remote.publish(claimed.id, claimed.fence, run.root, changed, self._cancel.stopping)
+        self._published |= changed
 
     def check(self, result: Any, yielded: list[str]) -> None:
         """Check that the written keys were returned; a job that fails this is not tried again.
@@ -341,11 +412,7 @@ class _Run:
 
     def emit(self, value: Any) -> None:
         """Write one yielded value."""
-        if self._is_forked():
-            raise DispatchError(
-                "yield: in a process that the body forked; only the body itself gives values. "
-                "Send them to it (a pipe, a `multiprocessing.Queue`), and yield there"
-            )
+        self._check_process("yield")
         if self._rules.remote is not None:
             self._publish(current(), strings(value))  # readers of the stream may read the file at once
         try:
@@ -360,6 +427,101 @@ class _Run:
             self.refused_frame = exc
             raise
         self.frames += len(frames)
+        if self._yields._values is not None:  # it can still be a manifest
+            self._yields.add(value)
+
+    def _yielded_keys(self) -> list[Any] | None:
+        """Return all that the job has yielded, where that is keys alone."""
+        keys = self._yields._values
+        return None if self._earlier is None or keys is None else self._earlier + keys
+
+    def _with_earlier_keys(self, result: Any) -> Any:
+        """Return the result; where it is the keys yielded since the checkpoint, with those before it."""
+        manifest = self._yields.manifest()
+        if type(result) is not type(manifest):
+            return result
+        if result is not None:
+            try:
+                if wire.pack(result) != wire.pack(manifest):
+                    return result
+            except PackError:
+                return result
+        yields = Yields()
+        for keys in self._yielded_keys() or ():
+            yields.add(keys)
+        return yields.manifest()
+
+    def _save(self, value: Any, keys: list[str]) -> None:
+        """Write a checkpoint; where the worker is to stop, end the function once it is stored."""
+        self._check_process("run.checkpoint")
+        self._publish(current(), keys)
+        packed = self._pack(wire.pack_apart, value)
+        is_last = self._cancel.is_draining()
+        with self._saving:
+            self._has_saved = True
+            batch: list[bytes] = []
+            size = 0
+            try:
+                for frame in checkpoints.frames_of(
+                    packed, self._claimed.attempt, self.frames, self._yielded_keys()
+                ):
+                    size += len(frame)
+                    if batch and size > COMMIT_BYTES:
+                        self._sink.checkpoint(batch, more=True)
+                        batch, size = [], len(frame)
+                    batch.append(frame)
+                # the job may delete the files of the checkpoint before as soon as this one is stored
+                is_stored = self._sink.checkpoint(batch, wait=is_last or bool(keys))
+            except ClaimLost as exc:
+                self.refused_frame = exc
+                raise
+        if is_last and is_stored:
+            self._cancel.end_saved()
+
+    def _resume(self, default: Any) -> Any:
+        """Return the value of the newest checkpoint, or `default` where there is none."""
+        self._check_process("run.resume")
+        with self._saving:
+            is_first = not self._has_resumed
+            if is_first and (self.frames or self._has_saved):
+                self.refused = DispatchError(
+                    "run.resume: the job has yielded a value or saved a checkpoint before, and so began "
+                    "anew. Call it before the first `yield` and `run.checkpoint`"
+                )
+                raise self.refused
+            self._has_resumed = True
+            if self._claimed.fence == 1 and not self._has_saved:
+                return default
+            try:
+                saved = self._sink.resume(checkpoints.read)
+            except ClaimLost as exc:
+                self.refused_frame = exc
+                raise
+        if saved is None:
+            return default
+        if is_first:
+            self.frames, self._earlier = saved.frames, saved.keys
+        return self._loaded(saved.value, "run.resume: the checkpoint")
+
+    def _loaded(self, value: Any, what: str) -> Any:
+        """Return a stored value with what was pickled of it loaded, where the rules allow it."""
+        parts = value.values() if type(value) is dict else (value,)
+        if not any(type(part) is wire.Pickled for part in parts):
+            return value
+        if not self._rules.allow_pickled:
+            self.refused = PickleRefused(
+                f"{what} is a pickle, which this worker refuses. Start it with --allow-pickled"
+            )
+            raise self.refused
+        from lakeshore.functions.results import own_names  # few jobs load a pickle
+
+        token = own_names.set(self._names)
+        try:
+            if type(value) is wire.Pickled:
+                return value.load()
+            return {key: part.load() if type(part) is wire.Pickled else part for key, part in value.items()}
+        finally:
+            own_names.reset(token)
 
     def _refused_value(self, exc: PackError, value: Any) -> PackError:
         """Refuse a retry, which would give the same value, and show the value in the log."""
@@ -372,6 +534,13 @@ class _Run:
             except Exception as error:  # noqa: BLE001 - the value's own code ran; the refusal matters more
                 print(f"[lakeshore: its display raised {type(error).__name__}]", file=sys.stderr)  # noqa: T201
         return refused
+
+    def _check_process(self, what: str) -> None:
+        if self._is_forked():
+            raise DispatchError(
+                f"{what}: in a process that the body forked; only the body itself gives values. "
+                "Send them to it (a pipe, a `multiprocessing.Queue`), and do it there"
+            )
 
     def _is_forked(self) -> bool:
         return os_process.process_token() != self._sink.process

@@ -17,7 +17,11 @@ from typing import Final, Protocol, TypeVar
 
 from lakeshore.errors import ClaimLost, DispatchError, PlaneUnavailable, StoreMoved
 from lakeshore.locks import Lock
-from lakeshore.planes.contract import Claimed, Plane
+from lakeshore.planes.base import capabilities
+from lakeshore.planes.contract import (
+    Claimed,
+    Plane,
+)
 from lakeshore.retry import Backoff, retry
 from lakeshore.states import State
 from lakeshore.worker.outcome import Reason
@@ -30,6 +34,9 @@ RELEASE_AT_ONCE_AFTER: Final = 1.0
 """The same, where the running jobs are to be released at once."""
 STOP_AGAIN_AFTER: Final = 5.0
 """Seconds between two attempts to stop a job whose function goes on: it may be cleaning up."""
+
+SUBMIT_DUE_EVERY: Final = 5.0
+"""The longest time between two looks at schedules, seconds: another process may have added one."""
 
 _log = logging.getLogger("lakeshore.worker")
 
@@ -48,6 +55,10 @@ class CancelHandle(Protocol):
     reason: Reason | None
     in_thread: bool
 
+    def drain(self) -> None:
+        """Let the function know that the worker is to stop."""
+        ...
+
     def stop(self, reason: Reason, *, at_once: bool = False) -> None:
         """Stop the function; the first reason stays. `at_once` skips its time to clean up."""
         ...
@@ -60,6 +71,8 @@ class RunningJob:
     ----------
     cancel : CancelHandle or None
         Stops the job's function; None until that starts.
+    has_checkpoint : bool
+        The plane has a checkpoint of the job, of this attempt or of one that it resumed.
     lease_until : float
         `time.monotonic` moment until which the lease is known to hold.
     released : bool
@@ -71,6 +84,7 @@ class RunningJob:
         "check_at",
         "claimed",
         "deadline",
+        "has_checkpoint",
         "lapse_logged",
         "lease_until",
         "log",
@@ -100,7 +114,7 @@ class RunningJob:
         self.renew_at = now + lease / 3
         self.check_at = now + CHECK_EVERY
         self.stopped_at = self.stop_sent_at = 0.0
-        self.released = self.lapse_logged = False
+        self.released = self.lapse_logged = self.has_checkpoint = False
 
     @property
     def reason(self) -> Reason | None:
@@ -109,7 +123,7 @@ class RunningJob:
 
 
 class Heartbeat(threading.Thread):
-    """Watches over the running jobs of one worker.
+    """Watches over the running jobs of one worker, and submits the jobs of schedules that are due.
 
     Parameters
     ----------
@@ -164,12 +178,14 @@ class Heartbeat(threading.Thread):
 
     def run(self) -> None:
         """Check the jobs at every tick; what `start` runs in the thread."""
-        pause = self._tick
+        pause, submits_at = self._tick, 0.0
         while not self._closed:
             with contextlib.suppress(Empty):
                 self._woken.get(timeout=pause)
             pause = self._tick
-            left = self.time_left()
+            left, now = self.time_left(), time.monotonic()
+            if now >= submits_at:
+                submits_at = now + min(SUBMIT_DUE_EVERY, self._submit_due())
             with self._lock:
                 jobs = list(self._jobs)
             for job in jobs:
@@ -177,6 +193,16 @@ class Heartbeat(threading.Thread):
                     pause = min(pause, self._check(job, left))
                 except Exception:  # noqa: BLE001 - one job's error must not end the heartbeats of all
                     _log.exception("the heartbeat of %s failed", job.claimed.id)
+
+    def _submit_due(self) -> float:
+        """Submit the jobs of schedules that are due; return the seconds until the next one."""
+        try:
+            return capabilities(self._plane).submit_due()
+        except DispatchError as exc:
+            _log.debug("schedules wait: %s", exc)
+        except Exception:  # noqa: BLE001 - the heartbeats of running jobs go on
+            _log.exception("the jobs of schedules could not be submitted")
+        return math.inf
 
     def time_left(self) -> float | None:
         """Return the seconds that running jobs have before they are stopped; None while all go on."""
@@ -194,6 +220,8 @@ class Heartbeat(threading.Thread):
             self._stop_job(job, "release", now, at_once=left == -math.inf)
         elif now >= job.deadline:
             self._stop_job(job, "timeout", now)
+        elif left is not None and job.cancel is not None:
+            job.cancel.drain()
         if now >= job.renew_at:
             self._renew(job, now)
         elif now >= job.check_at:

@@ -15,7 +15,7 @@ from lakeshore.worker.heartbeat import RunningJob
 from lakeshore.worker.journals import Flusher, Journals
 from lakeshore.worker.options import Rules
 from lakeshore.worker.os_process import ProcessState, ProcessToken, owns_the_process, process_token
-from lakeshore.worker.outcome import Outcome
+from lakeshore.worker.outcome import Done, Outcome
 
 if TYPE_CHECKING:
     from lakeshore.wire import Envelope
@@ -55,7 +55,7 @@ class InlineRunner:
         job.cancel = cancel
         try:
             outcome = perform(envelope, job.claimed, self._rules, journals, cancel)
-            journals.close()
+            journals.close(has_result=isinstance(outcome, Done))
             return outcome
         finally:
             if self._directory is not None:

@@ -1,4 +1,4 @@
-"""The journals of one running job (values, log, progress) and the thread that flushes what waits.
+"""The journals of one running job (values, log, progress, checkpoint) and the thread that flushes them.
 
 Slow yields are written at once by the body's own thread. What comes within a millisecond of the last
 commit waits for the next one, so a fast body gets group commits, and nothing waits longer than that.
@@ -11,18 +11,26 @@ import math
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Sequence
-from contextlib import nullcontext
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import nullcontext, suppress
 from functools import partial
-from itertools import groupby
+from itertools import groupby, zip_longest
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
 from lakeshore import wire
-from lakeshore.errors import DispatchError
+from lakeshore.errors import ClaimLost, DispatchError, PlaneUnavailable
 from lakeshore.locks import Lock
-from lakeshore.planes.contract import RESULT_SUFFIX, Claimed, Plane
+from lakeshore.planes.base import capabilities
+from lakeshore.planes.contract import (
+    CHECKPOINT_SUFFIX,
+    RESULT_SUFFIX,
+    Claimed,
+    Plane,
+)
+from lakeshore.queues.stream import Stream
 from lakeshore.wire.large import cut
+from lakeshore.worker import checkpoints
 from lakeshore.worker.heartbeat import RunningJob, retry_while_unavailable
 
 if TYPE_CHECKING:
@@ -43,8 +51,17 @@ DISPLAYS_LIMIT: Final = 64 * 1024 * 1024
 """Bytes of displays that one job may put in its log."""
 DISPLAYS_WAITING: Final = 20
 PROGRESS_EVERY: Final = 0.1
+SAVE_EVERY: Final = 0.1
+"""The least seconds between two written checkpoints. What is yielded meanwhile waits with the next."""
+MOST_HELD: Final = 64
+"""The most frames that wait for that."""
+
+_CHUNK: Final = bytes((wire.FrameKind.CHUNK,))
+"""The second byte of a frame that continues a value."""
 
 _log = logging.getLogger("lakeshore.worker")
+
+T = TypeVar("T")
 
 
 class Flushed(Protocol):
@@ -132,6 +149,12 @@ class Journals:
         self._lock = Lock()  # what waits
         self._order = Lock()  # the order of commits
         self._pending: list[bytes] = []
+        self._checkpoint: tuple[list[bytes], int] | None = None  # and how many pending frames precede it
+        self._parts = 0  # of the checkpoint that is being written; -1 once one was refused
+        self._is_stored = False  # the newest checkpoint
+        self._takes_checkpoints, self._failure_logged = True, False
+        self._saved_at = 0.0
+        self._has_begun = False  # the values of earlier attempts were kept or dropped
         self._flushed_at = 0.0
         self._error: DispatchError | None = None
         self._output: _LogBuffer | None = None
@@ -156,6 +179,8 @@ class Journals:
     def _put(self, frames: list[bytes]) -> None:
         self.hold(frames)
         now = time.monotonic()
+        if self.holds_back:
+            return  # the flusher follows
         if now - self._flushed_at >= GATHER:
             self.flush_values()
         elif len(self._pending) == len(frames):
@@ -168,18 +193,192 @@ class Journals:
         with self._lock:
             self._pending += frames
 
+    @property
+    def holds_back(self) -> bool:
+        """Whether values wait with a checkpoint that came soon after the last one."""
+        is_early = self._checkpoint is not None and time.monotonic() < self._saved_at + SAVE_EVERY
+        return is_early and len(self._pending) < MOST_HELD
+
     def flush_values(self) -> None:
-        """Commit the values that wait, after any commit that is under way."""
+        """Commit the values that wait, and the checkpoint in its place among them."""
         with self._order:
             with self._lock:
+                if self._pending or self._checkpoint:
+                    self._flushed_at = time.monotonic()  # first: `close` then waits for this commit
                 frames, self._pending = self._pending, []
-            if frames:
+                checkpoint, self._checkpoint = self._checkpoint, None
+            if frames or checkpoint:
                 try:
+                    self._begin()
+                    if checkpoint is not None:
+                        saved, n = checkpoint
+                        self._append(frames[:n])
+                        self._is_stored = self._save(saved)
+                        self._saved_at = time.monotonic()
+                        frames = frames[n:]
                     self._append(frames)
                 except DispatchError as exc:
                     self._error = exc
                     raise
                 self._flushed_at = time.monotonic()
+
+    def checkpoint(self, frames: list[bytes], *, more: bool = False, wait: bool = False) -> bool:
+        """Take a checkpoint, or with `more` a part of it, which is written at once.
+
+        It is written after the values before it, and replaces one that still waits. With `wait`, return
+        whether it is stored.
+
+        Raises
+        ------
+        ClaimLost
+            When the claim is gone; the body is to end.
+        """
+        with nullcontext() if self._cancel is None else self._cancel.shield():
+            if self._error is not None:
+                raise self._error
+            if self._closed:
+                return False
+            if more or self._parts:
+                self.flush_values()
+                with self._order:
+                    self._begin()
+                    return self._save(frames, more=more)
+            with self._lock:
+                self._checkpoint = frames, len(self._pending)
+            if wait:
+                self.flush_values()
+                return self._is_stored
+            self._flusher.at(self, self._saved_at + SAVE_EVERY)
+            return False
+
+    def _save(self, frames: list[bytes], *, more: bool = False) -> bool:
+        """Write a checkpoint, or with `more` a part of it; where that fails, the one before stays."""
+        plane, claimed, n = self._plane, self._job.claimed, self._parts
+        parts = frames if more else frames[:-1]
+        self._parts = 0
+        if n < 0 or not self._takes_checkpoints:
+            self._parts = -1 if more else 0
+            return False
+        claim: dict[str, Any] = {"worker_id": self._job.worker_id, "fence": claimed.fence}
+        try:
+            if parts:
+                self._write(partial(plane.journal_extend, claimed.id + CHECKPOINT_SUFFIX, parts, **claim))
+            if more:
+                self._parts = n + len(parts)
+                return False
+            save = partial(capabilities(plane).checkpoint, claimed.id, pieces=n + len(parts), **claim)
+            self._write(partial(save, frame=frames[-1]))
+        except ClaimLost:
+            raise
+        except DispatchError as exc:
+            self._parts = -1 if more else 0
+            if n + len(parts):  # they would fill the disk
+                with suppress(DispatchError):
+                    drop = partial(capabilities(plane).checkpoint, claimed.id, frame=None, **claim)
+                    drop(pieces=n + len(parts))
+            self._takes_checkpoints = exc.too_large or isinstance(exc.__cause__, PlaneUnavailable)
+            if not self._failure_logged:
+                self._failure_logged = True
+                note = _mark(f"a checkpoint was not stored, and the one before it stays: {exc}")
+                self._print(note["stream"], note["text"])
+            return False
+        self._job.has_checkpoint = True
+        return True
+
+    def _write(self, write: Callable[[], object]) -> None:
+        """Write a part of a checkpoint, once the plane is available; raise where only its disk is full."""
+
+        def attempt() -> None:
+            with suppress(PlaneUnavailable):
+                write()
+                return
+            self._plane.get(self._job.claimed.id)  # raises where the plane is away
+            try:
+                write()
+            except PlaneUnavailable as exc:
+                raise DispatchError(str(exc)) from exc
+
+        retry_while_unavailable(attempt, f"a checkpoint of {self._job.claimed.id}", self._give_up_reason)
+
+    def resume(self, read: Callable[[Iterable[bytes]], T]) -> T:
+        """Return what `read` makes of the frames of the newest checkpoint.
+
+        Raises
+        ------
+        ClaimLost
+            When the plane is unavailable and the body is to end.
+        """
+        with nullcontext() if self._cancel is None else self._cancel.shield():
+            self._has_begun = True
+            self.flush_values()
+            return read(self._stored())
+
+    def result_of(self, id: str, read: Callable[[Iterable[bytes]], T]) -> T:
+        """Return what `read` makes of another job's result: its bytes, and the pieces of a large one.
+
+        Raises
+        ------
+        UnknownInvocation
+            When that job was deleted.
+        """
+        with nullcontext() if self._cancel is None else self._cancel.shield():
+            return read(self._pieces_of(id))
+
+    def _pieces_of(self, id: str) -> Iterator[bytes]:
+        what = f"the result of {id}"
+        read = partial(self._plane.result, id, timeout=0)
+        packed = retry_while_unavailable(read, what, self._give_up_reason)
+        yield packed
+        value = wire.unpack(packed) if packed else None
+        if type(value) is wire.LargeResult:
+            yield from Stream(self._plane, value.journal, of_row=False, raises=False)
+
+    def notify(self, fn: dict[str, Any]) -> str:
+        """Tell how the jobs have ended that this notice waited for; return what went wrong, or "".
+
+        Raises
+        ------
+        ClaimLost
+            When the plane is unavailable and the body is to end.
+        """
+        from lakeshore.worker import notice  # few jobs are one
+
+        read = partial(notice.text_of, self._plane, self._job.claimed.id, str(fn.get("of") or ""))
+        with nullcontext() if self._cancel is None else self._cancel.shield():
+            text = retry_while_unavailable(read, "a notice", self._give_up_reason)
+            return notice.send(text, fn.get("address"), has_page=bool(fn.get("page")))
+
+    def _stored(self) -> Iterator[bytes]:
+        """Yield the frames of the newest checkpoint; where the plane is unavailable, wait, and read on."""
+        id, seq = self._job.claimed.id, -1
+        frames: Iterator[tuple[int, bytes]] | None = None
+
+        def advance() -> tuple[int, bytes] | None:
+            nonlocal frames
+            frames = frames or checkpoints.stored(self._plane, id, seq)
+            try:
+                return next(frames, None)
+            except PlaneUnavailable:
+                frames = None
+                raise
+
+        what = f"the checkpoint of {id}"
+        while (entry := retry_while_unavailable(advance, what, self._give_up_reason)) is not None:
+            seq, self._job.has_checkpoint = entry[0], True
+            yield entry[1]
+
+    def _begin(self) -> None:
+        """Drop the checkpoint of an earlier attempt, and its values, unless the function has resumed."""
+        if self._has_begun:
+            return
+        self._has_begun = True
+        claimed = self._job.claimed
+        if claimed.fence > 1 and next(self._stored(), None) is not None:
+            begin = partial(capabilities(self._plane).checkpoint, claimed.id, self._job.worker_id, frame=None)
+            retry_while_unavailable(
+                partial(begin, fence=claimed.fence), f"the start of {claimed.id}", self._give_up_reason
+            )
+            self._job.has_checkpoint = False
 
     def result(self, frames: list[bytes]) -> None:
         """Write a piece of a large result.
@@ -193,11 +392,16 @@ class Journals:
             self._append(frames, RESULT_SUFFIX)
 
     def _append(self, frames: Sequence[bytes], suffix: str = "") -> None:
-        """Append `frames` to the job's own journal or to a sibling, some MiB a commit."""
+        """Append `frames` to the job's own journal or to a sibling, some MiB a commit.
+
+        After a checkpoint a value is never cut by a commit. The next attempt may use its seqs again, so a
+        reader that has a part of it would get the rest of another.
+        """
         start = size = 0
-        for index, frame in enumerate(frames):
+        for index, (frame, following) in enumerate(zip_longest(frames, frames[1:], fillvalue=b"")):
             size += len(frame)
-            if size >= COMMIT_BYTES or index == len(frames) - 1:
+            is_cut = self._job.has_checkpoint and following[1:2] == _CHUNK
+            if not following or (size >= COMMIT_BYTES and not is_cut):
                 self._commit(frames[start : index + 1], self._job.claimed.id + suffix)
                 start, size = index + 1, 0
 
@@ -211,13 +415,17 @@ class Journals:
         retry_while_unavailable(append, f"append to {id}", self._give_up_reason)
 
     def _give_up_reason(self) -> str | None:
-        return None if self._job.reason in (None, "timeout") else "the body was told to stop"
+        return None if self._job.reason in (None, "timeout", "saved") else "the body was told to stop"
 
     def write(self, stream: str, text: str) -> None:
         """Take a piece of the body's stdout or stderr."""
         if self._tee is not None:
             self._tee(text)
-        if not self._job.log or self._closed:
+        if not self._closed:
+            self._print(stream, text)
+
+    def _print(self, stream: str, text: str) -> None:
+        if not self._job.log:
             return
         with self._lock:
             output = self._output = self._output or _LogBuffer()
@@ -252,7 +460,9 @@ class Journals:
     def flush_due(self) -> None:
         """Commit what is due; called by the flusher."""
         try:
-            if self._pending:
+            if self.holds_back:
+                self._flusher.at(self, self._saved_at + SAVE_EVERY)
+            elif self._pending or self._checkpoint:
                 self.flush_values()
             self._flush_side(time.monotonic(), last=False)
         except DispatchError as exc:  # the body's thread learns it at its next yield, or at its end
@@ -276,8 +486,10 @@ class Journals:
         if output is not None and output.waits:
             self._flusher.at(self, output.next_at)
 
-    def close(self) -> None:
+    def close(self, *, has_result: bool = False) -> None:
         """Commit all that waits; called once the body has ended, before its ending.
+
+        With `has_result`, the values of earlier attempts are dropped where the body has not resumed.
 
         Raises
         ------
@@ -286,8 +498,10 @@ class Journals:
         """
         self._closed = True
         self._flusher.forget(self)
-        if self._flushed_at or self._pending:  # or else no value came
+        if self._pending or self._checkpoint or self._flushed_at:  # or else no value came
             self.flush_values()
+        if has_result and self._job.claimed.attempt > 1:  # no read for each job that a batch gave back
+            self._begin()
         if self._output is not None or self._progress is not None:
             self._flush_side(time.monotonic(), last=True)
         if self._error is not None:

@@ -20,9 +20,26 @@ from lakeshore.worker.outcome import user_traceback
 ProcessToken = tuple[int, int]
 """A process, as `process_token` identifies it."""
 
+_KEPT_BYTES: Final = 64 * 1024 * 1024
+_M_TRIM_THRESHOLD: Final = -1
+_M_MMAP_THRESHOLD: Final = -3
 _BLOCKED: Final = (signal.SIGTERM,)
 _mask = threading.local()
 _forks = 0
+
+
+def reuse_memory() -> None:
+    """Let this process keep up to 64 MiB that it has freed for its next values, where it runs on glibc.
+
+    glibc itself does so after a value of 32 MiB. Before, each one of 1 MiB returns its memory to the system,
+    and the next one gets it page by page.
+    """
+    import ctypes
+
+    with contextlib.suppress(AttributeError):
+        mallopt = ctypes.CDLL(None).mallopt
+        mallopt(_M_MMAP_THRESHOLD, _KEPT_BYTES // 2)
+        mallopt(_M_TRIM_THRESHOLD, _KEPT_BYTES)
 
 
 def process_token() -> ProcessToken:

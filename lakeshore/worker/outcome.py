@@ -8,6 +8,7 @@ from __future__ import annotations
 import math
 import os
 import random
+import signal
 import traceback as tracebacks
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -15,23 +16,32 @@ from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple
 
 from lakeshore import version, wire
-from lakeshore.errors import InputRefused, LakeshoreError, UnpackError
+from lakeshore.errors import InputRefused, LakeshoreError, NotImportable, UnpackError
 from lakeshore.planes.contract import POISON_LOSSES, Claimed, Ending, Plane
+from lakeshore.worker import checkpoints
 
 TRACEBACK_LIMIT: Final = 64 * 1024
 MESSAGE_LIMIT: Final = 16 * 1024
 
 PACKAGE: Final = str(Path(version.__file__).parent) + os.sep
 """The folder of this package's own files."""
-_ASYNCIO: Final = str(Path(os.__file__).parent / "asyncio") + os.sep
+_ASYNCIO: Final = tuple(str(Path(os.__file__).parent / name) for name in ("asyncio", "selectors.py"))
 
-Reason = Literal["lost", "cancelled", "timeout", "release"]
+Reason = Literal["lost", "cancelled", "timeout", "release", "saved"]
 """Why a job's function is stopped: another worker has the job, it was cancelled, it exceeded its timeout, or
-the worker drains."""
+the worker drains: then its grace is over, or it has saved a checkpoint within that."""
 
 
 class CannotRun(LakeshoreError):
     """This worker cannot run any function; its job is released for another."""
+
+
+class Reported(Exception):
+    """An error of another process, such as a notebook's kernel: its type, message and traceback as text."""
+
+    def __init__(self, type: str, message: str, traceback: str = "") -> None:
+        super().__init__(message)
+        self.type, self.traceback = type, traceback
 
 
 class Done(NamedTuple):
@@ -89,7 +99,7 @@ Outcome = Done | Failed | Stopped
 def failed(exc: BaseException, *, refused: bool = False, frames: int = 0) -> Failed:
     """Return a failure with the exception as text."""
     return Failed(
-        type=_clean(type(exc).__name__, 200),
+        type=_clean(exc.type if isinstance(exc, Reported) else type(exc).__name__, 200),
         message=_message(exc),
         traceback=None if refused else user_traceback(exc),
         refused=refused,
@@ -98,31 +108,43 @@ def failed(exc: BaseException, *, refused: bool = False, frames: int = 0) -> Fai
     )
 
 
+_BUGS: Final = frozenset(
+    ("NameError", "UnboundLocalError", "SyntaxError", "IndentationError", "StdinNotImplementedError")
+)
+"""Reported errors with which another attempt would end alike."""
+
+
 def _is_bug(exc: BaseException) -> bool:
     """Whether another attempt would end alike: an unknown name, invalid syntax, wrong arguments, `input()`.
 
-    So would one that ends itself without an error, by ``sys.exit()``.
+    So would one whose function cannot be imported, or that ends itself without an error, by ``sys.exit()``.
     """
+    if isinstance(exc, Reported):
+        return exc.type in _BUGS
     if isinstance(exc, TypeError):
         frames = tracebacks.walk_tb(exc.__traceback__)
         return all(frame.f_code.co_filename.startswith(PACKAGE) for frame, _ in frames)
     if isinstance(exc, SystemExit):
         return exc.code in (None, 0)
-    return isinstance(exc, (NameError, SyntaxError, InputRefused))
+    return isinstance(exc, (NameError, SyntaxError, InputRefused, NotImportable))
 
 
 def user_traceback(exc: BaseException) -> str | None:
     """Format `exc` with its causes, without the frames of this package, within 64 KiB."""
     try:
-        trace = tracebacks.TracebackException.from_exception(exc, compact=True)
-        _keep_user_frames(trace, set())
-        text = _clean("".join(trace.format()), None)
+        if isinstance(exc, Reported):
+            text = exc.traceback
+        else:
+            trace = tracebacks.TracebackException.from_exception(exc, compact=True)
+            _keep_user_frames(trace, set())
+            text = "".join(trace.format())
+        text = _clean(text, None)
     except BaseException:  # noqa: BLE001 - the attributes of a foreign exception may raise anything
         return None
     if len(text.encode()) > TRACEBACK_LIMIT:
         tail = text.encode()[-(TRACEBACK_LIMIT - 64) :].decode(errors="ignore")
         text = f"... (traceback cut to its last 64 KiB)\n{tail.partition(chr(10))[2]}"
-    return text
+    return text or None
 
 
 def _keep_user_frames(trace: tracebacks.TracebackException, seen: set[int]) -> None:
@@ -138,6 +160,18 @@ def _keep_user_frames(trace: tracebacks.TracebackException, seen: set[int]) -> N
     for other in (trace.__cause__, trace.__context__, *(trace.exceptions or ())):
         if other is not None:
             _keep_user_frames(other, seen)
+
+
+def how_ended(code: int) -> str:
+    """Return how a process ended that had not done its work, by its exit code (negative: the signal)."""
+    if code >= 0:
+        return f"exited with code {code}"
+    try:
+        name = signal.Signals(-code).name
+    except ValueError:
+        name = "a signal"
+    hint = "; the system does this when memory runs out" if -code == signal.SIGKILL else ""
+    return f"was killed by {name} (signal {-code}{hint})"
 
 
 def _message(exc: BaseException) -> str:
@@ -199,8 +233,8 @@ def _why_no_envelope(data: bytes, exc: UnpackError) -> str:
     if isinstance(payload, dict) and "fn" in payload:
         return str(exc)
     return (
-        "a plain payload has no function for a worker to run; take it with `q.claim()`, "
-        "or submit `thunk(f, payload)`"
+        "a value was submitted, and no call that a worker could run. Submit `thunk(f, x)`, not `f(x)`, or "
+        "take the value with `q.claim()`"
     )
 
 
@@ -248,11 +282,17 @@ class EarlierAttempts(NamedTuple):
 
 
 def earlier_attempts(plane: Plane, claimed: Claimed) -> EarlierAttempts:
-    """Read from the row how earlier attempts ended; a job with which three workers died is not run again."""
+    """Read from the row how earlier attempts ended.
+
+    A job with which three workers died is not run again, unless it has saved a checkpoint since.
+    """
     row = plane.get(claimed.id) or {}
     losses = int(row.get("losses") or 0)
     summary = _summary(claimed.attempt - 1, losses, row.get("error"))
     if losses < POISON_LOSSES:
+        return EarlierAttempts(losses, None, summary)
+    last = checkpoints.last_attempt(plane, claimed.id)  # above this one where the job was requeued since
+    if last <= claimed.attempt < last + POISON_LOSSES:
         return EarlierAttempts(losses, None, summary)
     refusal = Failed(
         "PoisonPill",
@@ -294,7 +334,7 @@ def ending(
     if isinstance(outcome, Done):
         return Ending("ack", outcome.result, wire.end_frame(outcome.frames) if outcome.frames else None)
     if isinstance(outcome, Stopped):
-        if outcome.reason == "release":
+        if outcome.reason in ("release", "saved"):
             return Ending("release")
         if outcome.reason in ("lost", "cancelled"):
             return Ending("drop")

@@ -5,10 +5,13 @@ The job is a context variable, so the threads that a job starts belong to it too
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable
 from contextvars import ContextVar
-from typing import Any, Protocol
+from typing import Any, Protocol, TypeVar
 
 from lakeshore.worker.os_process import ProcessToken, process_token
+
+T = TypeVar("T")
 
 
 class Sink(Protocol):
@@ -31,6 +34,22 @@ class Sink(Protocol):
 
     def result(self, frames: list[bytes]) -> None:
         """Take a piece of a large result."""
+        ...
+
+    def checkpoint(self, frames: list[bytes], *, more: bool = False, wait: bool = False) -> bool:
+        """Take a checkpoint, or with `more` a part of it. With `wait`, return whether it is stored."""
+        ...
+
+    def resume(self, read: Callable[[Iterable[bytes]], T]) -> T:
+        """Return what `read` makes of the frames of the newest checkpoint."""
+        ...
+
+    def result_of(self, id: str, read: Callable[[Iterable[bytes]], T]) -> T:
+        """Return what `read` makes of another job's result: its bytes, and the pieces of a large one."""
+        ...
+
+    def notify(self, fn: dict[str, Any]) -> str:
+        """Tell how the jobs have ended that this notice waited for; return what went wrong, or ""."""
         ...
 
     def progress(self, done: float, total: float | None = None, note: str | None = None) -> None:

@@ -24,6 +24,8 @@ CLEAR_LATER: Final = "\U0010fffc"
 """As `CLEAR`, once more is printed or displayed."""
 CLEARS: Final = re.compile(f"([{CLEAR}{CLEAR_LATER}])")
 
+DRAINS: Final = 255
+"""Written to the child's life line once the worker is to stop; the numbers of jobs are below it."""
 BEGIN: Final = b"b"
 """A grant: the child may begin the next job that was sent."""
 SKIP: Final = b"s"

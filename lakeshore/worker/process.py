@@ -29,7 +29,17 @@ from lakeshore.worker import pipe
 from lakeshore.worker.heartbeat import RunningJob
 from lakeshore.worker.journals import Flusher, Journals
 from lakeshore.worker.options import Rules
-from lakeshore.worker.outcome import PACKAGE, CannotRun, Done, Failed, Outcome, Reason, Stopped, failed
+from lakeshore.worker.outcome import (
+    PACKAGE,
+    CannotRun,
+    Done,
+    Failed,
+    Outcome,
+    Reason,
+    Stopped,
+    failed,
+    how_ended,
+)
 from lakeshore.worker.pipe import Spawned
 
 if TYPE_CHECKING:
@@ -64,7 +74,7 @@ class ChildProcess:
         self._ahead: deque[tuple[str, int, int]] = deque()  # id, fence and number
         self._lock = Lock()  # of the jobs ahead
         self._sent = 0
-        self._job = 0  # the number of the job that is followed, modulo 256
+        self._job = 0  # the number of the job that is followed, modulo `pipe.DRAINS`
         self._outputs: dict[int, str] = {}
         self._decoders = {
             name: codecs.getincrementaldecoder("utf-8")("backslashreplace") for name in ("stdout", "stderr")
@@ -92,7 +102,7 @@ class ChildProcess:
         messages = []
         with self._lock, contextlib.suppress(OSError):
             for claimed in claims:
-                self._sent = (self._sent + 1) % 256
+                self._sent = (self._sent + 1) % pipe.DRAINS
                 if follow:
                     self._job = self._sent
                 else:
@@ -145,7 +155,8 @@ class ChildProcess:
                 code = self.close()
                 lines = "".join(printed).strip().splitlines()[-5:]
                 raise CannotRun(
-                    f"the child process for bodies does not start (it {_how(code)}): " + " | ".join(lines)
+                    f"the child process for bodies does not start (it {how_ended(code)}): "
+                    + " | ".join(lines)
                 )
 
     def listen(self, printed: Callable[[str, str], None]) -> list[list[Any]] | None:
@@ -207,7 +218,7 @@ class ChildProcess:
     def read_printed(self, printed: Callable[[str, str], None]) -> None:
         """Pass on what a job has printed; the child waits for that."""
         self._read_all(printed)
-        self.send("read")
+        self.send("reply", None)
 
     def _read_all(self, printed: Callable[[str, str], None]) -> None:
         """Pass on what is there, and no more: a process left running may print without end."""
@@ -215,6 +226,11 @@ class ChildProcess:
             (waiting,) = _INT.unpack(fcntl.ioctl(descriptor, termios.FIONREAD, bytes(_INT.size)))
             while waiting > 0 and (read := self._read(descriptor, printed, min(waiting, _READ))):
                 waiting -= read
+
+    @property
+    def n_ahead(self) -> int:
+        """The number of jobs that it has, and that `begin` has not followed."""
+        return len(self._ahead)
 
     def is_idle(self) -> bool:
         """Whether it is up and has no job; what was printed since the last one is dropped."""
@@ -234,6 +250,12 @@ class ChildProcess:
         except subprocess.TimeoutExpired:
             return True
         return False
+
+    def announce_drain(self) -> None:
+        """Let the function know that the worker is to stop, without a signal, which it may handle itself."""
+        assert self._process.stdin is not None
+        with contextlib.suppress(OSError):
+            os.write(self._process.stdin.fileno(), bytes([pipe.DRAINS]))
 
     def terminate(self) -> None:
         """Stop the function; the byte tells the child that the signal comes from here, and for which job."""
@@ -275,7 +297,15 @@ class ChildCancelHandle:
         self._terminated_at = 0.0
         self._lock = Lock()
         self._open = True
+        self._draining = False
         self.reason: Reason | None = None
+
+    def drain(self) -> None:
+        """Let the function know that the worker is to stop."""
+        with self._lock:
+            if self._open and not self._draining:
+                self._draining = True
+                self._child.announce_drain()
 
     def stop(self, reason: Reason, *, at_once: bool = False) -> None:
         """Terminate the function; kill its process `at_once`, or after `KILL_AFTER` seconds."""
@@ -332,17 +362,20 @@ class ChildRunner:
             self._child.wait_ready()
 
     def send_ahead(self, claims: Sequence[Claimed]) -> None:
-        """Let the child begin these jobs without a pause between them; `run` follows for each."""
+        """Let the child begin these jobs without a pause between them; the first ones it may have already."""
         child = self._child
-        if child is None or not self._takes_ahead or not child.is_idle():
+        if child is None or not self._takes_ahead or self._is_stale:
+            return
+        if not child.n_ahead and not child.is_idle():
             return
         size = 0
         for n, claimed in enumerate(claims):
             size += len(claimed.envelope)
             if size > _AHEAD_BYTES:
                 claims = claims[:n]
-        if len(claims) > 1:
-            child.send_jobs(claims)
+                break
+        if len(claims) > max(1, child.n_ahead):
+            child.send_jobs(claims[child.n_ahead :])
 
     def take_back(self, claims: list[Claimed]) -> list[Claimed]:
         """Return those of `claims` that have not begun; none of them begins until `run`."""
@@ -368,7 +401,7 @@ class ChildRunner:
             cancel.close()
             self._jobs, self._ended_at = self._jobs + 1, time.monotonic()
             keep = cancel.reason is None and child.alive() and self._jobs != self._most_jobs
-            journals.close()
+            journals.close(has_result=isinstance(outcome, Done))
             return outcome
         finally:
             self._is_stale = self._is_stale or not keep
@@ -467,7 +500,7 @@ class _Conversation:
             try:
                 if outcome is not None:
                     child.drain(self._print)
-                if lost is None:
+                if lost is None and not self._journals.holds_back:
                     self._journals.flush_values()
             except ClaimLost as exc:
                 lost = exc
@@ -484,6 +517,17 @@ class _Conversation:
             journals.hold(fields[0])
         elif kind == "result":
             self._store(fields[0])
+        elif kind == "checkpoint":
+            self._save(*fields)
+        elif kind == "resume":
+            try:
+                journals.resume(self._send)
+            finally:
+                self._child.send("reply", None)
+        elif kind == "result_of":
+            self._send_result(fields[0])
+        elif kind == "notify":
+            self._notify(fields[0])
         elif kind == "progress":
             journals.progress(*fields)
         elif kind == "display":
@@ -495,8 +539,47 @@ class _Conversation:
         elif kind == "failed":
             return self._unless_stopped(Failed(*fields))
         elif kind == "stopped":
-            return Stopped(self._cancel.reason or "lost", *fields)
+            return Stopped(self._cancel.reason or fields[0], *fields[1:])
         return None
+
+    def _save(self, frames: list[bytes], more: bool, wait: bool) -> None:
+        """Take a checkpoint, or a part of it; with `wait`, answer whether it is stored."""
+        is_stored = False
+        try:
+            is_stored = self._journals.checkpoint(frames, more=more, wait=wait)
+        finally:
+            if wait:
+                self._child.send("reply", is_stored)
+
+    def _notify(self, fn: dict[str, Any]) -> None:
+        """Tell how jobs have ended, and answer with what went wrong, or an empty text."""
+        problem = ""
+        try:
+            problem = self._journals.notify(fn)
+        finally:
+            self._child.send("reply", problem)
+
+    def _send_result(self, id: str) -> None:
+        """Answer with a problem or an empty text, then with the pieces of another job's result."""
+
+        def send(pieces: Iterable[bytes]) -> None:
+            for n, piece in enumerate(pieces):
+                if n == 0:
+                    self._child.send("reply", "")
+                self._child.send("reply", piece)
+
+        try:
+            self._journals.result_of(id, send)
+        except DispatchError as exc:
+            self._child.send("reply", str(exc))
+            if isinstance(exc, ClaimLost):
+                raise
+        finally:
+            self._child.send("reply", None)
+
+    def _send(self, frames: Iterable[bytes]) -> None:
+        for frame in frames:
+            self._child.send("reply", frame)
 
     def _store(self, frames: list[bytes]) -> None:
         """Write a piece of a large result. Once one was refused, the job fails, and is not tried again."""
@@ -531,22 +614,13 @@ class _Conversation:
         if self._cancel.reason is not None:
             return Stopped(self._cancel.reason, None, self._frames)
         lines = "\n".join(line for line in self._tail.splitlines() if not _is_internal(line))
-        output = f". The last it printed:\n{lines}" if lines.strip() else ""
-        how = "closed the worker's line to it (all its descriptors?), and was ended" if lived else _how(code)
+        output = f"\nThe last it printed:\n{lines}" if lines.strip() else ""
+        how = how_ended(code)
+        if lived:
+            how = "closed the worker's line to it (all its descriptors?), and was ended"
         return Failed("ProcessDied", f"the body's process {how}{output}", frames=self._frames)
 
 
 def _is_internal(line: str) -> bool:
     """Whether a line of a crash report is about this package, not the user's code."""
     return f'File "{PACKAGE}' in line or 'File "<string>"' in line or line.startswith("Extension modules:")
-
-
-def _how(code: int) -> str:
-    if code >= 0:
-        return f"exited with code {code} before the body had ended"
-    try:
-        name = signal.Signals(-code).name
-    except ValueError:
-        name = "a signal"
-    hint = "; the system does this when memory runs out" if -code == signal.SIGKILL else ""
-    return f"was killed by {name} (signal {-code}{hint})"

@@ -121,6 +121,46 @@ def test_buttons_and_the_search_work_by_keyboard(plane: Dispatch, page: Any) -> 
         assert page.locator("#find").input_value() == "the/key"
 
 
+def test_jobs_are_tagged_and_found_by_keyboard(plane: Dispatch, page: Any) -> None:
+    queue = SyncQueue("gpu", dispatch=plane)
+    first, second = (queue.submit(thunk(pow, 2, exp=n)) for n in (3, 4))
+    with background(create_app(plane, Options(auth=False))) as url:
+        page.goto(f"{url}/?job={first}")
+        for tag in (EVIL, "a & b"):
+            page.locator("#add").focus()
+            page.keyboard.type(tag)
+            page.keyboard.press("Enter")
+            page.locator(".tag", has_text=tag).wait_for()
+        assert plane.get(first)["tags"] == sorted([EVIL, "a & b"])
+        page.get_by_role("button", name=f"Remove tag {EVIL}").press("Enter")
+        page.locator(".tag", has_text=EVIL).wait_for(state="detached")
+        assert page.evaluate("document.activeElement !== document.body")
+        page.locator(".tag a").press("Enter")
+        page.locator(f"#j-{first}").wait_for()
+        assert page.locator("#tag").input_value() == "a & b"
+        assert page.locator(f"#j-{second}").count() == 0
+        page.locator("#tag").fill("")
+        page.locator("#arg").fill("exp=4")
+        page.keyboard.press("Enter")
+        page.locator(f"#j-{second}").wait_for()
+        assert page.locator(f"#j-{first}").count() == 0
+        assert page.faults == []
+
+
+def test_a_table_shows_the_newest_value_of_each_job(plane: Dispatch, page: Any) -> None:
+    queue = SyncQueue("gpu", dispatch=plane)
+    with background(create_app(plane, Options(auth=False))) as url, WorkerThread(queue, allow_pickled=True):
+        id = queue.submit(thunk(told, EVIL))
+        page.goto(url)
+        cell = page.locator(f"td[data-job='{id}']")
+        cell.get_by_text(f'1 of 4 · loss: 0.5, pair: (1, 2), big: {2**60}, note: "{EVIL}"').wait_for()
+        Steps.go.set()
+        cell.get_by_text("the last").wait_for()
+        failed = queue.submit(thunk(fail).with_options(retries=0))
+        page.locator(f"td.error[data-job='{failed}']", has_text=f"ValueError: {EVIL}").wait_for()
+        assert page.faults == []
+
+
 def test_a_flood_is_shown_by_its_end(plane: Dispatch, page: Any) -> None:
     page.add_init_script(
         "window.long = []; new PerformanceObserver(list => list.getEntries().forEach(entry => "
@@ -135,3 +175,35 @@ def test_a_flood_is_shown_by_its_end(plane: Dispatch, page: Any) -> None:
         assert values.count() <= 300
         assert max(page.evaluate("window.long"), default=0) < under_load(500)
         assert page.faults == []
+
+
+def test_queues_and_schedules_are_changed_by_their_buttons(plane: Dispatch, page: Any) -> None:
+    queue = SyncQueue("a/b & c", dispatch=plane)
+    queue.schedule(thunk(fail), "0 3 * * *", name="each/night")
+    job = queue.submit(thunk(fail))
+    with background(create_app(plane, Options(auth=False))) as url:
+        page.goto(url)
+        status = page.locator("#status")
+        for button, answer in (
+            ("Pause queue a/b & c", "Paused."),
+            ("Resume queue a/b & c", "Resumed."),
+            ("Pause queue a/b & c", "Paused."),
+            ("Run each/night now", "Submitted."),
+            ("Pause each/night", "Paused."),
+            ("Resume each/night", "Resumed."),
+        ):
+            page.get_by_role("button", name=button, exact=True).click()
+            status.get_by_text(answer).wait_for()
+        page.get_by_role("button", name="Pause each/night", exact=True).wait_for()
+        assert queue.limits().paused
+        assert queue.count() == 2
+        page.get_by_role("button", name="Remove each/night", exact=True).click()
+        status.get_by_text("Removed.").wait_for()
+        assert queue.schedules() == []
+        page.goto(f"{url}/?job={job}")
+        page.get_by_text("is paused").wait_for()
+        page.locator("#resume").click()
+        page.get_by_text("no worker has asked").wait_for()
+        assert not queue.limits().paused
+        pause = "Pause this queue? Running jobs go on."
+        assert page.faults == [pause, pause, "Remove this schedule? Its jobs stay."]

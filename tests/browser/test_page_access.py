@@ -1,4 +1,4 @@
-"""The web page by keyboard and by what a screen reader is told: axe finds nothing serious, light or dark."""
+"""The web page by keyboard and for screen readers: axe finds nothing, light or dark, wide or narrow."""
 
 from __future__ import annotations
 
@@ -34,29 +34,30 @@ def served() -> Iterator[tuple[str, str, list[str]]]:
         token = Tokens(plane).create(ns=EVERYWHERE, role="admin")[0]
         Tokens(plane).create(ns="other", role="admin")
         queue = SyncQueue("gpu", dispatch=plane)
-        ids = [queue.submit(thunk(told).with_options(log=True)), queue.submit(thunk(fail), key="k")]
+        ids = [
+            queue.submit(thunk(told).with_options(log=True), tags=["a", "paper-2"]),
+            queue.submit(thunk(fail), key="k"),
+        ]
         for _ in ids:
             run_worker(queue, once=True, allow_pickled=True, retries=0)
         ids.append(queue.submit({"x": 1}))
         yield url, token, ids
 
 
+@pytest.mark.parametrize("width", [400, 1400])
 @pytest.mark.parametrize("scheme", ["light", "dark"])
-def test_axe_finds_nothing_serious(browser: Any, served: tuple[str, str, list[str]], scheme: Any) -> None:
+def test_axe_finds_nothing(browser: Any, served: tuple[str, str, list[str]], scheme: Any, width: int) -> None:
     url, token, ids = served
     context = browser.new_context(
-        viewport={"width": 1000, "height": 800}, color_scheme=scheme, bypass_csp=True
+        viewport={"width": width, "height": 800}, color_scheme=scheme, bypass_csp=True
     )
     page = context.new_page()
     found = {}
 
     def look(view: str) -> None:
         violations = axe.Axe().run(page).response["violations"]
-        found[view] = [
-            (each["id"], each["nodes"][0]["html"][:120])
-            for each in violations
-            if each["impact"] in ("serious", "critical")
-        ]
+        found[view] = [(each["id"], each["nodes"][0]["html"][:120]) for each in violations]
+        assert page.evaluate("document.documentElement.scrollWidth") <= width, view
 
     page.goto(url)
     page.locator("#token").wait_for()
@@ -69,6 +70,8 @@ def test_axe_finds_nothing_serious(browser: Any, served: tuple[str, str, list[st
         "?queue=gpu": "table",
         "?jobs=1": "#find",
         "?find=nothing": "main .dim",
+        "?tag=paper-2&arg=x%3D1&since=1d": "#clear",
+        "?arg=x": ".problem",
         f"?job={ids[0]}": "section[aria-label=Result]",
         f"?job={ids[1]}": "pre[aria-label=Traceback]",
         f"?job={ids[2]}": "#cancel",

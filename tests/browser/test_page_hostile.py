@@ -148,7 +148,9 @@ def test_errors_queues_keys_and_workers_are_text(url: str, page: Any) -> None:
     assert page.locator("#find").input_value() == EVIL[:250]
 
 
-@pytest.mark.parametrize("field", ["ns", "queue", "find", "state", "before", "job", "jobs", "else"])
+@pytest.mark.parametrize(
+    "field", ["ns", "queue", "find", "state", "tag", "arg", "since", "before", "job", "jobs", "else"]
+)
 def test_an_address_is_text(url: str, page: Any, field: str) -> None:
     page.goto(f"{url}/?{urlencode({field: EVIL})}#{quote(EVIL)}")
     page.locator("main h1, main .problem").first.wait_for()

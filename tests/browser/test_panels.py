@@ -19,7 +19,7 @@ pytestmark = [pytest.mark.browser, pytest.mark.slow]
 
 LONG = os.environ.get("LONG_TESTS") == "1"
 STEP = re.compile(r"(\d+) of (\d+), \d+%")
-LIVE = ".lakeshore-view .lk-live"
+LIVE = ".lakeshore-view .lk-live[role=status]"
 VISIBLE_RECORD = ".lk-record:visible"
 
 
@@ -76,7 +76,7 @@ def test_a_notebook_saved_in_mid_run_shows_a_record_when_its_kernel_was_killed(f
 
 
 def test_the_buttons_do_what_they_say_and_leave_a_record_alone(front: Front) -> None:
-    outputs = [front.cell("id = train(400)") for _ in range(4)]
+    outputs = [front.cell("id = train(400, hold=30)") for _ in range(4)]
     for output in outputs:
         output.locator(LIVE).get_by_text(STEP).first.wait_for()
     for output, button in zip(outputs, ("Cancel", "Freeze", "Detach"), strict=False):
@@ -284,7 +284,8 @@ def test_a_panel_keeps_its_height_and_its_buttons_their_place(front: Front) -> N
     output.locator(".lakeshore-figure img").nth(2).wait_for()
     reach(front, 20)
     assert (view.bounding_box(), cancel.bounding_box()) == before
-    assert output.locator(".lk-top").bounding_box()["y"] < before[0]["y"] + 12, "the state is in view"
+    top = front.page.evaluate("document.querySelector('.lakeshore-view .lk-top').getBoundingClientRect().y")
+    assert top < before[0]["y"] + 12, "the state is in view"
     front.execute("go.set()")
     output.locator(f"{VISIBLE_RECORD}[data-state=succeeded]").wait_for()
 
@@ -309,10 +310,10 @@ def test_a_sweep_of_30_jobs_shows_its_whole_summary(front: Front) -> None:
     output.locator(f"{LIVE} .lk-head").get_by_text("9 of 30 ended").wait_for()
     view, head = (output.locator(name).bounding_box() for name in (".lakeshore-view", f"{LIVE} .lk-head"))
     assert view["y"] <= head["y"] < view["y"] + 12, "the summary is in view"
-    assert output.locator(f"{LIVE} tbody tr").first.inner_text().strip().startswith("\u25cf\u00a0succeeded")
+    assert output.locator(".lakeshore-rows tbody td").first.inner_text() == "\u25cf\u00a0succeeded"
     output.get_by_role("button", name="Cancel").click()
     output.get_by_role("button", name="Cancel 21 jobs?").click()
-    output.locator(f"{VISIBLE_RECORD}").get_by_text("30 of 30 ended").wait_for()
+    output.locator(f"{LIVE} .lk-head").get_by_text("30 of 30 ended").wait_for()
 
 
 def test_a_failed_job_can_run_again_and_a_restarted_kernel_leaves_records(front: Front) -> None:
@@ -338,6 +339,17 @@ def test_a_failed_job_can_run_again_and_a_restarted_kernel_leaves_records(front:
         assert output.locator(".lakeshore-view:visible").count() == 0, "a view that nothing answers"
         assert output.get_by_role("button").count() == 0
         assert "%lakeshore" in output.inner_text(), "the record names the next command"
+
+
+def test_a_job_that_waited_for_a_failed_one_runs_again_with_that_one(front: Front) -> None:
+    front.execute(FAILING)
+    output = front.cell("first = submit(); id = q.submit({}, after=first); panel = show_jobs(plane, id)")
+    waits = f"waits for {front.execute('print(first)').strip()} (queued)"
+    output.locator(LIVE).get_by_text(waits).wait_for()
+    front.execute("fail()")
+    output.locator(f"{VISIBLE_RECORD}[data-state=failed]").wait_for()
+    output.get_by_role("button", name="Run again").click()
+    output.locator(f"{LIVE}[data-state=queued]").get_by_text(waits).wait_for()
 
 
 FAILING = """

@@ -4,16 +4,18 @@ from __future__ import annotations
 
 import re
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import nbformat
 import pytest
 
 from lakeshore.notebook.render import panel as render
-from lakeshore.notebook.render.group import GroupState, group_record
-from lakeshore.notebook.render.state import Metric, PanelState
+from lakeshore.notebook.render.state import PanelState
+from lakeshore.notebook.render.sweep import SweepState, sweep_record
 from lakeshore.notebook.render.terminal import Terminal
 from lakeshore.notebook.render.values import show
+from lakeshore.queues.numbers import Metric
+from lakeshore.queues.sweep import SweepJob
 
 if TYPE_CHECKING:
     from conftest import Front
@@ -49,13 +51,13 @@ def records() -> list[str]:
     job.log = terminal.lines(5)
     job.tail, job.result = [show({"step": n, "word": "x"}) for n in range(5)], show(55)
     frozen = PanelState(ID, "train", "gpu", "running", 1, "localhost-1", started_at=1.0, following="frozen")
-    rows: list[dict[str, Any]] = [
-        {"id": f"ID{n}", "queue": "gpu", "state": state, "attempt": 1, "error": None, "worker_id": "w"}
-        | {"started_at": 1.0, "finished_at": None}
+    row = {"queue": "gpu", "attempt": 1, "error": None, "started_at": 1.0, "finished_at": None}
+    jobs = [
+        SweepJob(f"ID{n}", {**row, "id": f"ID{n}", "state": state}, "train", {"lr": 0.1 + 0.2 * n})
         for n, state in enumerate(["running", "queued"])
     ]
-    group = GroupState("grid", rows, names={"ID0": "train(0.1)", "ID1": "train(0.3)"})
-    return [render.record_html(job, 2.0), render.record_html(frozen, 2.0), group_record(group, 2.0)]
+    sweep = sweep_record(SweepState("grid", jobs), 2.0)
+    return [render.record_html(job, 2.0), render.record_html(frozen, 2.0), sweep]
 
 
 def write(path: Path, outputs: list[str]) -> None:
@@ -86,8 +88,8 @@ def test_a_record_reads_well_where_it_is_not_trusted(lab: Front, theme: str) -> 
     assert "● succeeded · squares(5) · start · on localhost-1 · 0.5 s · 5 frames, 9.6/s · " + ID in text
     assert re.search(r"^loss 0\.025 *$", text, re.MULTILINE) and "result 55" in text
     sizes = [image.bounding_box() for image in job.locator("img").all()]
-    assert [(box["width"], box["height"]) for box in sizes if box] == [(64, 15)]
-    label, picture = job.get_by_text("loss", exact=True).bounding_box(), sizes[0]
+    assert [box["height"] for box in sizes if box] == [15, 100]
+    label, picture = job.get_by_text("loss", exact=True).first.bounding_box(), sizes[0]
     assert label and picture and abs(label["y"] - picture["y"]) < 12, "the line stands beside its number"
     assert job.locator("td").first.inner_text() == "0"
     assert job.locator("td").nth(1).evaluate("cell => getComputedStyle(cell).textAlign") == "left"
@@ -102,7 +104,7 @@ def test_a_record_reads_well_where_it_is_not_trusted(lab: Front, theme: str) -> 
     assert frozen.locator("[role=progressbar], .lk-bar").count() == 0
     lines = group.inner_text().replace("\u00a0", " ")
     assert "grid · 0 of 2 ended · ● queued 1 · ● running 1" in lines
-    assert "train(0.3)" in group.locator("tr").nth(2).inner_text()
+    assert group.locator("tr").nth(2).locator("td").nth(1).inner_text() == "0.3"
     for words in (job.get_by_text("succeeded"), job.get_by_text(ID), job.locator("td").first):
         assert words.evaluate(CONTRAST) > 4.5
 
@@ -116,5 +118,5 @@ def test_the_first_notebooks_are_small_pictures_and_whole_words_where_not_truste
         output.wait_for()
         assert not lab.page.evaluate(TRUSTED)
         heights = output.locator("img[src^='data:image/svg']").evaluate_all("all => all.map(i => i.height)")
-        assert heights and max(heights) == 15
+        assert heights and set(heights) <= {15, 100}
         assert "succeeded ·" in output.inner_text()

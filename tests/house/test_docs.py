@@ -19,6 +19,7 @@ from jupyter_client.manager import KernelManager
 ROOT = Path(__file__).parents[2]
 PAGES = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *sorted((ROOT / "docs").rglob("*.md"))]
 _FENCE = re.compile(r"^```\{?(\w+)[^\n]*\n(.*?)^```\s*$", re.MULTILINE | re.DOTALL)
+_MAGIC = re.compile(r"(\w+ = )?[%!]")
 _ARROW = re.compile(r"\s# → (?P<value>.+)$")
 
 
@@ -30,7 +31,7 @@ def blocks(page, *languages):
 def checked(cell):
     """Turn each ``expression  # → value`` statement of a cell into an assertion; magics stay as they are."""
     lines = cell.splitlines()
-    python = "\n".join("pass" if line.startswith(("%", "!")) else line for line in lines)
+    python = "\n".join("pass" if _MAGIC.match(line) else line for line in lines)
     if cell.startswith("%%"):
         return cell
     for node in reversed(ast.parse(python).body):

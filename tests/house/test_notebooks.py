@@ -25,6 +25,8 @@ GUIDE = [
     "07_control_plane",
     "08_async",
     "09_topics",
+    "10_notebook_as_a_job",
+    "11_grid_search",
 ]
 _THIS_MACHINE = re.compile(r"/(?:tmp|home|root|Users|private|var/folders|workspace)/\w|\blsk_\w")
 _LINK = re.compile(r"\]\(([^)#:]+)\)")

@@ -31,7 +31,7 @@ CONFIG = """
 [checks.negative_data_rejection]
 expected-statuses = [400, 401, 403, 404, 405, 409, 413, 429]
 """
-BINARY = frozenset({"args_blob", "bytes", "result_blob", "frame", "nonce"})
+BINARY = frozenset({"args_blob", "bytes", "result_blob", "envelope", "frame", "nonce"})
 
 
 def to_bytes(text: str) -> bytes:
@@ -101,7 +101,15 @@ def decidable(context: Any, case: Any) -> bool:
     """Leave out what is said to break a ``format`` of ours: schemathesis cannot tell whether a text does."""
     meta = getattr(case, "meta", None)
     told = getattr(getattr(getattr(meta, "phase", None), "data", None), "description", None)
-    return "`format`" not in (told or "")
+    return "`format`" not in (told or "") and not waits_within(getattr(case, "body", None))
+
+
+def waits_within(body: Any) -> bool:
+    """Whether jobs of one call wait for each other, perhaps in a circle."""
+    items = body.get("items", [body]) if isinstance(body, dict) else []
+    jobs = [each for each in items if isinstance(each, dict)] if isinstance(items, list) else []
+    needs = [id for job in jobs for name in ("after", "after_any") for id in job.get(name) or ()]
+    return any(job.get("invocation_id") in needs for job in jobs)
 
 
 def teach() -> None:
@@ -117,6 +125,8 @@ def teach() -> None:
     part = within(st.characters(exclude_categories=("Cc", "Cs"), exclude_characters="/\\:"), 255)
     part = part.filter(lambda text: text not in ("", ".", ".."))
     schemathesis.openapi.format("name", name)
+    schemathesis.openapi.format("cron", st.sampled_from(["@daily", "0 3 * * *", "*/5 * * 1 1-5"]))
+    schemathesis.openapi.format("time-zone", st.sampled_from(["UTC", "Europe/Berlin"]))
     schemathesis.openapi.format("name-or-nothing", within(letters, 255))
     schemathesis.openapi.format("line", within(printable, 2048).filter(bool))
     schemathesis.openapi.format("key", st.lists(part, min_size=1, max_size=3).map("/".join))

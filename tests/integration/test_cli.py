@@ -83,7 +83,8 @@ def test_ls_tells_the_jobs_of_one_function_apart(cli, q):
 
 
 @pytest.mark.parametrize(
-    ("command", "meant"), [("run", "submit"), ("start", "worker start"), ("list", "ls"), ("cancle", "cancel")]
+    ("command", "meant"),
+    [("exec", "submit"), ("start", "worker start"), ("list", "ls"), ("cancle", "cancel")],
 )
 def test_another_word_for_a_command_leads_to_it(cli, command, meant):
     assert cli(command, "x")[::2] == (2, f"lakeshore: No such command {command!r}. Did you mean {meant}?\n")
@@ -439,10 +440,13 @@ def test_each_worker_sees_its_own_gpu(supervised, plane, q):
     assert process.returncode == 0
 
 
-def test_a_mistyped_option_of_a_worker_is_named_with_the_right_one(cli, capsys):
-    with pytest.raises(SystemExit):
-        cli("worker", "start", "--quue", "gpu")
-    assert "--quue. Did you mean --queue?" in capsys.readouterr().err
+@pytest.mark.parametrize(
+    ("typo", "right"), [("--quue", "--queue"), ("--workrs=2", "--workers"), ("--plan", "--plane")]
+)
+def test_a_mistyped_option_of_a_worker_is_named_with_the_right_one(cli, typo, right):
+    code, _, err = cli("worker", "start", "gpu", typo, "2")
+    assert code == 2
+    assert f"{typo.partition('=')[0]}. Did you mean {right}?" in err
 
 
 def test_the_log_of_a_failed_job_ends_with_the_reason(cli, q):

@@ -13,8 +13,8 @@ from dataclasses import dataclass
 import pytest
 from on_terminal import on_terminal
 
-from lakeshore import Dispatch, SyncQueue, run_worker, thunk
-from lakeshore.cli import options
+from lakeshore import Dispatch, HttpDispatch, PlaneUnavailable, SyncQueue, run_worker, thunk
+from lakeshore.cli import jobs, options
 from lakeshore.cli.app import run
 from lakeshore.cli.output import to_json
 from lakeshore.planes import workers
@@ -41,12 +41,40 @@ def by_name(words):
 @pytest.mark.parametrize("words", COMMANDS, ids=by_name)
 def test_a_plane_that_does_not_answer_is_one_line_and_3(home, capsys, monkeypatch, words, absent_url):
     monkeypatch.setattr(options, "FIRST_TIMEOUT", 0.05)
+    monkeypatch.setattr(jobs, "_OUTAGE_SECONDS", 0.05)
     assert run([*words, "--plane", absent_url]) == 3
     out, err = capsys.readouterr()
     assert (out, err.count("\n")) == ("", 1)
     assert absent_url in err
     assert run([*words, "--plane", absent_url, "--json"]) == 3
     assert json.loads(capsys.readouterr().err)["error"]["code"] == "plane_unavailable"
+
+
+@pytest.mark.parametrize("words", COMMANDS, ids=by_name)
+def test_a_control_plane_has_as_long_to_answer_as_the_manual_says(home, monkeypatch, words, absent_url):
+    tried = []
+
+    def get(plane, id):
+        tried.append(plane.timeout)
+        raise PlaneUnavailable("away")
+
+    monkeypatch.setattr(HttpDispatch, "get", get)
+    waits = words[0] in ("result", "stream", "logs")
+    assert run([*words, "--plane", absent_url]) == 3
+    if waits:
+        for timeout in ("40", "1", "1h"):
+            assert run([*words, "--plane", absent_url, "--timeout", timeout]) == 3
+    assert tried == ([300, 40, 30, 300] if waits else [30])
+
+
+def test_a_terminal_shows_that_a_command_still_tries(home, capsys, monkeypatch, absent_url):
+    monkeypatch.setattr(options, "FIRST_TIMEOUT", 0.5)
+    monkeypatch.setattr(options, "NOTICE_SECONDS", 0.0)
+    monkeypatch.setattr("sys.stderr.isatty", lambda: True)
+    assert run(["ls", "--plane", absent_url]) == 3
+    notice, error = capsys.readouterr().err.splitlines()
+    assert "does not answer yet; trying for" in notice
+    assert absent_url in error
 
 
 @pytest.mark.parametrize("words", [*COMMANDS, ["backup", "copy.sqlite"], ["conformance"]], ids=by_name)
@@ -179,6 +207,20 @@ def test_prune_refuses_an_age_without_a_unit(home, store, capsys, age):
     assert run(["prune", "--plane", str(home)]) == 2
     assert "--older-than 30d" in capsys.readouterr().err
     assert len(store.invocations()) == 1
+
+
+def test_a_value_that_json_cannot_hold_is_said_to_be_text(store, capsys):
+    class Forest:
+        def __repr__(self):
+            return "Forest(trees=3)"
+
+    q = SyncQueue("gpu", dispatch=store)
+    job = q.submit(thunk(lambda: [Forest(), Forest()]))
+    run_worker(q, once=True)
+    assert run(["result", job, "--json"]) == 0
+    out, err = capsys.readouterr()
+    assert json.loads(out) == ["Forest(trees=3)"] * 2
+    assert err.startswith("lakeshore: JSON has no form for a Forest") and err.count("\n") == 1
 
 
 def test_json_says_each_value_without_loss():

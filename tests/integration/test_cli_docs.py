@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import shlex
@@ -79,6 +80,9 @@ def test_the_lines_run(home, tmp_path, monkeypatch, capfd):
     rules = {name: rule for name, rule in conformance.rules().items() if rule.__module__ == jobs.__name__}
     monkeypatch.setattr(conformance, "rules", lambda: rules)  # all of them run elsewhere
     (tmp_path / "token.txt").write_text("tok")
+    cell = {"cell_type": "code", "metadata": {"tags": ["parameters"]}, "source": "lr = 0.1"}
+    notebook = {"nbformat": 4, "nbformat_minor": 4, "metadata": {}, "cells": [cell]}
+    (tmp_path / "train.ipynb").write_text(json.dumps(notebook))
     plane = Dispatch(home / "dispatch.sqlite")
     set_default_plane(plane)
     started = []
@@ -93,7 +97,7 @@ def test_the_lines_run(home, tmp_path, monkeypatch, capfd):
                 assert words.pop(0) == "lakeshore"
                 if words[0] == "--install-completion":
                     continue  # writes to the user's shell; test_cli_store.py tries completion in bash
-                if words[0] == "serve":
+                if words[0] in ("open", "serve"):
                     continue  # goes on until it is told to stop
                 if words[:2] == ["worker", "start"]:
                     before = len(plane.workers())

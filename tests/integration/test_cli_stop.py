@@ -72,6 +72,13 @@ def test_a_running_job_ends_first(cli, start, plane):
     assert cli("worker", "stop") == (0, [])
 
 
+def test_a_queue_without_a_worker_is_named_with_those_that_have_one(start, capsys):
+    start(*WORKER)
+    for words in ("worker stop cpu", "worker status cpu", "workers cpu"):
+        assert run(words.split()) == 0
+        assert "no worker for 'cpu'; there is one for 'gpu'" in capsys.readouterr().out, words
+
+
 def test_now_gives_a_job_back_and_a_short_wait_is_1(cli, start, plane):
     start(*WORKER)
     job = SyncQueue("gpu", dispatch=plane).submit(thunk(_wait))

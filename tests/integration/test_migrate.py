@@ -18,7 +18,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from lakeshore import Dispatch, DispatchError, LakeshoreError, PlaneUnavailable
+from lakeshore import Dispatch, DispatchError, LakeshoreError, PlaneUnavailable, SyncQueue, thunk
 from lakeshore.cli.app import run
 from lakeshore.planes.contract import Submission
 from lakeshore.planes.sqlite.transfer import SqliteEndpoint
@@ -206,6 +206,23 @@ def test_a_database_made_anew_is_filled_again_only_when_told_so(source, fresh, c
         assert plane.count("q") > 0
 
 
+def test_held_jobs_and_the_limits_of_their_name_come_through(fresh, tmp_path):
+    first, back = tmp_path / "first.sqlite", tmp_path / "back.sqlite"
+    with Dispatch(first) as plane:
+        q = SyncQueue("q", dispatch=plane)
+        q.limit(per_minute=0.01, name="abs")
+        jobs = q.submit_many(thunk(abs, n) for n in range(3))
+        q.claim().ack()
+        assert q.claim() is None
+    move(first, fresh, is_gone=lambda worker: True)
+    move(fresh, back)
+    with Dispatch(back) as plane:
+        q = SyncQueue("q", dispatch=plane)
+        assert q.claim() is None
+        q.limit(running=2, name="abs")
+        assert [q.claim().id, q.claim().id] == jobs[1:]
+
+
 def test_one_database_to_another(source, fresh):
     move(source, fresh)
     second = postgres_server.shared().fresh()
@@ -279,7 +296,7 @@ def test_a_database_in_use_is_refused(source, fresh, tmp_path):
 def test_a_target_in_use_and_one_store_by_two_addresses_are_refused(source, fresh):
     with PostgresDispatch(fresh) as plane:
         plane.submit("q", b"", id="mine")
-    with pytest.raises(DispatchError, match=r"is not empty \(1 invocations\)"):
+    with pytest.raises(DispatchError, match=r"is not empty \(rows: 1 invocation\)"):
         move(source, fresh)
     with pytest.raises(DispatchError, match="are one store"):
         move(fresh, fresh + "&connect_timeout=7")

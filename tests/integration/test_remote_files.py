@@ -168,6 +168,18 @@ def test_a_yielded_key_can_be_fetched_while_the_job_runs(q: SyncQueue, tmp_path:
     assert q.fetch(inv, "part1", tmp_path / "last").read_text() == "1"
 
 
+def test_a_file_that_is_written_again_after_its_yield_is_stored_again(q: SyncQueue, tmp_path: Path) -> None:
+    def job():
+        path = run.write("log.txt")
+        path.write_text("begun")
+        yield "log.txt"
+        path.write_text("ended")
+
+    inv = q.submit(by_value(job))
+    work(q, tmp_path / "one")
+    assert q.fetch(inv, "log.txt", tmp_path / "here").read_text() == "ended"
+
+
 def test_what_is_not_stored_says_so(q: SyncQueue, tmp_path: Path) -> None:
     inv = q.submit(by_value(lambda: "data that is no key"))
     with pytest.raises(FileNotFoundError, match=r"\(queued\) has stored no file 'k'"):

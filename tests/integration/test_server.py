@@ -59,7 +59,9 @@ def test_a_laptop_needs_no_other_set_up(tmp_path, cli):
             assert q.result(inv, timeout=10) == 6
         by_name = server.url.replace("127.0.0.1", "localhost")
         for url in (server.url, by_name):
-            assert json.loads(cli("queues", "--json", LAKESHORE_URL=url)[1]) == {"gpu": {"succeeded": 1}}
+            code, out, err = cli("queues", "--json", LAKESHORE_URL=url)
+            assert code == 0, err
+            assert json.loads(out) == {"gpu": {"succeeded": 1}}
         code, _, err = cli("queues", LAKESHORE_URL=server.url, LAKESHORE_HOME=str(tmp_path / "else"))
         assert code == 3
         assert "no valid token" in err

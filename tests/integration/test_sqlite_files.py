@@ -427,7 +427,7 @@ def test_statistics_of_a_database_viewer_are_fine(plane_file: Path) -> None:
 def test_a_schema_change_comes_with_a_version() -> None:
     made = "\n".join(sorted(map(str, tables_of_schema())))
     digest = hashlib.sha256(made.encode()).hexdigest()[:16]
-    assert (engine.newest("sqlite"), digest) == (1, "6780442dd528a5fb"), (
+    assert (engine.newest("sqlite"), digest) == (3, "34fe3891aa198e6d"), (
         "files of users hold the schema as it was: add a step to sqlite_migrations.sql"
     )
 
@@ -471,6 +471,7 @@ def test_a_full_disk_loses_nothing_and_goes_on_with_space(small_disk: Path) -> N
     path, ballast = small_disk / "p.sqlite", small_disk / "ballast"
     ballast.write_bytes(b"\0" * 400_000)
     plane = Dispatch(path)
+    plane.claim("none", "w")  # a worker's first claim writes its presence, and so needs space
     stored: list[str] = []
     frames = 0
     with pytest.raises(PlaneUnavailable, match=r"p\.sqlite.*(full|disk|space)") as refused:

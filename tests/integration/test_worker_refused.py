@@ -39,7 +39,7 @@ def test_a_refused_worker_ends_with_3_and_one_line(argv, code):
         assert len(field.posts("poll")) == 1
     refusals = [line for line in lines if f"refuses with {code}" in line]
     assert len(refusals) == 1
-    assert "LAKESHORE_CLIENT_TOKEN" in refusals[0]
+    assert "LAKESHORE_CLIENT_TOKEN" in refusals[0] and "--token-file FILE" in refusals[0]
     assert not any("Traceback" in line or "crashed" in line for line in lines)
     assert len(lines) <= 2
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Iterator
 
@@ -75,7 +76,7 @@ def test_a_magic_lets_go_at_once_and_says_what_still_runs(kernel: Kernel, plane:
     for id in new or [kernel.value("slow")]:
         assert id in reply.text
         assert (plane.get(id) or {})["state"] in ("queued", "running")
-    assert "still run" in reply.text
+    assert re.search("go(es)? on|still runs? once", reply.text)
     assert "%lakeshore cancel" in reply.text
     for id in new:
         plane.cancel(id)
@@ -114,7 +115,7 @@ def test_a_wait_of_the_library_ends_at_once_and_says_what_still_runs(
     if "none" not in cell:
         for id in new or [kernel.value("slow")]:
             assert id in reply.text
-        assert "still run" in reply.text
+        assert re.search("go(es)? on|still runs? once", reply.text)
         assert "%lakeshore cancel" in reply.text
         assert reply.text.count("\n") < 3
     elif "topic" in cell:

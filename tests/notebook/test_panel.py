@@ -122,14 +122,17 @@ def kernel(shared: Kernel) -> Kernel:
     return shared
 
 
+def html_in(message: dict[str, Any]) -> str:
+    return str(message["content"].get("data", {}).get("text/html", ""))
+
+
 def is_stand_in(message: dict[str, Any]) -> bool:
-    html = message["content"].get("data", {}).get("text/html", "")
-    return message["msg_type"] == "update_display_data" and '<div class="lk-s-' in html
+    return message["msg_type"] == "update_display_data" and '<div class="lk-s-' in html_in(message)
 
 
 def is_record(message: dict[str, Any]) -> bool:
-    html = message["content"].get("data", {}).get("text/html", "")
-    return message["msg_type"] == "update_display_data" and "lk-record" in html and not is_stand_in(message)
+    is_update = message["msg_type"] == "update_display_data"
+    return is_update and "lk-record" in html_in(message) and not is_stand_in(message)
 
 
 def test_ten_thousand_frames_cost_few_messages_and_few_bytes(kernel: Kernel) -> None:
@@ -256,7 +259,7 @@ def test_an_interrupt_ends_a_wait_and_the_next_cell_runs(kernel: Kernel) -> None
     assert time.monotonic() - began < 0.5
     kernel.client.get_shell_msg(timeout=10)
     assert error["content"]["ename"] == "Detached"
-    assert "still runs; lakeshore cancel" in "".join(error["content"]["traceback"])
+    assert "goes on; lakeshore cancel" in "".join(error["content"]["traceback"])
     assert kernel.ok("print(plane.get(id)['state'])").strip() == "queued"
     kernel.ok("plane.cancel(id)")
     kernel.listen(is_record)
@@ -288,8 +291,8 @@ def test_a_fan_out_is_one_panel(kernel: Kernel) -> None:
     kernel.ok("ids = q.submit_many([1, 2, 3]); group = show_jobs(plane, ids, name='grid')")
     kernel.ok("c = plane.claim('gpu', 'w'); plane.ack(c.id, 'w'); [plane.cancel(i) for i in ids]")
     assert kernel.ok("print(group.wait(5))").strip() == "cancelled"
-    record = kernel.listen(is_record)["content"]["data"]
-    assert "grid" in record["text/html"] and "1 succeeded" in record["text/plain"]
+    record = kernel.listen(lambda message: "3 of 3 ended" in html_in(message))["content"]["data"]
+    assert "lk-record" in record["text/html"] and "grid · 1 succeeded" in record["text/plain"]
 
 
 @pytest.mark.slow
@@ -456,11 +459,16 @@ def test_after_200_submits_the_registry_is_back_and_the_ui_thread_gone(kernel: K
         from ipywidgets.widgets import widget
         registry = getattr(widget, "_instances", widget.Widget.widgets)  # ipywidgets 8, else 7
         base = len(registry)
-        for n in range(200):
-            panel = show_jobs(plane, q.submit(n))
-            plane.cancel(panel.id)
         """
     )
+    for _ in range(10):  # of one long cell, a slow machine would lose messages
+        kernel.ok(
+            """
+            for n in range(20):
+                panel = show_jobs(plane, q.submit(n))
+                plane.cancel(panel.id)
+            """
+        )
     kernel.ok("print(panel.wait(60)); shutdown()", timeout=90)
     said = kernel.ok("print(len(registry) - base, [t.name for t in threading.enumerate()])")
     assert said.startswith("0 ") and "lakeshore-panels" not in said, said

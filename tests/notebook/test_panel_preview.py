@@ -19,4 +19,4 @@ def test_every_view_is_shown() -> None:
     outputs = [output for cell in nb.cells for output in cell.get("outputs", [])]
     views = [o for o in outputs if "application/vnd.jupyter.widget-view+json" in o.get("data", {})]
     records = [o for o in outputs if "lk-record" in o.get("data", {}).get("text/html", "")]
-    assert len(views) == 6 and len(records) == 3
+    assert len(views) == 6 and len(records) == 4

@@ -14,9 +14,11 @@ from typing import Any
 from urllib.parse import urlsplit
 
 import pytest
-from released.http_exchanges import FILE, ORIGIN, STORE, calls, outcome, read_body, write_body
+from released.http_exchanges import FILE, MSGPACK, ORIGIN, STORE, calls, outcome, read_body, write_body
 
-from lakeshore import Dispatch, HttpDispatch
+from lakeshore import Dispatch, HttpDispatch, NotSupported, Submission, wire
+from lakeshore.planes.limits import Limits, NameLimits
+from lakeshore.planes.schedules import Schedule
 from lakeshore.server import Options, create_app
 from lakeshore.server.run import background
 
@@ -138,3 +140,78 @@ def test_released_answers_are_understood(released_server: ReleasedServer) -> Non
             released_server.call = name
             returned[name] = outcome(call)
     assert returned == {name: released[name] for name in returned}
+
+
+def test_a_released_worker_gets_no_job_that_may_not_start(tmp_path: Path) -> None:
+    """It claims and ends as recorded; the server keeps the rules that it does not know."""
+    recorded = {each["call"]: each["exchanges"][0] for each in RECORDED}
+
+    def post(call: str, **changes: Any) -> list[tuple[str, int]]:
+        exchange = recorded[call]
+        body = write_body(MSGPACK, exchange["body"] | changes)
+        connection.request("POST", exchange["request"].split()[1], body, exchange["headers"])
+        response = connection.getresponse()
+        answer = read_body(response.headers["content-type"], response.read())
+        assert response.status == 200, answer
+        return [(each["body"]["invocation_id"], each["body"]["attempt"]) for each in answer["commands"]]
+
+    with Dispatch(tmp_path / "d.sqlite") as store, contextlib.ExitStack() as stack:
+        url = stack.enter_context(background(create_app(store, Options(auth=False))))
+        connection = http.client.HTTPConnection(urlsplit(url).netloc, timeout=20)
+        stack.callback(connection.close)
+        store.submit("gpu", b"e", id="a")
+        store.submit("gpu", b"e", id="b", after=["a"])
+        assert post("claim_many") == [("a", 1)]
+        assert post("ack") == [("b", 1)], "the ending that starts it claims it"
+        store.set_limits("gpu", Limits(running=1))
+        store.submit("gpu", b"e", id="c")
+        assert post("claim") == post("claim_many") == []
+        store.set_limits("gpu", Limits(paused=True))
+        assert post("ack", invocation_id="b") == post("claim") == []
+        store.set_limits("gpu", Limits())
+        assert post("claim") == [("c", 1)]
+
+        # it gives all values of a job again, so those before a checkpoint go
+        first, again = (b"".join(wire.value_frames(value)) for value in ("first", "again"))
+        store.journal_append("c", None, first, worker_id="w", fence=1)
+        store.checkpoint("c", "w", frame=b"x", fence=1)
+        store.nack("c", "w", error="E", fence=1)
+        assert post("claim") == [("c", 2)]
+        store.journal_append("c", None, again, worker_id="w", fence=2)
+        store.ack("c", "w", fence=2)
+        values = [wire.Frame.from_bytes(frame).body for _, frame in store.journal_read("c")]
+        assert "again" in values
+        assert "first" not in values
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        lambda plane: plane.submit("gpu", b"e", id="b", after=["a"]),
+        lambda plane: plane.submit("gpu", b"e", id="b", after_any=["a"]),
+        lambda plane: plane.submit_many(
+            "gpu", [Submission(envelope=b"e", id="a"), Submission(envelope=b"e", id="b", after=("a",))]
+        ),
+        lambda plane: plane.requeue("a", resume=True),
+        lambda plane: plane.needs("a"),
+        lambda plane: plane.limits(),
+        lambda plane: plane.set_name_limits("gpu", "f", NameLimits(1)),
+        lambda plane: plane.set_limits("gpu", Limits(paused=True)),
+        lambda plane: plane.schedules(),
+        lambda plane: plane.set_schedule(Schedule(name="s", queue="gpu", cron="@daily")),
+        lambda plane: plane.remove_schedule("s"),
+        lambda plane: plane.checkpoint("a", "w", frame=b"x", fence=1),
+        lambda plane: plane.journal_extend("a.checkpoint", [b"1", b"2"], worker_id="w", fence=1),
+    ],
+)
+def test_the_released_server_stores_nothing_of_what_it_does_not_know(
+    released_server: ReleasedServer, call: Any
+) -> None:
+    before = released_server.left.copy()
+    with (
+        contextlib.closing(HttpDispatch(released_server.url, token="", timeout=5)) as plane,
+        pytest.raises(NotSupported, match="it is older than this"),
+    ):
+        call(plane)
+    answered = [exchange["request"] for _, exchange in before if (_, exchange) not in released_server.left]
+    assert all(request.endswith("/await") for request in answered), "more than whether it is a control plane"

@@ -57,11 +57,13 @@ def postgres(folder: Path) -> Plane:
     import psycopg
 
     from lakeshore.planes.postgres import PostgresDispatch
+    from lakeshore.planes.postgres.migrate import migrate
 
     dump = gzip.decompress((HERE / "store.sql.gz").read_bytes()).decode()
     statements = "\n".join(line for line in dump.split("\n") if not line.startswith("\\"))  # psql's commands
     with psycopg.connect(dsn, autocommit=True) as raw:
         raw.execute(statements)
+    migrate(dsn, say=print)
     return PostgresDispatch(dsn)
 
 

@@ -67,6 +67,12 @@ def test_values_as_people_write_them(name, text, field, value, monkeypatch):
     assert getattr(settings.read(), field) == value
 
 
+def test_a_relative_home_is_an_absolute_path(monkeypatch, tmp_path):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("LAKESHORE_HOME", "my jobs")
+    assert settings.read().home == tmp_path / "my jobs"
+
+
 def test_the_largest_payload_is_a_size(monkeypatch):
     monkeypatch.setenv("LAKESHORE_MAX_PAYLOAD", "512 MiB")
     assert settings.max_payload() == 2**29

@@ -170,13 +170,16 @@ def test_a_time_is_written_for_people_and_for_machines():
     assert text.timestamp(at, utc=True) == "2026-05-04 12:30:00 UTC"
     assert text.timestamp(at) == time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(at))
     assert text.iso_timestamp(at) == "2026-05-04T12:30:00.250Z"
+    assert text.timestamp(at, tz="Europe/Berlin") == "2026-05-04 14:30:00+02:00"
+    for zone in ("UTC", "Mars/Base", "../x"):
+        assert text.timestamp(at, tz=zone) == "2026-05-04 12:30:00 UTC"
 
 
 @pytest.mark.parametrize(("at", "day"), [(1e300, "9999-12-31"), (-1e300, "1970-01-01")])
 def test_a_time_beyond_the_calendar_is_shown(at, day):
     assert text.timestamp(at, utc=True).startswith(day)
     assert text.iso_timestamp(at).startswith(day)
-    assert text.timestamp(at) and text.age(at)
+    assert text.timestamp(at) and text.timestamp(at, tz="Pacific/Kiritimati") and text.age(at)
 
 
 @pytest.mark.parametrize(

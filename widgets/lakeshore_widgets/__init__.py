@@ -1,5 +1,6 @@
-"""The widget of lakeshore's panels. It imports ipywidgets and never lakeshore."""
+"""The widgets of lakeshore's panels. They import ipywidgets and never lakeshore."""
 
 from lakeshore_widgets.stream import StreamView
+from lakeshore_widgets.sweep import SweepView
 
-__all__ = ["StreamView"]
+__all__ = ["StreamView", "SweepView"]

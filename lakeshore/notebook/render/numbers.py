@@ -5,27 +5,15 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 from html import escape
-from numbers import Integral, Real
-from typing import Any, TypeGuard
+from numbers import Integral
+from typing import Any
 from urllib.parse import quote
+
+from lakeshore.queues.numbers import as_float, is_number
 
 COLUMNS_SHOWN = 10
 LEFT = " align=left style=text-align:left"
 """For a cell of text: JupyterLab's own sheet overrules the attribute, and GitHub removes the style."""
-
-
-def is_number(value: Any) -> TypeGuard[float]:
-    """Whether a value is a real number, also of numpy, but no bool."""
-    # numpy registers its time spans as integers, but they have a unit.
-    return isinstance(value, Real) and not isinstance(value, bool) and type(value).__name__ != "timedelta64"
-
-
-def as_float(value: Any) -> float:
-    """Return a real number as a float, an infinity where it is too large for one."""
-    try:
-        return float(value)
-    except OverflowError:
-        return math.inf if value > 0 else -math.inf
 
 
 def number(value: Any) -> str:
@@ -74,7 +62,7 @@ def fields_table(rows: Sequence[Sequence[tuple[str, Any]]]) -> str:
     n_hidden = len(keys) - COLUMNS_SHOWN
     keys = keys[:COLUMNS_SHOWN]
     values = [dict(row) for row in rows]
-    columns = [_column([row.get(key) for row in values]) for key in keys]
+    columns = [column_texts([row.get(key) for row in values]) for key in keys]
     sides = ["" if numeric else LEFT for _, numeric in columns]
     head = "".join(f"<th{side}>{escape(key)}" for key, side in zip(keys, sides, strict=True))
     body = "".join(
@@ -83,11 +71,15 @@ def fields_table(rows: Sequence[Sequence[tuple[str, Any]]]) -> str:
     )
     more = f"<div>+{n_hidden} more keys</div>" if n_hidden > 0 else ""
     table = f'<table><thead align="right"><tr>{head}<tbody align="right">{body}</table>'
-    return f'<div class="lk-scroll">{table}{more}</div>'
+    return f'<div class="lk-scroll" tabindex="0">{table}{more}</div>'
 
 
-def _column(values: list[Any]) -> tuple[list[str], bool]:
-    """Return the values of a column as text, and whether they are all numbers."""
+def column_texts(values: list[Any]) -> tuple[list[str], bool]:
+    """Return the values of a column as text, and whether they are all numbers.
+
+    They have common decimals, unless that changes a number by over half a percent: beside a loss of 3e6, one
+    of 0.0046 must not read 0.
+    """
     numeric = all(value is None or is_number(value) for value in values)
     numbers = [value for value in values if is_number(value)]
     floats = [as_float(n) for n in numbers if isinstance(n, float) or not as_float(n).is_integer()]
@@ -103,7 +95,10 @@ def _column(values: list[Any]) -> tuple[list[str], bool]:
             return ""
         if not is_number(value):
             return str(value)
-        aligned = decimals is not None and not isinstance(value, int) and math.isfinite(as_float(value))
-        return f"{as_float(value):.{decimals}f}" if aligned else number(value)
+        x = as_float(value)
+        if decimals is None or isinstance(value, int) or not math.isfinite(x):
+            return number(value)
+        aligned = f"{x:.{decimals}f}"
+        return aligned if math.isclose(float(aligned), x, rel_tol=0.005) else number(value)
 
     return [cell(value) for value in values], numeric

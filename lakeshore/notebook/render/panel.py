@@ -14,7 +14,8 @@ from typing import Final
 
 from lakeshore.notebook.render.images import Figure
 from lakeshore.notebook.render.numbers import fields_table, number, sparkline
-from lakeshore.notebook.render.state import Metric, PanelState
+from lakeshore.notebook.render.plot import Curve, main_key, plot_html
+from lakeshore.notebook.render.state import PanelState
 from lakeshore.notebook.render.terminal import line_html
 from lakeshore.notebook.render.text import (
     METRICS_SHOWN,
@@ -31,6 +32,7 @@ from lakeshore.notebook.render.text import (
     traceback_lines,
 )
 from lakeshore.notebook.render.values import Shown, clip
+from lakeshore.queues.numbers import Metric
 from lakeshore.states import State
 
 PANEL: Final = "lakeshore-panel mathjax_ignore tex2jax_ignore"
@@ -59,9 +61,10 @@ def panel_html(state: PanelState, now: float) -> str:
 
 
 def figure_html(state: PanelState) -> str:
-    """Return the displays and the newest figure for the live panel, or an empty text."""
+    """Return what stands beside the live panel: displays and the newest figure, else the main curve."""
     figures = [*state.displays, *([state.figure] if state.figure else [])]
-    return f'<div class="{PANEL} lk-live">{_figures(state, figures)}</div>' if figures else ""
+    shown = _figures(state, figures) if figures else _curve(state)
+    return f'<div class="{PANEL} lk-live">{shown}</div>' if shown else ""
 
 
 def record_html(state: PanelState, now: float) -> str:
@@ -74,7 +77,7 @@ def record_html(state: PanelState, now: float) -> str:
         lambda share: (
             f'<style>{STYLE}</style><div class="{PANEL} lk-record" role="status" {_data(state)}>'
             f"{_head(state, now)}{bar}{_result(state, share, live=False)}{_error(state, share)}"
-            f"{_numbers(state.metrics.values(), share)}{notes}{figures}"
+            f"{_numbers(state.metrics.values(), share)}{_curve(state)}{notes}{figures}"
             f"{_body(state, RECORD_ROWS, RECORD_LINES, share)}</div>"
         ),
         HTML_BYTES + len(rich.encode()),
@@ -94,6 +97,11 @@ def state_html(state: str) -> str:
     """Return a state as a coloured dot and its word."""
     dot = f'<span aria-hidden="true" style="color:{STATE_COLOURS.get(state, DIM)}">\u25cf</span>'
     return f'<span class="lk-state">{dot}{NO_BREAK}<b>{escape(state)}</b></span>'
+
+
+def counts_html(counts: dict[str, int]) -> list[str]:
+    """Return the states that jobs have, each with its number."""
+    return [f"{state_html(state)}\u00a0{n}" for state, n in counts.items() if n]
 
 
 def _data(state: PanelState) -> str:
@@ -141,6 +149,12 @@ def _numbers(metrics: Iterable[Metric], share: float) -> str:
     if len(metrics) > limit:
         cells.append(f"+{len(metrics) - limit} more")
     return f'<div class="lk-nums" style="margin:4px 0">{SEPARATOR.join(cells)}</div>'
+
+
+def _curve(state: PanelState) -> str:
+    """Return the curve of the metric to look at first."""
+    key = main_key(state.metrics)
+    return plot_html(key, [Curve(state.metrics[key], is_strong=True)]) if key else ""
 
 
 def _result(state: PanelState, share: float, *, live: bool) -> str:
@@ -279,7 +293,7 @@ color:inherit;white-space:normal}
 .lk-sep{display:none}
 .lk-num b{font-weight:600}
 .lk-res{margin-top:4px}
-.lk-body{display:grid;grid-template-columns:repeat(auto-fit,minmax(min(100%,22em),1fr));
+.lk-body{display:grid;grid-template-columns:repeat(auto-fit,minmax(min(100%,20em),1fr));
 gap:6px 20px;align-items:start;
 border-top:1px solid var(--lk-line);margin-top:6px;padding-top:6px}
 .lk-body>div{min-width:0}
@@ -292,7 +306,17 @@ color:inherit;overflow:hidden;unicode-bidi:isolate}
 color:inherit;vertical-align:top;max-width:32em;white-space:nowrap;overflow:hidden;text-overflow:ellipsis}
 .lakeshore-panel th{font-weight:400;opacity:.72}
 .lakeshore-panel :is(tr,thead,tbody){background:none!important;border:0!important}
-.lakeshore-panel .lk-jobs td:last-child{max-width:none;min-width:12em;white-space:normal}
+.lk-key{display:inline-block;width:14px;vertical-align:middle;margin-right:6px}
+.lakeshore-panel .lk-jobs td:last-child{max-width:none}
+.lakeshore-panel .lk-best td{background:rgba(59,116,216,.13)}
+td .lk-bar{display:inline-block;width:60px;margin:0 6px 2px 0;vertical-align:middle}
+.lk-plot{display:grid;grid-template-columns:minmax(5ch,auto) 1fr;gap:0 6px;font-size:11px;line-height:1;
+margin:6px 0}
+.lk-plot .lk-mute{grid-column:1/-1;font-size:12px;line-height:1.5}
+.lk-plot::before,.lk-plot::after{grid-column:1;text-align:right}
+.lk-plot::before{content:attr(data-high);grid-row:2}
+.lk-plot::after{content:attr(data-low);grid-row:3;align-self:end}
+.lk-plot img{grid-column:2;grid-row:2/span 2}
 .lk-fig{margin-top:6px}
 .lk-fig img,.lk-html img{max-width:100%;height:auto;background:#fff;border-radius:3px}
 .lk-html{overflow:auto;max-height:360px;contain:content}

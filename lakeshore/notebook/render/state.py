@@ -2,58 +2,14 @@
 
 from __future__ import annotations
 
-import math
 from dataclasses import dataclass, field
-from typing import Any
 
 from lakeshore.notebook.render.images import Figure
-from lakeshore.notebook.render.numbers import as_float
 from lakeshore.notebook.render.terminal import Line
 from lakeshore.notebook.render.values import Shown
+from lakeshore.queues.numbers import Metric, Progress
 from lakeshore.states import TERMINAL, State
 from lakeshore.text import plural
-
-MAX_POINTS = 96
-
-
-@dataclass(slots=True)
-class Metric:
-    """One key of a job's yielded dicts: its newest number, and at most `MAX_POINTS` for the sparkline.
-
-    The points are evenly spaced over all numbers so far: when the list is full, every second one goes.
-    """
-
-    key: str
-    value: Any = None
-    points: list[float] = field(default_factory=list)
-    _stride: int = 1
-    _count: int = 0
-
-    def add(self, value: Any) -> None:
-        """Add a newer number."""
-        self.value = value
-        if self._count % self._stride == 0:
-            self.points.append(as_float(value))
-            if len(self.points) >= MAX_POINTS:
-                del self.points[1::2]
-                self._stride *= 2
-        self._count += 1
-
-
-@dataclass(slots=True)
-class Progress:
-    """A job's progress report, in its own unit; `total` is None when it is not known."""
-
-    done: float = 0.0
-    total: float | None = None
-    note: str | None = None
-
-    @property
-    def fraction(self) -> float | None:
-        """From 0 to 1, or None without a usable total."""
-        if self.total is None or not self.total > 0 or not math.isfinite(self.done):
-            return None
-        return min(1.0, max(0.0, self.done / self.total))
 
 
 @dataclass(slots=True)
@@ -78,6 +34,10 @@ class PanelState:
         The newest rich value, and the last `display(...)` outputs.
     displays_before : int
         The number of displays before those.
+    origin : str
+        The job whose ending made this one fail; this one where it failed by itself.
+    has_checkpoint : bool
+        Whether that one can continue at its checkpoint.
     notes : list of str
         Warnings, such as that the queue has no worker.
     result : Shown, Figure or None
@@ -108,6 +68,8 @@ class PanelState:
     figure: Figure | None = None
     displays: list[Figure] = field(default_factory=list)
     displays_before: int = 0
+    origin: str = ""
+    has_checkpoint: bool = False
     notes: list[str] = field(default_factory=list)
     result: Shown | Figure | None = None
     following: str = "live"

@@ -35,6 +35,11 @@ def fitted(make: Callable[[float], str], max_bytes: int) -> str:
     return text
 
 
+def counts_text(counts: dict[str, int]) -> str:
+    """Return jobs by state, such as ``"3 succeeded, 1 failed"``."""
+    return ", ".join(f"{n} {state}" for state, n in counts.items() if n) or "no jobs"
+
+
 def record_text(state: PanelState, now: float) -> str:
     """Return the panel as plain text: id, state, numbers, last values, log, error."""
     return fitted(lambda share: _record_text(state, now, share), TEXT_BYTES)
@@ -141,7 +146,9 @@ def record_notes(state: PanelState, now: float) -> list[str]:
     if state.following == "detached":
         note = f"detached: {state.id} goes on; {follows} again"
     elif state.state in (State.FAILED, State.CANCELLED):
-        note = f"`%lakeshore requeue {state.id}` runs it again"
+        note = f"`%lakeshore requeue {state.origin or state.id}` runs it again"
+        if state.has_checkpoint:
+            note += ", and with `--resume` from its checkpoint on"
     elif state.following == "frozen" and not state.ended:
         note = f"frozen as it stood; {follows} again"
     elif state.following == "live" and not state.ended:

@@ -18,9 +18,11 @@ from typing import Any
 from lakeshore import wire
 from lakeshore.errors import LakeshoreError
 from lakeshore.notebook.render.images import RASTER, Figure, as_bytes, raster, refused, shrunk, svg
-from lakeshore.notebook.render.numbers import as_float, is_number, number
+from lakeshore.notebook.render.numbers import number
 from lakeshore.notebook.render.sanitise import MAX_HTML_BYTES, sanitise
+from lakeshore.queues.numbers import as_float, is_number
 from lakeshore.text import one_line, size, visible
+from lakeshore.wire.arguments import outline
 
 MAX_TEXT = 600
 """The longest text of one value, in characters."""
@@ -28,7 +30,7 @@ MAX_FIELDS = 64
 RESULT_BYTES = 1024 * 1024
 """The largest packed result that is unpacked for a panel."""
 CALL_BYTES = 1_000_000
-"""The largest packed arguments that are unpacked to describe a call: a sweep often passes its data along."""
+"""Of larger packed arguments only the small ones are unpacked: a sweep often passes its data along."""
 
 _REPRS = {
     "_repr_png_": "image/png",
@@ -57,6 +59,9 @@ class _Short(reprlib.Repr):
         # Python refuses to write out an int of thousands of digits.
         return super().repr_int(x, level) if x.bit_length() < 1024 else number(x)
 
+    def repr_ResultOf(self, x: wire.ResultOf, level: int) -> str:
+        return f"result_of({x.id})"
+
     def repr_float(self, x: float, level: int) -> str:
         return number(x)
 
@@ -77,8 +82,10 @@ class _Short(reprlib.Repr):
 
     repr_frozenset = repr_set
 
-    def repr_Pickled(self, x: wire.Pickled, level: int) -> str:
-        return clip(x.text, self.maxother)
+    def repr_Pickled(self, x: wire.Pickled | wire.LargeResult, level: int) -> str:
+        return clip(x.text or "\u2026", self.maxother)
+
+    repr_LargeResult = repr_Pickled
 
     def repr_instance(self, x: Any, level: int) -> str:
         return describe(x) or super().repr_instance(x, level)
@@ -244,17 +251,14 @@ def result_shown(data: bytes | None) -> Shown | Figure | None:
 
 
 def call_shown(data: bytes | None) -> str:
-    """Return a packed envelope as its call, such as ``train(0.1, rounds=40)``; ``""`` for a plain payload.
-
-    Arguments that travel inside the function's pickle are not shown.
-    """
+    """Return a packed envelope as its call, such as ``train(0.1, rounds=40)``; ``""`` for a plain payload."""
     try:
         envelope = wire.Envelope.from_bytes(data or b"")
-        name = str(envelope.cfg.get("name") or envelope.fn.get("qualname") or "")
+        name = envelope.name
         name = name.rpartition("<locals>.")[2]
-        if len(envelope.args) + len(envelope.kwargs) > CALL_BYTES:
-            return f"{name}(\u2026)"
-        args, kwargs = wire.unpack(envelope.args), wire.unpack(envelope.kwargs)
+        if sum(map(len, envelope.shown)) > CALL_BYTES:
+            envelope = wire.Envelope.from_bytes(outline(data or b"") or b"")
+        args, kwargs = map(wire.unpack, envelope.shown)
     except LakeshoreError:
         return ""
     if not isinstance(args, list) or not isinstance(kwargs, dict):

@@ -12,8 +12,9 @@ import os
 import secrets
 import socket
 import time
-from collections.abc import AsyncGenerator, Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import aclosing
+from dataclasses import asdict
 from pathlib import PurePath
 from typing import Any, Final, NamedTuple
 
@@ -28,17 +29,21 @@ from lakeshore.errors import (
     WaitTimeout,
 )
 from lakeshore.planes import protocol
+from lakeshore.planes.base import BasePlane, Newest
 from lakeshore.planes.contract import (
-    BasePlane,
+    CHECKPOINT_SUFFIX,
     Claimed,
     ClaimSpec,
     Ended,
     Ending,
     Submission,
+    check_bytes,
     check_claim,
+    check_held,
     check_id,
     check_name,
     check_number,
+    check_tags,
     check_wait,
     check_whole,
 )
@@ -48,8 +53,10 @@ from lakeshore.planes.http.connection import AsyncTransport, HttpxConnection, Tr
 from lakeshore.planes.http.files import FileTransfers
 from lakeshore.planes.http.frame_counters import FrameCounters
 from lakeshore.planes.http.legacy import LegacyProtocol, needs_translation
+from lakeshore.planes.http.rules import RuleVerbs
 from lakeshore.planes.http.stream import JournalStream, iterate
 from lakeshore.planes.protocol import HOLD_SECONDS, Route
+from lakeshore.planes.search import Search
 from lakeshore.states import State
 from lakeshore.version import __version__
 
@@ -86,7 +93,7 @@ class Looked(NamedTuple):
     rows: dict[str, tuple[int, dict[str, Any] | None]]
 
 
-class HttpDispatch(FileTransfers, BasePlane):
+class HttpDispatch(FileTransfers, RuleVerbs, BasePlane):
     """A plane on a control plane, over HTTP.
 
     Connect errors, dropped connections, 429 and 502 to 504 are retried with growing, jittered pauses. Every
@@ -155,6 +162,11 @@ class HttpDispatch(FileTransfers, BasePlane):
         return self
 
     @property
+    def url(self) -> str:
+        """The control plane's address."""
+        return self._client.address.url
+
+    @property
     def namespace(self) -> str:
         """The namespace whose jobs these are."""
         return self._client.namespace
@@ -219,14 +231,17 @@ class HttpDispatch(FileTransfers, BasePlane):
     # Submit
 
     def _submit(self, queue: str, job: Submission) -> str:
+        if job.after or job.after_any or job.tags:
+            return self._submit_many(queue, [job], "submit")[0]
         answer = self._request("submit", protocol.SUBMIT, protocol.submit_body(queue, job)).body
         return self._given("submit", self._client.read_field("submit", answer, "invocation_id", str))
 
-    def _submit_many(self, queue: str, jobs: list[Submission]) -> list[str]:
+    def _submit_many(self, queue: str, jobs: list[Submission], verb: str = "submit_many") -> list[str]:
         body = {"queue": queue, "items": [protocol.submit_body(queue, job) for job in jobs]}
-        answer = self._request("submit_many", protocol.SUBMIT_MANY, body).body
-        ids = self._client.read_field("submit_many", answer, "invocation_ids", list)
-        return [self._given("submit_many", id) for id in ids]
+        is_graph = any(job.after or job.after_any or job.tags for job in jobs)
+        route = protocol.SUBMIT_GRAPH if is_graph else protocol.SUBMIT_MANY
+        answer = self._request(verb, route, body).body
+        return [self._given(verb, id) for id in self._client.read_field(verb, answer, "invocation_ids", list)]
 
     def _given(self, verb: str, id: object) -> str:
         """Return an id from an answer; raises `PlaneUnavailable` for an invalid one."""
@@ -353,6 +368,27 @@ class HttpDispatch(FileTransfers, BasePlane):
             found.rows[id] = read("look", row, "mark", int), read("look", row, "row", dict, None)
         return found
 
+    def newest(self, rows: Mapping[str, int | None], journals: Mapping[str, int], *, most: int) -> Newest:
+        """Return the rows that have changed, and some new frames; see `BasePlane.newest`.
+
+        Raises
+        ------
+        NotSupported
+            When the control plane is older.
+        """
+        check_whole(most, "most", 2)
+        body = {"rows": list(rows.items()), "journals": list(journals.items()), "most": most}
+        answer = self._request("newest", protocol.NEWEST, body).body
+        read, found = (
+            self._client.read_field,
+            Newest({}, {}, self._client.read_field("newest", answer, "is_all", bool)),
+        )
+        for id, row in read("newest", answer, "rows", dict).items():
+            found.rows[id] = read("newest", row, "mark", int), read("newest", row, "row", dict, None)
+        for id, frames in read("newest", answer, "journals", dict).items():
+            found.journals[id] = [(seq, data) for seq, data in frames]
+        return found
+
     # Claim and keep
 
     def _claim_many(self, spec: ClaimSpec, worker_id: str, n: int, wait: float) -> list[Claimed]:
@@ -475,7 +511,9 @@ class HttpDispatch(FileTransfers, BasePlane):
 
     def _append(self, body: dict[str, Any], retry_body: dict[str, Any] | None = None) -> int:
         """Append, and return the last frame's seq."""
-        reply = self._request("journal_append", protocol.CHUNK, body, retry_body=retry_body)
+        is_checkpoint = body["invocation_id"].endswith(CHECKPOINT_SUFFIX)
+        route = protocol.CHECKPOINT_CHUNK if is_checkpoint else protocol.CHUNK
+        reply = self._request("journal_append", route, body, retry_body=retry_body)
         return self._client.read_field("journal_append", reply.body, "seq", int)
 
     def _append_once(self, body: dict[str, Any]) -> int:
@@ -512,6 +550,27 @@ class HttpDispatch(FileTransfers, BasePlane):
         if worker_id is not None or fence is not None:
             body |= {"worker_id": worker_id, "fence": fence}
         return body
+
+    def checkpoint(
+        self,
+        inv_id: str,
+        worker_id: str,
+        *,
+        frame: bytes | None,
+        pieces: int = 0,
+        fence: int | None = None,
+    ) -> None:
+        """Keep the newest checkpoint of a running job; see `BasePlane.checkpoint`."""
+        body = self._claim_fields(*check_held(inv_id, worker_id, fence))
+        body["frame"] = None if frame is None else check_bytes(frame, "frame")
+        body["pieces"] = check_whole(pieces, "pieces", 0)
+        own, saved = self._counters.of(inv_id), self._counters.of(inv_id + CHECKPOINT_SUFFIX)
+        with own.lock, saved.lock:  # the control plane also writes to both journals
+            answer = self._request("checkpoint", protocol.CHECKPOINT, body).body
+            seqs = self._client.read_field("checkpoint", answer, "next_seqs", list)
+            if fence is not None:
+                own.start(fence, seqs[0])
+                saved.start(fence, seqs[-1])
 
     # End
 
@@ -562,7 +621,7 @@ class HttpDispatch(FileTransfers, BasePlane):
             body["frame"] = frame
         kept = [] if next is None else self._surplus.get((next.queue, worker_id), [])
         if next is not None and not kept:
-            body["next"] = protocol.spec_body(next)
+            body |= {"next": protocol.spec_body(next), "worker": _presence()}
         answer = self._finish(verb, protocol.ACK, target, body)
         self._counters.forget(inv_id)
         if next is None:
@@ -640,8 +699,9 @@ class HttpDispatch(FileTransfers, BasePlane):
     def _cancel(self, inv_id: str) -> bool:
         return self._switch("cancel", protocol.CANCEL, inv_id, {State.CANCELLED})
 
-    def _requeue(self, inv_id: str) -> bool:
-        return self._switch("requeue", protocol.REQUEUE, inv_id, {State.QUEUED, State.RUNNING})
+    def _requeue(self, inv_id: str, resume: bool) -> bool:
+        route = protocol.RESUME if resume else protocol.REQUEUE
+        return self._switch("requeue", route, inv_id, {State.QUEUED, State.RUNNING})
 
     def _switch(self, verb: str, route: Route, inv_id: str, states: set[State]) -> bool:
         """Change a job's state; `states` are those in which the change leaves it."""
@@ -672,11 +732,13 @@ class HttpDispatch(FileTransfers, BasePlane):
         answer = self._request("queues", protocol.QUEUES).body
         return self._client.read_field("queues", answer, "queues", dict)
 
-    def _invocations(
-        self, queue: str | None, state: str | None, limit: int, before: str | None
-    ) -> list[dict[str, Any]]:
-        query = {"queue": queue, "state": state, "limit": limit, "before": before}
-        answer = self._request("invocations", protocol.INVOCATIONS, query).body
+    def _invocations(self, search: Search, limit: int, before: str | None) -> list[dict[str, Any]]:
+        query = {**asdict(search), "limit": limit, "before": before}
+        is_plain = search == Search(queue=search.queue, state=search.state)
+        if is_plain:
+            query = {name: query[name] for name in ("queue", "state", "limit", "before")}
+        route = protocol.INVOCATIONS if is_plain else protocol.SEARCH
+        answer = self._request("invocations", route, query).body
         return self._client.read_field("invocations", answer, "invocations", list)
 
     def _workers(self, queue: str | None) -> list[dict[str, Any]]:
@@ -691,6 +753,24 @@ class HttpDispatch(FileTransfers, BasePlane):
     def _journal_trim(self, journal: str, keep_last: int) -> int:
         answer = self._request("journal_trim", protocol.TRIM, {"keep_last": keep_last}, id=journal).body
         return self._client.read_field("journal_trim", answer, "count", int)
+
+    def tag(self, inv_id: str, add: Iterable[str] = (), remove: Iterable[str] = ()) -> list[str]:
+        """Change the tags of a job; see `BasePlane.tag`."""
+        body = {"add": check_tags(add), "remove": check_tags(remove)}
+        answer = self._request("tag", protocol.TAG, body, id=check_id(inv_id)).body
+        return self._client.read_field("tag", answer, "tags", list)
+
+    def page_link(self) -> str:
+        """Return an address that opens the control plane's web page. It holds no token, and works once.
+
+        Raises
+        ------
+        NotSupported
+            When the control plane is too old: its page asks for the token.
+        """
+        answer = self._request("page_link", protocol.PAGE_CODE).body
+        code = self._client.read_field("page_link", answer, "code", str)
+        return f"{self.url}/#enter={code}"
 
 
 class AsyncWaits:
@@ -743,7 +823,7 @@ class AsyncWaits:
 
 def _presence() -> dict[str, Any]:
     """Return what the list of workers shows of this process."""
-    return {"host": socket.gethostname(), "pid": os.getpid(), "version": __version__}
+    return {"host": socket.gethostname(), "pid": os.getpid(), "version": __version__, "resumes": True}
 
 
 def _pause(answers: int, left: float, poll: float | None = None) -> float:

@@ -345,7 +345,7 @@ class HttpClient:
             raise self.not_lakeshore(verb, response)
         if response.status >= 300:
             error = self.error_of(verb, route, response, size=size)
-            if response.status not in expect:
+            if response.status not in expect or isinstance(error, NotSupported):
                 raise error
             return Reply({}, response.status, error, maybe_applied)
         if not response.body and route in _EMPTY_SUCCESS:
@@ -474,8 +474,12 @@ class HttpClient:
                 fix="Set LAKESHORE_CLIENT_TOKEN, or {pass_token}, with the role and namespace this needs.",
                 subject=verb,
             )
-        if route.extension and status in (404, 405, 501) and HEADER.lower() not in response.headers:
-            return self.not_supported(verb)
+        if route.extension and status in (404, 405, 501):
+            if HEADER.lower() not in response.headers:
+                return self.not_supported(verb)
+            if route.later and code in ("", "not_found", "wrong_method"):
+                reason = "it is older than this, or the token is for another namespace"
+                return self.not_supported(verb, reason=reason)
         kind = protocol.error_class(status, code)
         if kind is ClaimLost and message:
             return ClaimLost(message)
@@ -483,10 +487,12 @@ class HttpClient:
             return ClaimLost(f"{verb}: {url} says the claim is lost ({status}: {answer}). Drop this result.")
         return kind(f"{url} answered {status}: {answer}", subject=verb)
 
-    def not_supported(self, verb: str, instead: str = "Upgrade it to use this.") -> NotSupported:
+    def not_supported(
+        self, verb: str, instead: str = "Upgrade it to use this.", *, reason: str = f"it sends no {HEADER}"
+    ) -> NotSupported:
         """Return the error for a verb that the control plane lacks."""
         return NotSupported(
-            f"the control plane at {self.address.url} does not have it (it sends no {HEADER}). {instead}",
+            f"the control plane at {self.address.url} does not have it ({reason}). {instead}",
             subject=verb,
         )
 

@@ -13,7 +13,7 @@ import re
 import ssl
 import threading
 import time
-from collections.abc import Awaitable, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
@@ -33,9 +33,15 @@ _BINARY: Final = frozenset(
     {MSGPACK, "application/msgpack", "application/vnd.msgpack", "application/octet-stream", FRAMES, ROWS}
 )
 """Media types of a response that may be msgpack."""
+_HEADERS: Final = {
+    "User-Agent": f"lakeshore/{__version__}",
+    "Accept-Encoding": "identity",  # a small compressed body could fill the memory
+}
 _CONNECT_SECONDS: Final = 10.0
 _WRITE_SECONDS: Final = 60.0
 _CHUNK_BYTES: Final = 1024 * 1024
+_JOINED_BYTES: Final = 64 * 1024
+"""Up to so many bytes of a request are sent by one system call."""
 _CACHED_URLS: Final = 256
 _LEAST_BYTES_PER_SECOND: Final = 1024
 """A body that comes slower than this is given up."""
@@ -92,10 +98,10 @@ class HttpxConnection:
         self._proxy: str | None = None
         self._urls: dict[str, httpx.URL] = {}
         self._deadline = HeadersDeadline()
-        self._client = self._connect()
+        self._transport = self._connect()
         self._pid = os.getpid()
-        self._inherited: list[httpx.Client] = []
-        self._tokenless: dict[str | None, httpx.Client] = {}
+        self._inherited: list[httpx.HTTPTransport] = []
+        self._tokenless: dict[str | None, httpx.HTTPTransport] = {}
 
     @property
     def url(self) -> str:
@@ -103,80 +109,76 @@ class HttpxConnection:
         return self._address.url
 
     def options(self) -> dict[str, Any]:
-        """Return the arguments with which every httpx client of this control plane is made."""
-        if self._closed:
-            raise DispatchError("this HttpDispatch cannot be used: it was closed. Make a new one.")
+        """Return the arguments with which an httpx client of this control plane is made."""
+        self._check_open()
         return {
-            "headers": {
-                "User-Agent": f"lakeshore/{__version__}",
-                "Accept-Encoding": "identity",  # a small compressed body could fill the memory
-                **self._secret.headers(),
-            },
+            "headers": {**_HEADERS, **self._secret.headers()},
             "verify": self._verify,
             "proxy": self._proxy,
             "trust_env": False,
             "follow_redirects": False,
         }
 
-    def _connect(self) -> httpx.Client:
+    def _check_open(self) -> None:
+        if self._closed:
+            raise DispatchError("this HttpDispatch cannot be used: it was closed. Make a new one.")
+
+    def _connect(self) -> httpx.HTTPTransport:
         import httpx  # loads only where a control plane is used
 
         try:
             if self._verify is None:
                 self._verify = certificates() if self._address.secure else False
                 self._proxy = None if self._address.loopback else proxy_of(self._address.url)
-            limits = httpx.Limits(max_connections=None, max_keepalive_connections=20, keepalive_expiry=30.0)
-            self._loopback: httpx.HTTPTransport | None = None
-            if self._address.loopback:
-                self._loopback = httpx.HTTPTransport(verify=self._verify, trust_env=False, limits=limits)
-            client = httpx.Client(**self.options(), limits=limits, transport=self._loopback)
-            for transport in (client._transport, *client._mounts.values()):
-                limit_header_time(transport, self._deadline)
-            return client
+            return self._new_transport(self._verify, self._proxy)
         except ConfigError as exc:
             problem = str(exc)
         except (ImportError, ValueError, httpx.InvalidURL) as exc:  # a proxy's URL may hold a password
             problem = str(refused_proxy(self._address.url, exc))
         raise PlaneUnavailable(f"HttpDispatch: {problem}.")
 
-    def _own_client(self) -> httpx.Client:
-        """Return this process's client; a forked child gets a new one."""
+    def _new_transport(self, verify: ssl.SSLContext | bool, proxy: str | None) -> httpx.HTTPTransport:
+        """Return a pool of connections.
+
+        An `httpx.Client` would add cookies, redirects and logins, which take half the time of a request.
+        """
+        import httpx
+
+        limits = httpx.Limits(max_connections=None, max_keepalive_connections=20, keepalive_expiry=30.0)
+        transport = httpx.HTTPTransport(verify=verify, proxy=proxy, trust_env=False, limits=limits)
+        wrap_connections(transport, self._deadline)
+        return transport
+
+    def _own_transport(self) -> httpx.HTTPTransport:
+        """Return this process's connections; a forked child gets new ones."""
         if self._pid != os.getpid():
             # The pool's lock may have been held during the fork, and its sockets belong to the parent.
-            self._inherited.append(self._client)
-            self._client = self._connect()
+            self._inherited.append(self._transport)
+            self._transport = self._connect()
             self._tokenless = {}
             self._pid = os.getpid()
-        if self._closed:
-            raise DispatchError("this HttpDispatch cannot be used: it was closed. Make a new one.")
-        return self._client
+        self._check_open()
+        return self._transport
 
     def renew_token(self, refused: str | None) -> bool:
         """Read the token again, where it can be; return whether its header is no longer the refused one."""
         if self._secret.headers().get("Authorization") == refused:  # else another thread has read it
             self._secret.renew()
-            self._client.headers.update(self._secret.headers())
         return self._secret.headers().get("Authorization") != refused
 
-    def _client_without_token(self, url: str) -> httpx.Client:
-        """Return a client for another server's signed URL."""
-        import httpx
-
+    def _transport_without_token(self, url: str) -> httpx.HTTPTransport:
+        """Return the connections for another server's signed URL."""
         proxy = proxy_of(url)
-        client = self._tokenless.get(proxy)
-        if client is None:
-            agent = {"User-Agent": f"lakeshore/{__version__}", "Accept-Encoding": "identity"}
-            client = self._tokenless[proxy] = httpx.Client(
-                headers=agent, verify=certificates(), proxy=proxy, trust_env=False, follow_redirects=False
-            )
-        return client
+        if proxy not in self._tokenless:
+            self._tokenless[proxy] = self._new_transport(certificates(), proxy)
+        return self._tokenless[proxy]
 
     def close(self) -> None:
         """Close every connection."""
         if not self._closed:
-            client = self._own_client()
+            transport = self._own_transport()
             self._closed = True
-            client.close()
+            transport.close()
             for each in self._tokenless.values():
                 each.close()
 
@@ -226,14 +228,13 @@ class HttpxConnection:
         """Send one request and return its response, whose body is read in parts. Parameters as for `send`."""
         import httpx
 
-        client = self._own_client()
-        token = client.headers.get("Authorization")
-        sent_headers = {"Accept": accept}
-        body: bytes | Iterable[bytes] | None = content
+        transport, is_own = self._own_transport(), path.startswith("/")
+        secret = self._secret.headers() if is_own else {}
+        sent_headers = {**_HEADERS, **secret, "Accept": accept}
         if content is not None:
-            sent_headers |= {"Content-Type": MSGPACK, "Content-Length": str(len(content))}
-            if len(content) > _CHUNK_BYTES:
-                body = _chunks(content)
+            sent_headers["Content-Type"] = MSGPACK
+        if method != "GET":
+            sent_headers["Content-Length"] = str(len(content or b""))
         sent_headers |= headers or {}
         seconds = max(read_timeout, 0.05)
         timeouts = {
@@ -243,27 +244,24 @@ class HttpxConnection:
             "pool": seconds,
         }
         try:
-            if self._loopback is not None and path.startswith("/"):
-                request = self._loopback_request(method, path, sent_headers, body, timeouts)
-                with self._deadline.running():
-                    response = self._loopback.handle_request(request)
-            else:
-                url = self._address.url + path
-                if not path.startswith("/"):
-                    url, client = path, self._client_without_token(path)
-                timeout = httpx.Timeout(**timeouts)
-                request = client.build_request(
-                    method, url, headers=sent_headers, content=body, timeout=timeout
-                )
-                with self._deadline.running():
-                    response = client.send(request, stream=True)
+            if not is_own:
+                transport = self._transport_without_token(path)
+            url = self._parsed(self._address.url + path if is_own else path)
+            fields = [(b"Host", url.netloc)]
+            fields += [(name.encode(), value.encode("latin-1")) for name, value in sent_headers.items()]
+            body: dict[str, Any] = {"stream": httpx.ByteStream(content or b"")}
+            if content is not None and len(content) > _CHUNK_BYTES:
+                body = {"content": _chunks(content)}
+            request = httpx.Request(method, url, headers=fields, extensions={"timeout": timeouts}, **body)
+            with self._deadline.running():
+                response = transport.handle_request(request)
         except (httpx.HTTPError, httpx.InvalidURL, OSError, UnicodeError) as exc:
             return self.failure(exc)
         except RuntimeError:
             if not self._closed:
                 raise
         else:
-            if response.status_code == 401 and path.startswith("/") and self.renew_token(token):
+            if response.status_code == 401 and is_own and self.renew_token(secret.get("Authorization")):
                 response.close()
                 return self.open(
                     method, path, content=content, accept=accept, read_timeout=read_timeout, headers=headers
@@ -273,40 +271,19 @@ class HttpxConnection:
             if refused is not None:
                 stream.close()
             return refused or stream
-        self._own_client()  # another thread closed the client meanwhile: this raises
+        self._own_transport()  # another thread closed it meanwhile: this raises
         raise AssertionError("a closed client answered")
 
-    def _loopback_request(
-        self,
-        method: str,
-        path: str,
-        headers: Mapping[str, str],
-        body: bytes | Iterable[bytes] | None,
-        timeouts: Mapping[str, float],
-    ) -> httpx.Request:
-        """Build the request that the client would build, without what loopback never needs.
-
-        Proxies, cookies, redirects and logins take most of the time of a short request.
-        """
+    def _parsed(self, url: str) -> httpx.URL:
+        """Return a URL as httpx reads it, which takes long."""
         import httpx
 
-        url = self._urls.get(path)
-        if url is None:
-            url = httpx.URL(self._address.url + path)
+        parsed = self._urls.get(url)
+        if parsed is None:
             if len(self._urls) >= _CACHED_URLS:
                 self._urls.clear()
-            self._urls[path] = url
-        replaced = {name.lower().encode() for name in headers}
-        fields = [
-            (b"Host", url.netloc),
-            *(pair for pair in self._client.headers.raw if pair[0].lower() not in replaced),
-        ]
-        fields += [(name.encode(), value.encode("latin-1")) for name, value in headers.items()]
-        extensions = {"timeout": timeouts}
-        if isinstance(body, bytes) or body is None:
-            stream = httpx.ByteStream(body or b"")
-            return httpx.Request(method, url, headers=fields, stream=stream, extensions=extensions)
-        return httpx.Request(method, url, headers=fields, content=body, extensions=extensions)
+            parsed = self._urls[url] = httpx.URL(url)
+        return parsed
 
     def failure(self, exc: Exception) -> ConnectionFailure:
         """Return what an exception of httpx means, without the request that it holds."""
@@ -336,6 +313,8 @@ class HttpxStream:
         self.status = response.status_code
         self.headers: Mapping[str, str] = _read_headers(response)
         self._parts = response.iter_bytes()
+        if "content-encoding" not in self.headers:  # then there is nothing to decode, which takes long
+            self._parts = iter(response.stream)  # type: ignore[arg-type]
 
     def __enter__(self) -> HttpxStream:
         return self
@@ -582,11 +561,25 @@ class HeadersDeadline(threading.local):
 
 class _Stream:
     def __init__(self, stream: Any, deadline: HeadersDeadline) -> None:
-        self._stream, self._deadline = stream, deadline
-        self.write, self.close = stream.write, stream.close
-        self.get_extra_info = stream.get_extra_info
+        self._stream, self._deadline, self._unsent = stream, deadline, b""
+        self.close, self.get_extra_info = stream.close, stream.get_extra_info
+
+    def write(self, buffer: bytes, timeout: float | None = None) -> None:
+        """Send what was written before a read together: headers and a small body are written apart."""
+        self._unsent += buffer
+        if len(self._unsent) > _JOINED_BYTES:
+            self._send(timeout)
+
+    def _send(self, timeout: float | None) -> None:
+        data, self._unsent = self._unsent, b""
+        self._stream.write(data, timeout=timeout)
 
     def read(self, max_bytes: int, timeout: float | None = None) -> bytes:
+        import httpcore
+
+        if self._unsent:
+            with contextlib.suppress(httpcore.WriteError):  # the server may have answered already
+                self._send(_WRITE_SECONDS)
         data: bytes = self._stream.read(max_bytes, timeout=self._deadline.left(timeout))
         return data
 
@@ -605,8 +598,8 @@ class _Backend:
         return _Stream(self._backend.connect_tcp(*args, **options), self._deadline)
 
 
-def limit_header_time(transport: Any, deadline: HeadersDeadline) -> None:
-    """Apply the deadline to the connections that a transport will make.
+def wrap_connections(transport: Any, deadline: HeadersDeadline) -> None:
+    """Apply the deadline to the connections that a transport will make, and have them send less often.
 
     httpx has no public way to do it. Where its private attributes differ, only each single read is bounded.
     """

@@ -35,10 +35,14 @@ class FrameCounter:
     unanswered: tuple[bytes, ...] = ()
     lock: threading.RLock = field(default_factory=threading.RLock)
 
+    def start(self, fence: int, next: int | None) -> None:
+        """Start again under a claim, at the next seq where it is known."""
+        self.fence, self.next, self.unanswered = fence, next, ()
+
     def use_fence(self, fence: int) -> None:
         """Start again where the claim is another one."""
         if self.fence != fence:
-            self.fence, self.next, self.unanswered = fence, None, ()
+            self.start(fence, None)
 
     def next_seqs(self, n: int) -> range | None:
         """Return the seqs that the next `n` frames get; None where that is not known."""
@@ -72,8 +76,7 @@ class FrameCounters:
         if fence == 1:  # nobody has written to them before the first claim
             seqs = [0] * (1 + len(SIBLINGS))
         for suffix, seq in zip(("", *SIBLINGS), seqs or (), strict=False):
-            counter = self.of(inv_id + suffix)
-            counter.fence, counter.next = fence, seq
+            self.of(inv_id + suffix).start(fence, seq)
 
     def forget(self, inv_id: str) -> None:
         """Drop the counters of an invocation that ended or was claimed again."""

@@ -24,6 +24,7 @@ _MOST_TAKEN: Final = 10_000
 _INSTEAD: Final = {
     protocol.SUBMIT: "It would forget the delay. Submit without one.",
     protocol.SUBMIT_MANY: "Submit one by one there.",
+    protocol.SUBMIT_GRAPH: "Submit each job there without tags, and once those that it needs have ended.",
 }
 _STOPPED: Final = "WorkerStopped: the worker was stopped before the job had ended"
 

@@ -18,10 +18,10 @@ import psycopg
 from psycopg import errors
 
 from lakeshore.errors import CaptureError, DispatchError, PlaneUnavailable
-from lakeshore.planes.contract import Claimed, ClaimSpec, Submission, check_name
+from lakeshore.planes.contract import Claimed, ClaimSpec, Ended, Submission, check_name
 from lakeshore.planes.postgres import connection, schema
 from lakeshore.planes.postgres.connection import CLASHES, Connection, Database, is_away, unavailable
-from lakeshore.planes.store import INLINE_BYTES, Store, Vanished
+from lakeshore.planes.store import INLINE_BYTES, TOGETHER, Store, Vanished, _EndingStep
 from lakeshore.planes.store.engine import Transaction
 
 if TYPE_CHECKING:
@@ -120,41 +120,49 @@ class PostgresDispatch(Store):
     # -- verbs of one statement ----------------------------------------------------
 
     def _submit(self, queue: str, job: Submission) -> str:
-        if len(job.envelope) <= INLINE_BYTES and self._execute_autocommit(
+        is_plain = len(job.envelope) <= INLINE_BYTES and not (job.after or job.after_any or job.tags)
+        if is_plain and self._execute_autocommit(
             "submit", self._new_row(queue, job), self._queue_topic(queue)
         ):
             return job.id
         return super()._submit(queue, job)
 
-    def _ack(
-        self,
-        inv_id: str,
-        worker_id: str,
-        fence: int | None,
-        *,
-        result: bytes | None,
-        frame: bytes | None,
-        next: ClaimSpec | None,
-    ) -> Claimed | None:
-        """Make a plain ack and the next claim by one statement, where nothing else is due.
+    def _end_all(self, worker_id: str, steps: list[_EndingStep], next: ClaimSpec | None, n: int) -> Ended:
+        """Make plain acks and the next claims by one statement, where nothing else is due.
 
-        After a lost answer the statement runs again and changes nothing; `_replayed` then finds its claim.
+        After a lost answer it runs again and changes nothing; the transaction then finds its claims.
         """
-        is_plain = fence is not None and frame is None and len(result or b"") <= INLINE_BYTES
+        fence = steps[0].params["fence"]
+        is_plain = fence is not None and all(
+            step.statement == "ack"
+            and step.params["fence"] == fence
+            and step.frame is step.large_result is None
+            for step in steps
+        )
         if (
             next
             and is_plain
             and next.kind in ("fifo", "priority")
             and self._is_present(worker_id, next.queue)
         ):
-            params = self._new_claim(next, worker_id, f"{inv_id}:{fence}:ack")
-            params.update(id=inv_id, fence=fence, result=result, n=1)
-            rows = self._execute_autocommit("ack_and_claim_ready", params, *self._end_topics(inv_id))
+            ids = [step.params["id"] for step in steps]
+            params = self._new_claim(next, worker_id, f"{TOGETHER if n > 1 else ''}{steps[-1].claims_after}")
+            params |= {"id_each": ids, "result_each": [step.params["result"] for step in steps]}
+            topics = [topic for id in ids for topic in self._end_topics(id)]
+            rows = self._execute_autocommit(
+                "ack_and_claim_ready", {**params, "fence": fence, "n": n}, *topics
+            )
             if rows and rows[0][0]:
-                _, seq, id, envelope, attempt, queue, new_fence = rows[0]
                 until = params["now"] + next.lease
-                return None if seq is None else Claimed(id, envelope, attempt, queue, new_fence, until)
-        return super()._ack(inv_id, worker_id, fence, result=result, frame=frame, next=next)
+                claims = [
+                    Claimed(id, envelope, attempt, queue, new_fence, until)
+                    for _, seq, id, envelope, attempt, queue, new_fence, _ in rows
+                    if seq is not None
+                ]
+                n_ended, *_, came_late = rows[0]
+                is_whole = n_ended == len(steps) and not came_late
+                return Ended(claims, {} if is_whole else super()._end_all(worker_id, steps, None, 1).refused)
+        return super()._end_all(worker_id, steps, next, n)
 
     # -- pruning -------------------------------------------------------------------
     #

@@ -41,7 +41,19 @@ ROWS = 5000
 _COLUMNS = ("id", "priority", "key", "parent", "not_before", "envelope")
 _SCANS = frozenset({"claim_ready", "ack_and_claim_ready", "next_due"})
 """Statements that scan a queue from its position in `QueueHeads`."""
-_ADDING = frozenset({"submit", "submit_many", "requeue", "release", "nack_retry", "promote"})
+_ADDING = frozenset(
+    {
+        "submit",
+        "submit_many",
+        "requeue",
+        "release",
+        "nack_retry",
+        "promote",
+        "start_waiting",
+        "unhold",
+        "unhold_all",
+    }
+)
 """Statements that add ready rows."""
 CLASHES = (
     errors.SerializationFailure,
@@ -190,7 +202,7 @@ class Connection(Transaction):
             due = not rows[0][0] if is_ack else bool(rows[0][0])
             must_be_full = self._heads.end_claim(scan, last, due=due, trip=self._trip, committed=is_ack)
             if is_ack or not must_be_full:
-                return [row[:7] for row in rows]
+                return [row[:7] + row[8:] for row in rows]
 
     def _reset_heads(self) -> None:
         added, self._added = self._added, []
@@ -242,7 +254,10 @@ class Connection(Transaction):
     def run_many(self, name: str, params: Iterable[dict[str, Any]]) -> None:
         """Run the statement `name` once for each set of parameters."""
         asked = self._clock()
-        self._cursor.executemany(self._sql[name], [{**each, "asked": asked} for each in params])
+        rows = [{**each, "asked": asked} for each in params]
+        self._cursor.executemany(self._sql[name], rows)
+        if name in _ADDING and rows:
+            self._added.append((rows[0]["ns"], None, None))
 
     def frames(self, params: dict[str, Any], max_bytes: int) -> tuple[list[tuple[int, bytes]], bool]:
         """Run the statement ``frames`` until it ends or `max_bytes` are read; True when it had ended."""

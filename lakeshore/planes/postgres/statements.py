@@ -15,20 +15,26 @@ from lakeshore.planes.store import engine
 
 _TYPES = {
     **dict.fromkeys(("seq", "fence", "n", "jid", "since", "last", "keep", "pid"), "bigint"),
-    **dict.fromkeys(("limit", "before", "window", "max_bytes"), "bigint"),
+    **dict.fromkeys(("limit", "first", "before", "window"), "bigint"),
+    **dict.fromkeys(("max_bytes", "most"), "bigint"),
     **dict.fromkeys(("priority", "temperature", "from_priority", "lapsed_since"), "float8"),
+    **dict.fromkeys(("delay", "per_minute", "next_at", "due"), "float8"),
+    **dict.fromkeys(("any_ending", "succeeded", "paused", "running", "overlap", "held"), "bigint"),
     "from_seq": "bigint",
-    **dict.fromkeys(("envelope", "result", "body"), "bytea"),
+    **dict.fromkeys(("envelope", "result", "body", "piece", "pair", "argument", "args"), "bytea"),
     **dict.fromkeys(("priority_each", "not_before_each"), "float8[]"),
     **dict.fromkeys(("id_each", "key_each", "parent_each"), "text[]"),
-    "envelope_each": "bytea[]",
+    **dict.fromkeys(("envelope_each", "result_each"), "bytea[]"),
     "asked": "float8",
 }
 _NOW = ("now", "mono")
 _DISTANT = ("until", "not_before", "cut")
 _PARAMETER = re.compile(r"(?<![:\w]):([a-z_]+)")
 _COMMENT = re.compile(r"--[^\n]*\n?")
-_TABLE = re.compile(r"(?<![:\w.])(invocation|payload|journal|frame|worker|schema_version|span|exponent)\b")
+_TABLE = re.compile(
+    r"(?<![:\w.])(invocation|payload|journal|frame|worker|dependency|queue_limit|schedule|tag"
+    r"|name_limit|job_name|schema_version|span|exponent)\b"
+)
 
 
 _GUARD = re.compile(r"(AND id = :id\s+AND state) = 'running'")
@@ -40,8 +46,13 @@ that index, whose scan then also reads all dead rows of earlier claims."""
 @cache
 def load(*, writing: bool) -> dict[str, bytes]:
     """Return the statements by name, for a write transaction or a read."""
-    own = ("postgres.sql", "postgres_schema.sql", "postgres_journals.sql", "postgres_session.sql")
-    files = ("verbs.sql", *own, *(("postgres_locks.sql",) if writing else ()))
+    own = ("schema", "lists", "journals", "session")
+    files = (
+        "verbs.sql",
+        "postgres.sql",
+        *(f"postgres_{name}.sql" for name in own),
+        *(("postgres_locks.sql",) if writing else ()),
+    )
     return {name: _converted(text) for name, text in engine.load(*files).items()}
 
 

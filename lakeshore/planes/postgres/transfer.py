@@ -31,6 +31,15 @@ _TYPES = {
     "payload": ("int8", "text", "bytea"),
     "journal": ("int8", "text", "text", "text", "int8", "int8", "int8", "int8", "float8"),
     "frame": ("int8", "int8", "bytea"),
+    "dependency": ("text", "text", "text", "int8", "float8", "int8"),
+    "queue_limit": ("text", "text", "int8", "int8", "float8", "float8"),
+    "schedule": (
+        *("text", "text", "text", "text", "text", "text", "int8", "int8", "float8", "float8"),
+        *("text", "bytea", "text"),
+    ),
+    "tag": ("int8", "text", "text"),
+    "name_limit": ("text", "text", "text", "int8", "float8", "float8"),
+    "job_name": ("int8", "text", "text", "text", "int8", "float8"),
 }
 T = TypeVar("T")
 

@@ -56,7 +56,7 @@ WHERE not_before IS NOT NULL AND state = 'queued' AND seq IN (
     ORDER BY seq FOR UPDATE);
 
 -- name: others_due
--- Whether a lapsed lease or a delayed row is due, so that a claim must look at more than ready rows.
+-- Whether a lapsed lease or a delayed row is due, or the queue has limits: a claim must look at more than ready rows.
 WITH others AS MATERIALIZED (
     SELECT EXISTS (
         SELECT 1 FROM invocation
@@ -64,7 +64,8 @@ WITH others AS MATERIALIZED (
             AND lease_until > :lapsed_since)
     OR EXISTS (
         SELECT 1 FROM invocation
-        WHERE ns = :ns AND queue = :queue AND state = 'queued' AND not_before <= :now) AS due
+        WHERE ns = :ns AND queue = :queue AND state = 'queued' AND not_before <= :now)
+    OR EXISTS (SELECT 1 FROM queue_limit WHERE ns = :ns AND queue = :queue) AS due
 )
 
 -- name: ready_head
@@ -72,19 +73,19 @@ WITH others AS MATERIALIZED (
 -- lock more rows than :n.
 -- include: others_due
 , level AS MATERIALIZED (
-    SELECT seq, fence FROM invocation
+    SELECT seq, id, fence FROM invocation
     WHERE ns = :ns AND queue = :queue AND state = 'queued' AND not_before IS NULL
         AND priority = :from_priority AND seq >= :from_seq AND NOT (SELECT due FROM others)
     ORDER BY priority DESC, seq LIMIT :n FOR UPDATE SKIP LOCKED
 ), below AS MATERIALIZED (
-    SELECT seq, fence FROM invocation
+    SELECT seq, id, fence FROM invocation
     WHERE ns = :ns AND queue = :queue AND state = 'queued' AND not_before IS NULL
         AND priority < :from_priority AND NOT (SELECT due FROM others)
     ORDER BY priority DESC, seq LIMIT :n - (SELECT count(*) FROM level) FOR UPDATE SKIP LOCKED
 ), head AS MATERIALIZED (
-    SELECT seq, fence FROM level
+    SELECT seq, id, fence FROM level
     UNION ALL
-    SELECT seq, fence FROM below
+    SELECT seq, id, fence FROM below
 )
 
 -- name: claim_ready
@@ -123,29 +124,42 @@ SELECT due, seq, id, envelope, attempt, queue, fence FROM others LEFT JOIN taken
 ORDER BY priority DESC, seq DESC;
 
 -- name: ack_and_claim_ready
--- An ack and the claim of the next job as one transaction of one statement: one round trip and one flush a job. It
--- does both or nothing: nothing where others are due, or where the next job was claimed before, so that its
--- journals must begin a new attempt.
+-- Acks of jobs with one :fence, and the claim of the next jobs, as one transaction of one statement: one round trip and
+-- one flush. It does both or nothing: nothing where others are due or wait for one of these jobs, or where a next job has
+-- journals, which must begin a new attempt. The last column tells whether a job that waits for one of these came while
+-- the statement ran. Rows are found one by one (CASE has that effect for the journals): while
+-- statistics are old, a join or a search for all ids may read whole tables.
 -- include: ready_head
 , ended AS (
     UPDATE invocation SET
-        state = 'succeeded', result = :result, finished_at = :now, error = NULL, traceback = NULL,
-        lease_until = NULL, lease_boot = NULL
-    WHERE ns = :ns AND id = :id AND state = 'running' AND worker_id = :worker
-        AND (:fence IS NULL OR fence = :fence)
-        AND NOT (SELECT due FROM others) AND NOT EXISTS (SELECT 1 FROM head WHERE fence > 0)
+        state = 'succeeded', result = (:result_each)[array_position(:id_each, id)], finished_at = :now,
+        error = NULL, traceback = NULL, lease_until = NULL, lease_boot = NULL
+    WHERE seq = ANY (ARRAY(
+            SELECT (SELECT seq FROM invocation WHERE ns = :ns AND id = its) FROM unnest(:id_each) AS its))
+        AND state IN ('running', '') AND worker_id = :worker AND (:fence IS NULL OR fence = :fence)
+        AND NOT (SELECT due FROM others)
+        AND NOT EXISTS (SELECT 1 FROM unnest(:id_each) AS its WHERE (
+            SELECT d.open FROM dependency d WHERE d.ns = :ns AND d.needs = its AND d.open = 1 LIMIT 1) = 1)
+        AND NOT EXISTS (SELECT 1 FROM head WHERE CASE WHEN fence > 0 THEN EXISTS (
+            SELECT 1 FROM journal j WHERE j.ns = :ns AND next_seq > 0 AND j.id = ANY (ARRAY(
+                SELECT head.id || suffix
+                FROM unnest(ARRAY['', '.log', '.progress', '.result', '.checkpoint']) AS suffix))) END)
     RETURNING seq
 ), taken AS (
     UPDATE invocation SET
         state = 'running', attempt = attempt + 1, fence = fence + 1, worker_id = :worker, after = :after,
         lease_until = :until, lease_boot = :boot, started_at = :now
-    WHERE seq = (SELECT seq FROM head WHERE EXISTS (SELECT 1 FROM ended)) AND state = 'queued'
+    WHERE seq = ANY (ARRAY(SELECT seq FROM head WHERE EXISTS (SELECT 1 FROM ended))) AND state = 'queued'
     RETURNING seq, id, envelope, attempt, queue, fence, priority
 )
-SELECT done, seq, id,
+SELECT acks, seq, id,
     coalesce(envelope, (SELECT body FROM payload p WHERE p.seq = taken.seq AND part = 'envelope'), ''),
-    attempt, queue, fence, priority
-FROM (SELECT EXISTS (SELECT 1 FROM ended) AS done) AS one LEFT JOIN taken ON true;
+    attempt, queue, fence, priority, came_late
+FROM (
+    SELECT acks, CASE WHEN acks > 0 THEN lakeshore.are_waited_for(:ns, :id_each) END AS came_late
+    FROM (SELECT count(*) AS acks FROM ended) AS counted) AS one
+LEFT JOIN taken ON true
+ORDER BY priority DESC, seq;
 
 -- name: due_heads
 WITH due AS MATERIALIZED (
@@ -290,64 +304,6 @@ SELECT
     OR EXISTS (SELECT 1 FROM invocation
      WHERE ns = :ns AND queue = :queue AND state = 'queued' AND not_before IS NULL AND priority < :from_priority);
 
--- name: list
--- PostgreSQL has neither SQLite's hints nor its min() of two values.
-SELECT id, ns, queue, state, priority, key, NULL, error, traceback, worker_id, attempt, fence, losses, parent,
-    submitted_at, not_before, lease_until, started_at, finished_at
-FROM invocation
-WHERE ns = :ns AND (:queue IS NULL OR queue = :queue) AND (:state IS NULL OR state = :state)
-    AND seq < :before AND seq > least(:before, (SELECT max(seq) FROM invocation) + 1) - :window
-ORDER BY seq DESC LIMIT :limit;
-
--- name: list_rare
--- As SQLite's: found by the four indexes, and sorted. With more than 10,000 rows, a scan of the newest finds them
--- sooner than a sort.
-WITH few AS MATERIALIZED (
-    SELECT count(*) <= 10000 AS so FROM (
-        SELECT 1 FROM invocation WHERE ns = :ns AND queue = :queue AND state = 'queued' AND not_before IS NULL
-        UNION ALL
-        SELECT 1 FROM invocation WHERE ns = :ns AND queue = :queue AND state = 'queued' AND not_before IS NOT NULL
-        UNION ALL
-        SELECT 1 FROM invocation
-        WHERE ns = :ns AND queue = :queue AND state IN ('succeeded', 'failed', 'cancelled')
-        LIMIT 10001) AS counted
-), found AS MATERIALIZED (
-    SELECT seq FROM (
-        SELECT seq FROM invocation
-        WHERE ns = :ns AND queue = :queue AND state = 'queued' AND not_before IS NULL
-            AND (:state IS NULL OR :state = 'queued') AND (SELECT so FROM few)
-        UNION ALL
-        SELECT seq FROM invocation
-        WHERE ns = :ns AND queue = :queue AND state = 'queued' AND not_before IS NOT NULL
-            AND (:state IS NULL OR :state = 'queued') AND (SELECT so FROM few)
-        UNION ALL
-        SELECT seq FROM invocation
-        WHERE ns = :ns AND queue = :queue AND state = 'running' AND :state IS NULL AND (SELECT so FROM few)
-        UNION ALL
-        SELECT seq FROM invocation
-        WHERE ns = :ns AND queue = :queue AND state IN ('succeeded', 'failed', 'cancelled')
-            AND (:state IS NULL OR state = :state) AND (SELECT so FROM few)) AS each
-    WHERE seq < :before ORDER BY seq DESC LIMIT :limit
-), walked AS MATERIALIZED (
-    SELECT seq FROM invocation
-    WHERE ns = :ns AND queue = :queue AND (:state IS NULL OR state = :state) AND seq < :before
-        AND NOT (SELECT so FROM few)
-    ORDER BY seq DESC LIMIT :limit
-)
-SELECT id, ns, queue, state, priority, key, NULL, error, traceback, worker_id, attempt, fence, losses, parent,
-    submitted_at, not_before, lease_until, started_at, finished_at
-FROM invocation
-WHERE seq = ANY (ARRAY(SELECT seq FROM found UNION ALL SELECT seq FROM walked))
-ORDER BY seq DESC;
-
--- name: list_running
--- As list.
-SELECT id, ns, queue, state, priority, key, NULL, error, traceback, worker_id, attempt, fence, losses, parent,
-    submitted_at, not_before, lease_until, started_at, finished_at
-FROM invocation
-WHERE ns = :ns AND (:queue IS NULL OR queue = :queue) AND state = 'running' AND seq < :before
-ORDER BY seq DESC LIMIT :limit;
-
 -- name: journal_states
 -- As journal_state, for many: :names is a JSON list of pairs, a journal and its stem. LATERAL reads one by one.
 SELECT place::bigint - 1, (SELECT state FROM invocation WHERE ns = :ns AND id = told ->> 1),
@@ -360,6 +316,15 @@ FROM jsonb_array_elements(:names::jsonb) WITH ORDINALITY AS each (told, place) L
 SELECT id, state, queue, attempt, fence, losses, worker_id, error, priority, not_before, started_at, finished_at
 FROM jsonb_array_elements_text(:names::jsonb) AS each (name) CROSS JOIN LATERAL (
     SELECT * FROM invocation WHERE ns = :ns AND id = name OFFSET 0) AS found;
+
+-- name: frames_in
+-- Small frames of many journals: :runs is a JSON list of a journal's number, a first and a last seq.
+SELECT jid, seq, body
+FROM jsonb_array_elements(:runs::jsonb) WITH ORDINALITY AS each (told, place) CROSS JOIN LATERAL (
+    SELECT jid, seq, body FROM frame
+    WHERE jid = (told ->> 0)::bigint AND seq BETWEEN (told ->> 1)::bigint AND (told ->> 2)::bigint
+        AND length(body) <= CAST(:largest AS bigint) OFFSET 0) AS found
+ORDER BY place, seq;
 
 -- name: shown_version
 -- Equals engine.CLOSED after `lakeshore migrate`; read by a plane that was open before.

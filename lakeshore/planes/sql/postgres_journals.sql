@@ -48,13 +48,20 @@ ON CONFLICT (ns, id) DO UPDATE SET next_seq = excluded.next_seq, posted_at = exc
 WITH gone AS (
     DELETE FROM invocation
     WHERE seq = ANY (:seqs::bigint[]) AND state IN ('succeeded', 'failed', 'cancelled') AND finished_at <= :cut
+        AND NOT EXISTS (
+            SELECT 1 FROM dependency d JOIN invocation w ON w.ns = d.ns AND w.id = d.id
+            WHERE d.ns = invocation.ns AND d.needs = invocation.id AND w.state IN ('queued', 'running'))
     RETURNING ns, seq, id
+), waits AS (
+    DELETE FROM dependency AS d USING gone WHERE d.ns = gone.ns AND d.id = gone.id
 ), bodies AS (
     DELETE FROM payload WHERE seq IN (SELECT seq FROM gone)
+), tags AS (
+    DELETE FROM tag WHERE seq IN (SELECT seq FROM gone)
 ), journals AS (
     DELETE FROM journal AS j
-    USING gone, unnest(ARRAY[gone.id, gone.id || '.log', gone.id || '.progress', gone.id || '.result']) AS its
-    WHERE j.ns = gone.ns AND j.id = its
+    USING gone, unnest(ARRAY['', '.log', '.progress', '.result', '.checkpoint']) AS suffix
+    WHERE j.ns = gone.ns AND j.id = gone.id || suffix
     RETURNING jid, greatest(jid, 0) >> 40 AS day
 ), days AS MATERIALIZED (
     SELECT day, lakeshore.goes_by_rows(day << 40) AS by_rows FROM (SELECT DISTINCT day FROM journals) AS each

@@ -31,3 +31,20 @@ SELECT i.seq FROM drawn JOIN invocation i ON i.seq = drawn.seq
 WHERE i.state IN ('queued', 'running') AND (i.lease_until IS NULL OR i.lease_until <= :mono)
     AND (i.not_before IS NULL OR i.not_before <= :now)
 ORDER BY score DESC LIMIT 1 FOR UPDATE OF i SKIP LOCKED;
+
+-- name: needed
+-- Locked, so that the job cannot end before others are noted to wait for it.
+SELECT state FROM invocation WHERE ns = :ns AND id = :id FOR SHARE;
+
+-- name: dependents
+-- Locked, so that of two jobs that end at once the second sees that nothing else is waited for. The + keeps planners
+-- from the index of open rows, which they would read whole.
+SELECT w.id, w.queue, d.any_ending, w.state = 'queued' AND coalesce(w.not_before, 0) > 200000000000
+FROM dependency d JOIN invocation w ON w.ns = d.ns AND w.id = d.id
+WHERE d.ns = :ns AND d.needs = :id AND d.open + 0 = 1
+ORDER BY w.seq FOR UPDATE OF w;
+
+-- name: queue_limit
+-- Locked, so that claims under a limit are made one after the other.
+SELECT paused, running, per_minute, next_at, EXISTS (SELECT 1 FROM name_limit WHERE ns = :ns AND queue = :queue)
+FROM queue_limit WHERE ns = :ns AND queue = :queue FOR UPDATE;

@@ -148,3 +148,119 @@ SET search_path = pg_catalog, pg_temp AS $$
     UPDATE lakeshore.frame_day SET by_rows = true WHERE first = day
 $$;
 SELECT lakeshore.begin_days(7);
+
+-- name: to_6_since_1_jobs_wait_queues_have_limits
+-- As in sqlite.sql. Workers and servers of the releases before go on, except on queues with limits, which they do not
+-- know: they write no `schema`.
+CREATE TABLE lakeshore.dependency (
+    ns text COLLATE "C" NOT NULL,
+    id text COLLATE "C" NOT NULL,
+    needs text COLLATE "C" NOT NULL,
+    any_ending bigint NOT NULL,
+    delay float8 NOT NULL,
+    open bigint NOT NULL,
+    PRIMARY KEY (ns, id, needs)
+);
+CREATE INDEX needed ON lakeshore.dependency (ns, needs, id, open, any_ending);
+CREATE INDEX open_dependency ON lakeshore.dependency (ns, id) WHERE open = 1;
+CREATE TABLE lakeshore.queue_limit (
+    ns text COLLATE "C" NOT NULL,
+    queue text COLLATE "C" NOT NULL,
+    paused bigint NOT NULL,
+    running bigint,
+    per_minute float8,
+    next_at float8,
+    PRIMARY KEY (ns, queue)
+);
+CREATE TABLE lakeshore.schedule (
+    ns text COLLATE "C" NOT NULL,
+    name text COLLATE "C" NOT NULL,
+    queue text COLLATE "C" NOT NULL,
+    cron text COLLATE "C" NOT NULL,
+    tz text COLLATE "C" NOT NULL,
+    missed text COLLATE "C" NOT NULL,
+    overlap bigint NOT NULL,
+    paused bigint NOT NULL,
+    priority float8 NOT NULL,
+    next_at float8 NOT NULL,
+    last_id text COLLATE "C",
+    envelope bytea NOT NULL,
+    tags text COLLATE "C" NOT NULL,
+    PRIMARY KEY (ns, name)
+);
+CREATE TABLE lakeshore.tag (
+    seq bigint NOT NULL,
+    name text COLLATE "C" NOT NULL,
+    ns text COLLATE "C" NOT NULL,
+    PRIMARY KEY (seq, name)
+);
+CREATE INDEX tagged ON lakeshore.tag (ns, name, seq);
+ALTER TABLE worker ADD COLUMN schema bigint NOT NULL DEFAULT 1;
+CREATE FUNCTION lakeshore.refuse_unlimited() RETURNS trigger LANGUAGE plpgsql
+SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF EXISTS (SELECT FROM lakeshore.queue_limit WHERE ns = NEW.ns AND queue = NEW.queue) THEN
+        RAISE EXCEPTION USING ERRCODE = 'LK001', MESSAGE = 'this queue is paused or has limits, which this version '
+            'of lakeshore does not know. Upgrade it, and start this worker or server again';
+    END IF;
+    RETURN NEW;
+END $$;
+CREATE TRIGGER limits_known BEFORE INSERT ON worker FOR EACH ROW WHEN (NEW.schema < 2)
+    EXECUTE FUNCTION lakeshore.refuse_unlimited();
+DO $$
+DECLARE
+    given record;
+BEGIN
+    FOR given IN
+        SELECT CASE WHEN a.grantee = 0 THEN 'PUBLIC' ELSE quote_ident(pg_get_userbyid(a.grantee)) END AS who,
+            a.privilege_type AS what
+        FROM pg_class c, aclexplode(c.relacl) AS a
+        WHERE c.oid = 'lakeshore.payload'::regclass AND a.grantee <> c.relowner
+    LOOP
+        EXECUTE format('GRANT %s ON lakeshore.dependency, lakeshore.queue_limit, lakeshore.schedule, lakeshore.tag '
+            'TO %s', given.what, given.who);
+    END LOOP;
+END $$;
+
+-- name: to_7_since_1_endings_see_who_waits
+-- Whether others wait for one of these jobs. VOLATILE, so that it also sees what was committed while the statement
+-- that calls it waited for a lock; PL/pgSQL, which keeps the plan.
+CREATE FUNCTION lakeshore.are_waited_for(space text, ids text[]) RETURNS boolean VOLATILE LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN EXISTS (SELECT FROM unnest(ids) AS its WHERE (
+        SELECT d.open FROM lakeshore.dependency d WHERE d.ns = space AND d.needs = its AND d.open = 1 LIMIT 1) = 1);
+END $$;
+
+-- name: to_8_since_1_names_have_limits
+-- As in sqlite.sql.
+CREATE TABLE lakeshore.name_limit (
+    ns text COLLATE "C" NOT NULL,
+    queue text COLLATE "C" NOT NULL,
+    name text COLLATE "C" NOT NULL,
+    running bigint,
+    per_minute float8,
+    next_at float8,
+    PRIMARY KEY (ns, queue, name)
+);
+CREATE TABLE lakeshore.job_name (
+    seq bigint PRIMARY KEY,
+    ns text COLLATE "C" NOT NULL,
+    queue text COLLATE "C" NOT NULL,
+    name text COLLATE "C" NOT NULL,
+    held bigint NOT NULL,
+    priority float8 NOT NULL
+);
+CREATE INDEX named ON lakeshore.job_name (ns, queue, name, held, priority DESC, seq);
+DO $$
+DECLARE
+    given record;
+BEGIN
+    FOR given IN
+        SELECT CASE WHEN a.grantee = 0 THEN 'PUBLIC' ELSE quote_ident(pg_get_userbyid(a.grantee)) END AS who,
+            a.privilege_type AS what
+        FROM pg_class c, aclexplode(c.relacl) AS a
+        WHERE c.oid = 'lakeshore.payload'::regclass AND a.grantee <> c.relowner
+    LOOP
+        EXECUTE format('GRANT %s ON lakeshore.name_limit, lakeshore.job_name TO %s', given.what, given.who);
+    END LOOP;
+END $$;

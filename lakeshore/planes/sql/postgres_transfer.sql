@@ -90,6 +90,54 @@ COPY (
     ORDER BY j.number, f.seq
 ) TO STDOUT (FORMAT BINARY);
 
+-- name: rows_dependency
+COPY (
+    SELECT ns, ns, id, needs, any_ending, delay, open
+    FROM lakeshore.dependency
+    WHERE (SELECT current_setting('lakeshore.ns')) = '' OR ns = (SELECT current_setting('lakeshore.ns'))
+    ORDER BY ns, id, needs
+) TO STDOUT (FORMAT BINARY);
+
+-- name: rows_queue_limit
+COPY (
+    SELECT ns, ns, queue, paused, running, per_minute, next_at
+    FROM lakeshore.queue_limit
+    WHERE (SELECT current_setting('lakeshore.ns')) = '' OR ns = (SELECT current_setting('lakeshore.ns'))
+    ORDER BY ns, queue
+) TO STDOUT (FORMAT BINARY);
+
+-- name: rows_name_limit
+COPY (
+    SELECT ns, ns, queue, name, running, per_minute, next_at
+    FROM lakeshore.name_limit
+    WHERE (SELECT current_setting('lakeshore.ns')) = '' OR ns = (SELECT current_setting('lakeshore.ns'))
+    ORDER BY ns, queue, name
+) TO STDOUT (FORMAT BINARY);
+
+-- name: rows_job_name
+COPY (
+    SELECT ns, seq, ns, queue, name, held, priority
+    FROM lakeshore.job_name
+    WHERE (SELECT current_setting('lakeshore.ns')) = '' OR ns = (SELECT current_setting('lakeshore.ns'))
+    ORDER BY seq
+) TO STDOUT (FORMAT BINARY);
+
+-- name: rows_schedule
+COPY (
+    SELECT ns, ns, name, queue, cron, tz, missed, overlap, paused, priority, next_at, last_id, envelope, tags
+    FROM lakeshore.schedule
+    WHERE (SELECT current_setting('lakeshore.ns')) = '' OR ns = (SELECT current_setting('lakeshore.ns'))
+    ORDER BY ns, name
+) TO STDOUT (FORMAT BINARY);
+
+-- name: rows_tag
+COPY (
+    SELECT ns, seq, name, ns
+    FROM lakeshore.tag
+    WHERE (SELECT current_setting('lakeshore.ns')) = '' OR ns = (SELECT current_setting('lakeshore.ns'))
+    ORDER BY seq, name
+) TO STDOUT (FORMAT BINARY);
+
 -- name: tokens
 SELECT id, coalesce(envelope, (
     SELECT body FROM lakeshore.payload p WHERE p.seq = i.seq AND part = 'envelope'))
@@ -97,11 +145,21 @@ FROM lakeshore.invocation i WHERE ns = %(reserved)s::text AND queue = 'tokens';
 
 -- name: counts
 SELECT (SELECT count(*) FROM lakeshore.invocation), (SELECT count(*) FROM lakeshore.payload),
-    (SELECT count(*) FROM lakeshore.journal), (SELECT count(*) FROM lakeshore.frame);
+    (SELECT count(*) FROM lakeshore.journal), (SELECT count(*) FROM lakeshore.frame),
+    (SELECT count(*) FROM lakeshore.dependency), (SELECT count(*) FROM lakeshore.queue_limit),
+    (SELECT count(*) FROM lakeshore.schedule), (SELECT count(*) FROM lakeshore.tag),
+    (SELECT count(*) FROM lakeshore.name_limit),
+    (SELECT count(*) FROM lakeshore.job_name);
 
 -- name: counts_of
 SELECT (SELECT count(*) FROM lakeshore.invocation WHERE ns = %(ns)s::text), 0,
-    (SELECT count(*) FROM lakeshore.journal WHERE ns = %(ns)s::text), (SELECT count(*) FROM lakeshore.frame);
+    (SELECT count(*) FROM lakeshore.journal WHERE ns = %(ns)s::text), (SELECT count(*) FROM lakeshore.frame),
+    (SELECT count(*) FROM lakeshore.dependency WHERE ns = %(ns)s::text),
+    (SELECT count(*) FROM lakeshore.queue_limit WHERE ns = %(ns)s::text),
+    (SELECT count(*) FROM lakeshore.schedule WHERE ns = %(ns)s::text),
+    (SELECT count(*) FROM lakeshore.tag WHERE ns = %(ns)s::text),
+    (SELECT count(*) FROM lakeshore.name_limit WHERE ns = %(ns)s::text),
+    (SELECT count(*) FROM lakeshore.job_name WHERE ns = %(ns)s::text);
 
 -- name: high
 SELECT coalesce(pg_sequence_last_value(pg_get_serial_sequence('lakeshore.invocation', 'seq')::regclass), 0),
@@ -142,6 +200,45 @@ FROM STDIN (FORMAT BINARY);
 
 -- name: put_frame
 COPY lakeshore.frame (jid, seq, body) FROM STDIN (FORMAT BINARY);
+
+-- name: put_dependency
+COPY lakeshore.dependency (ns, id, needs, any_ending, delay, open)
+FROM STDIN (FORMAT BINARY);
+
+-- name: put_queue_limit
+COPY lakeshore.queue_limit (ns, queue, paused, running, per_minute, next_at)
+FROM STDIN (FORMAT BINARY);
+
+-- name: put_name_limit
+COPY lakeshore.name_limit (ns, queue, name, running, per_minute, next_at) FROM STDIN (FORMAT BINARY);
+
+-- name: put_job_name
+COPY lakeshore.job_name (seq, ns, queue, name, held, priority) FROM STDIN (FORMAT BINARY);
+
+-- name: put_schedule
+COPY lakeshore.schedule (ns, name, queue, cron, tz, missed, overlap, paused, priority, next_at, last_id, envelope, tags)
+FROM STDIN (FORMAT BINARY);
+
+-- name: put_tag
+COPY lakeshore.tag (seq, name, ns) FROM STDIN (FORMAT BINARY);
+
+-- name: remove_dependency
+DELETE FROM lakeshore.dependency WHERE ns = %s::text AND id = %s::text AND needs = %s::text;
+
+-- name: remove_queue_limit
+DELETE FROM lakeshore.queue_limit WHERE ns = %s::text AND queue = %s::text;
+
+-- name: remove_name_limit
+DELETE FROM lakeshore.name_limit WHERE ns = %s::text AND queue = %s::text AND name = %s::text;
+
+-- name: remove_job_name
+DELETE FROM lakeshore.job_name WHERE seq = %s::bigint;
+
+-- name: remove_schedule
+DELETE FROM lakeshore.schedule WHERE ns = %s::text AND name = %s::text;
+
+-- name: remove_tag
+DELETE FROM lakeshore.tag WHERE seq = %s::bigint AND name = %s::text;
 
 -- name: remove_invocation
 DELETE FROM lakeshore.invocation WHERE seq = %s::bigint;
@@ -193,7 +290,8 @@ CREATE TRIGGER moving BEFORE INSERT OR UPDATE OR DELETE ON lakeshore.worker
 
 -- name: clear
 -- Moving back copies everything again, since the journals that are there have other numbers.
-TRUNCATE lakeshore.invocation, lakeshore.payload, lakeshore.journal, lakeshore.frame;
+TRUNCATE lakeshore.invocation, lakeshore.payload, lakeshore.journal, lakeshore.frame, lakeshore.dependency,
+    lakeshore.queue_limit, lakeshore.schedule, lakeshore.tag, lakeshore.name_limit, lakeshore.job_name;
 
 -- name: write_note
 INSERT INTO lakeshore.moving (kind, other, ns, at, said)

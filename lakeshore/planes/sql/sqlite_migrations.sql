@@ -1,2 +1,81 @@
 -- The steps of SQLite's schema, one a version, each named to_N_what_it_does; see planes/store/engine.py. SQLite
 -- cannot alter most of a table: make it anew under another name, copy, drop, rename, and make its indexes.
+
+-- name: to_2_jobs_wait_queues_have_limits
+ALTER TABLE worker ADD COLUMN schema INTEGER NOT NULL DEFAULT 1;
+-- The job `id` waits for the job `needs`: for its success, or with `any_ending` for any ending. `open` is 0 once it
+-- has ended so. Meanwhile the job that waits is queued, with a `not_before` in the year 10000.
+CREATE TABLE dependency (
+    ns TEXT NOT NULL,
+    id TEXT NOT NULL,
+    needs TEXT NOT NULL,
+    any_ending INTEGER NOT NULL,
+    delay REAL NOT NULL,
+    open INTEGER NOT NULL,
+    PRIMARY KEY (ns, id, needs)
+) STRICT, WITHOUT ROWID;
+CREATE INDEX needed ON dependency (ns, needs, id, open, any_ending);
+CREATE INDEX open_dependency ON dependency (ns, id) WHERE open = 1;
+-- A queue without limits has no row. `next_at`: when the next job may start under `per_minute`.
+CREATE TABLE queue_limit (
+    ns TEXT NOT NULL,
+    queue TEXT NOT NULL,
+    paused INTEGER NOT NULL,
+    running INTEGER,
+    per_minute REAL,
+    next_at REAL,
+    PRIMARY KEY (ns, queue)
+) STRICT, WITHOUT ROWID;
+-- A worker of the first release, whose process had the file open, does not know limits. It writes no `schema`.
+CREATE TRIGGER limits_known BEFORE INSERT ON worker
+WHEN NEW.schema < 2 AND EXISTS (SELECT 1 FROM queue_limit WHERE ns = NEW.ns AND queue = NEW.queue)
+BEGIN
+    SELECT RAISE(ABORT, 'this queue is paused or has limits, which this version of lakeshore does not know. Upgrade it, and start this worker again');
+END;
+-- A job that is submitted at each time of `cron` in the zone `tz`; `next_at` is the next of them.
+CREATE TABLE schedule (
+    ns TEXT NOT NULL,
+    name TEXT NOT NULL,
+    queue TEXT NOT NULL,
+    cron TEXT NOT NULL,
+    tz TEXT NOT NULL,
+    missed TEXT NOT NULL,
+    overlap INTEGER NOT NULL,
+    paused INTEGER NOT NULL,
+    priority REAL NOT NULL,
+    next_at REAL NOT NULL,
+    last_id TEXT,
+    envelope BLOB NOT NULL,
+    tags TEXT NOT NULL,
+    PRIMARY KEY (ns, name)
+) STRICT, WITHOUT ROWID;
+-- The tags of jobs, by the numbers of their rows. A job without tags has no row here.
+CREATE TABLE tag (
+    seq INTEGER NOT NULL,
+    name TEXT NOT NULL,
+    ns TEXT NOT NULL,
+    PRIMARY KEY (seq, name)
+) STRICT, WITHOUT ROWID;
+CREATE INDEX tagged ON tag (ns, name, seq);
+
+-- name: to_3_names_have_limits
+-- As queue_limit, for the jobs with one name. Their queue has a row there, too.
+CREATE TABLE name_limit (
+    ns TEXT NOT NULL,
+    queue TEXT NOT NULL,
+    name TEXT NOT NULL,
+    running INTEGER,
+    per_minute REAL,
+    next_at REAL,
+    PRIMARY KEY (ns, queue, name)
+) STRICT, WITHOUT ROWID;
+-- The jobs that began or are held in such a queue, until they end. `name` is empty where it has no limits.
+CREATE TABLE job_name (
+    seq INTEGER PRIMARY KEY,
+    ns TEXT NOT NULL,
+    queue TEXT NOT NULL,
+    name TEXT NOT NULL,
+    held INTEGER NOT NULL,
+    priority REAL NOT NULL
+) STRICT;
+CREATE INDEX named ON job_name (ns, queue, name, held, priority DESC, seq);

@@ -35,18 +35,44 @@ WHERE :ns IS NULL OR j.ns = :ns
             AND i.seq = CAST(substr(j.id, instr(j.id, '-row-') + 5) AS INTEGER))))
 ORDER BY f.jid, f.seq;
 
+-- name: rows_dependency
+SELECT ns, ns, id, needs, any_ending, delay, open FROM dependency WHERE :ns IS NULL OR ns = :ns ORDER BY ns, id, needs;
+
+-- name: rows_queue_limit
+SELECT ns, ns, queue, paused, running, per_minute, next_at FROM queue_limit WHERE :ns IS NULL OR ns = :ns ORDER BY ns, queue;
+
+-- name: rows_name_limit
+SELECT ns, ns, queue, name, running, per_minute, next_at FROM name_limit WHERE :ns IS NULL OR ns = :ns ORDER BY ns, queue, name;
+
+-- name: rows_job_name
+SELECT ns, seq, ns, queue, name, held, priority FROM job_name WHERE :ns IS NULL OR ns = :ns ORDER BY seq;
+
+-- name: rows_schedule
+SELECT ns, ns, name, queue, cron, tz, missed, overlap, paused, priority, next_at, last_id, envelope, tags FROM schedule WHERE :ns IS NULL OR ns = :ns ORDER BY ns, name;
+
+-- name: rows_tag
+SELECT ns, seq, name, ns FROM tag WHERE :ns IS NULL OR ns = :ns ORDER BY seq, name;
+
 -- name: tokens
 SELECT id, coalesce(envelope, (SELECT body FROM payload p WHERE p.seq = invocation.seq AND part = 'envelope'))
 FROM invocation WHERE ns = :reserved AND queue = 'tokens';
 
 -- name: counts
 SELECT (SELECT count(*) FROM invocation), (SELECT count(*) FROM payload),
-    (SELECT count(*) FROM journal), (SELECT count(*) FROM frame);
+    (SELECT count(*) FROM journal), (SELECT count(*) FROM frame),
+    (SELECT count(*) FROM dependency), (SELECT count(*) FROM queue_limit), (SELECT count(*) FROM schedule),
+    (SELECT count(*) FROM tag),
+    (SELECT count(*) FROM name_limit),
+    (SELECT count(*) FROM job_name);
 
 -- name: counts_of
 -- Rows of one namespace where an index gives them; frames in all.
 SELECT (SELECT count(*) FROM invocation WHERE ns = :ns), 0, (SELECT count(*) FROM journal WHERE ns = :ns),
-    (SELECT count(*) FROM frame);
+    (SELECT count(*) FROM frame), (SELECT count(*) FROM dependency WHERE ns = :ns),
+    (SELECT count(*) FROM queue_limit WHERE ns = :ns), (SELECT count(*) FROM schedule WHERE ns = :ns),
+    (SELECT count(*) FROM tag WHERE ns = :ns),
+    (SELECT count(*) FROM name_limit WHERE ns = :ns),
+    (SELECT count(*) FROM job_name WHERE ns = :ns);
 
 -- name: high
 -- The highest numbers ever given to a row and a journal, also when those were deleted.
@@ -85,6 +111,45 @@ VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?);
 
 -- name: put_frame
 INSERT INTO frame (jid, seq, body) VALUES (?, ?, ?);
+
+-- name: put_dependency
+INSERT INTO dependency (ns, id, needs, any_ending, delay, open)
+VALUES (?, ?, ?, ?, ?, ?);
+
+-- name: put_queue_limit
+INSERT INTO queue_limit (ns, queue, paused, running, per_minute, next_at)
+VALUES (?, ?, ?, ?, ?, ?);
+
+-- name: put_name_limit
+INSERT INTO name_limit (ns, queue, name, running, per_minute, next_at) VALUES (?, ?, ?, ?, ?, ?);
+
+-- name: put_job_name
+INSERT INTO job_name (seq, ns, queue, name, held, priority) VALUES (?, ?, ?, ?, ?, ?);
+
+-- name: put_schedule
+INSERT INTO schedule (ns, name, queue, cron, tz, missed, overlap, paused, priority, next_at, last_id, envelope, tags)
+VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?);
+
+-- name: put_tag
+INSERT INTO tag (seq, name, ns) VALUES (?, ?, ?);
+
+-- name: remove_dependency
+DELETE FROM dependency WHERE ns = ? AND id = ? AND needs = ?;
+
+-- name: remove_queue_limit
+DELETE FROM queue_limit WHERE ns = ? AND queue = ?;
+
+-- name: remove_name_limit
+DELETE FROM name_limit WHERE ns = ? AND queue = ? AND name = ?;
+
+-- name: remove_job_name
+DELETE FROM job_name WHERE seq = ?;
+
+-- name: remove_schedule
+DELETE FROM schedule WHERE ns = ? AND name = ?;
+
+-- name: remove_tag
+DELETE FROM tag WHERE seq = ? AND name = ?;
 
 -- name: remove_invocation
 DELETE FROM invocation WHERE seq = ?;

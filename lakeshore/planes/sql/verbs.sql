@@ -18,6 +18,12 @@ SELECT id FROM invocation WHERE ns = :ns AND queue = :queue AND key = :key;
 SELECT queue, coalesce(envelope, (SELECT body FROM payload p WHERE p.seq = invocation.seq AND part = 'envelope'))
 FROM invocation WHERE ns = :ns AND id = :id;
 
+-- name: small_envelope
+SELECT coalesce(envelope, (
+    SELECT body FROM payload p
+    WHERE p.seq = invocation.seq AND part = 'envelope' AND length(body) <= CAST(:largest AS bigint)))
+FROM invocation WHERE ns = :ns AND id = :id;
+
 -- name: promote
 -- Delayed rows that are due become ready; no change of state.
 UPDATE invocation SET not_before = NULL
@@ -97,7 +103,8 @@ SELECT state, worker_id, fence, attempt FROM invocation WHERE ns = :ns AND id = 
 SELECT id, ns, queue, state, priority, key,
     coalesce(result, (SELECT body FROM payload p WHERE p.seq = invocation.seq AND part = 'result')),
     error, traceback, worker_id, attempt, fence, losses, parent,
-    submitted_at, not_before, lease_until, started_at, finished_at
+    submitted_at, not_before, lease_until, started_at, finished_at,
+    (SELECT string_agg(name, ',') FROM tag WHERE tag.seq = invocation.seq)
 FROM invocation WHERE ns = :ns AND id = :id;
 
 -- name: outcome
@@ -141,53 +148,35 @@ UNION ALL
 SELECT queue, state, count(*) FROM invocation
 WHERE ns = :ns AND state IN ('succeeded', 'failed', 'cancelled') GROUP BY queue, state;
 
--- name: list
--- NOT INDEXED: reads the table from the newest row on, up to the limit or :window rows.
+-- name: columns
+-- Of a list of jobs, with their tags.
 SELECT id, ns, queue, state, priority, key, NULL, error, traceback, worker_id, attempt, fence, losses, parent,
-    submitted_at, not_before, lease_until, started_at, finished_at
-FROM invocation NOT INDEXED
-WHERE ns = :ns AND (:queue IS NULL OR queue = :queue) AND (:state IS NULL OR state = :state)
-    AND seq < :before AND seq > min(:before, (SELECT max(seq) FROM invocation) + 1) - :window
-ORDER BY seq DESC LIMIT :limit;
+    submitted_at, not_before, lease_until, started_at, finished_at,
+    (SELECT string_agg(name, ',') FROM tag WHERE tag.seq = invocation.seq)
 
--- name: list_rare
--- As list, for a queue whose rows are few among the newest: found by the four indexes, and sorted.
-SELECT id, ns, queue, state, priority, key, NULL, error, traceback, worker_id, attempt, fence, losses, parent,
-    submitted_at, not_before, lease_until, started_at, finished_at
-FROM invocation NOT INDEXED WHERE seq IN (
-    SELECT seq FROM (
-        SELECT seq FROM invocation WHERE ns = :ns AND queue = :queue AND state = 'queued'
-            AND not_before IS NULL AND (:state IS NULL OR :state = 'queued')
-        UNION ALL
-        SELECT seq FROM invocation WHERE ns = :ns AND queue = :queue AND state = 'queued'
-            AND not_before IS NOT NULL AND (:state IS NULL OR :state = 'queued')
-        UNION ALL
-        SELECT seq FROM invocation WHERE ns = :ns AND queue = :queue AND state = 'running' AND :state IS NULL
-        UNION ALL
-        SELECT seq FROM invocation WHERE ns = :ns AND queue = :queue AND state = 'succeeded'
-            AND state IN ('succeeded', 'failed', 'cancelled') AND (:state IS NULL OR :state = 'succeeded')
-        UNION ALL
-        SELECT seq FROM invocation WHERE ns = :ns AND queue = :queue AND state = 'failed'
-            AND state IN ('succeeded', 'failed', 'cancelled') AND (:state IS NULL OR :state = 'failed')
-        UNION ALL
-        SELECT seq FROM invocation WHERE ns = :ns AND queue = :queue AND state = 'cancelled'
-            AND state IN ('succeeded', 'failed', 'cancelled') AND (:state IS NULL OR :state = 'cancelled'))
-    WHERE seq < :before
-    ORDER BY seq DESC LIMIT :limit)
-ORDER BY seq DESC;
+-- name: tags
+SELECT name FROM tag WHERE seq = :seq ORDER BY name;
 
--- name: list_running
--- As list, but few of many rows: found by the index of leases, and sorted.
-SELECT id, ns, queue, state, priority, key, NULL, error, traceback, worker_id, attempt, fence, losses, parent,
-    submitted_at, not_before, lease_until, started_at, finished_at
-FROM invocation INDEXED BY leased
-WHERE ns = :ns AND (:queue IS NULL OR queue = :queue) AND state = 'running'
-    AND seq < :before
-ORDER BY seq DESC LIMIT :limit;
+-- name: add_tag
+INSERT INTO tag (ns, name, seq) VALUES (:ns, :name, :seq) ON CONFLICT DO NOTHING;
+
+-- name: remove_tag
+DELETE FROM tag WHERE seq = :seq AND name = :name;
+
+-- name: prune_tags
+DELETE FROM tag WHERE seq = :seq;
+
+-- name: submitted_from
+-- The first row from this number on, with its time.
+SELECT seq, submitted_at FROM invocation WHERE seq >= :seq ORDER BY seq LIMIT 1;
+
+-- name: newest
+SELECT max(seq) FROM invocation;
 
 -- name: seen
-INSERT INTO worker (ns, worker_id, queue, host, pid, version, seen_at)
-VALUES (:ns, :worker, :queue, :host, :pid, :version, :now)
+-- `schema`: this version knows the limits of queues (the trigger limits_known).
+INSERT INTO worker (ns, worker_id, queue, host, pid, version, seen_at, schema)
+VALUES (:ns, :worker, :queue, :host, :pid, :version, :now, 2)
 ON CONFLICT (ns, worker_id, queue) DO UPDATE SET
     host = excluded.host, pid = excluded.pid, version = excluded.version, seen_at = excluded.seen_at;
 
@@ -237,6 +226,20 @@ UPDATE journal SET closed = NULL, attempt_seq = next_seq WHERE ns = :ns AND id I
 -- name: written_journals
 SELECT jid, next_seq, id FROM journal WHERE ns = :ns AND id IN (:id, :log, :progress, :large) AND next_seq > 0;
 
+-- name: keep_checkpoint
+-- A read from the start begins at :since, the checkpoint's first frame, and ends at :last, its mark.
+UPDATE journal SET attempt_seq = :since, trimmed_to = :since, closed = :last WHERE ns = :ns AND id = :id;
+
+-- name: checkpoint_mark
+SELECT body FROM journal JOIN frame ON frame.jid = journal.jid AND frame.seq = journal.closed
+WHERE journal.ns = :ns AND journal.id = :id;
+
+-- name: cut_frames
+DELETE FROM frame WHERE jid = :jid AND seq > :last;
+
+-- name: cut_journal
+UPDATE journal SET closed = NULL, attempt_seq = :since, next_seq = :last + 1 WHERE jid = :jid;
+
 -- name: begin_attempt
 UPDATE journal SET closed = NULL, attempt_seq = next_seq, next_seq = next_seq + 1 WHERE jid = :jid;
 
@@ -260,7 +263,11 @@ UPDATE journal SET trimmed_to = max(trimmed_to, :seq) WHERE jid = :jid;
 
 -- name: prunable
 SELECT seq, id FROM invocation
+-- Without those that a job waits for, or reads while it runs.
 WHERE ns = :ns AND state IN ('succeeded', 'failed', 'cancelled') AND state = :state AND finished_at <= :cut
+    AND NOT EXISTS (
+        SELECT 1 FROM dependency d JOIN invocation w ON w.ns = d.ns AND w.id = d.id
+        WHERE d.ns = :ns AND d.needs = invocation.id AND w.state IN ('queued', 'running'))
 LIMIT :limit;
 
 -- name: keep_fence
@@ -271,16 +278,22 @@ ON CONFLICT (ns, id) DO UPDATE SET next_seq = excluded.next_seq, posted_at = exc
 
 -- name: prune_row
 DELETE FROM invocation
-WHERE seq = :seq AND state IN ('succeeded', 'failed', 'cancelled') AND finished_at <= :cut;
+WHERE seq = :seq AND state IN ('succeeded', 'failed', 'cancelled') AND finished_at <= :cut
+    AND NOT EXISTS (
+        SELECT 1 FROM dependency d JOIN invocation w ON w.ns = d.ns AND w.id = d.id
+        WHERE d.ns = invocation.ns AND d.needs = invocation.id AND w.state IN ('queued', 'running'));
 
 -- name: prune_payload
 DELETE FROM payload WHERE seq = :seq;
 
 -- name: prune_frames
-DELETE FROM frame WHERE jid IN (SELECT jid FROM journal WHERE ns = :ns AND id IN (:id, :log, :progress, :large));
+DELETE FROM frame WHERE jid IN (SELECT jid FROM journal WHERE ns = :ns AND id IN (:id, :log, :progress, :large, :checkpoint));
 
 -- name: prune_journals
-DELETE FROM journal WHERE ns = :ns AND id IN (:id, :log, :progress, :large);
+DELETE FROM journal WHERE ns = :ns AND id IN (:id, :log, :progress, :large, :checkpoint);
+
+-- name: prune_dependencies
+DELETE FROM dependency WHERE ns = :ns AND id = :id;
 
 -- name: silent_topics
 SELECT jid FROM journal
@@ -307,3 +320,221 @@ DELETE FROM frame WHERE jid = :jid;
 
 -- name: prune_topic
 DELETE FROM journal WHERE jid = :jid;
+
+-- name: needed
+SELECT state FROM invocation WHERE ns = :ns AND id = :id;
+
+-- name: add_dependency
+INSERT INTO dependency (ns, id, needs, any_ending, delay, open) VALUES (:ns, :id, :needs, :any_ending, :delay, 1);
+
+-- name: has_followers
+-- Whether any job waits for another, whether any queue has limits, and whether any name has.
+SELECT EXISTS (SELECT 1 FROM dependency WHERE open = 1), EXISTS (SELECT 1 FROM queue_limit),
+    EXISTS (SELECT 1 FROM name_limit);
+
+-- name: dependents
+-- The jobs that need this one, and whether they wait now: a `not_before` beyond the year 8000 marks that. Its coalesce()
+-- keeps planners from the index of delayed rows: a row is found by its id.
+SELECT w.id, w.queue, d.any_ending, w.state = 'queued' AND coalesce(w.not_before, 0) > 200000000000
+FROM dependency d JOIN invocation w ON w.ns = d.ns AND w.id = d.id
+WHERE d.ns = :ns AND d.needs = :id AND d.open = 1;
+
+-- name: close_dependency
+UPDATE dependency SET open = 0 WHERE ns = :ns AND id = :id AND needs = :needs;
+
+-- name: start_waiting
+-- A job that waited, if it waits for no other now; no change of state.
+UPDATE invocation SET not_before = (
+    SELECT CASE WHEN max(d.delay) > 0 THEN :now + max(d.delay) END FROM dependency d WHERE d.ns = :ns AND d.id = :id)
+WHERE ns = :ns AND id = :id AND state = 'queued' AND coalesce(not_before, 0) > 200000000000
+    AND NOT EXISTS (SELECT 1 FROM dependency d WHERE d.ns = :ns AND d.id = :id AND d.open = 1);
+
+-- name: fail_dependent
+UPDATE invocation SET state = 'failed', error = :error, finished_at = :now, not_before = NULL
+WHERE ns = :ns AND id = :id AND state = 'queued';
+
+-- name: needs
+-- What a job waits for, or waited for, with the states.
+SELECT d.needs, d.any_ending, d.open, u.state
+FROM dependency d LEFT JOIN invocation u ON u.ns = d.ns AND u.id = d.needs
+WHERE d.ns = :ns AND d.id = :id ORDER BY d.needs;
+
+-- name: wait_again
+-- After a requeue; no change of state.
+UPDATE invocation SET not_before = :not_before WHERE ns = :ns AND id = :id AND state = 'queued';
+
+-- name: reopen_dependencies
+-- After a requeue: jobs that still wait, or failed while they did, wait for its next ending.
+UPDATE dependency SET open = 1
+WHERE ns = :ns AND needs = :id AND any_ending = 1 AND EXISTS (
+    SELECT 1 FROM invocation w WHERE w.ns = dependency.ns AND w.id = dependency.id
+        AND (coalesce(w.not_before, 0) > 200000000000 OR (w.state = 'failed' AND w.started_at IS NULL)));
+
+-- name: failed_dependents
+-- The jobs that failed since this one did: they never began.
+SELECT w.id FROM dependency d JOIN invocation w ON w.ns = d.ns AND w.id = d.id
+WHERE d.ns = :ns AND d.needs = :id AND d.open = 1 AND w.state = 'failed' AND w.started_at IS NULL;
+
+-- name: stranded
+-- Ended jobs for which others still wait, as after an ending by the first release.
+SELECT d.needs, u.state FROM dependency d JOIN invocation u ON u.ns = d.ns AND u.id = d.needs
+JOIN invocation w ON w.ns = d.ns AND w.id = d.id
+WHERE d.ns = :ns AND d.open = 1 AND u.state IN ('succeeded', 'failed', 'cancelled')
+    AND w.state = 'queued' AND coalesce(w.not_before, 0) > 200000000000;
+
+-- name: queue_limit
+SELECT paused, running, per_minute, next_at, EXISTS (SELECT 1 FROM name_limit WHERE ns = :ns AND queue = :queue)
+FROM queue_limit WHERE ns = :ns AND queue = :queue;
+
+-- name: queue_limits
+SELECT queue, paused, running, per_minute FROM queue_limit
+WHERE ns = :ns AND (:queue IS NULL OR queue = :queue) ORDER BY queue;
+
+-- name: set_limit
+-- The next start follows the last one by the new rate.
+INSERT INTO queue_limit (ns, queue, paused, running, per_minute) VALUES (:ns, :queue, :paused, :running, :per_minute)
+ON CONFLICT (ns, queue) DO UPDATE SET
+    paused = excluded.paused, running = excluded.running, per_minute = excluded.per_minute,
+    next_at = queue_limit.next_at - 60 / queue_limit.per_minute + 60 / excluded.per_minute;
+
+-- name: lock_limit
+-- Makes the row of a queue where it has none, and locks it.
+INSERT INTO queue_limit (ns, queue, paused) VALUES (:ns, :queue, 0)
+ON CONFLICT (ns, queue) DO UPDATE SET paused = queue_limit.paused;
+
+-- name: drop_empty_limit
+DELETE FROM queue_limit WHERE ns = :ns AND queue = :queue AND paused = 0 AND running IS NULL AND per_minute IS NULL
+    AND NOT EXISTS (SELECT 1 FROM name_limit WHERE ns = :ns AND queue = :queue);
+
+-- name: note_start
+UPDATE queue_limit SET next_at = CASE WHEN next_at > :now THEN next_at ELSE :now END + 60 / per_minute
+WHERE ns = :ns AND queue = :queue AND per_minute IS NOT NULL;
+
+-- name: count_claimed
+-- Running jobs of a queue, counted up to :n.
+SELECT count(*) FROM (SELECT 1 FROM invocation WHERE ns = :ns AND queue = :queue AND state = 'running' LIMIT :n) AS claimed;
+
+-- name: longest_lapsed
+-- None while :n others run.
+SELECT seq FROM invocation WHERE ns = :ns AND queue = :queue AND state = 'running' AND lease_until <= :mono
+    AND :n > (
+        SELECT count(*) FROM invocation WHERE ns = :ns AND queue = :queue AND state = 'running' AND lease_until > :mono)
+ORDER BY lease_until, seq LIMIT 1;
+
+-- name: name_limits
+SELECT queue, name, running, per_minute FROM name_limit
+WHERE ns = :ns AND (:queue IS NULL OR queue = :queue) ORDER BY queue, name;
+
+-- name: set_name_limit
+INSERT INTO name_limit (ns, queue, name, running, per_minute) VALUES (:ns, :queue, :name, :running, :per_minute)
+ON CONFLICT (ns, queue, name) DO UPDATE SET
+    running = excluded.running, per_minute = excluded.per_minute,
+    next_at = name_limit.next_at - 60 / name_limit.per_minute + 60 / excluded.per_minute;
+
+-- name: drop_name_limit
+DELETE FROM name_limit WHERE ns = :ns AND queue = :queue AND name = :name;
+
+-- name: note_name_start
+UPDATE name_limit SET next_at = CASE WHEN next_at > :now THEN next_at ELSE :now END + 60 / per_minute
+WHERE ns = :ns AND queue = :queue AND name = :name AND per_minute IS NOT NULL;
+
+-- name: limited_names
+-- The last column tells whether jobs of the name are held.
+SELECT name, running, next_at, (
+    SELECT max(priority) FROM job_name j WHERE j.ns = :ns AND j.queue = :queue AND j.name = l.name AND held = 1
+) IS NOT NULL
+FROM name_limit l WHERE ns = :ns AND queue = :queue;
+
+-- name: running_names
+SELECT seq, (SELECT name FROM job_name j WHERE j.seq = i.seq), lease_until > :mono
+FROM invocation i WHERE ns = :ns AND queue = :queue AND state = 'running';
+
+-- name: state_and_envelope
+SELECT state, coalesce(envelope, (SELECT body FROM payload p WHERE p.seq = :seq AND part = 'envelope'))
+FROM invocation WHERE seq = :seq;
+
+-- name: ready_between
+-- Ready rows with their small envelopes. The CASE keeps planners from all indexes but that of the numbers.
+SELECT seq, coalesce(envelope, (
+    SELECT body FROM payload p WHERE p.seq = i.seq AND part = 'envelope' AND length(body) <= :max_bytes))
+FROM invocation i WHERE seq BETWEEN :first AND :last
+    AND CASE WHEN ns = :ns AND queue = :queue AND state = 'queued' THEN not_before IS NULL END;
+
+-- name: put_job_name
+INSERT INTO job_name (seq, ns, queue, name, held, priority)
+SELECT seq, ns, queue, :name, :held, priority FROM invocation WHERE seq = :seq
+ON CONFLICT (seq) DO UPDATE SET name = excluded.name, held = excluded.held;
+
+-- name: drop_job_name
+DELETE FROM job_name WHERE seq = :seq;
+
+-- name: drop_ended_name
+DELETE FROM job_name WHERE seq = (SELECT seq FROM invocation WHERE ns = :ns AND id = :id AND state <> 'queued');
+
+-- name: drop_job_names
+DELETE FROM job_name WHERE ns = :ns AND queue = :queue AND name = :name;
+
+-- name: hold
+-- A `not_before` in the year 6723 marks a held job. A lapsed lease counts as in `claim`.
+UPDATE invocation SET
+    state = 'queued', not_before = 150000000000,
+    attempt = attempt - CASE WHEN state = 'running' AND substr(after, 1, 1) = '+' THEN 1 ELSE 0 END,
+    losses = losses + CASE WHEN state = 'running' AND coalesce(substr(after, 1, 1), '') <> '+' THEN 1 ELSE 0 END,
+    worker_id = NULL, after = NULL, lease_until = NULL, lease_boot = NULL
+WHERE seq = :seq AND (
+    (state = 'queued' AND not_before IS NULL) OR (state = 'running' AND lease_until <= :mono));
+
+-- name: oldest_held
+SELECT seq FROM job_name WHERE ns = :ns AND queue = :queue AND name = :name AND held = 1
+ORDER BY priority DESC, seq LIMIT 1;
+
+-- name: newest_held
+SELECT seq FROM job_name WHERE ns = :ns AND queue = :queue AND name = :name AND held = 1 AND priority = (
+    SELECT max(priority) FROM job_name WHERE ns = :ns AND queue = :queue AND name = :name AND held = 1)
+ORDER BY seq DESC LIMIT 1;
+
+-- name: unhold
+-- No change of state. The coalesce() keeps planners from the index of delayed rows.
+UPDATE invocation SET not_before = NULL WHERE seq = :seq AND state = 'queued' AND coalesce(not_before, 0) = 150000000000;
+
+-- name: unhold_all
+UPDATE invocation SET not_before = NULL
+WHERE state = 'queued' AND coalesce(not_before, 0) = 150000000000
+    AND seq IN (SELECT seq FROM job_name WHERE ns = :ns AND queue = :queue AND name = :name AND held = 1);
+
+-- name: schedules
+SELECT name, queue, cron, tz, missed, overlap, paused, priority, next_at, last_id, envelope, tags FROM schedule
+WHERE ns = :ns ORDER BY name;
+
+-- name: put_schedule
+-- A time that is due stays so, unless the times change or the schedule was paused.
+INSERT INTO schedule (ns, name, queue, cron, tz, missed, overlap, paused, priority, next_at, envelope, tags)
+VALUES (:ns, :name, :queue, :cron, :tz, :missed, :overlap, :paused, :priority, :next_at, :envelope, :tags)
+ON CONFLICT (ns, name) DO UPDATE SET
+    queue = excluded.queue, cron = excluded.cron, tz = excluded.tz, missed = excluded.missed,
+    overlap = excluded.overlap, paused = excluded.paused, priority = excluded.priority,
+    next_at = CASE WHEN schedule.cron = excluded.cron AND schedule.tz = excluded.tz AND schedule.paused = 0
+        AND schedule.next_at < excluded.next_at THEN schedule.next_at ELSE excluded.next_at END,
+    envelope = excluded.envelope, tags = excluded.tags;
+
+-- name: drop_schedule
+DELETE FROM schedule WHERE ns = :ns AND name = :name;
+
+-- name: next_schedule
+SELECT min(next_at) FROM schedule WHERE ns = :ns AND paused = 0;
+
+-- name: due_namespaces
+-- The namespaces that have schedules, each with its next time; 0 where a job waits for one that has ended.
+SELECT ns, min(next_at) FROM (
+    SELECT ns, next_at FROM schedule WHERE paused = 0
+    UNION ALL
+    SELECT d.ns, 0 FROM dependency d JOIN invocation u ON u.ns = d.ns AND u.id = d.needs
+    JOIN invocation w ON w.ns = d.ns AND w.id = d.id
+    WHERE d.open = 1 AND u.state IN ('succeeded', 'failed', 'cancelled')
+        AND w.state = 'queued' AND coalesce(w.not_before, 0) > 200000000000) AS due
+GROUP BY ns;
+
+-- name: take_schedule
+-- One of all workers and servers moves a schedule on from a time, and submits its job in that transaction.
+UPDATE schedule SET next_at = :next_at, last_id = coalesce(:last_id, last_id)
+WHERE ns = :ns AND name = :name AND next_at = :due AND paused = 0;

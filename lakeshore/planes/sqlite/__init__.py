@@ -51,8 +51,8 @@ if TYPE_CHECKING:
 COMPACT_BYTES = 64 * 1024 * 1024
 """`compact` leaves a file with less free space as it is."""
 MOST_COMPACTED = 256 * 1024 * 1024
-PAGE_BYTES = 2048
-"""Half of SQLite's default. A commit writes whole pages, and with small rows these are a fifth less."""
+PAGE_BYTES = 4096
+"""With half of that, a value of 1 MiB takes half as long again to store, and a small row 4 % less."""
 _READERS_KEPT = 8
 
 T = TypeVar("T")
@@ -100,7 +100,7 @@ class Dispatch(Store):
         self._ns = check_name(ns, "ns")
         self._path = None if text == ":memory:" else Path(text).expanduser().absolute()
         self._durable = durable
-        self._sql = engine.load("verbs.sql", "sqlite.sql")
+        self._sql = engine.load("verbs.sql", "sqlite.sql", "sqlite_lists.sql")
         self._seen: dict[tuple[str, str], float] = {}
         self._closed: str | None = None
         self._rows: Connection | None = None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -18,12 +18,12 @@ from lakeshore.planes.store.engine import Transaction
 BUSY_SECONDS = 30.0
 WAL_LIMIT_BYTES = 64 * 1024 * 1024
 CHECKPOINT_PAGES = 1000
-"""About 2 MiB of WAL. A checkpoint syncs twice and copies each page once, so rarer would be cheaper; but a
+"""About 4 MiB of WAL. A checkpoint syncs twice and copies each page once, so rarer would be cheaper; but a
 commit that overwrites the WAL syncs in half the time of one that extends it, so the WAL is reused early."""
 OVERDUE_PAGES = 2000
 """How many more pages the WAL may have before a claim, whose caller is waiting, makes the checkpoint."""
 _RESTART_PAGES = 12_000
-"""About 24 MiB: from here on a checkpoint waits for readers. With a reader at every moment the WAL would grow
+"""About 48 MiB: from here on a checkpoint waits for readers. With a reader at every moment the WAL would grow
 without end."""
 _RESTART_SECONDS = 0.2
 _SAFE_SQLITE = (3, 51, 3)
@@ -78,6 +78,19 @@ class Connection(Transaction):
         """Run the INSERT `name` and return the new row's number, or None when it added none."""
         self.execute(self._sql[name], params)
         return self.raw.last_insert_rowid() if self.raw.changes() else None
+
+    def insert_many(self, name: str, params: Sequence[dict[str, Any]]) -> list[int | None]:
+        """Run the INSERT `name` for each, in order; return what `insert` would for each."""
+        raw = self.raw
+        seqs: list[int | None] = []
+
+        def rows() -> Iterator[dict[str, Any]]:
+            for row in params:
+                yield row  # `executemany` inserts it before it asks for the next one
+                seqs.append(raw.last_insert_rowid() if raw.changes() else None)
+
+        raw.executemany(self._sql[name], rows())
+        return seqs
 
     def claim_ready(
         self, params: dict[str, Any], n: int, *, newest: bool = False

@@ -240,7 +240,7 @@ class FileIdentity:
             folder = _stat(self._folder)
             if (folder.st_mtime_ns, folder.st_ino, folder.st_dev) == self._sound:
                 return
-            for name, mark in self._files.items():
+            for name, mark in tuple(self._files.items()):  # another thread may add some
                 if _mark(_stat(name)) != mark:
                     raise _moved(name, "another file is in its place")
         except OSError as error:

@@ -9,8 +9,7 @@ import os
 import re
 import socket
 import time
-from abc import abstractmethod
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from itertools import groupby
 from operator import attrgetter, itemgetter
 from typing import Any, Final, NamedTuple, TypeVar
@@ -27,18 +26,19 @@ from lakeshore.errors import (
 )
 from lakeshore.planes import notifier
 from lakeshore.planes.contract import (
-    SEQ_LIMIT,
-    SIBLINGS,
-    BasePlane,
     Claimed,
     ClaimSpec,
     Ended,
     Ending,
     Submission,
     check_id,
-    invocation_of,
 )
+from lakeshore.planes.store import checkpoints, dependencies, limits
 from lakeshore.planes.store.engine import Transaction
+from lakeshore.planes.store.journals import JournalStore
+from lakeshore.planes.store.lists import ALL, ListStore
+from lakeshore.planes.store.news import NewsStore
+from lakeshore.planes.store.rules import RuleStore
 from lakeshore.states import TERMINAL, State
 from lakeshore.version import __version__
 
@@ -59,15 +59,7 @@ _DUE_DELAYED = 2
 """The mark of a delayed row that is due, in the statements ``heads_fifo`` and ``heads_filo``."""
 _READ_BYTES = 8 * 1024 * 1024
 """The most that one read of a journal returns, so that a long one needs little memory."""
-_ROW = (
-    *("id", "ns", "queue", "state", "priority", "key", "result", "error", "traceback", "worker_id"),
-    *("attempt", "fence", "losses", "parent", "submitted_at", "not_before", "lease_expires_at"),
-    *("started_at", "finished_at"),
-)
 _WORKER = ("worker_id", "queue", "host", "pid", "version", "seen_at", "running")
-_WALKED = 2000
-"""How many of the newest rows a list of one queue reads before it uses the indexes."""
-_ALL = 2**62
 
 
 class Vanished(DispatchError):
@@ -76,7 +68,7 @@ class Vanished(DispatchError):
 
 T = TypeVar("T")
 _NEWEST_FIRST: Final = {"fifo": False, "priority": False, "filo": True}
-"""The orders that `Transaction.claim_ready` knows, each with its `newest`; `_claim_next` has all."""
+"""The orders that `Transaction.claim_ready` knows, each with its `newest`; `_next_row` has all."""
 _HEADS: Final = {"fifo": ("heads_fifo", -1), "priority": ("heads_fifo", -1), "filo": ("heads_filo", 1)}
 """For each order the statement that finds its first jobs, and the sign of `seq` in its ranking."""
 
@@ -97,7 +89,7 @@ class _EndingStep(NamedTuple):
         return None if fence is None else f"{id}:{fence}:{self.statement}"
 
 
-class Store(BasePlane):
+class Store(JournalStore, NewsStore, RuleStore, ListStore):
     """A plane whose jobs, workers and journals are rows."""
 
     _ns: str
@@ -105,24 +97,6 @@ class Store(BasePlane):
     _seen: dict[tuple[str, str], float]
     _prune_batch = 100
     """Rows per transaction, so that no writer waits long for a prune."""
-
-    @abstractmethod
-    def _write(self, work: Callable[[Transaction], T], *, durable: bool = True) -> T:
-        """Run `work` in one write transaction, commit, notify; a power cut may undo it if not `durable`."""
-
-    @abstractmethod
-    def _read(self, work: Callable[[Transaction], T]) -> T:
-        """Run `work` over short reads; each statement sees what was committed when it began."""
-
-    def _now(self) -> float:
-        return time.time()
-
-    def _lease_clock(self) -> float:
-        return time.monotonic()
-
-    def _lease_epoch(self) -> str:
-        """Return the name of the period in which `_lease_clock` is comparable: a boot of the machine."""
-        return ""
 
     def _submit(self, queue: str, job: Submission) -> str:
         return self._submit_many(queue, [job])[0]
@@ -133,7 +107,8 @@ class Store(BasePlane):
 
     def _new_row(self, queue: str, job: Submission) -> dict[str, Any]:
         now = self._now()
-        return {
+        needs = {**dict.fromkeys(job.after_any, True), **dict.fromkeys(job.after, False)}
+        row = {
             "ns": self._ns,
             "id": job.id,
             "queue": queue,
@@ -143,7 +118,13 @@ class Store(BasePlane):
             "now": now,
             "not_before": now + job.delay if job.delay > 0 else None,
             "envelope": job.envelope,
+            "delay": job.delay,
+            "needs": needs,
+            "tags": job.tags,
         }
+        if needs:
+            row["not_before"] = dependencies.WAITING
+        return row
 
     def _insert_jobs(self, tx: Transaction, rows: list[dict[str, Any]]) -> list[str]:
         """Insert jobs of one queue, large envelopes as payloads; return the ids in order."""
@@ -157,7 +138,14 @@ class Store(BasePlane):
         ]
         if payloads:
             tx.put_payloads(payloads)
+        if any(row["tags"] for row in rows):
+            tagged = [(row, seq) for row, seq in zip(rows, seqs, strict=True) if seq is not None]
+            tags = [{"ns": self._ns, "seq": seq, "name": tag} for row, seq in tagged for tag in row["tags"]]
+            tx.run_many("add_tag", tags)
         tx.notify(self._queue_topic(rows[0]["queue"]))
+        waiting = [row for row, seq in zip(rows, seqs, strict=True) if row["needs"] and seq is not None]
+        if waiting:
+            self._notify_followed(tx, dependencies.add(tx, self._ns, waiting, self._now()))
         return [
             self._existing_id(tx, row) if seq is None else str(row["id"])
             for row, seq in zip(rows, seqs, strict=True)
@@ -182,7 +170,7 @@ class Store(BasePlane):
 
         def claim() -> list[Claimed] | None:
             drawn = self._sample(spec)
-            return self._write(lambda tx: self._take(tx, spec, worker_id, n, drawn)) or None
+            return self._write_claims(lambda tx: self._take(tx, spec, worker_id, n, drawn)) or None
 
         claims = claim()
         if claims is None and wait > 0:
@@ -194,6 +182,12 @@ class Store(BasePlane):
             )
         return claims or []
 
+    def _write_claims(self, take: Callable[[Transaction], list[Claimed] | None]) -> list[Claimed]:
+        """Run `take` again while it holds jobs; others can write between its transactions."""
+        while (claims := self._write(take)) is None:
+            pass
+        return claims
+
     def _take(
         self,
         tx: Transaction,
@@ -202,8 +196,19 @@ class Store(BasePlane):
         n: int,
         drawn: int | None,
         after: str | None = None,
-    ) -> list[Claimed]:
-        """Claim up to `n` jobs; `drawn` is the row that `_sample` drew, `after` the ending that claims."""
+        has_limits: bool = True,
+    ) -> list[Claimed] | None:
+        """Claim up to `n` jobs; None where the next ones were held, since their name is at a limit.
+
+        Parameters
+        ----------
+        drawn : int or None
+            The row that `_sample` drew.
+        after : str or None
+            The ending that claims.
+        has_limits : bool
+            Whether any queue may have limits.
+        """
         self._note_presence(tx, worker_id, spec.queue)
         params = self._new_claim(spec, worker_id, after)
         newest = _NEWEST_FIRST.get(spec.kind)
@@ -213,6 +218,14 @@ class Store(BasePlane):
         rows = ready or []
         if together:
             n = len(rows) or 1
+        if ready is None and has_limits and (limited := limits.of_claim(tx, params)) is not None:
+            seqs = limits.claim(
+                tx, params, limited, lambda: self._next_row(tx, spec, params), drawn, newest=bool(newest)
+            )
+            if seqs is None:
+                return None
+            rows = [(seq, *tx.rows("claimed", {"seq": seq})[0]) for seq in seqs]
+            n = len(rows)
         while len(rows) < n and (ready is None or newest):
             seq = self._claim_next(tx, spec, params, drawn)
             if seq is None:
@@ -238,22 +251,27 @@ class Store(BasePlane):
     def _claim_next(
         self, tx: Transaction, spec: ClaimSpec, params: dict[str, Any], drawn: int | None
     ) -> int | None:
-        """Claim the next job and return its row: the better of the first ready and the longest lapsed one."""
-        if spec.kind == "boltzmann":
+        """Claim the row that was `drawn` if it is still due, else the next one; return its number."""
+        if drawn is not None:
             tx.rows("promote", params)
-            if drawn is not None and tx.update("claim", {**params, "seq": drawn}):
+            if tx.update("claim", {**params, "seq": drawn}):
                 return drawn
-            seq = self._draw(tx, spec, params)
-        else:
-            statement, sign = _HEADS[spec.kind]
-            heads = tx.rows(statement, params)
-            if heads and heads[-1][0] == _DUE_DELAYED:
-                tx.rows("promote", params)
-                heads = tx.rows(statement, params)
-            seq = max(((priority, sign * seq, seq) for _, seq, priority in heads), default=(None,))[-1]
+        seq = self._next_row(tx, spec, params)
         if seq is not None:
             tx.update("claim", {**params, "seq": seq})
         return seq
+
+    def _next_row(self, tx: Transaction, spec: ClaimSpec, params: dict[str, Any]) -> int | None:
+        """Return the row to claim: a drawn one, or the better of the first ready and the longest lapsed."""
+        if spec.kind == "boltzmann":
+            tx.rows("promote", params)
+            return self._draw(tx, spec, params)
+        statement, sign = _HEADS[spec.kind]
+        heads = tx.rows(statement, params)
+        if heads and heads[-1][0] == _DUE_DELAYED:
+            tx.rows("promote", params)
+            heads = tx.rows(statement, params)
+        return max(((priority, sign * seq, seq) for _, seq, priority in heads), default=(None,))[-1]
 
     def _handed(self, tx: Transaction, row: tuple[Any, ...], until: float) -> Claimed:
         """Return a claimed row as a job, and open its attempt in the journals of earlier ones."""
@@ -268,7 +286,10 @@ class Store(BasePlane):
         if envelope is None:
             envelope = self._large_envelope(tx, seq)
         if fence > 1:
+            continued = (id, f"{id}.log") if checkpoints.cut_back(tx, self._ns, id) else ()
             for jid, next_seq, journal in tx.rows("written_journals", self._family(id)):
+                if journal in continued:
+                    continue
                 tx.rows("begin_attempt", {"jid": jid})
                 body = wire.attempt_frame(next_seq, attempt)
                 tx.rows("put_frame", {"jid": jid, "seq": next_seq, "body": body})
@@ -285,17 +306,19 @@ class Store(BasePlane):
 
     def _due_in(self, queue: str) -> float:
         """Return seconds until `queue` has a job to take: 0 or less when there is one now."""
-        delayed, lapsing, ready = self._read(
-            lambda tx: tx.rows("next_due", {"ns": self._ns, "queue": queue})
-        )[0]
-        if ready:
-            return 0.0
-        waits = [notifier.SAFETY]
-        if delayed is not None:
-            waits.append(delayed - self._now())
-        if lapsing is not None:
-            waits.append(lapsing - self._lease_clock())
-        return float(min(waits))
+        params: dict[str, Any] = {"ns": self._ns, "queue": queue}
+
+        def read(tx: Transaction) -> float:
+            delayed, lapsing, ready = tx.rows("next_due", params)[0]
+            params.update(now=self._now(), mono=self._lease_clock())
+            waits = [0.0] if ready else []
+            if delayed is not None:
+                waits.append(delayed - params["now"])
+            if lapsing is not None:
+                waits.append(lapsing - params["mono"])
+            return limits.due_in(tx, params, min(waits)) if waits else notifier.SAFETY
+
+        return min(self._read(read), notifier.SAFETY)
 
     def _sample(self, spec: ClaimSpec) -> int | None:
         """Draw a row for a boltzmann claim, outside the write lock; the claim checks that it is still due."""
@@ -405,6 +428,7 @@ class Store(BasePlane):
 
         def work(tx: Transaction) -> Ended:
             refused: dict[str, DispatchError] = {}
+            ended: list[tuple[str, State]] = []
             is_repeat = False
             for statement, group in groupby(steps, key=attrgetter("statement")):
                 same = list(group)
@@ -418,11 +442,16 @@ class Store(BasePlane):
                         self._note_ending(tx, step)
                     elif (error := self._refusal(tx, step, next)) is not None:
                         refused[step.params["id"]] = error
+                        continue
+                    if step.target is not State.QUEUED:  # also at a repeat: another may wait for it since
+                        ended.append((step.params["id"], step.target))
+            has_limits = not ended or self._follow(tx, ended)
             if next is None or len(refused) == len(steps):
                 return Ended([], refused)
             if is_repeat and step.params["id"] not in refused:
                 return Ended(self._claimed_after(tx, step), refused)
-            return Ended(self._take(tx, next, worker_id, n, drawn, step.claims_after), refused)
+            claims = self._take(tx, next, worker_id, n, drawn, step.claims_after, has_limits)
+            return Ended(claims or [], refused)
 
         return self._write(work)
 
@@ -488,18 +517,28 @@ class Store(BasePlane):
             if not tx.update("cancel", params):
                 return False
             tx.notify(*self._end_topics(inv_id))
+            self._follow(tx, [(inv_id, State.CANCELLED)])
             return True
 
         return self._write(work)
 
-    def _requeue(self, inv_id: str) -> bool:
+    def _requeue(self, inv_id: str, resume: bool) -> bool:
         params = {"ns": self._ns, "id": inv_id}
 
         def work(tx: Transaction) -> bool:
+            def requeue_row(id: str) -> None:
+                tx.update("requeue", {"ns": self._ns, "id": id})
+                tx.rows("restart_journals", self._family(id))
+
             if not tx.update("requeue", params):
                 return False
             _, queue = tx.rows("place", params)[0]
-            tx.rows("restart_journals", self._family(inv_id))
+            if resume and checkpoints.cut_back(tx, self._ns, inv_id):
+                tx.rows("reopen_journals", self._family(inv_id))
+            else:
+                checkpoints.drop(tx, self._ns, inv_id)
+                tx.rows("restart_journals", self._family(inv_id))
+            dependencies.requeue(tx, self._ns, inv_id, requeue_row)
             tx.notify(self._queue_topic(queue))
             return True
 
@@ -509,12 +548,6 @@ class Store(BasePlane):
         params = {"ns": self._ns, "id": inv_id}
         rows = self._read(lambda tx: tx.rows("row", params))
         return self._shown(rows[0]) if rows else None
-
-    def _shown(self, row: tuple[Any, ...]) -> dict[str, Any]:
-        shown = dict(zip(_ROW, row, strict=True))
-        if shown["lease_expires_at"] is not None:
-            shown["lease_expires_at"] += self._now() - self._lease_clock()
-        return shown
 
     def _envelope(self, inv_id: str) -> bytes | None:
         params = {"ns": self._ns, "id": inv_id}
@@ -563,166 +596,13 @@ class Store(BasePlane):
             states[state] = states.get(state, 0) + n
         return dict(sorted(counts.items()))
 
-    def _invocations(
-        self, queue: str | None, state: str | None, limit: int, before: str | None
-    ) -> list[dict[str, Any]]:
-        params = {"ns": self._ns, "queue": queue, "state": state, "limit": min(limit, _ALL)}
-
-        def work(tx: Transaction) -> list[tuple[Any, ...]]:
-            params["before"] = _ALL
-            if before is not None:
-                place = tx.rows("place", {"ns": self._ns, "id": before})
-                if not place:
-                    return []
-                params["before"] = place[0][0]
-            if state == State.RUNNING:
-                return tx.rows("list_running", params)
-            rows = tx.rows("list", {**params, "window": _ALL if queue is None else _WALKED})
-            return rows if queue is None or len(rows) >= limit else tx.rows("list_rare", params)
-
-        rows = [self._shown(row) for row in self._read(work)]
-        for row in rows:
-            del row["result"]
-        return rows
-
     def _workers(self, queue: str | None) -> list[dict[str, Any]]:
         params = {"ns": self._ns, "queue": queue}
         rows = self._read(lambda tx: tx.rows("workers", params))
         return [dict(zip(_WORKER, row, strict=True)) for row in rows]
 
-    def _journal_append(
-        self,
-        journal: str,
-        seq: int | None,
-        frame: bytes,
-        final: bool,
-        worker_id: str | None,
-        fence: int | None,
-    ) -> int:
-        guard = self._writer_guard(journal, worker_id, fence)
-
-        def work(tx: Transaction) -> int:
-            if guard is not None:
-                self._check_claim(tx, guard)
-            if seq is None:
-                return self._append(tx, journal, [frame], final=final)
-            return self._append_at(tx, journal, seq, frame, final=final)
-
-        return self._write(work, durable=False)
-
-    def _journal_extend(
-        self, journal: str, frames: list[bytes], worker_id: str | None, fence: int | None
-    ) -> int:
-        guard = self._writer_guard(journal, worker_id, fence)
-
-        def work(tx: Transaction) -> int:
-            if guard is not None:
-                self._check_claim(tx, guard)
-            return self._append(tx, journal, frames)
-
-        return self._write(work, durable=False)
-
-    def _writer_guard(self, journal: str, worker_id: str | None, fence: int | None) -> dict[str, Any] | None:
-        """Return the parameters of the claim that a writer must hold; None when any may write."""
-        if worker_id is None and fence is None:
-            return None
-        claim = self._held_claim(invocation_of(journal), worker_id or "-", fence)
-        return {**claim, "any_worker": worker_id is None}
-
-    def _check_claim(self, tx: Transaction, guard: dict[str, Any]) -> None:
-        for state, worker, fence, _ in tx.rows("holder", guard):
-            is_worker = guard["any_worker"] or worker == guard["worker"]
-            if state == State.RUNNING and is_worker and guard["fence"] in (None, fence):
-                return
-        raise self._lost(tx, "journal_append", guard)
-
-    def _append(self, tx: Transaction, journal: str, frames: list[bytes], *, final: bool = False) -> int:
-        """Append at the next seqs; `final` closes the journal after the last, unless it was closed."""
-        n = len(frames)
-        params = {"ns": self._ns, "id": journal, "n": n, "now": self._now()}
-        journals = tx.rows("journal_end", params)
-        if journals:
-            jid, first = journals[0]
-            tx.rows("reach_seq", {"jid": jid, "seq": first + n - 1, "now": params["now"]})
-        else:
-            jid, first = self._open_journal(tx, params), 0
-        if n == 1:
-            tx.rows("put_frame", {"jid": jid, "seq": first, "body": frames[0]})
-        else:
-            tx.run_many(
-                "put_frame", ({"jid": jid, "seq": first + i, "body": body} for i, body in enumerate(frames))
-            )
-        if final:
-            tx.rows("close_journal", {"jid": jid, "seq": first + n - 1})
-        tx.notify(self._journal_topic(journal))
-        return int(first + n - 1)
-
-    def _open_journal(self, tx: Transaction, params: dict[str, Any]) -> int | None:
-        return tx.insert("open_journal", {**params, "stem": invocation_of(params["id"])})
-
-    def _append_at(self, tx: Transaction, journal: str, seq: int, body: bytes, *, final: bool) -> int:
-        """Append at `seq`, unless it exists or was trimmed; then `final` has no effect either."""
-        params = {"ns": self._ns, "id": journal, "n": 0, "now": self._now()}
-        journals = tx.rows("journal", params)
-        if journals:
-            jid, trimmed_to = journals[0]
-        else:
-            jid, trimmed_to = self._open_journal(tx, params), 0
-        if seq < trimmed_to or not tx.update("put_frame_at", {"jid": jid, "seq": seq, "body": body}):
-            return seq
-        tx.rows("reach_seq", {"jid": jid, "seq": seq, "now": params["now"]})
-        if final:
-            tx.rows("close_journal", {"jid": jid, "seq": seq})
-        tx.notify(self._journal_topic(journal))
-        return seq
-
-    def _journal_read(
-        self, journal: str, since: int, timeout: float | None, poll: float | None
-    ) -> Iterator[tuple[int, bytes]]:
-        return notifier.follow(
-            lambda cursor: self._read(lambda tx: self._batch(tx, journal, cursor)),
-            lambda: self._notifier.subscribe(self._journal_topic(journal)),
-            since=since,
-            timeout=timeout,
-            poll=poll,
-            journal=journal,
-        )
-
-    def _batch(self, tx: Transaction, journal: str, cursor: int) -> tuple[list[tuple[int, bytes]], bool]:
-        """Return the next frames, and whether the journal is finished after them.
-
-        One statement reads row and journal together, and later frames are left for the next call. So a job
-        that had ended is read to its last frame, without those of a later attempt.
-        """
-        params = {"ns": self._ns, "id": journal, "stem": invocation_of(journal)}
-        state, jid, next_seq, attempt_seq, closed = tx.rows("journal_state", params)[0]
-        ended = state in TERMINAL
-        if jid is None:
-            return [], ended
-        since = attempt_seq - 1 if cursor == -1 else cursor
-        last = next_seq - 1 if closed is None else min(closed, next_seq - 1)
-        ended = ended or closed is not None
-        if since >= last:
-            return [], ended
-        frames, is_complete = tx.frames({"jid": jid, "since": since, "last": last}, _READ_BYTES)
-        return frames, ended and is_complete
-
-    def _journal_trim(self, journal: str, keep_last: int) -> int:
-        params = {"ns": self._ns, "id": journal, "keep": min(keep_last, SEQ_LIMIT)}
-
-        def work(tx: Transaction) -> int:
-            bounds = tx.rows("trim_bound", params)
-            if not bounds:
-                return 0
-            jid, bound, dropped = bounds[0]
-            tx.rows("trim", {"jid": jid, "seq": bound})
-            tx.rows("trimmed", {"jid": jid, "seq": bound})
-            return int(dropped)
-
-        return self._write(work, durable=False)
-
     def _prune(self, older_than: float, states: list[str], limit: int | None) -> int:
-        cut, most, removed = self._now() - older_than, _ALL if limit is None else limit, 0
+        cut, most, removed = self._now() - older_than, ALL if limit is None else limit, 0
         for state in states:
             while removed < most:
                 batch = min(self._prune_batch, most - removed)
@@ -746,8 +626,10 @@ class Store(BasePlane):
         for seq, id in rows:
             if tx.update("prune_row", {"seq": seq, "cut": cut}):
                 tx.rows("prune_payload", {"seq": seq})
+                tx.rows("prune_tags", {"seq": seq})
                 tx.rows("prune_frames", self._family(id))
                 tx.rows("prune_journals", self._family(id))
+                tx.rows("prune_dependencies", self._family(id))
                 removed += 1
         return removed
 
@@ -763,40 +645,6 @@ class Store(BasePlane):
             tx.rows("prune_topic_frames", {"jid": jid})
             tx.rows("prune_topic", {"jid": jid})
         return len(silent)
-
-    def _held_claim(self, inv_id: str, worker_id: str, fence: int | None) -> dict[str, Any]:
-        """Return the parameters of the claim that a verb needs."""
-        return {"ns": self._ns, "id": inv_id, "worker": worker_id, "fence": fence}
-
-    def _lost(self, tx: Transaction, verb: str, params: dict[str, Any]) -> ClaimLost:
-        """Return the error of a claim that is not current, with the reason."""
-        reason = "no such invocation"
-        for state, worker, fence, attempt in tx.rows("holder", params):
-            reason = f"it is {state}"
-            if state == State.RUNNING:
-                reason = f"claimed again at attempt {attempt} by {worker!r}, fence {fence}"
-        return ClaimLost(
-            f"{verb}: invocation {params['id']!r} is no longer held by {params['worker']!r} ({reason}). "
-            "Drop this result."
-        )
-
-    def _family(self, id: str) -> dict[str, str]:
-        """Return the ids of an invocation's journals as parameters."""
-        log, progress, large = (id + suffix for suffix in SIBLINGS)
-        return {"ns": self._ns, "id": id, "log": log, "progress": progress, "large": large}
-
-    def _queue_topic(self, queue: str) -> str:
-        return f"q/{self._ns}/{queue}"
-
-    def _journal_topic(self, journal: str) -> str:
-        return f"j/{self._ns}/{journal}"
-
-    def _end_topic(self, id: str) -> str:
-        return f"e/{self._ns}/{id}"
-
-    def _end_topics(self, id: str) -> list[str]:
-        """Return the topics of an ending: the result, and the journals of the invocation."""
-        return [self._end_topic(id), *(self._journal_topic(id + suffix) for suffix in ("", *SIBLINGS))]
 
 
 def _error_columns(error: str | dict[str, Any]) -> tuple[str, str | None]:

@@ -61,6 +61,19 @@ TABLES: Final = (
         ("jid", "ns", "id", "stem", "next_seq", "trimmed_to", "attempt_seq", "closed", "posted_at"),
     ),
     Table("frame", 2, ("jid", "seq", "body")),
+    Table("dependency", 3, ("ns", "id", "needs", "any_ending", "delay", "open")),
+    Table("queue_limit", 2, ("ns", "queue", "paused", "running", "per_minute", "next_at")),
+    Table(
+        "schedule",
+        2,
+        (
+            *("ns", "name", "queue", "cron", "tz", "missed", "overlap", "paused", "priority", "next_at"),
+            *("last_id", "envelope", "tags"),
+        ),
+    ),
+    Table("tag", 2, ("seq", "name", "ns")),
+    Table("name_limit", 3, ("ns", "queue", "name", "running", "per_minute", "next_at")),
+    Table("job_name", 1, ("seq", "ns", "queue", "name", "held", "priority")),
 )
 STAYS: Final = {
     "worker": "the workers of that store; a worker is added again by its first claim",
@@ -452,10 +465,10 @@ def _refuse(
         rows, wanted = target.counts(None), source.counts(None)
         may_be_copy = ns is not None or all(rows[name] == wanted[name] for name in ("invocation", "journal"))
         if any(rows.values()) and not may_be_copy:
-            numbers = ", ".join(f"{n:,} {name}s" for name, n in rows.items() if n)
+            numbers = ", ".join(f"{n:,} {name}" for name, n in rows.items() if n)
             raise DispatchError(
-                f"migrate: the target {target.shown} is not empty ({numbers}) and no copy of {source.shown}. "
-                "Name a new file or an empty database. Nothing was changed."
+                f"migrate: the target {target.shown} is not empty (rows: {numbers}) and no copy of "
+                f"{source.shown}. Name a new file or an empty database. Nothing was changed."
             )
     return source_note, target_note
 
@@ -631,7 +644,7 @@ def _same(source: Endpoint, target: Endpoint, ours: Checksums, theirs: Checksums
     wanted, found = ours.result(), theirs.result()
     places = [place for place in sorted({*wanted, *found}) if wanted.get(place) != found.get(place)]
     some = "; ".join(
-        f"{table}s of namespace {ns!r}: {wanted.get((ns, table), (0,))[0]:,} in the source, "
+        f"{table} rows of namespace {ns!r}: {wanted.get((ns, table), (0,))[0]:,} in the source, "
         f"{found.get((ns, table), (0,))[0]:,} in the target"
         for ns, table in places[:5]
     )

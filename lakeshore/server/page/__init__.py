@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import hashlib
+from base64 import b64encode
 from collections.abc import Mapping
 from dataclasses import replace
 from functools import cache, partial
@@ -19,21 +20,34 @@ from urllib.parse import quote, urlencode
 import jinja2
 from starlette.requests import Request
 from starlette.responses import Response
-from starlette.routing import Route
 
+from lakeshore import wire
 from lakeshore.errors import LakeshoreError
+from lakeshore.ids import new_id
 from lakeshore.planes import protocol
-from lakeshore.planes.contract import check_id, check_name, check_state
+from lakeshore.planes.contract import check_id, check_name, check_state, check_tags
 from lakeshore.planes.default import call_of
+from lakeshore.planes.health import limits_text, origin_of, why
+from lakeshore.planes.limits import Limits
+from lakeshore.planes.schedules import submissions_for
+from lakeshore.planes.search import Search
 from lakeshore.planes.workers import is_gone
-from lakeshore.server.context import EVERYONE, Call, ServerContext
-from lakeshore.server.fields import Check, Field, Fields
-from lakeshore.server.http import PROTOCOL, Refusal
+from lakeshore.server.context import EVERYONE, PRODUCERS, Call, ServerContext
+from lakeshore.server.fields import Check, Field, Fields, choice, flag, invocation_id, name, text
+from lakeshore.server.http import JSON, PROTOCOL, Refusal, in_json, refused
 from lakeshore.server.namespaces import NamespaceStore
-from lakeshore.server.openapi import TEXT, ApiRoute, Operation
+from lakeshore.server.openapi import TEXT, ApiRoute, Operation, content_of
+from lakeshore.server.page.entry import EntryCodes
 from lakeshore.server.tokens import EVERYWHERE
 from lakeshore.states import TERMINAL, State
-from lakeshore.text import iso_timestamp, one_line, timestamp, visible
+from lakeshore.text import (
+    iso_timestamp,
+    one_line,
+    parse_argument,
+    parse_moment,
+    timestamp,
+    visible,
+)
 from lakeshore.version import __version__
 
 ASSETS: Final = {"page.css": "text/css", "page.js": "text/javascript", "msgpack.js": "text/javascript"}
@@ -61,10 +75,16 @@ VIEW: Final = Fields(
     find=_NAME,
     queue=_NAME,
     state=Field((str,), _STATE_SCHEMA, _blank_or(lambda value, _: check_state(value)), ""),
+    tag=_NAME,
+    arg=_NAME,
+    since=_NAME,
     before=_ID,
     job=_ID,
     jobs=Field((str,), TEXT, default=""),
 )
+QUEUE_CHANGE: Final = Fields(name=name(), do=choice(("pause", "resume")))
+SCHEDULE_CHANGE: Final = Fields(name=name(), do=choice(("run", "pause", "resume", "remove")))
+TAG_CHANGE: Final = Fields(job=invocation_id(), add=_NAME, remove=_NAME)
 _HEADERS: Final = PROTOCOL | {
     "Content-Security-Policy": (
         "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; "
@@ -77,14 +97,24 @@ _HEADERS: Final = PROTOCOL | {
 """These keep a browser from running anything that a job or a client named."""
 
 
-def page_routes(context: ServerContext) -> list[Route]:
+def page_routes(context: ServerContext) -> list[ApiRoute]:
     """Return the routes of the web page."""
     page = Page(context)
     view = protocol.Route("GET", "/page/view")
+    queue = protocol.Route("POST", "/page/{ns}/queue")
+    schedule = protocol.Route("POST", "/page/{ns}/schedule")
+    tag = protocol.Route("POST", "/page/{ns}/tag")
+    answers = content_of(ok=flag())
     shell = Operation("The web page.", {"text/html": TEXT}, public=True)
+    enter = Operation("The token of a code.", content_of(JSON, token=text()), public=True)
     return [
         ApiRoute("/", page.shell, {"GET": shell}),
+        context.route(protocol.PAGE_CODE, page.issue_code, answers=content_of(code=text())),
+        ApiRoute("/page/enter", page.enter, {"GET": enter}),
         context.route(view, page.view, query=VIEW, answers={"text/html": TEXT}),
+        context.route(queue, page.change_queue, PRODUCERS, query=QUEUE_CHANGE, answers=answers),
+        context.route(schedule, page.change_schedule, PRODUCERS, query=SCHEDULE_CHANGE, answers=answers),
+        context.route(tag, page.change_tag, PRODUCERS, query=TAG_CHANGE, answers=answers),
         *(
             ApiRoute(
                 f"/page/{name}",
@@ -100,7 +130,21 @@ class Page:
     """The page of one server."""
 
     def __init__(self, context: ServerContext) -> None:
-        self._context = context
+        self._context, self._codes = context, EntryCodes()
+
+    async def issue_code(self, call: Call) -> dict[str, Any]:
+        """Return a code that opens the page once, for a link."""
+        _, _, token = call.request.headers.get("authorization", "").partition(" ")
+        return {"code": self._codes.issue(token.strip())}
+
+    async def enter(self, request: Request) -> Response:
+        """Return the token for which a code stands; the code takes the place of a token in the request."""
+        _, _, code = request.headers.get("authorization", "").partition(" ")
+        token = self._codes.redeem(code.strip())
+        if token is None:
+            message = "this link was used before, or is too old. Open the page anew: lakeshore open"
+            return refused(request, Refusal("unauthorized", message))
+        return in_json({"token": token}, headers={"Cache-Control": "no-store"})
 
     async def shell(self, request: Request) -> Response:
         """Return the whole page; with its content, where no token is needed."""
@@ -123,6 +167,35 @@ class Page:
             return Response(status_code=304, headers={**PROTOCOL, "ETag": tag})
         return html(text, ETag=tag)
 
+    async def change_queue(self, call: Call) -> dict[str, Any]:
+        """Pause or resume a queue."""
+        queue, is_paused = call.query["name"], call.query["do"] == "pause"
+        limits = (await self._context.read(call.plane.limits, queue)).get(queue, Limits())
+        await self._context.write(call.plane.set_limits, queue, replace(limits, paused=is_paused))
+        return {"ok": True}
+
+    async def change_schedule(self, call: Call) -> dict[str, Any]:
+        """Run, pause, resume or remove a schedule."""
+        plane, name, verb = call.plane, call.query["name"], call.query["do"]
+        schedules = {schedule.name: schedule for schedule in await self._context.read(plane.schedules)}
+        if name not in schedules:
+            return {"ok": False}
+        schedule = schedules[name]
+        if verb == "run":
+            items = submissions_for(schedule, new_id())
+            await self._context.write(plane.submit_many, schedule.queue, items)
+        elif verb == "remove":
+            await self._context.write(plane.remove_schedule, name)
+        else:
+            await self._context.write(plane.set_schedule, replace(schedule, paused=verb == "pause"))
+        return {"ok": True}
+
+    async def change_tag(self, call: Call) -> dict[str, Any]:
+        """Add a tag to a job, or remove one."""
+        add, remove = ([text] if (text := call.query[verb].strip()) else [] for verb in ("add", "remove"))
+        await self._context.write(call.plane.tag, call.query["job"], add, remove)
+        return {"ok": True}
+
     async def _render(self, call: Call) -> str:
         context, token, query = self._context, call.token, call.query
         ns = query["ns"] or call.ns
@@ -132,7 +205,7 @@ class Page:
         plane = context.plane(ns)
         if query["job"]:
             name, content = "job.html", await context.read(job, plane, query["job"])
-        elif any(query[name] for name in ("find", "queue", "state", "before", "jobs")):
+        elif any(query[name] for name in ("jobs", "before", *SEARCHED)):
             name, content = "jobs.html", await context.read(jobs, plane, query)
         else:
             name, content = "overview.html", await context.read(overview, plane)
@@ -163,7 +236,7 @@ def html(text: str, **headers: str) -> Response:
 def link(ns: str, **names: str) -> str:
     """Return the address of a view within the page."""
     query = {"ns": ns, **{name: text for name, text in names.items() if text}}
-    return "/?" + urlencode(query, quote_via=quote)
+    return "?" + urlencode(query, quote_via=quote)
 
 
 @cache
@@ -189,7 +262,9 @@ def _templates() -> jinja2.Environment:
         trim_blocks=True,
         lstrip_blocks=True,
     )
-    environment.filters.update(timestamp=timestamp, iso_timestamp=iso_timestamp, one_line=one_line)
+    environment.filters.update(
+        timestamp=timestamp, iso_timestamp=iso_timestamp, one_line=one_line, quote=partial(quote, safe="")
+    )
     return environment
 
 
@@ -202,6 +277,9 @@ def template(name: str) -> jinja2.Template:
 
 RECENT: Final = 15
 PAGE: Final = 50
+SEARCHED: Final = ("find", "tag", "arg", "queue", "state", "since")
+"""The fields of the search."""
+AGES: Final = {"1h": "last hour", "1d": "last day", "7d": "last 7 days", "30d": "last 30 days"}
 _SEARCHED: Final = 5000
 """How many of the newest jobs are searched for the beginning of an id."""
 _NAMED_BYTES: Final = 256 * 1024
@@ -209,36 +287,68 @@ _NAMED_BYTES: Final = 256 * 1024
 
 
 def overview(plane: NamespaceStore) -> dict[str, Any]:
-    """Return the queues, the workers and the newest jobs."""
-    counts = plane.job_counts.get().value
+    """Return the queues, the schedules, the workers and the newest jobs."""
+    counts, limits = plane.job_counts.get().value, plane.limits()
     return {
         "queues": [
-            {"name": name, **{str(s): states.get(s, 0) for s in State}} for name, states in counts.items()
+            {
+                "name": name,
+                **{str(s): counts.get(name, {}).get(s, 0) for s in State},
+                "paused": limits.get(name, Limits()).paused,
+                "limits": limits_text(limits.get(name, Limits())),
+            }
+            for name in sorted({*counts, *limits})
         ],
+        "schedules": [(each, each.last_id and plane.listed(each.last_id)) for each in plane.schedules()],
         "workers": [worker for worker in plane.workers() if not is_gone(worker)],
-        "jobs": [_listed(plane, row) for row in plane.invocations(limit=RECENT)],
+        **_table(plane, plane.invocations(limit=RECENT)),
     }
 
 
 def jobs(plane: NamespaceStore, query: Mapping[str, str]) -> dict[str, Any]:
-    """Return a page of the jobs that match a query."""
-    queue, state, text = query["queue"] or None, query["state"] or None, query["find"].strip()
-    queues = list(plane.queues())
-    if text:
-        rows = [
-            row
-            for row in _find(plane, text, [queue] if queue else queues)
-            if queue in (None, row["queue"]) and state in (None, row["state"])
-        ]
-        older = ""
-    else:
-        rows = plane.invocations(queue, state=state, limit=PAGE + 1, before=query["before"] or None)
-        older = rows[PAGE - 1]["id"] if len(rows) > PAGE else ""
+    """Return a page of the jobs that match a query, or what is wrong with it."""
+    text, queue = query["find"].strip(), query["queue"]
+    queues = sorted({*plane.queues(), *([queue] if queue else [])})
+    rows: list[dict[str, Any]] = []
+    problem = ""
+    try:
+        search = Search(
+            queue=queue or None,
+            state=query["state"] or None,
+            tags=check_tags([query["tag"].strip()] if query["tag"].strip() else []),
+            args=_argument(query["arg"]) if query["arg"].strip() else {},
+            since=parse_moment(query["since"]) if query["since"].strip() else None,
+        )
+        rows = [row for row in _find(plane, text, queues) if _fits(plane, search, row)] if text else []
+        if not rows:  # it is no id and no key, so it is a name
+            search = replace(search, name=text or None)
+            rows = plane._invocations(search, PAGE + 1, query["before"] or None)
+    except ValueError as error:
+        problem = str(error)
     return {
-        "queue_names": sorted({*queues, *([queue] if queue else [])}),
-        "jobs": [_listed(plane, row) for row in rows[:PAGE]],
-        "older": older,
+        "queue_names": queues,
+        "tag_names": plane.tags(),
+        "ages": AGES | ({query["since"]: query["since"]} if query["since"] not in ("", *AGES) else {}),
+        **_table(plane, rows[:PAGE]),
+        "older": rows[PAGE - 1]["id"] if len(rows) > PAGE else "",
+        "searched": {name: query[name] for name in SEARCHED},
+        "problem": problem,
     }
+
+
+def _argument(text: str) -> dict[str, bytes]:
+    name, value = parse_argument(text)
+    return {name: wire.pack(value)}
+
+
+def _fits(plane: NamespaceStore, search: Search, row: Mapping[str, Any]) -> bool:
+    """Whether a job that was found by its id or key matches the rest of a search."""
+    return (
+        search.queue in (None, row["queue"])
+        and search.state in (None, row["state"])
+        and row["submitted_at"] >= (search.since or 0.0)
+        and search.accepts(",".join(row["tags"]), plane.envelope(row["id"]) if search.args else None)
+    )
 
 
 def _find(plane: NamespaceStore, text: str, queues: list[str]) -> list[dict[str, Any]]:
@@ -262,14 +372,26 @@ def job(plane: NamespaceStore, id: str) -> dict[str, Any]:
     if row is None:
         raise Refusal("not_found", f"no job {id[:140]!r} in this namespace. Check the id and the namespace.")
     return {
+        "why": why(plane, row) if row["state"] == State.QUEUED else None,
+        "needs": [(need, _name(plane, need.id)) for need in plane.needs(id)],
         "job": {
             **_listed(plane, row),
             "ended": row["state"] in TERMINAL,
             "may_cancel": row["state"] not in TERMINAL,
-            "may_requeue": row["state"] in (State.FAILED, State.CANCELLED),
+            "requeues": origin_of(plane, id) if row["state"] in (State.FAILED, State.CANCELLED) else None,
             "error": row["error"] and visible(row["error"]),
             "traceback": row["traceback"] and visible(row["traceback"]),
-        }
+        },
+    }
+
+
+def _table(plane: NamespaceStore, rows: list[dict[str, Any]]) -> dict[str, Any]:
+    """Return the jobs of a table, and the packed question for their newest values, which the browser asks."""
+    names = [row["id"] + suffix for row in rows if row["started_at"] for suffix in ("", ".progress")]
+    question = protocol.pack({"journals": [[name, -1] for name in names], "most": 6})
+    return {
+        "jobs": [_listed(plane, row) for row in rows],
+        "question": b64encode(question).decode() if names else "",
     }
 
 
@@ -278,6 +400,10 @@ def _listed(plane: NamespaceStore, row: Mapping[str, Any]) -> dict[str, Any]:
     began, ended = row["started_at"], row["finished_at"]
     return {
         **row,
-        "name": one_line(call_of(plane, row["id"], most=_NAMED_BYTES) or "", 80),
+        "name": _name(plane, row["id"]),
         "seconds": None if began is None or ended is None else max(0.0, ended - began),
     }
+
+
+def _name(plane: NamespaceStore, id: str) -> str:
+    return one_line(call_of(plane, id, most=_NAMED_BYTES) or "", 80)

@@ -40,3 +40,24 @@ def test_exit_codes(monkeypatch, capsys, error, code):
     assert out == ""
     assert err.count("\n") == (code != 0)
     assert "Traceback" not in err
+
+
+@pytest.mark.parametrize(
+    ("line", "advice"),
+    [
+        ("--json ls", "Write it after the command: lakeshore COMMAND --json"),
+        ("worker --plane x status", "Write it after the command: lakeshore worker COMMAND --plane"),
+        ("pause --queue gpu", "QUEUE is an argument: write it without --queue."),
+        ("queue", "Did you mean queues?"),
+    ],
+)
+def test_a_word_in_the_wrong_place_leads_to_the_right_one(capsys, line, advice):
+    assert app.run(line.split()) == 2
+    assert advice in capsys.readouterr().err
+
+
+def test_an_error_names_the_token_that_cannot_be_one(monkeypatch, capsys):
+    monkeypatch.setenv("LAKESHORE_URL", "http://127.0.0.1:9")
+    monkeypatch.setenv("LAKESHORE_CLIENT_TOKEN", "two words")
+    assert app.run(["ls"]) == 2
+    assert "(or LAKESHORE_CLIENT_TOKEN): holds a character" in capsys.readouterr().err

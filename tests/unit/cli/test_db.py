@@ -18,7 +18,8 @@ from lakeshore.planes.sqlite import schema
 from lakeshore.planes.store import engine
 from lakeshore.planes.store.engine import Migration
 
-STEP = Migration(2, "workers_are_found_by_host", "CREATE INDEX by_host ON worker (host)")
+NEWEST = engine.newest("sqlite")
+STEP = Migration(NEWEST + 1, "workers_are_found_by_host", "CREATE INDEX by_host ON worker (host)")
 
 
 @pytest.fixture
@@ -36,7 +37,8 @@ def next_version(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Pretend, once the file is made, that this lakeshore knows one step more for it."""
     tables = schema.tables_of_schema() | {("index", "by_host", STEP.sql)}
     monkeypatch.setattr(schema, "tables_of_schema", lambda: tables)
-    monkeypatch.setattr(engine, "known", lambda engine: (STEP,))
+    steps = (*engine.known("sqlite"), STEP)
+    monkeypatch.setattr(engine, "known", lambda engine: steps)
 
 
 def text_of(capfd: pytest.CaptureFixture[str], *words: str) -> str:
@@ -52,20 +54,20 @@ def test_a_file_is_brought_up_to_date_and_a_copy_of_what_it_was_stays(
     file: Path, next_version: None, capfd: pytest.CaptureFixture[str]
 ) -> None:
     before = text_of(capfd, "status", "--plane", str(file))
-    assert "schema 1; this lakeshore knows 2" in before
-    assert "pending  2: workers are found by host" in before
+    assert f"schema {NEWEST}; this lakeshore knows {STEP.version}" in before
+    assert f"pending  {STEP.version}: workers are found by host" in before
     assert "w1 on gpu" in before
     assert STEP.sql in text_of(capfd, "sql", "--store", str(file))
-    assert text_of(capfd, "sql", "--store", str(file), "--to", "1") == ""
-    assert data_of(capfd, "migrate", "--plane", str(file)) == [{"version": 2, "name": STEP.name}]
+    assert text_of(capfd, "sql", "--store", str(file), "--to", str(NEWEST)) == ""
+    assert data_of(capfd, "migrate", "--plane", str(file)) == [{"version": STEP.version, "name": STEP.name}]
     assert data_of(capfd, "migrate", "--plane", str(file)) == []
     after = data_of(capfd, "status", "--plane", str(file))
-    assert (after["found"], after["pending"], after["sessions"]) == (2, [], None)
+    assert (after["found"], after["pending"], after["sessions"]) == (STEP.version, [], None)
     assert [worker["worker_id"] for worker in after["workers"]] == ["w1"]
-    (copy,) = file.parent.glob("jobs.sqlite-before-2-*")
+    (copy,) = file.parent.glob(f"jobs.sqlite-before-{STEP.version}-*")
     assert copy.stat().st_mode & 0o777 == 0o600
     db = apsw.Connection(str(copy), flags=apsw.SQLITE_OPEN_READONLY)
-    assert (db.pragma("user_version"), db.pragma("application_id")) == (1, schema.APPLICATION_ID)
+    assert (db.pragma("user_version"), db.pragma("application_id")) == (NEWEST, schema.APPLICATION_ID)
     assert db.execute("SELECT id FROM invocation").fetchall() == [("a",)]
     db.close()
 
@@ -146,8 +148,8 @@ def test_what_is_no_store_is_refused(
 
 
 def test_a_version_that_is_none_is_refused(file: Path, capfd: pytest.CaptureFixture[str]) -> None:
-    assert run(["db", "sql", "--store", str(file), "--to", "7"]) == 2
-    assert "--to 7: wants a version from 1 to 1" in capfd.readouterr().err
+    assert run(["db", "sql", "--store", str(file), "--to", "70"]) == 2
+    assert f"--to 70: wants a version from 1 to {NEWEST}" in capfd.readouterr().err
 
 
 def test_another_programs_file_is_left_alone(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:

@@ -60,5 +60,5 @@ def test_a_job_keeps_its_words(home, capsys, monkeypatch) -> None:
         raise errors.InvocationFailed(text, type="ValueError")
 
     monkeypatch.setattr("lakeshore.cli.options.PlaneOptions.open", fails)
-    assert app.run(["ls"]) == 1
+    assert app.run(["show", "x"]) == 1
     assert text in capsys.readouterr().err

@@ -108,3 +108,16 @@ def test_keys_and_values_of_a_database_are_refused_without_the_password(home):
     with pytest.raises(typer.BadParameter, match="postgresql://user@host") as refused:
         path_of("host=db password=s3cret", settings.read())
     assert "s3cret" not in str(refused.value)
+
+
+@pytest.mark.parametrize(
+    "words", [["ls"], ["queues"], ["workers"], ["schedules"], ["worker", "stop"]], ids=" ".join
+)
+def test_a_list_before_the_first_job_is_empty_and_names_the_next_step(home, capsys, words):
+    assert run(words) == 0
+    out, err = capsys.readouterr()
+    assert out.startswith("no ")
+    assert "To begin: lakeshore demo" in err
+    assert run([*words, "--json"]) == 0
+    assert capsys.readouterr() in [("[]\n", ""), ("{}\n", "")]
+    assert not list(home.iterdir())

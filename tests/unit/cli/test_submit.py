@@ -45,6 +45,19 @@ def drain(home):
             run_worker(q, once=True, retries=0)
 
 
+@pytest.mark.parametrize("more", [[], ["--cron", "@daily"]], ids=["job", "schedule"])
+def test_a_queue_without_a_worker_is_named(home, capsys, more):
+    words = ["submit", "shell_jobs:join", "-a", "x=1", "--queue", "gpu", *more]
+    assert run(words) == 0
+    assert capsys.readouterr().err == (
+        "lakeshore: no worker has asked for 'gpu' lately. Run: lakeshore worker start --queue gpu\n"
+    )
+    with Dispatch(home / "dispatch.sqlite") as plane:
+        run_worker(SyncQueue("gpu", dispatch=plane), once=True)
+    assert run([*words, "--name", "again"]) == 0
+    assert capsys.readouterr().err == ""
+
+
 def test_a_call_is_submitted_with_literals_and_text(home, capsys, monkeypatch):
     monkeypatch.setenv("LAKESHORE_QUEUE", "gpu")
     words = ["-a", "x=[1, 2.5]", "-a", "name=a=b c", "--arg", "rate=1e-3", "--name", "from the shell"]
@@ -56,10 +69,8 @@ def test_a_call_is_submitted_with_literals_and_text(home, capsys, monkeypatch):
     assert run(["submit", "shell_jobs.py:join", "-a", "x=1", "--queue", "cpu", "--json"]) == 0
     other = json.loads(capsys.readouterr().out)["id"]
     assert run(["ls", "--json"]) == 0
-    assert {row["id"]: row["queue"] for row in json.loads(capsys.readouterr().out)} == {
-        id: "gpu",
-        other: "cpu",
-    }
+    rows = {row["id"]: (row["queue"], row["name"]) for row in json.loads(capsys.readouterr().out)}
+    assert rows == {id: ("gpu", "from the shell"), other: ("cpu", "join")}
 
 
 @pytest.mark.parametrize(
@@ -83,6 +94,52 @@ def test_a_decimal_comma_is_no_pair_of_numbers():
         submit._read_argument("rate=0,5", call)
 
 
+def test_a_grid_gives_a_job_for_each_point(home, capsys):
+    words = ["submit", "shell_jobs:join", "--queue", "gpu", "-a", "x=0"]
+    assert run([*words, "--grid", "rate=[0.1, 0.2]", "--grid", "name='a','b'", "--json"]) == 0
+    ids = json.loads(capsys.readouterr().out)["ids"]
+    drain(home)
+    with Dispatch(home / "dispatch.sqlite") as plane:
+        results = [SyncQueue("gpu", dispatch=plane).result(id) for id in ids]
+    assert results == [[0, "a", 0.1], [0, "b", 0.1], [0, "a", 0.2], [0, "b", 0.2]]
+    for more, message in (
+        (["--grid", "rate=0.1"], "wants NAME=LIST, such as lr=[0.1,0.2]"),
+        (["--grid", "rat=[1]"], "Did you mean 'rate'"),
+        (["--grid", "rate=[1]", "--wait"], "Leave out --cron and --wait"),
+    ):
+        assert run([*words, *more]) == 2
+        assert message in capsys.readouterr().err
+
+
+def test_a_notebook_is_a_function_of_its_parameters(home, capsys, folder):
+    cell = {"cell_type": "code", "metadata": {"tags": ["parameters"]}, "source": ["lr = 0.1\n", "name = ''"]}
+    content = {"nbformat": 4, "nbformat_minor": 5, "metadata": {}, "cells": [cell]}
+    (folder / "train.ipynb").write_text(json.dumps(content))
+    words = ["submit", "train.ipynb", "--queue", "gpu"]
+    assert run([*words, "-a", "lr=1e-3", "-a", "name=1.10"]) == 0
+    id = capsys.readouterr().out.strip()
+    assert run(["show", id, "--json"]) == 0
+    assert json.loads(capsys.readouterr().out)["name"] == "train.ipynb"
+    for more, message in (
+        (["-a", "nam=1"], "Did you mean 'name'"),
+        (["--wait"], "lakeshore run train.ipynb"),
+    ):
+        assert run([*words, *more]) == 2
+        assert message in capsys.readouterr().err
+    assert run(["submit", "my train.ipynb", "--queue", "gpu", "--wait"]) == 2
+    assert "lakeshore run 'my train.ipynb'" in capsys.readouterr().err
+
+
+def test_a_notebook_that_cannot_be_saved_is_not_run(home, folder, capsys):
+    (folder / "train.ipynb").write_text('{"nbformat": 4, "nbformat_minor": 5, "metadata": {}, "cells": []}')
+    for out in (".", "train.ipynb/out.ipynb"):
+        assert run(["run", "train.ipynb", "--out", out]) == 2
+        assert "cannot be written" in capsys.readouterr().err
+    assert run(["run", "train.ipynb", "--out", "./train.ipynb"]) == 2
+    assert "Name another file: train-out.ipynb" in capsys.readouterr().err
+    assert not (home / "dispatch.sqlite").exists()
+
+
 def test_submit_can_wait_for_the_result(home, capsys):
     with Dispatch(home / "dispatch.sqlite") as plane, SyncQueue("gpu", dispatch=plane).worker():
         assert run(["submit", "shell_jobs:join", "-a", "x=None", "--queue", "gpu", "--wait", "--json"]) == 0
@@ -95,6 +152,7 @@ def test_submit_can_wait_for_the_result(home, capsys):
         (["shell_jobs:join", "-a", "x=1"], "no queue. Give --queue NAME, or set LAKESHORE_QUEUE"),
         (["shell_jobs", "--queue", "gpu"], "wants MODULE:FUNCTION, such as train:main"),
         (["shell_jobs:nothing", "--queue", "gpu"], "cannot be imported (AttributeError: "),
+        (["shell_jobs:jion", "--queue", "gpu"], "no attribute 'jion'). Did you mean join?"),
         (["no_such_module:f", "--queue", "gpu"], "cannot be imported (ModuleNotFoundError: "),
         (["shell_jobs:limit", "--queue", "gpu"], "wants a function, got int"),
         (["shell_jobs:join", "-a", "x", "--queue", "gpu"], "--arg 'x': wants NAME=VALUE, such as lr=0.1"),
@@ -103,6 +161,22 @@ def test_submit_can_wait_for_the_result(home, capsys):
 )
 def test_a_call_that_cannot_be_is_refused(words, message, capsys, home):
     assert run(["submit", *words]) == 2
+    assert message in capsys.readouterr().err
+    assert not (home / "dispatch.sqlite").exists()
+
+
+@pytest.mark.parametrize(
+    ("file", "content", "message"),
+    [
+        ("statistics.py", "def mean(data): ...", "Python has another module 'statistics'; rename the file"),
+        ("exits.py", "raise SystemExit('no arguments')", "cannot be imported (SystemExit: no arguments)"),
+    ],
+)
+def test_a_file_that_is_no_module_is_refused(home, folder, capsys, file, content, message):
+    import statistics  # noqa: F401 - as something has already
+
+    (folder / file).write_text(content)
+    assert run(["submit", f"{file}:mean", "-a", "data=[1]", "--queue", "gpu"]) == 2
     assert message in capsys.readouterr().err
     assert not (home / "dispatch.sqlite").exists()
 

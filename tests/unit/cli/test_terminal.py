@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from on_terminal import on_terminal
 
-from lakeshore import Dispatch, SyncQueue, wire
+from lakeshore import Dispatch, SyncQueue, result_of, thunk, wire
 from lakeshore.cli import app
 from lakeshore.cli.output import last_lines, log_text, to_json
 from lakeshore.text import visible
@@ -121,7 +121,7 @@ def test_a_bar_shows_whatever_a_job_tells(store: Path) -> None:
     from lakeshore.cli import jobs
 
     with Dispatch(str(store)) as plane:
-        look: Callable[[], object] = jobs._progress_of(plane, "good")
+        look: Callable[[], object] = jobs.progress_of(plane, "good")
         assert look() == (0.0, None, EVIL)
 
 
@@ -139,3 +139,20 @@ def test_a_bar_shows_whatever_a_job_tells(store: Path) -> None:
 def test_the_last_lines_of_a_log(texts, count, end):
     entries = [{"stream": "stdout", "text": text} for text in texts]
     assert "".join(entry["text"] for entry in last_lines(entries, count)) == end
+
+
+@pytest.mark.parametrize("columns", [80, 120, 200])
+def test_long_arguments_leave_room_for_the_other_columns(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, columns: int
+) -> None:
+    monkeypatch.delenv("LAKESHORE_URL", raising=False)
+    with Dispatch(tmp_path / "t.db") as plane:
+        q = SyncQueue("gpu", dispatch=plane)
+        parts = q.submit_many([thunk(pow, 2, n) for n in range(9)])
+        q.submit(thunk(sum, result_of(parts)).with_options(name="total"))
+    out, code = on_terminal("ls", "--limit", 2, "--plane", tmp_path / "t.db", columns=columns, NO_COLOR="1")
+    head, total, *_ = out.splitlines()
+    assert code == 0
+    assert "total([result" in total
+    assert "pow(2, 8)" in out
+    assert ("submitted" in head) == (columns > 80)

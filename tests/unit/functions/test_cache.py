@@ -115,3 +115,11 @@ def test_a_name_that_is_defined_later_is_taken_along(module):
     before = blob(module.late)
     module.not_there_yet = None
     assert blob(module.late) != before
+
+
+def test_a_submodule_that_is_imported_later_goes_along(module, monkeypatch):
+    exec("import wsgiref\ndef uses_a_submodule(): return wsgiref.validate", vars(module))
+    monkeypatch.delitem(sys.modules, "wsgiref.validate", raising=False)
+    assert b"wsgiref.validate" not in blob(module.uses_a_submodule)
+    exec("import wsgiref.validate", vars(module))
+    assert b"wsgiref.validate" in blob(module.uses_a_submodule)

@@ -4,10 +4,11 @@ import functools
 
 import pytest
 
-from lakeshore import CaptureError, PackError, Thunk, scope, thunk, udf, wire
+from lakeshore import CaptureError, Dispatch, PackError, SyncQueue, Thunk, scope, thunk, udf, wire
 from lakeshore.context import job_context
 from lakeshore.functions.thunk import Options
 from lakeshore.functions.transport import resolve
+from lakeshore.notebook.render.values import call_shown
 
 OPEN = {"registry": {}, "allow_pickled": True, "runtime_policy": "minor", "trusted": True}
 
@@ -26,7 +27,7 @@ def test_the_envelope_holds_the_call_and_its_scope(tmp_path):
         envelope = thunk(area, 3, height=2).__envelope__(id="i", plane=None, key="k", parent="p")
     assert (envelope.id, envelope.prefix, envelope.key, envelope.parent) == ("i", "a/b", "k", "p")
     assert (wire.unpack(envelope.args), wire.unpack(envelope.kwargs)) == ([3], {"height": 2})
-    assert envelope.cfg == {}
+    assert envelope.arguments() == {"width": 3, "height": 2}
     assert call(envelope) == [6, "m"]
 
 
@@ -42,6 +43,7 @@ def test_a_submit_in_a_job_is_its_child():
         ((), {}, "missing a required argument: 'width'"),
         ((1, 2, 3), {}, "too many positional arguments"),
         ((1,), {"heigth": 2}, r"unexpected keyword argument 'heigth'.*Did you mean 'height'"),
+        ((), {"widht": 2}, r"unexpected keyword argument 'widht'.*Did you mean 'width'"),
         ((1,), {"width": 2}, "multiple values for argument 'width'"),
     ],
 )
@@ -71,8 +73,9 @@ def test_with_options_changes_only_the_options():
         "timeout": 3.0,
         "name": "n",
         "log": True,
+        "params": ["width"],
     }
-    assert base.__envelope__(id="i").cfg == {}
+    assert base.__envelope__(id="i").cfg == {"params": ["width"]}
     assert isinstance(given, Thunk)
 
 
@@ -95,7 +98,10 @@ def test_an_impossible_option_is_refused(bad):
 
 
 def test_a_thunk_of_a_udf_keeps_its_options():
-    assert thunk(udf(retries=3, name="n")(area), 1).__envelope__(id="i").cfg == {"retries": 3, "name": "n"}
+    assert thunk(udf(retries=3, name="n")(area), width=1).__envelope__(id="i").cfg == {
+        "retries": 3,
+        "name": "n",
+    }
 
 
 class Opaque:
@@ -114,6 +120,23 @@ def test_an_argument_without_a_codec_is_pickled_with_the_function():
     assert wire.unpack(envelope.args) == []
     assert envelope.fn["bound"] is True
     assert call(envelope) == [True, 1, [2], 3]
+
+
+def test_arguments_inside_the_pickle_are_shown_and_found():
+    class Model(Opaque):
+        def __repr__(self):
+            return f"Model({self.v})"
+
+    def fit(model, data, lr, *, other):
+        pass
+
+    q = SyncQueue("gpu", dispatch=Dispatch(":memory:"))
+    ids = q.submit_many([thunk(fit, Model(n), "x" * 5000, lr=n, other=Model(0)) for n in (1, 2)])
+    assert [row["id"] for row in q.invocations(args={"lr": 2})] == ids[1:]
+    envelope = wire.Envelope.from_bytes(q.plane.envelope(ids[1]))
+    assert envelope.arguments() == {"model": "Model(2)", "lr": 2, "other": "Model(0)"}
+    assert envelope.arguments_text() == "(Model(2), \u2026, lr=2, other=Model(0))"
+    assert call_shown(q.plane.envelope(ids[1])) == "fit(Model(2), \u2026, lr=2, other=Model(0))"
 
 
 def test_a_reference_with_such_an_argument_is_refused_with_the_fix():

@@ -337,7 +337,7 @@ def test_submit_options_reach_row_and_envelope(q):
     from lakeshore import wire
 
     cfg = wire.Envelope.from_bytes(q.plane.envelope(inv)).cfg
-    assert cfg == {"retries": 5, "timeout": 9.0, "backoff": 0.1, "name": "base"}
+    assert cfg == {"retries": 5, "timeout": 9.0, "backoff": 0.1, "name": "base", "params": ["x"]}
 
 
 def test_submit_takes_a_queue_name_and_a_plane(plane):

@@ -289,6 +289,22 @@ def test_hints() -> None:
     assert plan("1 + 1").hints == ()
 
 
+@pytest.mark.parametrize(
+    ("body", "names"),
+    [
+        ("model.fit()", ["model"]),
+        ("for x in range(3):\n    grid.append(x)\n    model.fit()\nprint(model.fit())", ["grid", "model"]),
+        ("model.fit()\nmodel", []),
+        ("model = Model()\nmodel.fit()", []),
+        ("json.update()", []),
+    ],
+)
+def test_an_object_that_the_job_changes_is_named(body: str, names: list[str]) -> None:
+    said = [hint for hint in plan(body).hints if "changes a copy" in hint]
+    assert [hint.rpartition(" ")[2] for hint in said] == names
+    assert plan("model.fit()", result="model").hints == ()
+
+
 @pytest.mark.parametrize("verb", ["submit", "map", "remote"])
 def test_a_udf_that_submits_by_itself(verb: str) -> None:
     body = f"from lakeshore import udf\n@udf(queue='gpu')\ndef job(x): pass\nids = job.{verb}([1])"

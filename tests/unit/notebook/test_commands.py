@@ -43,13 +43,25 @@ def test_submit_flags() -> None:
     made = vars(
         submit(
             "gpu -o a -r b -n name -k key -p -1.5 --delay 2m -a x=1 --arg y='z w' --fn f --retries 3 "
-            "--timeout 1h -w --on-interrupt cancel -q --text --max-size 5M --dry-run --plane p"
+            "--timeout 1h -w --on-interrupt cancel -q --text --max-size 5M --dry-run --plane p "
+            "--after a --after b --after-any c --cron '0 3 * * *' --tz UTC --missed all --overlap "
+            "--tag d --tag e --grid z=[1, 2]"
         )
     )
     text = {"queue": "gpu", "out": "a", "result": "b", "name": "name", "key": "key", "fn": "f", "plane": "p"}
     numbers = {"priority": -1.5, "delay": 120.0, "retries": 3, "timeout": 3600.0, "max_size": 5 * 2**20}
     switches = {"cell": False, "wait": math.inf, "on_interrupt": "cancel", "quiet": True, "text": True}
-    more = {"arg": [("x", "1"), ("y", "'z w'")], "dry_run": True}
+    more = {"arg": [("x", "1"), ("y", "'z w'")], "dry_run": True, "notify": False}
+    more |= {
+        "after": ["a", "b"],
+        "after_any": ["c"],
+        "tags": ["d", "e"],
+        "grid": [("z", "[1, 2]")],
+        "cron": "0 3 * * *",
+        "tz": "UTC",
+        "missed": "all",
+        "overlap": True,
+    }
     assert made == {**text, **numbers, **switches, **more}
     assert submit("gpu -p -1e3").priority == -1000.0
     assert submit("gpu --priority -2").priority == -2.0
@@ -61,6 +73,7 @@ def test_submit_flags() -> None:
     [
         ("", "QUEUE"),
         ("gpu cpu", "unknown argument 'cpu'"),
+        ("gpu --tag long run", "'run'. Text with spaces needs quotes. Usage"),
         ("gpu --retires 3", "Did you mean --retries"),
         ("gpu --on-interupt cancel", "Did you mean --on-interrupt"),
         ("gpu -p high", "high"),

@@ -17,6 +17,9 @@ from lakeshore.notebook.feed import GroupFeed, JobFeed, queue_state
 from lakeshore.notebook.render.terminal import line_text
 from lakeshore.planes.health import PRESENT_SECONDS
 from lakeshore.planes.workers import traceable_id
+from lakeshore.worker.checkpoints import frames_of
+
+CHECKPOINT = next(frames_of(wire.pack_apart("after 1"), 1, 1, None))
 
 
 class Job:
@@ -92,6 +95,46 @@ def test_a_quoted_queue_name_can_be_pasted(plane: Dispatch) -> None:
     feed = JobFeed(plane, Job(plane, "my gpu").id)
     feed.poll()
     assert "%lakeshore worker start 'my gpu'" in feed.panel.notes[0]
+
+
+def test_a_job_that_waits_names_the_others_and_their_states(
+    plane: Dispatch, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(notebook_reader, "WORKERS_SECONDS", 0)
+    queue = SyncQueue("gpu", dispatch=plane)
+    first, second = (queue.submit(thunk(body, 2, 3)) for body in (pow, max))
+    last = queue.submit(thunk(min, 2, 3), after=[first], after_any=second)
+    feed, group = JobFeed(plane, last), GroupFeed(plane, [last])
+    claimed = queue.claim()
+    assert claimed is not None and claimed.id == first
+    for each in (feed, group):
+        each.poll()
+        assert each.panel.notes == ["waits for pow (running), max (queued)"]
+    claimed.ack()
+    feed.poll()
+    assert feed.panel.notes == ["waits for max (queued)"]
+    plane.cancel(second)
+    feed.poll()
+    assert feed.panel.notes == []
+
+
+def test_a_job_of_a_paused_or_limited_queue_says_so(plane: Dispatch, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(notebook_reader, "WORKERS_SECONDS", 0)
+    queue = SyncQueue("my gpu", dispatch=plane)
+    jobs = [queue.submit(thunk(pow, 2, n)) for n in range(2)]
+    feed, group = JobFeed(plane, jobs[1]), GroupFeed(plane, jobs)
+    claimed = queue.claim()
+    assert claimed is not None
+    queue.limit(running=1)
+    note = "queue 'my gpu' runs 1 job at a time; `%lakeshore limit --running 2 'my gpu'` changes that"
+    for each in (feed, group):
+        each.poll()
+        assert each.panel.notes == [note]
+    queue.pause()
+    for each in (feed, group):
+        each.poll()
+        assert each.panel.notes == ["queue 'my gpu' is paused; `%lakeshore resume 'my gpu'` changes that"]
+    assert queue_state(plane, "my gpu", time.time()).notes == ["limits: paused, 1 job at a time"]
 
 
 def test_a_worker_that_asked_lately_is_seen(plane: Dispatch, job: Job) -> None:
@@ -177,6 +220,70 @@ def test_a_requeued_job_starts_anew(plane: Dispatch, job: Job) -> None:
     job.emit("new")
     feed.poll()
     assert texts(feed) == ["new"] and feed.panel.frames == 1
+
+
+@pytest.mark.parametrize("how", ["retry", "release", "requeue"])
+def test_a_job_that_continues_at_its_checkpoint_shows_one_curve(plane: Dispatch, job: Job, how: str) -> None:
+    feed, late = JobFeed(plane, job.id), JobFeed(plane, job.id)
+    job.claim()
+    job.emit({"epoch": 0}, {"epoch": 1})
+    plane.checkpoint(job.id, "host-1", frame=CHECKPOINT)
+    job.emit({"epoch": 2})
+    feed.poll()
+    if how == "release":
+        plane.release(job.id, "host-1")
+    else:
+        job.fail(retry=how == "retry")
+    feed.poll()
+    if how == "requeue":
+        plane.requeue(job.id, resume=True)
+        feed.poll()
+    job.claim()
+    feed.poll()
+    job.emit({"epoch": 2}, {"epoch": 3})
+    job.succeed()
+    for each in (feed, late, JobFeed(plane, job.id)):
+        each.poll()
+        assert each.ended and each.panel.frames == 4
+        assert each.panel.metrics["epoch"].points == [0, 1, 2, 3]
+        assert texts(each) == [f"epoch={n}" for n in range(4)]
+        assert each.panel.rate == 0, "not all frames are of the attempt whose time is known"
+
+
+@pytest.mark.parametrize("how", ["first", "retry", "release", "requeue"])
+def test_the_rate_of_an_ended_job_is_that_of_its_last_attempt(plane: Dispatch, job: Job, how: str) -> None:
+    feed = JobFeed(plane, job.id)
+    if how != "first":
+        job.claim()
+        job.emit(*range(50))
+        feed.poll()
+        _ = plane.release(job.id, "host-1") if how == "release" else job.fail(retry=how == "retry")
+        if how == "requeue":
+            plane.requeue(job.id)
+    job.claim()
+    job.emit(1, 2, 3)
+    job.succeed()
+    row = plane.get(job.id) or {}
+    for each in (feed, JobFeed(plane, job.id)):
+        each.poll()
+        assert each.panel.rate == pytest.approx(3 / (row["finished_at"] - row["started_at"]))
+    late = JobFeed(plane, job.id, since=0)
+    late.poll()
+    assert late.panel.rate == 0, "it has not read all frames"
+
+
+@pytest.mark.parametrize("end", ["failed", "cancelled"])
+def test_the_record_says_that_a_job_can_continue_at_its_checkpoint(
+    plane: Dispatch, job: Job, end: str
+) -> None:
+    without, feed = JobFeed(plane, Job(plane).id), JobFeed(plane, job.id)
+    job.claim()
+    plane.checkpoint(job.id, "host-1", frame=CHECKPOINT)
+    plane.cancel(without.id)
+    _ = job.fail() if end == "failed" else plane.cancel(job.id)
+    for each, says in ((feed, True), (without, False)):
+        each.poll()
+        assert each.panel.ended and ("and with `--resume`" in each.text()) is says
 
 
 def test_a_backlog_is_worked_off_and_counted(
@@ -323,6 +430,21 @@ def test_numbers_beside_a_model_are_shown(plane: Dispatch) -> None:
     assert repr(next(q.stream(id))["model"]) == "a model"
 
 
+def test_objects_of_one_yield_stay_connected(plane: Dispatch) -> None:
+    class Model:
+        weights = None
+
+    def train() -> Iterator[dict[str, Any]]:
+        model = Model()
+        yield {"loss": 0.5, "model": model, "optimizer": [model]}
+
+    q = SyncQueue("gpu", dispatch=plane)
+    id = q.submit(thunk(train))
+    run_worker(q, once=True)
+    value = next(q.stream(id))
+    assert value["optimizer"][0] is value["model"]
+
+
 def test_a_panel_of_many_jobs_notes_a_silent_worker(plane: Dispatch) -> None:
     ids = [Job(plane).id for _ in range(3)]
     plane.claim("gpu", "w-1", lease=0.0)
@@ -441,30 +563,6 @@ def test_a_group_counts_its_jobs(plane: Dispatch) -> None:
         missing = GroupFeed(plane, [ids[0], "NOPE"])
         missing.poll()
         missing.require()
-
-
-def test_a_group_shows_how_far_each_job_is_and_opens_its_last_values(plane: Dispatch) -> None:
-    jobs = [Job(plane) for _ in range(3)]
-    for job in jobs[:2]:
-        job.claim()
-    jobs[0].progress(3, 10, "epoch 3")
-    jobs[0].emit({"loss": 0.5}, {"loss": 0.25})
-    feed = GroupFeed(plane, [job.id for job in jobs])
-    assert feed.poll()
-    assert "3 of 10, 30%" in feed.html() and "epoch 3" in feed.text()
-    assert "loss=0.25" in feed.html() and "<details>" not in feed.html()
-    jobs[1].emit("<b>")
-    assert feed.poll() and "&lt;b&gt;" in feed.html()
-    for job in jobs[:2]:
-        job.succeed()
-    jobs[2].claim()
-    jobs[2].emit(7, 8)
-    jobs[2].succeed()
-    feed.poll()
-    record = feed.record()
-    assert feed.ended and record.count("<details>") == 2
-    assert "<summary>loss=0.25</summary><pre>loss=0.5\nloss=0.25</pre>" in record
-    assert "<summary>8</summary><pre>7\n8</pre>" in record and "30%" not in record
 
 
 def test_a_queue_as_it_stands(plane: Dispatch, job: Job) -> None:

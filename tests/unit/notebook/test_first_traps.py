@@ -93,10 +93,11 @@ def test_an_interrupt_says_that_a_job_is_queued(nb: Notebook) -> None:
     id = nb.names["_lakeshore"]
     with pytest.raises(Detached) as let_go, jobs.interruptible(nb.plane, [id]):
         raise KeyboardInterrupt
-    assert str(let_go.value) == f"detached: {id} still runs once a worker takes it; %lakeshore cancel {id}"
+    said = f"detached: {id} still runs once a worker takes it; %lakeshore cancel {id} ends it"
+    assert str(let_go.value) == said
     assert nb.plane.claim("gpu", "w") is not None
     with (
-        pytest.raises(Detached, match=f"{id} still runs; %lakeshore cancel"),
+        pytest.raises(Detached, match=f"{id} goes on; %lakeshore cancel"),
         jobs.interruptible(nb.plane, [id]),
     ):
         raise KeyboardInterrupt
@@ -112,3 +113,9 @@ def test_a_traceback_of_a_whole_cell_begins_in_the_cell(nb: Notebook) -> None:
     nb.drain()
     trace = str(nb("%lakeshore show _lakeshore")["traceback"])
     assert "line 3" in trace and "line 1" not in trace and "%%lakeshore" not in trace
+
+
+@pytest.mark.filterwarnings("always::lakeshore.functions.capture.UndefinedNameWarning")
+def test_a_forgotten_import_is_said_with_its_cell(nb: Notebook) -> None:
+    said = nb.run("%%lakeshore submit gpu -q\ndef plot(n):\n    return scipy.stats.norm(n)\nplot(3)").out
+    assert said.startswith("lakeshore: cell 1, line 3: `return scipy.stats.norm(n)`: 'scipy' is not defined")

@@ -168,10 +168,11 @@ def test_a_fan_outs_record_has_a_bound(plane: Dispatch, text: str) -> None:
     ids = [followed(plane, *[text] * 20, progress=[{"done": 1, "note": text}]).id for _ in range(25)]
     feed = GroupFeed(plane, ids, name=text)
     feed.poll()
-    for row in feed.panel.rows:
-        row["state"], row["error"], row["worker_id"] = "failed", text, text
-    assert len(feed.html().encode()) <= 14_000
-    assert len(feed.record().encode()) <= 14_000
+    for job in feed.panel.jobs:
+        assert job.row is not None
+        job.row["state"], job.row["error"], job.arguments = "failed", text, {text: text, f"{text}1": job.id}
+    assert len(str(feed.panel and feed.parts()["rows"]()).encode()) <= 30_000
+    assert len(feed.record().encode()) <= 22_000
     assert "more" in feed.record()
 
 

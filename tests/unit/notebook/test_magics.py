@@ -169,6 +169,7 @@ def test_a_semicolon_hides_the_value_of_a_line(nb: Notebook) -> None:
 
 
 def test_ls_returns_rows(nb: Notebook) -> None:
+    assert repr(nb("%lakeshore ls")) == "no jobs yet; %%lakeshore submit QUEUE"
     for _ in range(3):
         nb(JOB)
     nb("%%lakeshore submit cpu -q\nimport math\nmath.pi")
@@ -278,6 +279,10 @@ def test_refs(nb: Notebook) -> None:
     assert nb("%lakeshore result one") == 1
     nb("class Holder:\n    id = one\nholder = Holder()")
     assert nb("%lakeshore result holder") == 1
+    assert nb("%lakeshore tag one best")["tags"] == "best"
+    assert [row["tags"] for row in nb("%lakeshore tag many week-7")] == ["week-7"] * 2
+    nb("rows = %lakeshore ls gpu --state cancelled")
+    assert [row["id"] for row in nb("%lakeshore cancel rows")] == many[::-1]
     nb("limit = 5")
     cell = nb.run("%lakeshore show limit")
     assert isinstance(cell.error, UnknownInvocation)
@@ -287,12 +292,28 @@ def test_refs(nb: Notebook) -> None:
     assert isinstance(nb.run("%lakeshore show many").error, UnknownInvocation)
 
 
+def test_a_name_of_several_jobs_means_the_newest(nb: Notebook) -> None:
+    nb("def train(x):\n    return x")
+    nb("%%lakeshore submit gpu -q\nruns = [train(1), train(2)]")
+    nb.drain()
+    second = nb.names["runs"][1]
+    shown = nb.run("%lakeshore result train").out
+    assert f"2 jobs are named 'train'; this is the newest, {second}" in shown
+    assert nb("%lakeshore show train")["id"] == second
+    for line in ("cancel train", "requeue train", "tag train best"):
+        assert "'train' fits 2 jobs" in nb.refused(f"%lakeshore {line}")
+
+
 def test_results_keep_their_shape(nb: Notebook) -> None:
     nb("def train(x):\n    return x * 2")
     nb("%%lakeshore submit gpu -q\nruns = {'a': train(1), 'b': [train(2), train(3)]}")
     nb.drain()
     assert nb("%lakeshore result runs") == {"a": 2, "b": [4, 6]}
     assert nb("%lakeshore wait runs") == [2, 4, 6]
+    nb("found = %lakeshore ls gpu\nnewest = found[0]\nmixed = {'model': 1.5, 'fit': newest}")
+    assert nb("%lakeshore result found") == [6, 4, 2]
+    assert nb("%lakeshore result newest") == 6
+    assert nb("%lakeshore result mixed") == {"model": 1.5, "fit": 6}
 
 
 def test_results_of_several_jobs_name_the_failed_ones(nb: Notebook) -> None:
@@ -317,6 +338,19 @@ def test_results_of_several_jobs_that_all_failed_raise(nb: Notebook) -> None:
     cell = nb.run("%lakeshore result fits")
     assert isinstance(cell.error, InvocationFailed)
     assert "2 of 2 jobs gave no result" in cell.out
+
+
+def test_lists_and_logs_are_cut_as_in_a_terminal(nb: Notebook) -> None:
+    nb("def say(n):\n    print(*range(n), sep='\\n')")
+    nb("%%lakeshore submit gpu -q\njobs = [say(n) for n in (1, 5, 2)]")
+    nb("job = jobs[1]")
+    nb.drain()
+    for limit in ("--limit 2", "-n 2", "--limit=2"):
+        assert [row["id"] for row in nb(f"%lakeshore ls gpu {limit}")] == nb.names["jobs"][:0:-1]
+    for tail in ("--tail 3", "-n 3", "--tail=3"):
+        assert nb(f"%lakeshore logs job {tail}") == "2\n3\n4\n"
+    assert nb("%lakeshore logs job --tail 9") == nb("%lakeshore logs job") == "0\n1\n2\n3\n4\n"
+    assert "wants 1 or more" in nb.refused("%lakeshore logs job --tail 0")
 
 
 def test_logs_show_and_errors(nb: Notebook) -> None:
@@ -422,8 +456,11 @@ def test_worker_in_the_kernel(nb: Notebook) -> None:
     (row,) = nb("%lakeshore worker status")
     assert (row["queue"], row["state"], row["executed"]) == ("gpu", "running", 1)
     assert "running" in repr(first)
+    for command in ("worker stop", "worker status", "workers"):
+        assert repr(nb(f"%lakeshore {command} nevr")) == "no worker for 'nevr'; there is one for 'gpu'"
     (row,) = nb("%lakeshore worker stop gpu")
     assert (row["state"], row["executed"]) == ("stopped", 1)
+    assert repr(nb("%lakeshore worker stop gpu")).startswith("no worker in this kernel")
     assert nb("%lakeshore worker stop") == nb("%lakeshore worker status") == []
     assert not first.running
     assert nb("%lakeshore worker start gpu") is not first

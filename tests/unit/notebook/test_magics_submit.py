@@ -36,7 +36,7 @@ def test_a_call(nb: Notebook) -> None:
     assert nb.names["factor"] == 10
     assert nb.result(id) == 20
     made = envelope(nb, id)
-    assert made.cfg == {"log": True, "name": "train"}
+    assert made.cfg == {"log": True, "name": "train", "params": ["lr"]}
 
 
 def test_a_fan_out_keeps_its_shape(nb: Notebook) -> None:
@@ -211,6 +211,8 @@ def test_force(nb: Notebook) -> None:
     nb(f"{SUBMIT} --cell\ny = 3\ntrain(y)")
     assert "y" not in nb.names
     assert nb.result(nb.names["_lakeshore"]) == 3
+    nb("%lakeshore submit gpu --fn train --grid x=[5, 6] -q --out line")
+    assert [nb.result(id) for id in nb.names["line"]] == [nb.names["train"](5), nb.names["train"](6)]
     nb(f"{SUBMIT} --fn train -a x=4\nprint('here')")
     assert nb.result(nb.names["_lakeshore"]) == 4
     assert "give one" in nb.refused(f"{SUBMIT} --fn train --cell\ntrain(1)")
@@ -381,8 +383,9 @@ def test_a_key_with_a_changed_cell(nb: Notebook) -> None:
 def test_a_fan_out_says_which_job_is_which(nb: Notebook) -> None:
     nb("def f(x, y=None): return x")
     out = nb.run("%%lakeshore submit gpu --text\n[f(n, y='z') for n in range(3)]").out
+    assert "all with y=z" in out
     for n, id in enumerate(nb.names["_lakeshore"]):
-        assert any(id in line and f"f({n}, " in line for line in out.splitlines())
+        assert any(line.split()[:2] == ["queued", str(n)] and id in line for line in out.splitlines())
 
 
 def test_flags_reach_the_row(nb: Notebook) -> None:
@@ -428,6 +431,9 @@ def test_waiting(nb: Notebook) -> None:
     assert "bad" in cell.out
     assert "submit.py" not in cell.out
     assert "--wait` follows it" not in cell.out, "this cell does"
+    for flags in ("", "--text"):
+        shown = nb.run(f"%%lakeshore submit gpu -w --retries 0 {flags}\nbad()").out
+        assert shown.count("Traceback (most") == 1, "the panel has it"
 
 
 def test_a_panel_in_a_kernel_of_another_make(nb: Notebook) -> None:
@@ -498,3 +504,37 @@ def test_an_error_of_the_users_code_keeps_its_traceback(nb: Notebook) -> None:
     assert "x = int('seven')" in own.out
     ours = nb.run("%%lakeshore submit 'a\\x00b'\ndef job(): return 1")
     assert "Traceback" not in ours.out
+
+
+@pytest.mark.parametrize(
+    ("cell", "shown"),
+    [
+        ("fits = [fit(x) for x in (1, 0, 2)]", "[100, 'ZeroDivisionError', 50]"),
+        (
+            "fits = {'a': fit(0), 'b': (fit(4), fit(0))}",
+            "{'a': 'ZeroDivisionError', 'b': (25, 'ZeroDivisionError')}",
+        ),
+        ("fits = [fit(0)]", "['ZeroDivisionError']"),
+    ],
+)
+def test_the_result_variable_holds_errors_in_place_of_missing_results(
+    nb: Notebook, cell: str, shown: str
+) -> None:
+    nb("def fit(x):\n    return 100 // x")
+    nb("%lakeshore worker start gpu")
+    submitted = nb.run(f"%%lakeshore submit gpu -q --wait 20 -r values --retries 0\n{cell}")
+    assert isinstance(submitted.error, InvocationFailed)
+    assert "100 // x" in submitted.out, "the error is shown with its traceback"
+    nb("from lakeshore.notebook.jobs import map_shape")
+    assert repr(nb("map_shape(values, lambda value: getattr(value, 'type', value))")) == shown
+    assert nb("map_shape(values, lambda value: len(str(value).splitlines()))") == nb(
+        "map_shape(fits, lambda _: 1)"
+    )
+
+
+def test_the_result_variable_of_one_failed_job_stays_as_it_was(nb: Notebook) -> None:
+    nb("def fit(x):\n    return 100 // x\nvalue = 'before'")
+    nb("%lakeshore worker start gpu")
+    submitted = nb.run("%%lakeshore submit gpu -q --wait 20 -r value --retries 0\nfit(0)")
+    assert isinstance(submitted.error, InvocationFailed)
+    assert nb.names["value"] == "before"

@@ -57,7 +57,7 @@ class Recorder:
 
     def update(self, feed: Feed) -> int:
         self.threads.add(threading.current_thread().name)
-        self.drawn.append(feed.html())
+        self.drawn.append(feed.record())
         return 1
 
     def label(self, gesture: str, text: str) -> None:
@@ -297,7 +297,7 @@ def test_an_interrupt_ends_a_wait_at_once(
     row = plane.get(job)
     assert row is not None
     if on_interrupt == "detach":
-        assert str(caught.value) == f"detached: {job} still runs; lakeshore cancel {job}"
+        assert str(caught.value) == f"detached: {job} goes on; lakeshore cancel {job} ends it"
         assert row["state"] == "queued"
     else:
         assert row["state"] == "cancelled" and "cancelled" in str(caught.value)

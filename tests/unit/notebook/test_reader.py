@@ -130,7 +130,7 @@ def test_a_fan_out_is_looked_at_together(ours: RealServer, plane: HttpDispatch) 
     ids = jobs(ours, 30)
     group = GroupFeed(plane, ids)
     until(
-        lambda: len(group.panel.rows) == 30 and group.state == "running",
+        lambda: len(group.panel.jobs) == 30 and group.state == "running",
         group.poll,
     )
     for id in ids:

@@ -16,21 +16,14 @@ from hypothesis import strategies as st
 
 from lakeshore.notebook.render import panel as render
 from lakeshore.notebook.render import text as render_text
-from lakeshore.notebook.render.group import (
-    GroupState,
-    QueueState,
-    group_html,
-    group_record,
-    group_text,
-    queue_html,
-    queue_text,
-)
 from lakeshore.notebook.render.images import Figure
-from lakeshore.notebook.render.numbers import LEFT, fields_table, sparkline
+from lakeshore.notebook.render.numbers import LEFT, column_texts, fields_table, sparkline
 from lakeshore.notebook.render.panel import NO_BREAK, STATE_COLOURS, STYLE
-from lakeshore.notebook.render.state import MAX_POINTS, Metric, PanelState, Progress
+from lakeshore.notebook.render.queue import QueueState, queue_html, queue_text
+from lakeshore.notebook.render.state import PanelState
 from lakeshore.notebook.render.terminal import Terminal
 from lakeshore.notebook.render.values import show
+from lakeshore.queues.numbers import MAX_POINTS, Metric, Progress
 from lakeshore.states import State
 from lakeshore.text import precise_duration
 
@@ -255,7 +248,8 @@ def test_a_figure_stands_in_the_record_and_apart_from_the_live_panel() -> None:
     assert "base64" in render.figure_html(state)
     assert "base64" in render.record_html(state, NOW)
     assert "figure: loss curve" in render_text.record_text(state, NOW)
-    assert render.figure_html(training()) == ""
+    assert 'alt="from 0.01958 to 1"' in render.figure_html(training()), "else its main curve"
+    assert render.figure_html(PanelState(ID)) == ""
 
 
 @pytest.mark.parametrize("make", [render.panel_html, render.record_html])
@@ -395,48 +389,18 @@ def test_a_table_aligns_its_decimals() -> None:
     assert "<td>0.001<" in fields_table([[("lr", 0.001), ("x", 1)]])
 
 
+def test_small_numbers_keep_their_digits_beside_large_ones() -> None:
+    def column(*values: float) -> list[str]:
+        return column_texts(list(values))[0]
+
+    assert column(0.0046, 0.0052, 3e6) == ["0.0046", "0.0052", "3000000"]
+    assert column(2.303, 0.25, 0.0476) == ["2.303", "0.250", "0.0476"]
+    assert column(1.0, 0.1, 1e-5, 0.0) == ["1.0", "0.1", "1.000e-05", "0.0"]
+
+
 def row(n: int, state: str, **more: object) -> dict[str, object]:
     base = {"id": f"ID{n:03}", "state": state, "queue": "gpu", "attempt": 1, "error": None, "worker_id": "w"}
     return {**base, "started_at": 990.0, "finished_at": None, **more}
-
-
-def test_a_group_counts_and_lists_failures_first() -> None:
-    rows = [row(n, "succeeded", finished_at=995.0) for n in range(30)]
-    rows += [row(30, "failed", error="ValueError: <b>", finished_at=992.0), row(31, "running")]
-    state = GroupState("grid", rows)
-    html = group_html(state, NOW)
-    parsed(html)
-    assert "31 of 32 ended" in html and "ValueError: &lt;b&gt;" in html and "and 12 more" in html
-    assert html.index("ID030") < html.index("ID031") < html.index("ID000")
-    assert "30 succeeded" in group_text(state, NOW)
-    assert len(group_record(state, NOW)) < 20_000
-
-
-def test_a_group_shows_failures_and_successes_at_any_size() -> None:
-    rows = [row(n, "queued", started_at=None) for n in range(300)]
-    rows += [row(n, "failed", error="E" * 500, finished_at=992.0) for n in range(300, 600)]
-    rows += [row(n, "succeeded", finished_at=992.0) for n in range(600, 900)]
-    for html in (group_html(GroupState("grid", rows), NOW), group_record(GroupState("grid", rows), NOW)):
-        assert "600 of 900 ended" in html and "ID300" in html and "ID600" in html
-        assert html.index("failed</b></span>\u00a0300") < html.index("<table")
-    text = group_text(GroupState("grid", rows), NOW)
-    assert "300 queued, 300 succeeded, 300 failed" in text.splitlines()[0]
-    assert "ID300  failed" in text and "ID600  succeeded" in text
-
-
-def test_a_group_says_which_job_is_which() -> None:
-    rows = [row(0, "succeeded", finished_at=995.0), row(1, "running")]
-    named = GroupState("grid", rows, names={"ID000": "train(0.1)", "ID001": "train(<0.3>)"})
-    text = words(group_record(named, NOW))
-    assert "grid \u00b7 1 of 2 ended \u00b7 \u25cf running 1 \u00b7 \u25cf succeeded 1\n" in text
-    assert "\n\u25cf succeeded\ntrain(0.1)\nID000\n5.0 s\n" in text
-    assert "train(&lt;0.3&gt;)" in group_html(named, NOW)
-    assert "train(0.1)" in group_text(named, NOW)
-    assert "\njob\n" not in words(group_record(GroupState("grid", rows), NOW))
-    assert (
-        len(group_record(replace(named, rows=[row(n, "failed", error="E" * 500) for n in range(99)]), NOW))
-        < 20_000
-    )
 
 
 def test_a_queue_shows_counts_jobs_and_workers() -> None:
@@ -445,12 +409,3 @@ def test_a_queue_shows_counts_jobs_and_workers() -> None:
     parsed(queue_html(state, NOW).removeprefix(f"<style>{STYLE}</style>"))
     text = queue_text(state, NOW)
     assert "gpu · 2 queued, 1 running" in text and "ID001" in text and "seen 10 s ago" in text
-
-
-def test_a_group_that_goes_on_says_when_it_was_seen_and_how_to_go_on() -> None:
-    rows = [row(0, "succeeded"), row(1, "queued")]
-    for said in (group_record(GroupState("grid", rows), NOW), group_text(GroupState("grid", rows), NOW)):
-        assert "as of " in said and "%lakeshore ls gpu" in said
-        assert "%lakeshore stream ID001" in said
-    assert "as of" not in group_html(GroupState("grid", rows), NOW)
-    assert "as of" not in group_record(GroupState("grid", rows[:1]), NOW)

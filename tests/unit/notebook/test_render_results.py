@@ -66,7 +66,7 @@ def test_an_envelope_reads_as_its_call() -> None:
     assert call_shown(envelope_of(train, 0.1, rounds=40)) == "train(0.1, rounds=40)"
     assert call_shown(envelope_of(train)) == "train"
     assert len(call_shown(envelope_of(train, "x" * 500))) < 60
-    assert call_shown(envelope_of(train, "x" * CALL_BYTES)) == "train(\u2026)"
+    assert call_shown(envelope_of(train, "x" * CALL_BYTES, rounds=4)) == "train(\u2026, rounds=4)"
     assert call_shown(wire.pack({"x": 1})) == call_shown(None) == ""
 
 
@@ -95,6 +95,5 @@ def test_jobs_beside_one_another_are_told_apart_by_their_arguments(plane: Dispat
     ids.append(q.submit({"a plain": "payload"}))
     feed = GroupFeed(plane, ids, name="grid")
     assert feed.poll()
-    assert [feed.panel.names[id] for id in ids] == ["divmod(0, 2)", "divmod(1, 2)", "divmod(2, 2)", ""]
-    assert "divmod(1, 2)" in feed.html() and "divmod(1, 2)" in feed.text()
-    assert queue_state(plane, "gpu", 0.0).names == feed.panel.names
+    assert [job.arguments for job in feed.panel.jobs] == [{"x": n, "y": 2} for n in range(3)] + [{}]
+    assert list(queue_state(plane, "gpu", 0.0).names.values())[1:] == [f"divmod({n}, 2)" for n in (2, 1, 0)]

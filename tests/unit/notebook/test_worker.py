@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import ctypes
+import sysconfig
 import threading
 import time
 from typing import Any
@@ -12,7 +14,6 @@ from IPython.utils.capture import capture_output
 
 from lakeshore import Dispatch, SyncQueue
 from lakeshore.notebook import surface
-from lakeshore.notebook import worker as notebook_worker
 from lakeshore.notebook.worker import WorkerPanel, show_worker
 from tests.unit.notebook.conftest import Notebook
 
@@ -80,19 +81,17 @@ def test_the_panel_keeps_no_worker_alive(sent: list[tuple[str, bool]]) -> None:
     assert "stopped" in panel.text()
 
 
-def test_a_kernel_that_stands_still_is_told_of_process(
-    sent: list[tuple[str, bool]], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    worker, real = Fake(), time.monotonic
+@pytest.mark.skipif(bool(sysconfig.get_config_var("Py_GIL_DISABLED")), reason="this build has no GIL")
+def test_a_kernel_that_stands_still_is_told_of_process(sent: list[tuple[str, bool]]) -> None:
+    worker = Fake()
     worker.current = "01JOB"
     panel = WorkerPanel(worker, None, "thread")
-    jump = iter([0.0])
-    monkeypatch.setattr(notebook_worker.time, "monotonic", lambda: real() + next(jump, 3.0))
     watch = threading.Thread(target=panel._watch_lag, daemon=True)
     watch.start()
-    end = real() + 10
-    while not panel.hint and real() < end:
-        pass
+    end = time.monotonic() + 10
+    while not panel.hint and time.monotonic() < end:
+        ctypes.PyDLL(None).sleep(2)  # a call through PyDLL holds the GIL
+        watch.join(0.1)
     panel.close()
     watch.join(5)
     assert "01JOB" in panel.hint
@@ -159,7 +158,7 @@ def test_the_end_of_a_process_is_counted() -> None:
     daemon = _Process.__new__(_Process)
     daemon._tail, daemon.executed, daemon.current = __import__("collections").deque(), 0, None
     daemon._take("01:28:21 start 01JOB pow attempt 1")
-    assert (daemon.executed, daemon.current) == (1, "01JOB")
+    assert (daemon.executed, daemon.current) == (0, "01JOB")
     daemon._take("01:28:21 retry 01JOB pow after 0.00 s: ValueError: math")
     daemon._take("not a line of the daemon's")
     assert (daemon.executed, daemon.current) == (1, None)

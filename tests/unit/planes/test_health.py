@@ -13,7 +13,7 @@ from collections import namedtuple
 import apsw
 import pytest
 
-from lakeshore import Dispatch, PlaneUnavailable
+from lakeshore import Dispatch, PlaneUnavailable, SyncQueue
 from lakeshore.planes import health
 from lakeshore.planes.sqlite import admin, files
 
@@ -208,3 +208,17 @@ def test_pipes_open_to_others(plane, home):
     (home / "dispatch.sqlite-bells").chmod(0o755)
     fault(found(plane)["wake-up pipes"], "not a folder of yours alone", "rm -r")
     (home / "dispatch.sqlite-bells").chmod(0o700)
+
+
+def test_a_paused_queue_with_jobs_is_noted(plane):
+    q = SyncQueue("gpu", dispatch=plane)
+    q.submit({})
+    q.pause()
+    row = found(plane)["queue gpu"]
+    assert (row.state, row.found, row.fix) == (
+        "note",
+        "1 queued, and it is paused",
+        "lakeshore resume gpu",
+    )
+    q.resume()
+    fault(found(plane)["queue gpu"], "a worker last asked: never")

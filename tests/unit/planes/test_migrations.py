@@ -21,20 +21,28 @@ COLUMNS = """
     pid INTEGER NOT NULL,
     version TEXT NOT NULL,
     seen_at REAL NOT NULL,
+    schema INTEGER NOT NULL DEFAULT 1,
     note TEXT,
     PRIMARY KEY (ns, worker_id, queue)
 """
+TRIGGER = next(
+    text
+    for kind, name, text in sqlite_schema.tables_of_schema()
+    if kind == "trigger" and name == "limits_known"
+)
 STEP = f"""
 CREATE TABLE new ({COLUMNS}) STRICT, WITHOUT ROWID;
 INSERT INTO new SELECT *, NULL FROM worker;
 DROP TABLE worker;
 ALTER TABLE new RENAME TO worker;
+{TRIGGER};
 """
+NOW = engine.newest("sqlite")
 
 
 @pytest.fixture
 def old(tmp_path: Path) -> Path:
-    """A file of version 1 with a job that ran, one that runs and one that waits."""
+    """A file of the newest version with a job that ran, one that runs and one that waits."""
     path = tmp_path / "p.sqlite"
     with Dispatch(path) as plane:
         for i in range(3):
@@ -48,14 +56,15 @@ def old(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def next_version(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[Migration]]:
-    """Pretend that this lakeshore is of version 2, whose workers have notes; the steps may be changed."""
+    """Pretend that this lakeshore is a version newer, whose workers have notes; the steps may be changed."""
     schema = engine.load("sqlite.sql")
     head, _, tail = schema["schema"].partition("CREATE TABLE worker (")
     rest = tail.partition(") STRICT, WITHOUT ROWID;")[2]
     made = f"{head}CREATE TABLE worker ({COLUMNS}) STRICT, WITHOUT ROWID;{rest}"
     monkeypatch.setitem(schema, "schema", made)
-    steps = [Migration(2, "workers_have_notes", STEP)]
-    monkeypatch.setattr(engine, "known", lambda engine: tuple(steps))
+    steps = [Migration(NOW + 1, "workers_have_notes", STEP)]
+    known = engine.known("sqlite")
+    monkeypatch.setattr(engine, "known", lambda engine: (*known, *steps))
     sqlite_schema.tables_of_schema.cache_clear()
     yield steps
     sqlite_schema.tables_of_schema.cache_clear()
@@ -72,7 +81,7 @@ def content(path: Path) -> tuple[int, list[tuple[object, ...]]]:
 
 def test_an_older_file_is_migrated_when_it_is_opened(old: Path, next_version: list[Migration]) -> None:
     before = content(old)
-    assert sqlite_schema.version_of(old) == (1, 2, 1, tuple(next_version))
+    assert sqlite_schema.version_of(old) == (NOW, NOW + 1, NOW, tuple(next_version))
     with Dispatch(old) as plane:
         assert plane.result("j0", timeout=0) == b"r"
         assert [job and job.id for job in (plane.claim("gpu", "w2"), plane.claim("gpu", "w2"))] == [
@@ -81,8 +90,8 @@ def test_an_older_file_is_migrated_when_it_is_opened(old: Path, next_version: li
         ]
         plane.ack("j1", "w", fence=1)
         assert [worker["worker_id"] for worker in plane.workers()] == ["w2", "w"]
-    assert before[0] == 1
-    assert sqlite_schema.version_of(old) == (2, 2, 2, ())
+    assert before[0] == NOW
+    assert sqlite_schema.version_of(old) == (NOW + 1, NOW + 1, NOW + 1, ())
     with Dispatch(old) as plane:
         assert plane.count("gpu", "succeeded") == 2
 
@@ -92,7 +101,7 @@ def test_an_older_file_is_migrated_when_it_is_opened(old: Path, next_version: li
 )
 def test_a_step_that_fails_changes_nothing(old: Path, next_version: list[Migration], bad: str) -> None:
     before = content(old)
-    next_version[0] = Migration(2, "bad", f"{STEP}; {bad}")
+    next_version[0] = Migration(NOW + 1, "bad", f"{STEP}; {bad}")
     with pytest.raises(PlaneUnavailable, match="cannot be migrated") as caught:
         Dispatch(old)
     assert str(old) in str(caught.value)
@@ -110,10 +119,10 @@ def test_the_text_for_an_empty_file_makes_a_plane(tmp_path: Path) -> None:
 
 def test_the_text_for_an_older_file_brings_it_up_to_date(old: Path, next_version: list[Migration]) -> None:
     db = apsw.Connection(str(old))
-    db.execute(sqlite_schema.sql_from(1))
+    db.execute(sqlite_schema.sql_from(NOW))
     db.close()
     assert sqlite_schema.version_of(old).pending == ()
-    assert sqlite_schema.sql_from(2) == ""
+    assert sqlite_schema.sql_from(NOW + 1) == ""
     with Dispatch(old) as plane:
         assert plane.count("gpu") == 1
 

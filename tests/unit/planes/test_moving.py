@@ -125,7 +125,9 @@ def test_run_twice_changes_nothing(source, target):
 def empty(path):
     """Take out every row, as pruning does once all has ended and is old."""
     raw = apsw.Connection(str(path))
-    raw.execute("DELETE FROM invocation; DELETE FROM payload; DELETE FROM frame; DELETE FROM journal")
+    raw.execute(
+        "DELETE FROM invocation; DELETE FROM payload; DELETE FROM frame; DELETE FROM journal; DELETE FROM tag"
+    )
     raw.close()
 
 
@@ -194,7 +196,7 @@ def test_a_copy_that_went_on_is_no_target(source, target):
     with Dispatch(target) as plane:
         plane.cancel("m1")
     with pytest.raises(
-        DispatchError, match=r"is in use already, and differs .*invocations of namespace 'default'"
+        DispatchError, match=r"is in use already, and differs .*invocation rows of namespace 'default'"
     ):
         move(source, target)
     with Dispatch(source) as plane:  # neither is closed
@@ -348,7 +350,7 @@ def test_targets_that_are_not_empty_are_refused_untouched(source, target, tmp_pa
     with Dispatch(target) as plane:
         plane.submit("q", b"", id="mine")
     before = target.read_bytes()
-    with pytest.raises(DispatchError, match=r"is not empty \(1 invocations\).* Name a new file"):
+    with pytest.raises(DispatchError, match=r"is not empty \(rows: 1 invocation\).* Name a new file"):
         move(source, target)
     assert target.read_bytes() == before
     (tmp_path / "foreign").write_text("text\n" * 100)
@@ -412,7 +414,7 @@ def test_a_target_that_was_taken_meanwhile_is_refused(source, target, tmp_path):
 
 def test_a_source_of_an_older_version_is_refused(source, target, monkeypatch):
     monkeypatch.setattr("lakeshore.planes.sqlite.transfer.engine.newest", lambda engine: 9)
-    with pytest.raises(PlaneUnavailable, match=r"schema 1, and 9 is the newest.*lakeshore db migrate"):
+    with pytest.raises(PlaneUnavailable, match=r"schema \d, and 9 is the newest.*lakeshore db migrate"):
         move(source, target)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import apsw
@@ -11,12 +12,12 @@ import pytest
 from ulid import ULID
 
 from lakeshore import Dispatch, PlaneUnavailable
-from lakeshore.planes import store
 from lakeshore.planes.contract import Submission
 from lakeshore.planes.sqlite import connection
-from lakeshore.planes.store import engine
+from lakeshore.planes.sqlite.files import FileIdentity
+from lakeshore.planes.store import engine, lists
 
-SQL = engine.load("verbs.sql", "sqlite.sql")
+SQL = engine.load("verbs.sql", "sqlite.sql", "sqlite_lists.sql")
 ONE_WALK = {
     "claim_other_boots": "SCAN invocation USING INDEX leased",
     **dict.fromkeys(("spare", "spare_again"), "SCAN invocation USING COVERING INDEX leased"),
@@ -31,12 +32,12 @@ def plan(plane: Dispatch, name: str) -> list[str]:
     return [str(row[3]) for row in rows]
 
 
-@pytest.mark.parametrize("name", sorted(SQL.keys() - {"schema", "moved_where"}))
+@pytest.mark.parametrize("name", sorted(SQL.keys() - {"schema", "moved_where", "columns"}))
 def test_no_statement_walks_or_sorts_the_rows(name: str) -> None:
     steps = plan(Dispatch(), name)
     walks = [step for step in steps if re.match(r"SCAN (invocation|frame|journal|payload)\b", step)]
     assert walks == ([ONE_WALK[name]] if name in ONE_WALK else [])
-    assert name in ("workers", "list_running", "list_rare") or not any(
+    assert name in ("workers", "list_running", "list_rare", "due_namespaces") or not any(
         "TEMP B-TREE" in step for step in steps
     ), steps
 
@@ -213,7 +214,7 @@ def test_a_rare_queue_is_listed_by_the_indexes_alike(
             return [[row["id"] for row in page] for page in pages]
 
         walked = listed()
-        monkeypatch.setattr(store, "_WALKED", 2)
+        monkeypatch.setattr(lists, "_WALKED", 2)
         assert listed() == walked
         assert any(walked)
 
@@ -235,3 +236,29 @@ def test_a_file_that_another_process_reads_is_compacted_later(tmp_path):
         plane.compact()
         assert plane.count("gpu") == 1
         assert path.stat().st_size < 10_000_000
+
+
+def test_a_batch_stores_each_large_envelope_with_its_own_job() -> None:
+    plane = Dispatch()
+    plane.submit("q", b"earlier", id="earlier", key="k")
+    items = [
+        Submission(envelope=b"%d" % n * 5000, id=f"job-{n}", key="k" if n == 1 else None) for n in range(3)
+    ]
+    ids = plane.submit_many("q", items)
+    assert ids == ["job-0", "earlier", "job-2"]
+    assert [plane.envelope(id) for id in ids] == [items[0].envelope, b"earlier", items[2].envelope]
+
+
+def test_files_may_be_checked_while_another_thread_opens_them(tmp_path: Path) -> None:
+    with Dispatch(tmp_path / "plane.sqlite") as plane:
+        plane.submit("gpu", b"e", id="a")
+        identity = FileIdentity(tmp_path / "plane.sqlite")
+
+        def reopen() -> None:
+            for _ in range(2000):
+                identity.closed()
+                identity.opened()
+
+        with ThreadPoolExecutor() as threads:
+            for ended in [threads.submit(reopen) for _ in range(4)]:
+                ended.result()

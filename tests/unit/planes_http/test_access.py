@@ -5,10 +5,13 @@ import copy
 import logging
 import os
 import pickle
+import select
 import shutil
 import socket
+import socketserver
 import ssl
 import subprocess
+import threading
 import traceback
 from contextlib import closing
 from dataclasses import replace
@@ -300,7 +303,7 @@ def authority(tmp_path):
     subprocess.run(
         ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes"]
         + ["-keyout", str(pem), "-out", str(tmp_path / "cert.pem"), "-days", "2", "-subj", "/CN=lakeshore"]
-        + ["-addext", "subjectAltName=IP:127.0.0.1,DNS:localhost"],
+        + ["-addext", "subjectAltName=IP:127.0.0.1,DNS:localhost,DNS:cp.example.com"],
         check=True,
         capture_output=True,
     )
@@ -324,6 +327,36 @@ def test_a_private_certificate_authority_is_trusted_through_ssl_cert_file(
     monkeypatch.setenv("SSL_CERT_FILE", "/nowhere.pem")
     with pytest.raises(PlaneUnavailable, match="SSL_CERT_FILE"):
         connect(url)
+
+
+class Tunnel(socketserver.BaseRequestHandler):
+    """A proxy that connects everything to one server."""
+
+    def handle(self):
+        self.server.lines.append(self.request.recv(65536).partition(b"\r\n")[0])
+        with socket.create_connection(self.server.target) as target:
+            self.request.sendall(b"HTTP/1.1 200 OK\r\n\r\n")
+            ends = {self.request: target, target: self.request}
+            while data := (end := select.select(list(ends), [], [])[0][0]).recv(65536):
+                ends[end].sendall(data)
+
+
+def test_tls_goes_through_a_proxy(server, connect, authority, monkeypatch):
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(authority)
+    server.http.socket = context.wrap_socket(server.http.socket, server_side=True)
+    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Tunnel) as proxy:
+        proxy.lines, proxy.target = [], server.http.server_address
+        thread = threading.Thread(target=proxy.serve_forever, kwargs={"poll_interval": 0.01})
+        thread.start()
+        monkeypatch.setenv("https_proxy", f"http://127.0.0.1:{proxy.server_address[1]}")
+        monkeypatch.setenv("SSL_CERT_FILE", str(authority.with_name("cert.pem")))
+        with closing(connect("https://cp.example.com")) as plane:
+            assert plane.submit("gpu", b"e" * 3_000_000, id="a") == "a"
+            assert plane.envelope("a") == b"e" * 3_000_000
+        proxy.shutdown()
+        thread.join()
+    assert proxy.lines == [b"CONNECT cp.example.com:443 HTTP/1.1"]
 
 
 def write_token(home, url, mode=0o600):

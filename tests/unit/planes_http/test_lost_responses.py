@@ -14,12 +14,16 @@ from lakeshore import ClaimLost, PlaneUnavailable, wire
 from lakeshore.planes import protocol
 from lakeshore.planes.contract import ClaimSpec, Ending, Submission
 from lakeshore.planes.http import files
+from lakeshore.planes.limits import Limits, NameLimits
 from lakeshore.planes.protocol import Route
+from lakeshore.planes.schedules import Schedule
 from lakeshore.server import Options
 
 DATA = bytes(range(256)) * 1000
 ROUTES = [each for each in vars(protocol).values() if isinstance(each, Route)]
 ROUTES += [Route(method, protocol.FILE_PATH) for method in ("GET", "PUT")]
+CHECKPOINTS = {protocol.CHECKPOINT, protocol.CHECKPOINT_CHUNK, protocol.RESUME}
+"""Routes with a test of their own."""
 
 
 @pytest.fixture(params=[1, 2], ids=["once", "twice"])
@@ -95,6 +99,25 @@ def test_every_request_takes_effect_once_though_its_response_is_lost(lossy, conn
     assert (len(ended.claims), ended.refused) == (1, {})
     assert plane.queues() == {"gpu": {"queued": 1, "succeeded": 2}}
 
+    plane.submit("later", b"e", id="m", after=["b"])
+    graph = [Submission(envelope=b"e", id="o", after=("n",)), Submission(envelope=b"e", id="n")]
+    assert plane.submit_many("later", graph) == ["o", "n"]
+    assert [need.id for need in plane.needs("o")] == ["n"]
+    assert store.count("later") == 3
+    plane.set_limits("later", Limits(running=2))
+    plane.set_name_limits("later", "f", NameLimits(1))
+    assert plane.limits() == {"later": Limits(running=2, names={"f": NameLimits(1)})}
+    for _ in range(2):
+        assert plane.set_schedule(Schedule(name="s", queue="later", cron="@yearly", envelope=b"e")) > 0
+    assert [schedule.name for schedule in plane.schedules()] == ["s"]
+    assert plane.remove_schedule("s") is True
+    assert store.schedules() == []
+
+    assert plane.tag("m", add=["t"]) == store.get("m")["tags"] == ["t"]
+    assert [row["id"] for row in plane.invocations(tags=["t"])] == ["m"]
+    assert plane.newest({"m": None}, {}, most=2).rows["m"][1]["tags"] == ["t"]
+    assert plane.page_link().startswith(lossy.url)
+
     if shutil.which("git") is not None:
         for command in ("init -q", "add -A", "-c user.name=a -c user.email=a@b commit -q -m one"):
             (tmp_path / "repo").mkdir(exist_ok=True)
@@ -102,9 +125,57 @@ def test_every_request_takes_effect_once_though_its_response_is_lost(lossy, conn
             subprocess.run(["git", *command.split()], cwd=tmp_path / "repo", check=True)
         stamp = plane.push_code(tmp_path / "repo")
         assert plane.get_file(stamp["storageName"], stamp["archiveKey"], io.BytesIO())
-        for route in ROUTES:
+        for route in set(ROUTES) - CHECKPOINTS:
             lost = [path for method, path in lossy.lost if matches(route, method, path)]
             assert len(lost) >= lossy.drops, f"no answer of {route.method} {route.template} was lost"
+
+
+def test_a_checkpoint_has_its_own_frames_though_responses_are_lost(lossy, connect):
+    plane, store = connect(lossy), lossy.plane
+    plane.submit("gpu", b"e", id="a")
+
+    def value(body):
+        return b"".join(wire.value_frames(body))
+
+    def append(claimed, body):
+        return plane.journal_append("a", None, value(body), worker_id="w", fence=claimed.fence)
+
+    def save(claimed, frame, *pieces):
+        claim = {"worker_id": "w", "fence": claimed.fence}
+        if pieces:
+            plane.journal_extend("a.checkpoint", pieces, **claim)
+        plane.checkpoint("a", frame=frame, pieces=len(pieces), **claim)
+
+    def saved():
+        return [frame for _, frame in store.journal_read("a.checkpoint", timeout=0)][:-1]
+
+    first = plane.claim("gpu", "w")
+    append(first, 0)
+    save(first, b"last", b"1", b"2")
+    assert saved() == [b"1", b"2", b"last"]
+    save(first, b"last", b"1", b"2")
+    assert saved() == [b"1", b"2", b"last"]
+    save(first, b"small")
+    assert saved() == [b"small"]
+    append(first, 1)
+    save(first, b"small")
+    seqs = [append(first, body) for body in (2, 3)]
+    plane.nack("a", "w", error="E", retry=False, fence=first.fence)
+    assert plane.requeue("a", resume=True) is True
+
+    second = plane.claim("gpu", "w")
+    assert [append(second, body) for body in (2, 3)] == seqs, "the store cut the journal back"
+    save(second, None)
+    values = [append(second, body) for body in ("x", "y")]
+    assert values[1] == values[0] + 1
+    save(second, b"new", b"1")
+    assert saved() == [b"1", b"new"]
+    append(second, "z")
+    plane.ack("a", "w", fence=second.fence, frame=wire.end_frame(3))
+    frames = [wire.Frame.from_bytes(data) for _, data in plane.journal_read("a")]
+    assert [frame.body for frame in frames if frame.kind is wire.FrameKind.VALUE] == ["x", "y", "z"]
+    for route in CHECKPOINTS:
+        assert any(matches(route, *each) for each in lossy.lost), route
 
 
 def test_a_claim_ends_once_without_a_fence(lossy, connect):

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import itertools
+import threading
+import time
 import uuid
 
 import psycopg
 import pytest
 
 from lakeshore import ClaimLost, Submission
-from lakeshore.planes.contract import ClaimSpec
+from lakeshore.planes.contract import ClaimSpec, Ending
 from lakeshore.planes.postgres import PostgresDispatch
 from lakeshore.planes.postgres.connection import Connection
 
@@ -60,6 +62,56 @@ def test_a_drain_is_one_statement_a_job(dp, ran):
     assert done == [(f"j{n}", b"j%d" % n, 1, 1, "q") for n in range(5)]
     assert names == ["ack_and_claim_ready"] * 5
     assert dp.queues() == {"q": {"succeeded": 5}}
+
+
+def test_the_acks_of_many_jobs_and_the_next_claims_are_one_statement(dp, ran):
+    names, lose = ran
+    submit(dp, *(f"j{n}" for n in range(9)))
+
+    def end(claims, n):
+        del names[:]
+        acks = [(claimed, Ending("ack", result=claimed.envelope)) for claimed in claims]
+        return dp.end_many("w", acks, next=ClaimSpec("q"), n=n)
+
+    held = dp.claim_many("q", "w", 4)
+    dp.release("j3", "w", fence=held.pop().fence)  # it had not begun, and is claimed again with others
+    dp.cancel("j1")
+    claims, refused = end(held, 3)
+    assert names[0] == "ack_and_claim_ready"
+    assert (list(refused), [claimed.id for claimed in claims]) == (["j1"], ["j3", "j4", "j5"])
+    claims, refused = end(claims, 2)  # of different fences
+    assert (refused, [claimed.id for claimed in claims]) == ({}, ["j6", "j7"])
+    lose.add("ack_and_claim_ready")
+    claims, refused = end(claims, 9)
+    assert (refused, [claimed.id for claimed in claims], lose) == ({}, ["j8"], set())
+    assert end(claims, 9) == ([], {})
+    assert names == ["ack_and_claim_ready"]
+    ended = (0, *range(2, 9))
+    assert [dp.result(f"j{n}", timeout=0) for n in ended] == [b"j%d" % n for n in ended]
+    assert dp.queues() == {"q": {"succeeded": 8, "cancelled": 1}}
+
+
+@pytest.mark.parametrize("n", [1, 2])
+def test_a_job_that_comes_while_those_end_that_it_waits_for_starts_at_once(dsn, dp, monkeypatch, n):
+    submit(dp, "a", "b")
+    with PostgresDispatch(dsn, ns=dp._ns) as other:
+        acks = [(claimed, Ending("ack")) for claimed in other.claim_many("q", "w", n)]
+        ending = threading.Thread(
+            target=other.end_many, args=("w", acks), kwargs={"next": ClaimSpec("q"), "n": n}
+        )
+        insert = dp._insert_jobs
+
+        def overtaken(tx, rows):
+            ids = insert(tx, rows)
+            ending.start()
+            while not tx.raw.execute("SELECT 1 FROM pg_locks WHERE NOT granted").fetchall():
+                time.sleep(0.001)
+            return ids
+
+        monkeypatch.setattr(dp, "_insert_jobs", overtaken)
+        dp.submit("q", b"", id="waits", after=["a"], priority=1.0)
+        ending.join()
+    assert dp.claim("q", "w").id == "waits"
 
 
 def test_an_ack_whose_answer_was_lost_returns_the_claim_it_made(dp, ran):

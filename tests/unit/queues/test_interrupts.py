@@ -52,7 +52,7 @@ def test_a_wait_names_the_job_that_goes_on(
     with pytest.raises(Detached) as caught:
         wait(q, job)
     assert time.monotonic() - began < 0.65
-    assert str(caught.value) == f"detached: {job} still runs; lakeshore cancel {job}"
+    assert str(caught.value) == f"detached: {job} goes on; lakeshore cancel {job} ends it"
     assert isinstance(caught.value, KeyboardInterrupt)
     assert q.status(job)["state"] == "queued"  # type: ignore[index]
 
@@ -69,7 +69,7 @@ def test_a_call_names_the_job_that_nobody_has_the_id_of(
 def test_a_map_names_all_whose_results_were_not_taken(q: SyncQueue, in_a_moment: Callable[[], None]) -> None:
     results = udf(double).map(range(3), _queue=q)
     in_a_moment()
-    with pytest.raises(Detached, match="still run; lakeshore cancel") as caught:
+    with pytest.raises(Detached, match="go on; lakeshore cancel") as caught:
         next(results)
     assert all(id in str(caught.value) for id in results.ids)
 
@@ -96,7 +96,7 @@ def test_an_interrupted_event_loop_says_it_as_a_note(q: SyncQueue, in_a_moment: 
     with pytest.raises(KeyboardInterrupt) as caught:
         asyncio.run(main())
     text = "".join(traceback.format_exception(caught.value))
-    assert f"detached: {job} still runs; lakeshore cancel {job}" in text
+    assert f"detached: {job} goes on; lakeshore cancel {job} ends it" in text
 
 
 def test_a_time_limit_stays_one(q: SyncQueue) -> None:

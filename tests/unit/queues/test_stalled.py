@@ -40,7 +40,7 @@ def test_a_timeout_says_that_nobody_takes_the_job(q, tmp_path):
     if "dispatch" in str(q.plane):
         assert f"lakeshore worker start --queue 'g p u' --plane {tmp_path}" in message
     else:
-        assert message.endswith("Start one: q.worker()")
+        assert message.endswith("Run: q.worker()")
     with pytest.raises(WaitTimeout, match=NOBODY):
         asyncio.run(Queue("g p u", dispatch=q.plane).result(inv, timeout=0.03))
 
@@ -51,18 +51,29 @@ def test_a_timeout_names_a_worker_that_is_silent(q, monkeypatch):
     with pytest.raises(WaitTimeout, match=r"worker w-1 is silent: .* ago. Another worker will run it again"):
         q.result(inv, timeout=0.03)
     monkeypatch.setattr(health, "PRESENT_SECONDS", -1)
-    with pytest.raises(WaitTimeout, match=r"its lease expired .* ago, and no worker has asked"):
+    with pytest.raises(WaitTimeout, match=r"its lease expired .* ago, and there is no other"):
         q.result(inv, timeout=0.03)
 
 
 def test_a_delayed_job_and_one_of_a_busy_queue_do_not_blame_the_workers(q):
     inv = q.submit(thunk(int, "7"), delay=60)
-    with pytest.raises(WaitTimeout, match="is queued, due in"):
+    with pytest.raises(WaitTimeout, match="it is due in"):
         q.result(inv, timeout=0.03)
     q.submit(1)
     assert q.claim() is not None
     with pytest.raises(WaitTimeout, match="goes on"):
         q.result(q.submit(2), timeout=0.03)
+
+
+def test_a_wait_for_a_paused_queue_says_so_also_through_other_jobs(q):
+    first = q.submit(thunk(int, "7"))
+    second = q.submit(thunk(int, "8"), after=first)
+    q.pause()
+    for id in (first, second):
+        with pytest.raises(WaitTimeout, match="queue 'g p u' is paused. Run: .*resume"):
+            q.result(id, timeout=0.03)
+    with pytest.raises(WaitTimeout, match=f"it waits for {first}"):
+        q.result(second, timeout=0.03)
 
 
 def test_who_only_looks_is_told_no_more(q, monkeypatch):
@@ -146,8 +157,22 @@ def test_a_worker_whose_process_died_is_not_waited_for(tmp_path):
     code = "import sys; from lakeshore import *; from lakeshore.planes.workers import traceable_id as id; "
     code += "Dispatch(sys.argv[1]).claim('g p u', id())"
     subprocess.run([sys.executable, "-c", code, str(plane.path)], check=True)
-    with pytest.raises(WaitTimeout, match=f"its worker .* is gone, and {NOBODY}"):
+    with pytest.raises(WaitTimeout, match="its worker .* is gone, and there is no other"):
         q.result(inv, timeout=0.03)
     assert run_worker(q, once=True) == 1
     assert (q.result(inv), q.status(inv)["losses"]) == (7, 1)
     plane.close()
+
+
+def test_a_wait_at_the_end_of_a_long_chain_names_its_first_job(q, monkeypatch):
+    calls = [thunk(int)]
+    for _ in range(1100):
+        calls.append(thunk(int).after(calls[-1]))
+    jobs = q.submit_many(calls)
+    monkeypatch.setattr(stream, "_LOOK_SECONDS", 600.0)
+    with pytest.raises(WaitTimeout, match=f"{jobs[-2]}.*{jobs[0]}.*{NOBODY}") as caught:
+        q.result(jobs[-1], timeout=0.03)
+    assert len(str(caught.value)) < 1000
+    monkeypatch.setattr(stream, "_LOOK_SECONDS", -1.0)
+    with pytest.raises(WaitTimeout, match="goes on"):
+        q.result(jobs[-1], timeout=0.03)

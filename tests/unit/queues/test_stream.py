@@ -117,8 +117,9 @@ def test_a_failure_comes_after_the_values(q):
     with pytest.raises(InvocationFailed, match="ValueError: broke"):
         got.extend(iter(stream.__next__, object()))
     for since in (-1, 0, 1, 2, 3):
-        with pytest.raises(InvocationFailed):
+        with pytest.raises(InvocationFailed) as failed:
             list(q.stream(job.id, since=since))
+        assert failed.value.__context__ is None  # which a traceback would show first
     assert list(stream) == []
 
 

@@ -39,6 +39,18 @@ def test_a_plain_payload_goes_round(q):
     assert q.status(inv)["state"] == "succeeded"
 
 
+def test_the_value_of_a_function_that_returned_nothing_is_a_slip(q):
+    with pytest.warns(UserWarning, match=r"got None and no call.*thunk\(f, x\)") as warned:
+        q.submit(print())
+    assert warned[0].filename == __file__
+
+
+def test_several_calls_are_for_submit_many(q):
+    with pytest.raises(PackError, match="submit_many"):
+        q.submit([thunk(abs, -1), thunk(abs, -2)])
+
+
+@pytest.mark.filterwarnings("ignore:submit. got None")
 def test_falsy_payloads_and_results_are_values(q):
     for value in (None, 0, "", [], False, {}):
         inv = q.submit(value)
@@ -277,3 +289,21 @@ def test_a_call_that_was_made_here_says_how_it_is_submitted(q):
 
 def _answer(value):
     return asyncio.run(value) if inspect.iscoroutine(value) else value
+
+
+@pytest.mark.parametrize(
+    ("make", "hint"),
+    [
+        (lambda job, row: [job, job], "Call it for each id"),
+        (lambda job, row: row, "Give the row's item 'id'"),
+        (lambda job, row: thunk(pow, 2, 3), "once it is submitted"),
+        (lambda job, row: 7, "wants a str, got int$"),
+    ],
+)
+def test_what_is_no_id_is_refused_with_the_fix(make, hint):
+    with Dispatch(":memory:") as plane:
+        q = SyncQueue("s", dispatch=plane)
+        job = q.submit(1)
+        with pytest.raises(ValueError, match=hint) as refused:
+            q.result(make(job, q.status(job)))
+        assert len(str(refused.value)) < 250

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from lakeshore import Dispatch, DispatchError
+from lakeshore import Dispatch, DispatchError, PlaneUnavailable
 from lakeshore.planes.contract import Submission
 from lakeshore.server.commits import GroupCommit
 from lakeshore.server.namespaces import NamespaceStore
@@ -68,3 +68,35 @@ def test_a_write_that_breaks_the_transaction_fails_alone(store):
     *good, bad = asyncio.run(run())
     assert good == ["a", "b", "c"] and store.count("gpu") == 3
     assert type(bad) is OverflowError
+
+
+@pytest.mark.parametrize("begins", [True, False])
+def test_an_unavailable_store_fails_those_that_wait_and_no_later_write(store, begins):
+    """Whether the store is found away in a commit, or before the thread begins."""
+    write, away = store._write, [True]
+
+    def unavailable(work, **options):
+        if away.pop():
+            raise PlaneUnavailable("away")
+        return write(work, **options)
+
+    async def thread(function, *args):
+        if not begins and away[0]:
+            unavailable(None)
+        return await in_thread(function, *args)
+
+    async def run():
+        group = GroupCommit(store, thread)
+        plane = NamespaceStore(store, "default")
+        works = [plane.submitting("gpu", Submission(envelope=b"e", id=id), None) for id in "abc"]
+        lost = await asyncio.gather(*map(group.run, works[:2]), return_exceptions=True)
+        away.append(False)
+        return lost, await group.run(works[2])
+
+    store._write = unavailable
+    try:
+        lost, id = asyncio.run(asyncio.wait_for(run(), 10))
+    finally:
+        store._write = write
+    assert [type(outcome) for outcome in lost] == [PlaneUnavailable] * 2
+    assert id == "c" and store.count("gpu") == 1

@@ -57,6 +57,13 @@ def test_an_idle_connection_is_kept_for_the_time_of_the_option(serve):
         assert 0.5 < time.monotonic() - began < 5
 
 
+def test_a_short_answer_arrives_in_one_packet(serve):
+    with serve().connect() as connection:
+        for _ in range(20):
+            connection.sendall(REQUEST)
+            assert connection.recv(4096).endswith(b'{"ok": true}')
+
+
 def test_a_connection_at_work_is_kept(serve):
     served = serve(connections=3)
     poll = b"\x83\xa9worker_id\xa1w\xa5queue\xa3gpu\xa9timeout_s\x14"

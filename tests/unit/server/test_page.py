@@ -10,6 +10,7 @@ import pytest
 from unit.server.conftest import Served
 
 from lakeshore import SyncQueue, run_worker, thunk
+from lakeshore.text import iso_timestamp
 
 EVIL = "<script>x</script>\u202e"
 
@@ -63,15 +64,72 @@ def test_another_namespace_is_not_there(serve: Callable[..., Served]) -> None:
 
 def test_every_text_of_a_job_stays_a_text(served: Served) -> None:
     queue = SyncQueue("<b>q</b>", dispatch=served.plane)
-    id = queue.submit(thunk(fail, EVIL).with_options(retries=0, name=EVIL), key="<i>k</i>")
+    id = queue.submit(thunk(fail, EVIL).with_options(retries=0, name=EVIL), key="<i>k</i>", tags="<i>t</i>")
     run_worker(queue, once=True, allow_pickled=True)
-    for query in ("", "jobs=1", f"job={id}", "jobs=1&queue=%3Cb%3Eq%3C%2Fb%3E"):
+    for query in ("", "jobs=1", f"job={id}", "jobs=1&queue=%3Cb%3Eq%3C%2Fb%3E", "tag=%3Ci%3Et%3C%2Fi%3E"):
         text = view(served, query).text
         assert "<script" not in text
         assert "<b>q" not in text
-        assert "<i>k" not in text
+        assert "<i>" not in text
         assert "\u202e" not in text
     assert "ValueError: &lt;script&gt;" in view(served, f"job={id}").text
+
+
+def test_a_queued_job_says_why_it_does_not_run(served: Served) -> None:
+    queue = SyncQueue("gpu", dispatch=served.plane)
+    first = queue.submit(thunk(pow, 2, 3).with_options(name=EVIL))
+    second = queue.submit({}, after_any=first)
+    assert "Run: <code>lakeshore worker start --queue gpu</code>" in view(served, f"job={first}").text
+    text = view(served, f"job={second}").text
+    assert "It waits for other jobs" in text
+    assert f"job={first}" in text
+    assert "any ending" in text
+    assert "<script" not in text
+    queue.pause()
+    assert "Queue &#39;gpu&#39; is paused" in view(served, f"job={first}").text
+    third = queue.submit({}, after=first)
+    served.plane.cancel(first)
+    text = view(served, f"job={third}").text
+    assert "Why it does not run" not in text
+    assert "Waited for" in text
+    assert f"/invocations/{first}/requeue" in text  # takes the third along
+
+
+def test_the_overview_shows_limits_and_schedules(served: Served) -> None:
+    text = view(served).text
+    assert "Schedules" not in text
+    SyncQueue("new", dispatch=served.plane).pause()
+    queue = SyncQueue("gpu", dispatch=served.plane)
+    queue.limit(running=2, per_minute=30)
+    next_at = queue.schedule(thunk(pow, 2, 3), "0 3 * * *", tz="Asia/Tokyo", name=EVIL).next_at
+    text = view(served).text
+    assert "paused" in text
+    assert "2 jobs at a time, 30 a minute" in text
+    assert "Asia/Tokyo" in text
+    assert iso_timestamp(next_at) in text
+    assert "<script" not in text
+    id = queue.run_schedule(EVIL)
+    queue.pause_schedule(EVIL)
+    text = view(served).text
+    assert iso_timestamp(next_at) not in text
+    assert id in text
+
+
+def test_the_buttons_need_a_producer_s_token(serve: Callable[..., Served]) -> None:
+    served = serve(memory=True, auth=True)
+    queue = SyncQueue("gpu", dispatch=served.plane)
+    queue.schedule(thunk(pow, 2, 3), "@daily", name="nightly")
+
+    def status(path: str, role: str) -> int:
+        return served.ask("POST", f"/page/default/{path}", token=served.token(role), body={}).status_code
+
+    for path in ("queue?name=gpu&do=pause", "schedule?name=nightly&do=remove"):
+        assert status(path, "worker") == 403
+        assert status(path.replace("do=", "do=un"), "producer") == 400
+    assert (queue.limits().paused, len(queue.schedules())) == (False, 1)
+    for path in ("queue?name=gpu&do=pause", "schedule?name=nightly&do=remove"):
+        assert status(path, "producer") == 200
+    assert (queue.limits().paused, queue.schedules()) == (True, [])
 
 
 def test_jobs_of_one_function_differ_by_their_arguments(served: Served) -> None:
@@ -100,6 +158,35 @@ def test_jobs_are_found_by_id_beginning_key_queue_and_state(served: Served, stat
     assert found("queue=cpu") == set(ids[1:])
     assert found(f"state={state}") == ({ids[0]} if state == "cancelled" else set(ids))
     assert found(f"find=a/b&state={state}") == ({ids[0]} if state == "cancelled" else set(ids[:2]))
+
+
+def test_jobs_are_found_by_name_tag_argument_and_time_together(served: Served) -> None:
+    queue = SyncQueue("gpu", dispatch=served.plane)
+    ids = [queue.submit(thunk(pow, 2, exp=n), tags=["even"] if n % 2 == 0 else []) for n in range(4)]
+
+    def found(query: str) -> list[int]:
+        text = view(served, query).text
+        assert "problem" not in text
+        return [n for n, id in enumerate(ids) if f"<code>{id}</code>" in text]
+
+    assert found("find=pow&tag=even") == [0, 2]
+    assert found("arg=exp%3D2") == [2]
+    assert found("arg=exp%3D2.0") == []
+    assert found("tag=even&arg=exp%3D1") == []
+    assert found(f"find={ids[2]}&tag=even&arg=exp%3D2&since=1d") == [2]
+    assert found(f"find={ids[2]}&arg=exp%3D1") == []
+    assert found("find=pow&since=2030-01-01") == []
+    assert '<option value="5h" selected>' in view(served, "since=5h").text
+
+
+@pytest.mark.parametrize(
+    ("query", "message"),
+    [("arg=x", "wants NAME=VALUE"), ("tag=a,b", "without a comma"), ("since=soon", "no time")],
+)
+def test_a_slip_in_a_search_keeps_the_form(served: Served, query: str, message: str) -> None:
+    text = view(served, query).text
+    assert message in text
+    assert 'id="find"' in text
 
 
 def test_more_jobs_than_a_page_holds_go_on(served: Served) -> None:

@@ -9,8 +9,19 @@ import time
 import httpx
 import pytest
 
-from lakeshore import ClaimLost, HttpDispatch, PlaneUnavailable
+from lakeshore import (
+    ClaimLost,
+    DispatchError,
+    HttpDispatch,
+    PlaneUnavailable,
+    SyncQueue,
+    run,
+    run_worker,
+    thunk,
+)
 from lakeshore.planes import protocol
+from lakeshore.planes.contract import CHECKPOINT_SUFFIX
+from lakeshore.worker.checkpoints import stored
 
 NS = "/v1/namespaces/default"
 # method, path, body, roles that may
@@ -67,6 +78,7 @@ def test_another_namespace_is_nothing(shared_guarded, method, path, body, roles)
     mine = shared_guarded.token("producer", ns="mine")
     answer = shared_guarded.ask(method, path, body, token=mine)
     assert (answer.status_code, answer.reply["error"]["code"]) == (404, "not_found")
+    assert "'mine'" in answer.reply["error"]["message"]
     there = shared_guarded.get("/v1/namespaces/no-such/queues", token=mine)
     assert there.reply == shared_guarded.get("/v1/namespaces/default/queues", token=mine).reply
 
@@ -127,6 +139,21 @@ def test_a_worker_keeps_its_claims_when_its_token_file_is_replaced(guarded, tmp_
                 theirs.journal_append("a", None, b"f", **claim)
         mine.ack("a", **claim, result=b"r")
     assert guarded.plane.result("a", timeout=0) == b"r"
+
+
+def test_a_worker_deletes_the_checkpoints_of_a_job_that_succeeded_and_no_other_journal(guarded):
+    def body():
+        run.checkpoint(b"a model")
+
+    job = SyncQueue("gpu", dispatch=guarded.plane).submit(thunk(body))
+    with contextlib.closing(HttpDispatch(guarded.url, token=guarded.token("worker"))) as plane:
+        with pytest.raises(DispatchError, match="a job that has succeeded"):
+            plane.journal_trim(job + CHECKPOINT_SUFFIX)
+        run_worker(SyncQueue("gpu", dispatch=plane), once=True, allow_pickled=True)
+        assert guarded.plane.get(job)["state"] == "succeeded"
+        assert list(stored(guarded.plane, job)) == []
+        with pytest.raises(DispatchError, match="a job that has succeeded"):
+            plane.journal_trim(job)
 
 
 def test_a_producer_may_post_to_topics_and_not_to_jobs(guarded):
@@ -284,6 +311,12 @@ def test_its_own_names_are_answered(serve, host):
     served = serve(hosts=("cp.example",))
     assert served.get("/healthz", host=host).status_code == 200
     assert served.get("/healthz", host=host, origin=f"http://{host}").status_code == 200
+
+
+@pytest.mark.parametrize("auth", [True, False])
+def test_any_name_is_answered_only_where_tokens_are_needed(serve, auth):
+    served = serve(hosts=("*",), auth=auth)
+    assert served.get("/healthz", host="hub.example").status_code == (200 if auth else 400)
 
 
 def test_names_in_paths_cannot_climb(served):

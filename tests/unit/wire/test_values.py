@@ -259,7 +259,7 @@ def test_a_value_over_the_limit_is_refused():
 
 
 def test_an_unknown_code_stays_an_exttype():
-    for code in (0, 4, 28, 30, 63, 64, 127):
+    for code in (0, 4, 29, 30, 63, 64, 127):
         assert unpack(msgpack.packb([msgpack.ExtType(code, b"xyz")])) == [msgpack.ExtType(code, b"xyz")]
 
 

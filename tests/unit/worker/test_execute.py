@@ -25,7 +25,7 @@ def altered(plane, q, change, job=lambda: 1):
     [
         (b"\xc1\xc1garbage", "neither an envelope nor a payload"),
         (b"", "neither an envelope nor a payload"),
-        (wire.pack({"x": 1}), "thunk(f, payload)"),
+        (wire.pack({"x": 1}), "Submit `thunk(f, x)`"),
         (wire.pack([1, 2]), "q.claim()"),
         (wire.pack(None), "q.claim()"),
     ],

@@ -13,7 +13,7 @@ import time
 import pytest
 from waiting import wait_until, within
 
-from lakeshore import Dispatch, SyncQueue, WorkerThread, run, run_worker, thunk
+from lakeshore import WorkerThread, run, run_worker, thunk
 from lakeshore.worker.loop import Event
 
 
@@ -153,13 +153,21 @@ def test_an_idle_worker_claims_a_new_job_at_once(q):
 
 @pytest.mark.slow
 def test_an_idle_worker_uses_almost_no_cpu(tmp_path):
-    plane = Dispatch(str(tmp_path / "d.sqlite"))
-    with WorkerThread(SyncQueue("gpu", dispatch=plane)):
-        time.sleep(0.3)
-        before = time.process_time()
-        time.sleep(2.0)
-        assert time.process_time() - before < 0.02
-    plane.close()
+    """In a process of its own: here the threads of other tests would count, too."""
+    program = """
+        import sys, time
+        from lakeshore import Dispatch, SyncQueue, WorkerThread, thunk
+
+        q = SyncQueue("gpu", dispatch=Dispatch(sys.argv[1]))
+        with WorkerThread(q):
+            q.call(thunk(abs, 1))
+            time.sleep(0.3)
+            before = time.process_time()
+            time.sleep(2.0)
+            print(time.process_time() - before)
+    """
+    command = [sys.executable, "-c", textwrap.dedent(program), str(tmp_path / "d.sqlite")]
+    assert float(subprocess.check_output(command, timeout=60)) < 0.02
 
 
 def test_the_job_of_a_body_that_catches_its_stop_is_released(q, plane, tmp_path, isolation):

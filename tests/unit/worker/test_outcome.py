@@ -1,12 +1,13 @@
 """How a job ends: retries, their delays, and what the log says of earlier attempts."""
 
+import math
 import sys
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from lakeshore import run, thunk, wire
+from lakeshore import InvocationFailed, run, thunk, wire
 from lakeshore.planes.contract import Claimed
 from lakeshore.worker.outcome import (
     DELAY_CAP,
@@ -35,6 +36,15 @@ def test_two_retries_make_three_attempts(plane, q, drain, tmp_path):
     assert drain(retries=2) == 6
     assert q.result(inv) == "third"
     assert plane.get(inv)["attempt"] == plane.get(dead)["attempt"] == 3
+
+
+def test_a_function_that_may_not_be_imported_fails_at_once(plane, q, drain, monkeypatch):
+    monkeypatch.setattr(type(plane), "trusted", False)
+    inv = q.submit(thunk(math.hypot, 3, 4))
+    assert drain(retries=2) == 1
+    with pytest.raises(InvocationFailed) as caught:
+        q.result(inv)
+    assert str(caught.value).count("is of the standard library") == 1, "a traceback would only repeat it"
 
 
 def noted(q, inv):

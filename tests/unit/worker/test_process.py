@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import ctypes
 import os
+import subprocess
 import sys
 import time
 
@@ -264,3 +266,26 @@ def test_a_job_that_was_sent_to_be_followed_is_not_taken_back(monkeypatch):
         job = q.submit(thunk(pow, 2, 3).with_options(timeout=10, retries=0))
         run_worker(q, once=True, isolation="process")
         assert q.result(job) == 8
+
+
+@pytest.mark.skipif(not hasattr(ctypes.CDLL(None), "mallopt"), reason="only glibc returns it so soon")
+def test_a_worker_reuses_the_memory_of_large_values():
+    """Each page that the system gives anew is a fault: 256 of them for 1 MiB."""
+    code = """
+import resource
+from lakeshore.worker import os_process
+
+def faults():
+    before = resource.getrusage(resource.RUSAGE_SELF).ru_minflt
+    for _ in range(50):
+        values = [bytearray(1 << 20) for _ in range(4)]
+        del values
+        bytearray(24 << 20)
+    return resource.getrusage(resource.RUSAGE_SELF).ru_minflt - before
+
+os_process.reuse_memory()
+faults()
+print(faults())
+"""
+    ran = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
+    assert int(ran.stdout) < 5000

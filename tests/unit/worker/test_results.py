@@ -5,6 +5,7 @@ import threading
 from collections import namedtuple
 from dataclasses import dataclass
 
+import msgpack
 import pytest
 
 from lakeshore import InvocationFailed, UnpackError, run, run_worker, thunk, wire
@@ -144,6 +145,13 @@ def test_a_result_that_cannot_be_loaded_here_says_what_it_is():
     handle = wire.Pickled("missing.Model", "Model()", b"cmissing\nModel\n.")
     with pytest.raises(UnpackError, match="cannot load a missing.Model here .*No module named 'missing'"):
         handle.load()
+
+
+@pytest.mark.parametrize("numbers", [3, b"", wire.pack([1]), wire.pack({"a": "b"})])
+def test_damaged_numbers_of_a_pickle_are_refused(numbers):
+    body = wire.pack(["m.Model", "Model()", numbers, b"pickle"])
+    with pytest.raises(UnpackError):
+        wire.unpack(msgpack.packb(msgpack.ExtType(26, body)))
 
 
 def test_a_result_over_the_limit_is_not_run_again(q, drain, monkeypatch):

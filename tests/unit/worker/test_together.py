@@ -40,6 +40,23 @@ def test_short_jobs_end_and_are_claimed_together(q, plane, claims):
     assert {plane.get(job)["attempt"] for job in jobs} == {1}
 
 
+def test_endings_that_have_waited_go_with_the_next_claim(q, monkeypatch, isolation):
+    """While jobs wait too: a commit for endings alone takes as long."""
+    alone, end_many = [], Dispatch.end_many
+
+    def noted(self, worker_id, endings, *, next=None, n=1):
+        if next is None and threading.current_thread() is threading.main_thread():
+            alone.append(len(endings))
+        return end_many(self, worker_id, endings, next=next, n=n)
+
+    monkeypatch.setattr(Dispatch, "end_many", noted)
+    jobs = [q.submit(thunk(lambda n: time.sleep(0.0005 if n > 64 else 0) or n, n)) for n in range(300)]
+    ended = []
+    run_worker(q, stop=lambda: len(ended) >= 600, on_event=ended.append, isolation=isolation)
+    assert [q.result(job) for job in jobs] == list(range(300))
+    assert len(alone) <= 1
+
+
 def test_a_long_job_holds_up_no_other(q, plane, registered):
     """While it runs, the results before it can be read, and those behind it are queued at their old place."""
     begun, go_on = threading.Event(), threading.Event()

@@ -8,7 +8,7 @@ const needsToken = document.documentElement.dataset.auth === "yes";
 const main = document.getElementById("content"), statusText = document.getElementById("status");
 const form = document.getElementById("enter"), field = document.getElementById("token");
 const pause = document.getElementById("pause"), leave = document.getElementById("leave");
-let token = sessionStorage.getItem(KEY), tag = null, paused = false, timer = null, requests = 0;
+let token = sessionStorage.getItem(KEY), tag = null, paused = false, timer = null, requests = 0, every = EVERY;
 
 // -- requests ----------------------------------------------------------------------------------------------
 
@@ -22,11 +22,12 @@ function announce(text) { if (statusText.textContent !== text) statusText.textCo
 
 async function show(fresh = false) {
   clearTimeout(timer);
+  const began = performance.now();
   const request = ++requests;
   if (needsToken && !token) { askToken(""); return; }
   try {
     const known = !fresh && tag ? { "If-None-Match": tag } : {};
-    const answer = await fetch("/page/view" + location.search, { headers: headers(known), cache: "no-store" });
+    const answer = await fetch("page/view" + location.search, { headers: headers(known), cache: "no-store" });
     if (request !== requests) return;
     if (answer.status === 401) { forget(); askToken(await problem(answer)); return; }
     if (answer.ok) {
@@ -34,27 +35,31 @@ async function show(fresh = false) {
       if (request !== requests) return;
       tag = answer.headers.get("ETag");
       update(html);
+      askNewest();
       if (statusText.dataset.away) { delete statusText.dataset.away; announce(""); }
     } else if (answer.status !== 304) {
       tag = null;
       stop();
-      const message = document.createElement("p");
-      message.className = "problem"; message.setAttribute("role", "alert"); message.textContent = await problem(answer);
-      main.replaceChildren(message);
-    } else if (statusText.dataset.away) { delete statusText.dataset.away; announce(""); }
+      const message = element("p", await problem(answer), { class: "problem", role: "alert" });
+      main.replaceChildren(element("h1", "This cannot be shown"), message);
+    } else {
+      if (main.querySelector("#jobs .running")) askNewest();
+      if (statusText.dataset.away) { delete statusText.dataset.away; announce(""); }
+    }
   } catch {
     if (request !== requests) return;
     statusText.dataset.away = "yes"; announce("The control plane does not answer. Trying again.");
   }
   form.hidden = true; pause.hidden = false; leave.hidden = !needsToken;
-  if (!paused) timer = setTimeout(tick, EVERY);
+  every = Math.max(EVERY, 10 * (performance.now() - began));   // a search of very many jobs is repeated less often
+  if (!paused) timer = setTimeout(tick, every);
 }
 
 function tick() {
   const chosen = getSelection();
   const busy = document.hidden || (chosen && !chosen.isCollapsed && main.contains(chosen.anchorNode))
     || (main.contains(document.activeElement) && ["INPUT", "SELECT"].includes(document.activeElement.tagName));
-  if (busy) timer = setTimeout(tick, EVERY); else show();
+  if (busy) timer = setTimeout(tick, every); else show();
 }
 
 // Replaces the content, but for the live part; the focus stays.
@@ -72,11 +77,12 @@ function update(html) {
     main.replaceChildren(next.content);
   }
   ages();
+  showNewest();
   const job = main.querySelector("article[data-job]");
   document.title = job ? `${job.querySelector("h1").textContent.trim().replace(/\s+/g, " ")} · lakeshore` : "lakeshore";
   if (job && !keep) follow(main.querySelector("#live"), job.dataset.ns, job.dataset.job);
   if (job && job.dataset.ended === "yes") result(main.querySelector("#live"), job.dataset.ns, job.dataset.job);
-  if (focus) document.getElementById(focus)?.focus({ preventScroll: true });
+  if (focus) (document.getElementById(focus) ?? main).focus({ preventScroll: true });
 }
 
 function ages() {
@@ -85,7 +91,7 @@ function ages() {
     const seconds = (now - Date.parse(each.dateTime)) / 1000, far = Math.abs(seconds);
     const text = far < 60 ? `${Math.round(far)} s` : far < 3600 ? `${Math.floor(far / 60)} min`
       : far < 86400 ? `${Math.floor(far / 3600)} h` : `${Math.floor(far / 86400)} d`;
-    each.textContent = seconds >= -1 ? `${text} ago` : `in ${text}`;
+    each.textContent = each.className === "span" ? text : seconds >= -1 ? `${text} ago` : `in ${text}`;
   }
 }
 setInterval(ages, 1000);
@@ -96,6 +102,17 @@ function askToken(why) {
   stop(); main.replaceChildren(); announce(why);
   form.hidden = false; pause.hidden = leave.hidden = true;
   field.value = ""; field.focus();
+}
+// A link may hold a code that stands for a token, once. It leaves the address before anything else is done.
+async function enter() {
+  const code = location.hash.match(/^#enter=([\w-]+)$/);
+  if (!code || !needsToken) return;
+  history.replaceState(null, "", location.pathname + location.search);
+  try {
+    const answer = await fetch("page/enter", { headers: { Authorization: `Bearer ${code[1]}` }, cache: "no-store" });
+    if (answer.ok) sessionStorage.setItem(KEY, token = (await answer.json()).token);
+    else if (!token) askToken(await problem(answer));
+  } catch { /* `show` tells that the server does not answer */ }
 }
 function forget() { token = null; tag = null; sessionStorage.removeItem(KEY); }
 form.addEventListener("submit", (event) => {
@@ -111,45 +128,77 @@ leave.addEventListener("click", () => { forget(); askToken("The token is forgott
 function visit(address) { history.pushState(null, "", address); tag = null; announce(""); scrollTo(0, 0); show(true).then(() => main.focus({ preventScroll: true })); }
 
 document.addEventListener("click", (event) => {
-  const link = event.target.closest("a[href^='/']");
+  const link = event.target.closest("a[href^='?'], a.brand");
   if (link && !link.classList.contains("skip") && !event.ctrlKey && !event.metaKey && !event.shiftKey && event.button === 0) {
     event.preventDefault(); visit(link.getAttribute("href"));
   }
-  const button = event.target.closest("button[data-do]");
-  if (button) act(button);
+  const button = event.target.closest("button[data-path]");
+  if (button) act(button, button.dataset.path, button.dataset.done);
 });
 main.addEventListener("submit", (event) => {
   event.preventDefault();
-  const query = new URLSearchParams(new FormData(event.target));
+  const { path, done } = event.target.dataset, query = new URLSearchParams(new FormData(event.target));
   for (const [name, text] of [...query]) if (!text) query.delete(name);
-  visit("/?" + query);
+  if (path) act(event.submitter, `${path}&${query}`, done); else visit("?" + query);
 });
 main.addEventListener("change", (event) => {
-  if (event.target.id === "ns") visit("/?" + new URLSearchParams({ ns: event.target.value }));
+  if (event.target.id === "ns") visit("?" + new URLSearchParams({ ns: event.target.value }));
 });
 addEventListener("popstate", () => { tag = null; show(true); });
 document.addEventListener("visibilitychange", () => { if (!document.hidden && !paused && timer) { clearTimeout(timer); show(); } });
 pause.addEventListener("click", () => {
   paused = !paused;
-  pause.textContent = paused ? "Go on" : "Pause"; pause.setAttribute("aria-pressed", String(paused));
+  pause.textContent = paused ? "Go on" : "Pause updates"; pause.setAttribute("aria-pressed", String(paused));
   if (paused) clearTimeout(timer); else show();
 });
 
-async function act(button) {
-  if (button.dataset.ask && !confirm(button.dataset.ask)) return;
-  const job = main.querySelector("article[data-job]").dataset;
-  button.disabled = true;
+async function act(button, path, success) {
+  if (button.ariaDisabled || (button.dataset.ask && !confirm(button.dataset.ask))) return;
+  button.ariaDisabled = "true";                            // `disabled` would take the focus away
   try {
-    const path = `/v1/namespaces/${encodeURIComponent(job.ns)}/invocations/${encodeURIComponent(job.job)}/${button.dataset.do}`;
     const answer = await fetch(path, { method: "POST", headers: headers({ "Content-Type": "application/x-msgpack" }), body: new Uint8Array([0x80]) });
     if (!answer.ok) announce(await problem(answer));
     else {
       const done = decode(new Uint8Array(await answer.arrayBuffer())).get("ok");
-      announce(done ? (button.dataset.do === "cancel" ? "Cancelled." : "Queued again.") : "It had changed meanwhile.");
+      announce(done ? success : "It had changed meanwhile.");
     }
   } catch { announce("The control plane does not answer."); }
   tag = null;
   show(true);
+}
+
+// -- the newest value of each job in a table -----------------------------------------------------------------
+
+const newest = new Map();                                  // by journal, as text
+
+function showNewest() {
+  for (const cell of main.querySelectorAll("td.news:not(.error)")) {
+    const { job, state } = cell.dataset, progress = state === "running" && newest.get(`${job}.progress`);
+    const text = [progress, newest.get(job)].filter(Boolean).join(" · ");
+    if (cell.textContent !== text) cell.textContent = text;
+  }
+}
+
+async function askNewest() {
+  const { question, ns } = main.querySelector("#jobs")?.dataset ?? {};
+  if (!question) return;
+  try {
+    const body = Uint8Array.from(atob(question), (char) => char.charCodeAt(0));
+    const answer = await fetch(`v1/namespaces/${encodeURIComponent(ns)}/journals/newest`, { method: "POST", headers: headers({ "Content-Type": "application/x-msgpack", Accept: "application/x-msgpack" }), body });
+    if (!answer.ok) return;
+    for (const [journal, frames] of decode(new Uint8Array(await answer.arrayBuffer())).get("journals")) {
+      const value = frames.map(([, frame]) => decode(frame.slice())).findLast(([kind]) => kind === 0)?.[2];
+      if (value === undefined) continue;
+      const progress = journal.endsWith(".progress") && value instanceof Map;
+      newest.set(journal, progress ? steps(value) : describe(value, 100).replace(/^\{(.*)\}$/, "$1"));
+    }
+    showNewest();
+  } catch { /* the next refresh asks again */ }
+}
+
+function steps(progress) {
+  const done = Number(progress.get("done")), total = Number(progress.get("total"));
+  return total > 0 ? `${describe(done)} of ${describe(total)}` : describe(done);
 }
 
 // -- one job's streams -------------------------------------------------------------------------------------
@@ -277,12 +326,14 @@ function showDisplay(parent, display) {
   while (parent.childElementCount > PICTURES) parent.firstChild.remove();
 }
 
-// Passes on every frame of a journal once; after a broken connection it resumes from its cursor.
+// Passes on every frame of a journal once; after a broken connection it resumes from its cursor. Behind a path, as of
+// Jupyter's proxy, an answer may be held back until it ends: so it asks again and again for what there is.
 async function stream(ns, journal, signal, onFrame) {
+  const polls = location.pathname !== "/", longest = polls ? 2000 : 10000;
   let since = -1, pauseMs = 200;
   while (!signal.aborted) {
     try {
-      const path = `/v1/namespaces/${encodeURIComponent(ns)}/producer/invocations/${encodeURIComponent(journal)}/result/stream?since=${since}`;
+      const path = `v1/namespaces/${encodeURIComponent(ns)}/producer/invocations/${encodeURIComponent(journal)}/result/stream?since=${since}${polls ? "&wait=0" : ""}`;
       const answer = await fetch(path, { headers: headers({ Accept: "application/x-lakeshore-rows" }), signal, cache: "no-store" });
       if ([401, 403, 404].includes(answer.status)) return;
       if (answer.ok) {
@@ -315,9 +366,9 @@ async function stream(ns, journal, signal, onFrame) {
         if (finished || ended()) return;
       }
     } catch { if (signal.aborted) return; }
-    if (ended() && pauseMs > 2000) return;
+    if (ended() && pauseMs >= 2000) return;
     await new Promise((resolve) => setTimeout(resolve, pauseMs));
-    pauseMs = Math.min(pauseMs * 2, 10000);
+    pauseMs = Math.min(pauseMs * 2, longest);
   }
 }
 
@@ -328,7 +379,7 @@ async function result(live, ns, id) {
   if (!live || live.dataset.result) return;
   live.dataset.result = "requested";
   try {
-    const answer = await fetch(`/v1/namespaces/${encodeURIComponent(ns)}/invocations/${encodeURIComponent(id)}`, { headers: headers({ Accept: "application/x-msgpack" }) });
+    const answer = await fetch(`v1/namespaces/${encodeURIComponent(ns)}/invocations/${encodeURIComponent(id)}`, { headers: headers({ Accept: "application/x-msgpack" }) });
     if (!answer.ok) return;
     const row = decode(new Uint8Array(await answer.arrayBuffer())), packed = row.get("result");
     if (row.get("state") !== "succeeded" || !(packed instanceof Uint8Array)) return;
@@ -339,4 +390,5 @@ async function result(live, ns, id) {
 }
 
 ages();
-show(true);
+await enter();
+if (form.hidden) show(true);

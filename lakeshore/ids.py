@@ -15,14 +15,18 @@ _DIGITS: Final = "0123456789ABCDEFGHJKMNPQRSTVWXYZ"
 _PAIRS: Final = [one + other for one in _DIGITS for other in _DIGITS]
 _SHIFTS: Final = tuple(range(120, -1, -10))
 _lock = Lock()
-_last = 0
+_last = _maker = 0
 
 
 def new_id() -> str:
     """Return a new ULID, greater than those that this process made before."""
-    global _last
-    random = int.from_bytes(os.urandom(10))
+    global _last, _maker
+    now, process = time.time_ns() // 1_000_000, os.getpid()
     with _lock:
-        # In one millisecond, ids rise by a random step: a process that was forked from this one has its own.
-        value = _last = max(time.time_ns() // 1_000_000 << 80 | random, _last + 1 + (random & 0xFFFFFFFF))
+        value = _last + 1
+        if now > _last >> 80 or process != _maker:
+            random = int.from_bytes(os.urandom(10))
+            # a forked process takes a random step, or it would make the ids that its parent makes
+            value = max(now << 80 | random, value + (random & 0xFFFFFFFF))
+        _last, _maker = value, process
     return "".join([_PAIRS[value >> shift & 1023] for shift in _SHIFTS])

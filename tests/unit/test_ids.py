@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from ulid import ULID
 
-from lakeshore.queues import ids
+from lakeshore import ids
 
 
 def test_an_id_is_a_ulid_of_now():

@@ -1,0 +1,179 @@
+"""``lakeshore run``, which runs a notebook as a job, and ``lakeshore notebook``, which saves it."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Annotated, Any, Final
+
+import typer
+from typer import Argument, Option
+
+from lakeshore import settings
+from lakeshore.cli import output
+from lakeshore.cli.jobs import find_id, patient, print_entry, progress_of
+from lakeshore.cli.options import Id, Json, PlaneOptions, complete_queues, with_options, with_plane
+from lakeshore.cli.submit import Arguments, make_call
+from lakeshore.errors import LakeshoreError, WaitTimeout
+from lakeshore.planes.base import capabilities
+from lakeshore.planes.contract import Plane
+from lakeshore.planes.workers import inspect, is_gone
+from lakeshore.queues.stream import Stream, Watch
+from lakeshore.queues.sync import SyncQueue
+from lakeshore.retry import Backoff
+from lakeshore.states import State
+from lakeshore.text import visible
+
+QUEUE: Final = "notebooks"
+"""The queue of `run` where none is named."""
+_LOOK_SECONDS: Final = 0.5
+
+Html = Annotated[bool, Option("--html", help="Write a web page beside it, too.")]
+
+
+@with_options
+def run(
+    options: PlaneOptions,
+    file: Annotated[Path, Argument(metavar="FILE", help="The notebook; it is not changed.")],
+    arg: Arguments = None,
+    out: Annotated[
+        Path | None, Option("--out", "-o", metavar="FILE", help="Save it there (default: FILE-out.ipynb).")
+    ] = None,
+    html: Html = False,
+    queue: Annotated[
+        str | None,
+        Option(help=f"The queue (default: LAKESHORE_QUEUE, or {QUEUE}).", autocompletion=complete_queues),
+    ] = None,
+    detach: Annotated[bool, Option("--detach", help="Do not wait: print the job's id.")] = False,
+    json: Json = False,
+) -> None:
+    """Run a notebook, show its output, and save it with its results.
+
+    On a local plane it needs no worker: where the queue has none, one is started for this job.
+    """
+    from lakeshore.notebook_jobs.job import Notebook  # 10 ms that other commands need not spend
+    from lakeshore.notebook_jobs.saved import NoNotebook, exporter, save_notebook, writable
+
+    target = out or file.with_name(f"{file.stem}-out.ipynb")
+    if html:
+        exporter()  # or it would be found missing after hours
+    call = make_call(Notebook(file), arg).with_options(retries=0)
+    if not detach:
+        writable(target, file)  # as above
+    with options.opened(make=True) as plane:
+        q = SyncQueue(queue or settings.read().queue or QUEUE, dispatch=plane)
+        id = q.submit(call)
+        with contextlib.closing(_OwnWorker(q, options.environment.namespace)) as worker:
+            worker.start()
+            if detach:
+                return output.answer({"id": id}, id, json=json)
+            typer.echo(f"submitted {id}", err=True)
+            _follow(plane, id, worker, json=json)
+        with contextlib.suppress(NoNotebook):  # it failed before its first cell
+            saved = save_notebook(plane, id, target, html=html)
+            typer.echo(f"saved {saved}", err=True)
+        plane.result(id, timeout=0)  # raises the error of a job that failed
+        return output.answer({"id": id, "notebook": str(saved)}, "", json=True) if json else None
+
+
+def _follow(plane: Plane, id: str, worker: _OwnWorker, *, json: bool) -> None:
+    """Print what a job prints until it has ended, and on a terminal the cell that runs."""
+    plane = patient(plane)
+    entries = Stream(plane, id, timeout=_LOOK_SECONDS, journal=f"{id}.log", raises=False)
+    read_progress, watch, shown = progress_of(plane, id), Watch(plane), 0.0
+    coloured: set[bool] = set()
+    while True:
+        entry = None
+        try:
+            entry = next(entries)
+        except StopIteration:
+            break
+        except WaitTimeout:
+            if (plane.get(id) or {}).get("state") == State.QUEUED:
+                worker.start()
+            if reason := watch.check(id):
+                typer.echo(f"lakeshore: {id} does not run yet: {reason}", err=True)
+        if sys.stderr.isatty() and not json:
+            done, total, cell = read_progress()
+            if total and cell and done + 1 != shown:
+                shown = done + 1
+                typer.echo(f"[{shown:g}/{total:g}] {visible(cell)}", err=True)
+        if entry is not None and not json:
+            print_entry(entry, coloured, json=False)
+    for err in coloured:
+        typer.echo(output.RESET, nl=False, err=err)
+
+
+class _OwnWorker:
+    """A worker for one job of a queue that has none. It is a process of its own, and outlives this one."""
+
+    def __init__(self, queue: SyncQueue, namespace: str) -> None:
+        self._queue, self._namespace = queue, namespace
+        self._process: subprocess.Popen[bytes] | None = None
+        self._log = tempfile.TemporaryFile()  # noqa: SIM115 - the worker goes on writing to it
+        self._pauses, self._due = Backoff(1.0, 30.0), 0.0
+
+    def start(self) -> None:
+        """Start it, unless it runs, or another worker does that stays."""
+        path = capabilities(self._queue.plane).path
+        if path is None or path.name != settings.read().database.name:  # a worker knows no other name
+            return
+        if self._process is not None:
+            code = self._process.poll()
+            if code is None:
+                return
+            if code != 0:
+                self._log.seek(0)
+                text = self._log.read().decode("utf-8", "replace").strip()
+                raise LakeshoreError(f"run: the worker ended with code {code}. It wrote: {text}")
+        if time.monotonic() < self._due or any(_stays(worker) for worker in self._queue.workers()):
+            return
+        self._due = time.monotonic() + self._pauses.next_pause()  # it ends at once where the queue is paused
+        environment = {name: value for name, value in os.environ.items() if name != "LAKESHORE_URL"}
+        self._process = subprocess.Popen(  # noqa: S603 - our own interpreter and module
+            [sys.executable, "-m", "lakeshore.daemon", "--once", "--queue", self._queue.name],
+            env={
+                **environment,
+                "LAKESHORE_HOME": str(path.parent),
+                "LAKESHORE_NAMESPACE": self._namespace,
+            },
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.DEVNULL,
+            stderr=self._log,
+            start_new_session=True,  # Ctrl-C ends the wait, not the job
+        )
+
+    def close(self) -> None:
+        """Let it go on by itself."""
+        self._log.close()
+        if self._process is not None and self._process.poll() is None:
+            self._process.returncode = 0  # or Python would warn that it runs
+
+
+def _stays(worker: Mapping[str, Any]) -> bool:
+    """Whether a worker is there for later jobs; that of another `run` ends after its own."""
+    with contextlib.suppress(OSError, ValueError):  # it has ended, or is on another machine
+        if "--once" in inspect(worker["pid"])[2]:
+            return False
+    return not is_gone(worker)
+
+
+@with_plane
+def notebook(
+    plane: Plane,
+    ref: Id,
+    file: Annotated[Path, Argument(metavar="FILE", help="Where to save it.")],
+    html: Html = False,
+    json: Json = False,
+) -> None:
+    """Save the executed notebook of a job, as far as it is."""
+    from lakeshore.notebook_jobs.saved import save_notebook
+
+    path = save_notebook(plane, find_id(plane, ref), file, html=html)
+    output.answer({"path": str(path)}, str(path), json=json)

@@ -1,0 +1,44 @@
+"""``lakeshore open``: the web page of a plane in a browser."""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+import threading
+
+import typer
+
+from lakeshore.cli import output
+from lakeshore.cli.options import Json, with_plane
+from lakeshore.errors import NotSupported
+from lakeshore.install import install_command
+from lakeshore.planes.base import capabilities
+from lakeshore.planes.contract import Plane
+
+
+@with_plane
+def open_page(plane: Plane, json: Json = False) -> None:
+    """Open the web page in your browser, and print a link to it, which works once.
+
+    The page of a local store is there until Ctrl-C, and for you alone.
+    """
+    from lakeshore.planes.http import browser  # other commands on a file need no client
+
+    client = capabilities(plane).remote
+    if is_local := client is None:
+        try:
+            from lakeshore.server.local import local_page
+        except ModuleNotFoundError as exc:
+            raise NotSupported(
+                f"open: {exc.name} is not installed. Run: {install_command('server')}"
+            ) from None
+        client = local_page(plane)  # type: ignore[arg-type]  # a plane without a control plane is a store
+    is_open, link = browser.open_page(client), browser.link_to(client)
+    output.answer({"url": link, "opened": is_open}, link, json=json)
+    sys.stdout.flush()  # a program may read it from a pipe
+    if is_local:
+        if not is_open:
+            typer.echo(f"from another machine, first run there: {browser.tunnel_to(client)}", err=True)
+        typer.echo("Ctrl-C ends it", err=True)
+        with contextlib.suppress(KeyboardInterrupt):
+            threading.Event().wait()

@@ -1,0 +1,126 @@
+"""Rules of checkpoints: the newest is kept under the claim, and the values after it are given again."""
+
+from __future__ import annotations
+
+from lakeshore import wire
+from lakeshore.conformance.case import TINY_LEASE, Case, holds, lapse, raises, same
+from lakeshore.errors import ClaimLost
+from lakeshore.planes.base import capabilities
+from lakeshore.planes.contract import (
+    CHECKPOINT_SUFFIX,
+    Claimed,
+)
+
+
+def _save(case: Case, claimed: Claimed, frame: bytes | None, pieces: int = 0, worker: str = "w") -> None:
+    plane = capabilities(case.plane)
+    plane.checkpoint(claimed.id, worker, frame=frame, pieces=pieces, fence=claimed.fence)
+
+
+def _saved(case: Case, name: str = "a") -> list[bytes]:
+    """Return the frames of a job's checkpoint, without the plane's mark."""
+    frames = case.read(case.id(name) + CHECKPOINT_SUFFIX, timeout=0)
+    return [frame for _, frame in frames][:-1]
+
+
+def _append(case: Case, claimed: Claimed, *values: int) -> list[int]:
+    """Append values to a job's journal under its claim; return their seqs."""
+    return [
+        case.plane.journal_append(
+            claimed.id, None, b"".join(wire.value_frames(value)), worker_id="w", fence=claimed.fence
+        )
+        for value in values
+    ]
+
+
+def _values(case: Case, since: int = -1) -> list[object]:
+    frames = [wire.Frame.from_bytes(data) for _, data in case.read(since=since)]
+    return [frame.body for frame in frames if frame.kind is wire.FrameKind.VALUE]
+
+
+def the_newest_checkpoint_is_kept(case: Case) -> None:
+    """A read of a job's checkpoint gives the newest complete one, whole, and ends."""
+    claimed, journal = case.claimed(), case.id() + CHECKPOINT_SUFFIX
+    _save(case, claimed, b"one")
+    same(_saved(case), [b"one"], "the first")
+    case.plane.journal_extend(journal, [b"2a", b"2b"], worker_id="w", fence=claimed.fence)
+    same(_saved(case), [b"one"], "while the second is written")
+    _save(case, claimed, b"2c", pieces=2)
+    same(_saved(case), [b"2a", b"2b", b"2c"], "the second")
+    _save(case, claimed, b"three")
+    same(_saved(case), [b"three"], "the third")
+
+
+def a_checkpoint_needs_the_claim(case: Case) -> None:
+    """A worker that lost its claim saves no checkpoint."""
+    first = case.claimed(lease=TINY_LEASE)
+    _save(case, first, b"mine")
+    lapse()
+    second = case.claim("w2")
+    raises(ClaimLost, "a checkpoint of a lost claim", _save, case, first, b"late")
+    _save(case, second, b"next", worker="w2")
+    same(_saved(case), [b"next"], "checkpoint")
+    raises(ClaimLost, "a checkpoint of nobody's job", _save, case, case.claimed("b"), b"x", 0, "w3")
+
+
+def values_after_a_checkpoint_are_given_again(case: Case) -> None:
+    """The next attempt continues the values at the checkpoint: a reader sees each once."""
+    first = case.claimed(lease=TINY_LEASE)
+    _append(case, first, 0, 1)
+    _save(case, first, b"after 1")
+    seqs = _append(case, first, 2, 3)
+    reader = case.plane.journal_read(case.id(), timeout=5.0)
+    live = [wire.Frame.from_bytes(next(reader)[1]).body for _ in range(4)]
+    lapse()
+    second = case.claim()
+    same(_append(case, second, 2, 3, 4), [*seqs, seqs[-1] + 1], "the seqs of the second attempt")
+    case.plane.ack(second.id, "w", fence=second.fence, frame=wire.end_frame(5))
+    same(_values(case), [0, 1, 2, 3, 4], "a late reader's values")
+    live += [wire.Frame.from_bytes(data).body for _, data in reader]
+    same(live, [0, 1, 2, 3, 4, None], "a live reader's values, and the end")
+
+
+def a_checkpoint_may_be_dropped(case: Case) -> None:
+    """Without its checkpoint a job's values begin anew."""
+    first = case.claimed(lease=TINY_LEASE)
+    _append(case, first, 0)
+    _save(case, first, b"after 0")
+    lapse()
+    second = case.claim()
+    _save(case, second, None)
+    _append(case, second, 7)
+    same(
+        case.read(case.id() + CHECKPOINT_SUFFIX, timeout=0) if case.plane.cancel(case.id()) else None,
+        [],
+        "it",
+    )
+    same(_values(case), [7], "the values")
+
+
+def a_requeue_begins_anew_or_resumes(case: Case) -> None:
+    """Requeue drops the checkpoint and the values before; with `resume` both are kept."""
+    for name, resume in (("a", True), ("b", False)):
+        claimed = case.claimed(name)
+        _append(case, claimed, 0)
+        _save(case, claimed, b"after 0")
+        case.plane.nack(claimed.id, "w", error="E", retry=False, frame=wire.end_frame(1))
+        holds(case.plane.requeue(claimed.id, resume=resume), "requeue")
+        again = case.claim()
+        _append(case, again, 1)
+        case.plane.ack(again.id, "w", frame=wire.end_frame(2))
+        values = [wire.Frame.from_bytes(data) for _, data in case.read(again.id)]
+        bodies = [frame.body for frame in values if frame.kind is wire.FrameKind.VALUE]
+        same(bodies, [0, 1] if resume else [1], f"values with resume={resume}")
+
+
+def the_log_goes_on_after_a_checkpoint(case: Case) -> None:
+    """What a job printed before its worker died stays in its log when it goes on from a checkpoint."""
+    first = case.claimed(lease=TINY_LEASE)
+    log = f"{case.id()}.log"
+    case.plane.journal_append(log, None, b"one", worker_id="w", fence=first.fence)
+    _save(case, first, b"saved")
+    lapse()
+    second = case.claim()
+    case.plane.journal_append(log, None, b"two", worker_id="w", fence=second.fence)
+    case.plane.ack(second.id, "w", fence=second.fence)
+    same([frame for _, frame in case.read(log)], [b"one", b"two"], "the log")

@@ -1,0 +1,101 @@
+"""`%lakeshore open`: the web page of a plane, by a link that a saved notebook does not hold."""
+
+from __future__ import annotations
+
+import html
+import importlib.util
+import json
+import os
+import sys
+import threading
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import ipywidgets
+from IPython.core.getipython import get_ipython
+
+from lakeshore.errors import NotSupported
+from lakeshore.install import install_command
+from lakeshore.notebook.surface import Display
+from lakeshore.planes.base import capabilities
+from lakeshore.planes.contract import Plane
+from lakeshore.planes.http import HttpDispatch, browser
+
+LINK_SECONDS = 240.0
+"""How long the link is shown; the server takes it for a minute longer."""
+
+
+def open_page(plane: Plane) -> None:
+    """Open the web page of a plane in this machine's browser, and show a link to it.
+
+    Raises
+    ------
+    NotSupported
+        When the packages that serve a store's page are not installed.
+    """
+    is_local = capabilities(plane).remote is None
+    client = _local_page(plane) if is_local else capabilities(plane).remote
+    assert client is not None
+    is_open, link = browser.open_page(client), browser.link_to(client)
+    if getattr(get_ipython(), "kernel", None) is None:
+        sys.stdout.write(f"the web page: {link}\n")
+        return
+    words = "The web page is open in your browser, and here" if is_open else "Open the web page"
+    parts = [f"<p>{_anchor(link, words)}</p>"]
+    if is_local and not is_open:
+        parts.append(f"<p>{_from_elsewhere(client, link)}</p>")
+    until = " while this kernel runs" if is_local else ""
+    _show(
+        "".join(parts), f"the web page is at {client.url}{until}; %lakeshore open shows a link that opens it"
+    )
+
+
+def _local_page(plane: Plane) -> HttpDispatch:
+    try:
+        from lakeshore.server.local import local_page
+    except ModuleNotFoundError as error:
+        raise NotSupported(f"open: {error.name} is not installed. Run: {install_command('server')}") from None
+    return local_page(plane)  # type: ignore[arg-type]  # a plane without a control plane is a store
+
+
+def _anchor(link: str, words: str) -> str:
+    return f'<a href="{html.escape(link)}" target="_blank" rel="noopener noreferrer">{html.escape(words)}</a>'
+
+
+def _from_elsewhere(client: HttpDispatch, link: str) -> str:
+    """Return how to reach this machine's page from a browser on another one, as HTML."""
+    ways = f"first run there <code>{html.escape(browser.tunnel_to(client))}</code>"
+    base = _jupyter_path()
+    if base is not None and importlib.util.find_spec("jupyter_server_proxy") is not None:
+        address = urlsplit(link)
+        proxied = f"{base}proxy/{address.port}/#{address.fragment}"
+        ways = f"{_anchor(proxied, 'open it through Jupyter')}, or {ways}"
+    return f"If your browser is on another machine than Jupyter: {ways}"
+
+
+def _jupyter_path() -> str | None:
+    """Return the path of this kernel's Jupyter server in its own addresses, None where it is not known."""
+    if path := os.environ.get("JUPYTERHUB_SERVICE_PREFIX"):
+        return path
+    from jupyter_core.paths import jupyter_runtime_dir  # of ipykernel
+
+    try:
+        file = Path(jupyter_runtime_dir(), f"jpserver-{os.environ.get('JPY_PARENT_PID')}.json")
+        return str(json.loads(file.read_text())["base_url"])
+    except (OSError, ValueError, KeyError):
+        return None
+
+
+def _show(content: str, text: str) -> None:
+    """Show the link in a widget, whose content is not saved, and replace it by plain text when it is old."""
+    view, display = ipywidgets.HTML(content), Display()
+    reference = {"model_id": view.model_id, "version_major": 2, "version_minor": 0}
+    display.show({"application/vnd.jupyter.widget-view+json": reference, "text/plain": text})
+
+    def settle() -> None:
+        display.replace({"text/plain": text}, last=True)
+        view.close()
+
+    timer = threading.Timer(LINK_SECONDS, settle)
+    timer.daemon = True
+    timer.start()

@@ -1,0 +1,76 @@
+"""The files beside a notebook that its code needs, for a worker on another machine."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import Final
+
+from lakeshore.functions.capture import LargeCaptureWarning, warn
+from lakeshore.text import size
+
+MOST_BYTES: Final = 10 * 1024 * 1024
+"""The most bytes of such files together."""
+_IMPORT: Final = re.compile(r"^\s*(?:from\s+(\w+)[\w.]*\s+import\b|import\s+([\w., ]+))", re.MULTILINE)
+_QUOTED: Final = re.compile(r"""["']([^"'\n]{1,200})["']""")
+
+
+def beside(folder: Path, texts: Iterable[str]) -> dict[str, bytes]:
+    """Return the contents of the files in `folder` that code needs, by their relative paths.
+
+    These are the modules that it imports, the files and folders that it names in quotes, and what those
+    modules need in turn. Once `MOST_BYTES` are reached, the largest data stays behind, with a warning.
+    """
+    folder = folder.resolve()
+    sizes = {file: file.stat().st_size for file in _needed(folder, texts)}
+    contents: dict[str, bytes] = {}
+    left = []
+    room = MOST_BYTES
+    for file in sorted(sizes, key=lambda file: (file.suffix != ".py", sizes[file])):
+        room -= sizes[file]
+        name = file.relative_to(folder).as_posix()
+        if room >= 0:
+            contents[name] = file.read_bytes()
+        else:
+            left.append(f"{name} ({size(sizes[file])})")
+    if left:
+        more = f" and {len(left) - 3:,} more" if len(left) > 3 else ""
+        warn(
+            f"{', '.join(left[-3:])}{more} does not travel: a notebook takes {size(MOST_BYTES)} along. For a "
+            "worker on another machine, put a copy there, and give its path as a parameter.",
+            LargeCaptureWarning,
+        )
+    return contents
+
+
+def _needed(folder: Path, texts: Iterable[str]) -> set[Path]:
+    found: set[Path] = set()
+    waiting = list(texts)
+    while waiting:
+        text = waiting.pop()
+        for place in (*_imported(folder, text), *_named(folder, text)):
+            for file in [place] if place.is_file() else place.rglob("*"):
+                if file.is_file() and file not in found and "__pycache__" not in file.parts:
+                    found.add(file)
+                    if file.suffix == ".py":
+                        waiting.append(file.read_text("utf-8", "replace"))
+    return found
+
+
+def _imported(folder: Path, text: str) -> Iterator[Path]:
+    for module, modules in _IMPORT.findall(text):
+        for name in (module or modules).split(","):
+            top = name.partition(" as ")[0].partition(".")[0].strip()
+            yield from (place for place in (folder / f"{top}.py", folder / top) if top and place.exists())
+
+
+def _named(folder: Path, text: str) -> Iterator[Path]:
+    for name in _QUOTED.findall(text):
+        try:
+            place = (folder / name).resolve()
+            is_beside = place.is_relative_to(folder) and place != folder and place.exists()
+        except (OSError, ValueError):  # a text that can be no path
+            continue
+        if is_beside:
+            yield place

@@ -1,0 +1,137 @@
+"""The kernel process of a notebook's job: it ends with the job, and with the worker, however that ends."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import subprocess
+import sys
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, Final
+
+from jupyter_client import AsyncKernelManager
+from jupyter_client.kernelspec import KernelSpec, KernelSpecManager, NoSuchKernel
+
+from lakeshore.errors import DispatchError, JobCancelled
+from lakeshore.notebook_jobs.parameters import language_of
+from lakeshore.worker.outcome import Reported
+
+EXIT_SECONDS: Final = 5.0
+"""How long a kernel has to exit after its last cell."""
+STOP_SECONDS: Final = 3.0
+"""The same for one that is stopped; the worker kills the job's own process after 5 s."""
+_GUARDED: Final = """\
+exec 3<&0 </dev/null
+( { read _ <&3; kill -9 0; } & )
+exec 3<&-
+exec "$@"
+"""
+"""Runs a command whose process group is killed once the other end of stdin is closed, by whatever.
+
+The process that waits for that is no child of the command's: a kernel ends its children before it exits.
+"""
+
+
+def find_kernel(notebook: Any) -> KernelSpec:
+    """Return the notebook's kernel; where that is missing, this interpreter for a notebook in Python.
+
+    Raises
+    ------
+    Reported
+        When there is no kernel for its language.
+    """
+    name = notebook.metadata.get("kernelspec", {}).get("name", "")
+    kernels = KernelSpecManager()
+    with contextlib.suppress(NoSuchKernel):
+        return kernels.get_kernel_spec(name)
+    if (language := language_of(notebook)) == "python":
+        argv = [sys.executable, "-m", "ipykernel_launcher", "-f", "{connection_file}"]
+        return KernelSpec(argv=argv, language="python", display_name="Python 3")
+    raise Reported(
+        "NoSuchKernel",
+        f"the worker has no kernel {name!r} for {language}, only {', '.join(kernels.find_kernel_specs())}. "
+        "Install it there",
+    )
+
+
+class Kernel(AsyncKernelManager):  # type: ignore[misc]
+    """Starts a kernel whose process group ends with this process.
+
+    Parameters
+    ----------
+    spec : KernelSpec
+        What `find_kernel` returned.
+    folder : Path
+        An empty folder for its sockets, which only this user can enter.
+    """
+
+    def __init__(self, spec: KernelSpec, folder: Path) -> None:
+        super().__init__(connection_file=str(folder / "kernel.json"))
+        self._spec = spec
+        if self.ipykernel:  # other kernels may know TCP only, whose free ports others may take meanwhile
+            self.transport, self.ip = "ipc", str(folder / "kernel")
+
+    @property
+    def kernel_spec(self) -> KernelSpec:
+        """The kernel's command."""
+        return self._spec
+
+    def format_kernel_cmd(self, extra_arguments: list[str] | None = None) -> list[str]:
+        """Return the command that starts it."""
+        quiet = ["--IPKernelApp.log_level=50"] if self.ipykernel else []
+        command = super().format_kernel_cmd([*(extra_arguments or ()), *quiet])
+        return ["/bin/sh", "-c", _GUARDED, "sh", *command]
+
+    @contextlib.contextmanager
+    def ending(self, client: Any) -> Iterator[int]:
+        """Yield the descriptor that is to be the kernel's stdin, and end the kernel after the block.
+
+        A job that is to stop may lose its event loop, and is told so more than once. So nothing is awaited
+        here, and a thread waits for the kernel's end.
+        """
+        stdin, life = os.pipe()
+        is_stopped, ended = False, threading.Event()
+        try:
+            yield stdin
+        except BaseException as error:
+            is_stopped = not isinstance(error, Exception)
+            raise
+        finally:
+            os.close(stdin)
+            waiting = threading.Thread(target=self._end, args=(client, life, is_stopped, ended), daemon=True)
+            try:
+                if is_stopped and self._process is not None:
+                    with contextlib.suppress(ProcessLookupError):
+                        os.killpg(self._process.pid, signal.SIGINT)
+                if client.kc is not None:
+                    client.kc.shutdown()
+            finally:
+                waiting.start()
+                while not ended.is_set():
+                    with contextlib.suppress(JobCancelled):
+                        ended.wait()
+            if client.kc is not None:
+                client.kc.stop_channels()
+            self.context.destroy(linger=0)
+
+    @property
+    def _process(self) -> subprocess.Popen[bytes] | None:
+        return getattr(self.provisioner, "process", None)
+
+    def _end(self, client: Any, life: int, is_stopped: bool, ended: threading.Event) -> None:
+        process = self._process
+        try:
+            if is_stopped:
+                client.save()
+            if process is not None:
+                process.wait(STOP_SECONDS if is_stopped else EXIT_SECONDS)
+        except (DispatchError, subprocess.TimeoutExpired):
+            pass  # the job may be another worker's by now
+        finally:
+            os.close(life)  # which kills what is left of its process group
+            if process is not None:
+                process.wait()
+            ended.set()

@@ -1,0 +1,181 @@
+"""Runs the cells of a notebook in a kernel of their own, within a job."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import re
+import socket
+import tempfile
+import time
+from collections.abc import Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+import nbformat.v4
+from nbclient import NotebookClient
+from nbclient.exceptions import CellExecutionError, DeadKernelError
+
+from lakeshore import settings, wire
+from lakeshore.context import current
+from lakeshore.notebook_jobs.kernel import Kernel, find_kernel
+from lakeshore.notebook_jobs.parameters import inject
+from lakeshore.planes.contract import RESULT_SUFFIX
+from lakeshore.text import first_line, size
+from lakeshore.wire.large import cut
+from lakeshore.worker import checkpoints, display, output
+from lakeshore.worker.journals import COMMIT_BYTES
+from lakeshore.worker.outcome import Reported, how_ended
+
+if TYPE_CHECKING:
+    from lakeshore.notebook_jobs.job import Notebook
+
+SAVE_EVERY: Final = 1.0
+"""The least seconds between two saves of a notebook while it runs."""
+SAVED_A_SECOND: Final = 1024 * 1024
+"""Bytes of it that are written in a second at most, on average."""
+_COLOUR: Final = re.compile(r"\x1b\[[0-9;:]*m")
+_OVERWRITTEN: Final = re.compile(r"^[^\n]*\r(?=[^\n])", re.MULTILINE)  # without ^ it takes quadratic time
+
+
+async def run_notebook(notebook: Notebook, parameters: Mapping[str, Any]) -> wire.LargeResult:
+    """Run all cells; the result is the executed notebook, as the bytes of its file.
+
+    Raises
+    ------
+    Reported
+        The error of a cell, or the end of the kernel.
+    """
+    with tempfile.TemporaryDirectory(prefix="lakeshore-", ignore_cleanup_errors=True) as scratch:
+        content = nbformat.v4.upgrade(nbformat.from_dict(notebook.content))
+        inject(content, parameters, Path(scratch))
+        folder = _folder_of(notebook, Path(scratch))
+        kernel = Kernel(find_kernel(content), Path(scratch))
+        client = _Client(content, km=kernel)
+        environment = settings.without_token()
+        if environment.get("MPLBACKEND") == "agg":  # of the worker's own jobs; a kernel shows figures itself
+            del environment["MPLBACKEND"]
+        environment[settings.RUNNING_NOTEBOOK] = str(folder / notebook.__name__)
+        with kernel.ending(client) as stdin:
+            await client.async_start_new_kernel(cwd=str(folder), env=environment, stdin=stdin)
+            try:
+                await client.async_start_new_kernel_client()
+            except RuntimeError as error:
+                raise Reported("KernelDied", f"the notebook's kernel did not start: {error}") from None
+            info = await client.async_wait_for_reply(client.kc.kernel_info())
+            content.metadata.language_info = info["content"]["language_info"]
+            await client.run_cells()
+        return client.result()
+
+
+def _folder_of(notebook: Notebook, scratch: Path) -> Path:
+    """Return the folder to run in: the notebook's own, or elsewhere one with the files that it brought."""
+    own = Path(notebook.folder)
+    if notebook.host == socket.gethostname() and own.is_dir():
+        return own
+    if notebook.files is None:
+        raise FileNotFoundError(
+            f"{notebook.folder!r}, the folder of {notebook.__name__}, is not on this machine. Submit it again"
+        )
+    folder = scratch / "files"
+    folder.mkdir()
+    for name, data in notebook.files.items():
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_bytes(data)
+    return folder
+
+
+class _Client(NotebookClient):  # type: ignore[misc]
+    """Runs the cells, shows their outputs in the job's log, and saves the notebook as it grows."""
+
+    def __init__(self, notebook: Any, **options: Any) -> None:
+        super().__init__(notebook, timeout=None, iopub_timeout=60, **options)
+        sink = output.sink()
+        assert sink is not None, "a notebook runs within a job"
+        self._sink = sink
+        self._save_at = 0.0
+        self._timer: asyncio.TimerHandle | None = None
+
+    async def run_cells(self) -> None:
+        """Run the cells one after the other."""
+        cells = [
+            (index, cell)
+            for index, cell in enumerate(self.nb.cells)
+            if cell.cell_type == "code" and cell.source.strip()
+        ]
+        for n, (index, cell) in enumerate(cells):
+            self._sink.progress(n, len(cells), first_line(cell.source.strip()))
+            try:
+                await self.async_execute_cell(cell, index, execution_count=n + 1)
+            except CellExecutionError as error:
+                self.save()
+                raise Reported(error.ename, error.evalue, _traceback_of(cell)) from None
+            except DeadKernelError:
+                code = await self.km.provisioner.poll()
+                if code is None:  # it lives: the client takes a cancelled job for that
+                    raise asyncio.CancelledError from None
+                death = {"ename": "KernelDied", "evalue": f"the notebook's kernel {how_ended(code)}"}
+                cell.outputs.append(nbformat.v4.new_output("error", **death, traceback=[]))
+                self.save()
+                raise Reported(*death.values()) from None
+            if traceback := _traceback_of(cell):  # of an error that the cell's tag allows
+                self._sink.write("stderr", f"{traceback}\n")
+        self._sink.progress(len(cells), len(cells))
+
+    def result(self) -> wire.LargeResult:
+        """Store the notebook as a large result is stored, for which lists and panels show a text."""
+        packed = wire.pack_apart(self._file())
+        for piece in cut(packed.apart(), COMMIT_BYTES):
+            self._sink.result(wire.value_frames(piece))
+        journal = f"{current().invocation_id}{RESULT_SUFFIX}"
+        return wire.LargeResult(journal, "notebook", f"a notebook of {size(len(packed))}", packed.sizes())
+
+    def process_message(self, msg: dict[str, Any], cell: Any, cell_index: int) -> Any:
+        """Show a message of the kernel in the job's log, and let the client add it to the notebook."""
+        content = msg["content"]
+        if msg["msg_type"] == "stream":
+            self._sink.write(content["name"], content["text"])
+        elif msg["msg_type"] in ("display_data", "execute_result", "update_display_data"):
+            id = (content.get("transient") or {}).get("display_id")
+            self._sink.display(display.bounded(content["data"]), id)
+        elif msg["msg_type"] == "clear_output":
+            self._sink.clear(wait=content["wait"])
+        if self._timer is None:
+            self._timer = asyncio.get_running_loop().call_at(self._save_at, self.save)
+        return super().process_message(msg, cell, cell_index)
+
+    def save(self) -> None:
+        """Keep the notebook as it is now, for those who ask before the job has succeeded."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        data = self._file()
+        self._save_at = time.monotonic() + max(SAVE_EVERY, len(data) / SAVED_A_SECOND)
+        # As of attempt 0: the next one begins anew, so a job that ends its worker must not count as going on.
+        self._sink.checkpoint(list(checkpoints.frames_of(wire.pack_apart(data), 0, 0, None)))
+
+    def _file(self) -> bytes:
+        """Return the notebook's file: a stream is in one piece, without lines that were written over."""
+        self.set_widgets_metadata()
+        content = {**self.nb, "cells": [_with_whole_streams(cell) for cell in self.nb.cells]}
+        text: str = nbformat.v4.writes(nbformat.from_dict(content))
+        return text.encode("utf-8", "replace")
+
+
+def _with_whole_streams(cell: Any) -> Any:
+    if cell.cell_type != "code":
+        return cell
+    outputs: list[Any] = []
+    for (kind, name), group in itertools.groupby(cell.outputs, lambda o: (o.output_type, o.get("name"))):
+        if kind == "stream":
+            text = _OVERWRITTEN.sub("", "".join(each.text for each in group))
+            outputs.append(nbformat.v4.new_output("stream", name=name, text=text))
+        else:
+            outputs += group
+    return {**cell, "outputs": outputs}
+
+
+def _traceback_of(cell: Any) -> str:
+    """Return the traceback of a cell's error, or an empty text."""
+    errors = (each.traceback for each in cell.outputs if each.output_type == "error")
+    return _COLOUR.sub("", "\n".join(next(errors, ())))

@@ -1,0 +1,94 @@
+"""`StoreBase`: what an engine gives to a store: transactions, clocks and a notifier."""
+
+from __future__ import annotations
+
+import time
+from abc import abstractmethod
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+from lakeshore.errors import ClaimLost
+from lakeshore.planes import notifier
+from lakeshore.planes.base import BasePlane
+from lakeshore.planes.contract import (
+    SIBLINGS,
+    Submission,
+)
+from lakeshore.planes.store.engine import Transaction
+from lakeshore.states import State
+
+T = TypeVar("T")
+
+
+class StoreBase(BasePlane):
+    """The parts of a store that its verbs use."""
+
+    _ns: str
+    _notifier: notifier.Notifier
+
+    @abstractmethod
+    def _new_row(self, queue: str, job: Submission) -> dict[str, Any]:
+        """Return a new job's columns, and what it needs."""
+
+    @abstractmethod
+    def _insert_jobs(self, tx: Transaction, rows: list[dict[str, Any]]) -> list[str]:
+        """Insert jobs of one queue; return their ids in order."""
+
+    @abstractmethod
+    def _write(self, work: Callable[[Transaction], T], *, durable: bool = True) -> T:
+        """Run `work` in one write transaction, commit, notify; a power cut may undo it if not `durable`."""
+
+    @abstractmethod
+    def _read(self, work: Callable[[Transaction], T]) -> T:
+        """Run `work` over short reads; each statement sees what was committed when it began."""
+
+    def _now(self) -> float:
+        return time.time()
+
+    def _lease_clock(self) -> float:
+        return time.monotonic()
+
+    def _lease_epoch(self) -> str:
+        """Return the name of the period in which `_lease_clock` is comparable: a boot of the machine."""
+        return ""
+
+    def _held_claim(self, inv_id: str, worker_id: str, fence: int | None) -> dict[str, Any]:
+        """Return the parameters of the claim that a verb needs."""
+        return {"ns": self._ns, "id": inv_id, "worker": worker_id, "fence": fence}
+
+    def _lost(self, tx: Transaction, verb: str, params: dict[str, Any]) -> ClaimLost:
+        """Return the error of a claim that is not current, with the reason."""
+        reason = "no such invocation"
+        for state, worker, fence, attempt in tx.rows("holder", params):
+            reason = f"it is {state}"
+            if state == State.RUNNING:
+                reason = f"claimed again at attempt {attempt} by {worker!r}, fence {fence}"
+        return ClaimLost(
+            f"{verb}: invocation {params['id']!r} is no longer held by {params['worker']!r} ({reason}). "
+            "Drop this result."
+        )
+
+    def _family(self, id: str) -> dict[str, str]:
+        """Return the ids of an invocation's journals as parameters."""
+        log, progress, large, checkpoint = (id + suffix for suffix in SIBLINGS)
+        return {
+            "ns": self._ns,
+            "id": id,
+            "log": log,
+            "progress": progress,
+            "large": large,
+            "checkpoint": checkpoint,
+        }
+
+    def _queue_topic(self, queue: str) -> str:
+        return f"q/{self._ns}/{queue}"
+
+    def _journal_topic(self, journal: str) -> str:
+        return f"j/{self._ns}/{journal}"
+
+    def _end_topic(self, id: str) -> str:
+        return f"e/{self._ns}/{id}"
+
+    def _end_topics(self, id: str) -> list[str]:
+        """Return the topics of an ending: the result, and the journals of the invocation."""
+        return [self._end_topic(id), *(self._journal_topic(id + suffix) for suffix in ("", *SIBLINGS))]

@@ -1,0 +1,133 @@
+"""Jobs that wait for others: start each when the last one has ended well, or fail it when one has not.
+
+A job that waits is queued, with a time in the year 10000 before which it cannot be claimed. So claims need
+not know of it. All here happens in the transaction of the submit or the ending that causes it.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable
+from typing import Any, Final, NamedTuple
+
+from lakeshore.errors import DispatchError, UnknownInvocation
+from lakeshore.planes.store.engine import Transaction
+from lakeshore.states import TERMINAL, State
+
+WAITING: Final = 253_402_300_800.0
+"""The column `not_before` of a job that waits for another: 1 January 10000."""
+_ENDINGS: Final = {State.FAILED: "failed", State.CANCELLED: "was cancelled"}
+
+
+def is_waiting(not_before: float | None) -> bool:
+    """Whether a row's `not_before` is that of a job that waits; PostgreSQL's may be off by a little."""
+    return not_before is not None and not_before > WAITING / 2
+
+
+class Followed(NamedTuple):
+    """What has changed since jobs have ended.
+
+    Attributes
+    ----------
+    queues : set of str
+        The queues of jobs that waited, and may start now.
+    failed : list of str
+        The jobs that failed.
+    """
+
+    queues: set[str]
+    failed: list[str]
+
+
+def add(tx: Transaction, ns: str, rows: Iterable[dict[str, Any]], now: float) -> Followed:
+    """Note what newly inserted jobs wait for, and start or fail them where that has ended.
+
+    Raises
+    ------
+    UnknownInvocation
+        When one waits for a job that does not exist.
+    """
+    edges = [
+        {"ns": ns, "id": row["id"], "needs": needs, "any_ending": int(any_ending), "delay": row["delay"]}
+        for row in rows
+        for needs, any_ending in row["needs"].items()
+    ]
+    states = {}
+    for needs in sorted({edge["needs"] for edge in edges}):
+        found = tx.rows("needed", {"ns": ns, "id": needs})
+        if not found:
+            raise UnknownInvocation(
+                f"submit: there is no job {needs!r} in namespace {ns!r} to wait for. Check the id. A call "
+                "that others name must be submitted before them, or in the same submit_many."
+            )
+        states[needs] = State(found[0][0])
+    tx.run_many("add_dependency", edges)
+    return end(tx, ns, [(id, state) for id, state in states.items() if state in TERMINAL], now)
+
+
+def end(tx: Transaction, ns: str, ended: Iterable[tuple[str, State]], now: float) -> Followed:
+    """Start the jobs that waited for the last of `ended`, and fail those that needed the success of one."""
+    followed = Followed(set(), [])
+    todo = deque(ended)
+    closed: list[dict[str, Any]] = []
+    while todo:
+        id, state = todo.popleft()
+        succeeded, failing = state is State.SUCCEEDED, []
+        for waiter, queue, any_ending, waits in tx.rows("dependents", {"ns": ns, "id": id}):
+            if succeeded or any_ending:
+                closed.append({"ns": ns, "id": waiter, "needs": id, "now": now})
+                if waits:
+                    followed.queues.add(queue)
+            elif waits:
+                failing.append(waiter)
+        if failing:
+            error = f"DependencyFailed: it waited for job {id}, which {_ENDINGS[state]}"
+            rows = [{"ns": ns, "id": waiter, "error": error, "now": now} for waiter in failing]
+            tx.run_many("fail_dependent", rows)
+            todo += [(waiter, State.FAILED) for waiter in failing]
+            followed.failed.extend(failing)
+    if closed:
+        tx.run_many("close_dependency", closed)
+        tx.run_many("start_waiting", list({row["id"]: row for row in closed}.values()))
+    return followed
+
+
+def requeue(tx: Transaction, ns: str, id: str, requeue_row: Callable[[str], object]) -> None:
+    """After a job was queued again: let it wait again, and queue the jobs again that failed because of it.
+
+    Raises
+    ------
+    DispatchError
+        When a job that it needs has not succeeded, and would never.
+    """
+    open_needs = _open_needs(tx, ns, id)
+    for needs, state in open_needs.items():
+        if state is None or state in _ENDINGS:
+            what = (
+                "was deleted. Submit it anew"
+                if state is None
+                else f"{_ENDINGS[state]}. Requeue that one: this one follows"
+            )
+            raise DispatchError(f"requeue: job {id!r} waits for {needs!r}, which {what}.")
+    if open_needs:
+        tx.rows("wait_again", {"ns": ns, "id": id, "not_before": WAITING})
+    blockers: dict[str, set[str]] = {}  # read once for each job, however many paths lead to it
+    todo = deque([id])
+    while todo:
+        each = todo.popleft()
+        tx.rows("reopen_dependencies", {"ns": ns, "id": each})
+        for (waiter,) in tx.rows("failed_dependents", {"ns": ns, "id": each}):
+            if waiter not in blockers:
+                states = _open_needs(tx, ns, waiter).items()
+                blockers[waiter] = {needs for needs, state in states if state is None or state in _ENDINGS}
+            blockers[waiter].discard(each)
+            if not blockers[waiter]:
+                requeue_row(waiter)
+                tx.rows("wait_again", {"ns": ns, "id": waiter, "not_before": WAITING})
+                todo.append(waiter)
+
+
+def _open_needs(tx: Transaction, ns: str, id: str) -> dict[str, State | None]:
+    """Return the states of the jobs that a job still waits for; None for one that was deleted."""
+    rows = tx.rows("needs", {"ns": ns, "id": id})
+    return {needs: state for needs, _, is_open, state in rows if is_open}

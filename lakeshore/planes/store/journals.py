@@ -1,0 +1,196 @@
+"""The verbs of journals and checkpoints."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from lakeshore import wire
+from lakeshore.planes import notifier
+from lakeshore.planes.contract import (
+    CHECKPOINT_SUFFIX,
+    SEQ_LIMIT,
+    check_bytes,
+    check_held,
+    check_whole,
+    invocation_of,
+)
+from lakeshore.planes.store import checkpoints
+from lakeshore.planes.store.base import StoreBase
+from lakeshore.planes.store.engine import Transaction
+from lakeshore.states import TERMINAL, State
+
+_READ_BYTES = 8 * 1024 * 1024
+"""The most that one read of a journal returns, so that a long one needs little memory."""
+
+
+class JournalStore(StoreBase):
+    """The part of a store that keeps journals."""
+
+    def _journal_append(
+        self,
+        journal: str,
+        seq: int | None,
+        frame: bytes,
+        final: bool,
+        worker_id: str | None,
+        fence: int | None,
+    ) -> int:
+        guard = self._writer_guard(journal, worker_id, fence)
+
+        def work(tx: Transaction) -> int:
+            if guard is not None:
+                self._check_claim(tx, guard)
+            if seq is None:
+                return self._append(tx, journal, [frame], final=final)
+            return self._append_at(tx, journal, seq, frame, final=final)
+
+        return self._write(work, durable=False)
+
+    def _journal_extend(
+        self, journal: str, frames: list[bytes], worker_id: str | None, fence: int | None
+    ) -> int:
+        guard = self._writer_guard(journal, worker_id, fence)
+
+        def work(tx: Transaction) -> int:
+            if guard is not None:
+                self._check_claim(tx, guard)
+            return self._append(tx, journal, frames)
+
+        return self._write(work, durable=False)
+
+    def _writer_guard(self, journal: str, worker_id: str | None, fence: int | None) -> dict[str, Any] | None:
+        """Return the parameters of the claim that a writer must hold; None when any may write."""
+        if worker_id is None and fence is None:
+            return None
+        claim = self._held_claim(invocation_of(journal), worker_id or "-", fence)
+        return {**claim, "any_worker": worker_id is None}
+
+    def _check_claim(self, tx: Transaction, guard: dict[str, Any]) -> None:
+        for state, worker, fence, _ in tx.rows("holder", guard):
+            is_worker = guard["any_worker"] or worker == guard["worker"]
+            if state == State.RUNNING and is_worker and guard["fence"] in (None, fence):
+                return
+        raise self._lost(tx, "journal_append", guard)
+
+    def _append(self, tx: Transaction, journal: str, frames: list[bytes], *, final: bool = False) -> int:
+        """Append at the next seqs; `final` closes the journal after the last, unless it was closed."""
+        n = len(frames)
+        params = {"ns": self._ns, "id": journal, "n": n, "now": self._now()}
+        journals = tx.rows("journal_end", params)
+        if journals:
+            jid, first = journals[0]
+            tx.rows("reach_seq", {"jid": jid, "seq": first + n - 1, "now": params["now"]})
+        else:
+            jid, first = self._open_journal(tx, params), 0
+        if n == 1:
+            tx.rows("put_frame", {"jid": jid, "seq": first, "body": frames[0]})
+        else:
+            tx.run_many(
+                "put_frame", ({"jid": jid, "seq": first + i, "body": body} for i, body in enumerate(frames))
+            )
+        if final:
+            tx.rows("close_journal", {"jid": jid, "seq": first + n - 1})
+        tx.notify(self._journal_topic(journal))
+        return int(first + n - 1)
+
+    def _open_journal(self, tx: Transaction, params: dict[str, Any]) -> int | None:
+        return tx.insert("open_journal", {**params, "stem": invocation_of(params["id"])})
+
+    def _append_at(self, tx: Transaction, journal: str, seq: int, body: bytes, *, final: bool) -> int:
+        """Append at `seq`, unless it exists or was trimmed; then `final` has no effect either."""
+        params = {"ns": self._ns, "id": journal, "n": 0, "now": self._now()}
+        journals = tx.rows("journal", params)
+        if journals:
+            jid, trimmed_to = journals[0]
+        else:
+            jid, trimmed_to = self._open_journal(tx, params), 0
+        if seq < trimmed_to or not tx.update("put_frame_at", {"jid": jid, "seq": seq, "body": body}):
+            return seq
+        tx.rows("reach_seq", {"jid": jid, "seq": seq, "now": params["now"]})
+        if final:
+            tx.rows("close_journal", {"jid": jid, "seq": seq})
+        tx.notify(self._journal_topic(journal))
+        return seq
+
+    def checkpoint(
+        self,
+        inv_id: str,
+        worker_id: str,
+        *,
+        frame: bytes | None,
+        pieces: int = 0,
+        fence: int | None = None,
+    ) -> None:
+        """Keep the newest checkpoint of a running job; see `BasePlane.checkpoint`.
+
+        With `pieces` but no `frame`, delete the pieces that were appended since, and keep the one before.
+        """
+        claim = {**self._held_claim(*check_held(inv_id, worker_id, fence)), "any_worker": False}
+        if frame is not None:
+            frame = check_bytes(frame, "frame")
+        check_whole(pieces, "pieces", 0)
+
+        def work(tx: Transaction) -> None:
+            self._check_claim(tx, claim)
+            if frame is None and pieces:
+                checkpoints.drop_unfinished(tx, self._ns, inv_id)
+            elif frame is None:
+                checkpoints.drop(tx, self._ns, inv_id)
+                for jid, next_seq in tx.rows("journal_end", claim):
+                    tx.rows("begin_attempt", {"jid": jid})
+                    attempt = int(tx.rows("holder", claim)[0][3])
+                    body = wire.attempt_frame(next_seq, attempt)
+                    tx.rows("put_frame", {"jid": jid, "seq": next_seq, "body": body})
+                tx.notify(self._journal_topic(inv_id))
+            else:
+                mark = checkpoints.mark(tx, self._ns, inv_id)
+                last = self._append(tx, inv_id + CHECKPOINT_SUFFIX, [frame, mark])
+                checkpoints.keep(tx, self._ns, inv_id, pieces, last)
+
+        self._write(work, durable=False)
+
+    def _journal_read(
+        self, journal: str, since: int, timeout: float | None, poll: float | None
+    ) -> Iterator[tuple[int, bytes]]:
+        return notifier.follow(
+            lambda cursor: self._read(lambda tx: self._batch(tx, journal, cursor)),
+            lambda: self._notifier.subscribe(self._journal_topic(journal)),
+            since=since,
+            timeout=timeout,
+            poll=poll,
+            journal=journal,
+        )
+
+    def _batch(self, tx: Transaction, journal: str, cursor: int) -> tuple[list[tuple[int, bytes]], bool]:
+        """Return the next frames, and whether the journal is finished after them.
+
+        One statement reads row and journal together, and later frames are left for the next call. So a job
+        that had ended is read to its last frame, without those of a later attempt.
+        """
+        params = {"ns": self._ns, "id": journal, "stem": invocation_of(journal)}
+        state, jid, next_seq, attempt_seq, closed = tx.rows("journal_state", params)[0]
+        ended = state in TERMINAL
+        if jid is None:
+            return [], ended
+        since = attempt_seq - 1 if cursor == -1 else cursor
+        last = next_seq - 1 if closed is None else min(closed, next_seq - 1)
+        ended = ended or closed is not None
+        if since >= last:
+            return [], ended
+        frames, is_complete = tx.frames({"jid": jid, "since": since, "last": last}, _READ_BYTES)
+        return frames, ended and is_complete
+
+    def _journal_trim(self, journal: str, keep_last: int) -> int:
+        params = {"ns": self._ns, "id": journal, "keep": min(keep_last, SEQ_LIMIT)}
+
+        def work(tx: Transaction) -> int:
+            bounds = tx.rows("trim_bound", params)
+            if not bounds:
+                return 0
+            jid, bound, dropped = bounds[0]
+            tx.rows("trim", {"jid": jid, "seq": bound})
+            tx.rows("trimmed", {"jid": jid, "seq": bound})
+            return int(dropped)
+
+        return self._write(work, durable=False)

@@ -1,0 +1,91 @@
+"""Claims under the limits of a queue: how many jobs run, how many start a minute, or none while paused."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from lakeshore.planes import notifier
+from lakeshore.planes.store import name_limits
+from lakeshore.planes.store.engine import Transaction
+
+
+class Limited(NamedTuple):
+    """The row of a queue that has limits, and whether names in it have some."""
+
+    paused: int
+    running: int | None
+    per_minute: float | None
+    next_at: float | None
+    has_names: int
+
+
+def of_claim(tx: Transaction, params: dict[str, Any]) -> Limited | None:
+    """Return the limits of the queue of a claim, locked until its commit; None when it has none."""
+    rows = tx.rows("queue_limit", params)
+    return Limited(*rows[0]) if rows else None
+
+
+def claim(
+    tx: Transaction,
+    params: dict[str, Any],
+    limited: Limited,
+    next_row: Callable[[], int | None],
+    drawn: int | None,
+    *,
+    newest: bool,
+) -> list[int] | None:
+    """Claim one job where the limits allow it; return the number of its row, or None where it was held.
+
+    A job whose worker died holds its place until it is claimed again. So at the limit, such a job is the only
+    one that may be claimed.
+    """
+    if limited.paused or (limited.next_at or 0.0) > params["now"]:
+        return []
+    names = name_limits.of_claim(tx, params) if limited.has_names else {}
+    if _is_full(tx, params, limited):
+        seq = _longest_lapsed(tx, params, limited)
+    elif names:
+        name_limits.unhold_next(tx, params, names, newest=newest)
+        seq = next_row()
+    elif drawn is not None and _start(tx, params, limited, drawn):
+        return [drawn]
+    else:
+        seq = next_row()
+    if seq is None:
+        return []
+    if names and not name_limits.admit(tx, params, names, seq):
+        return None
+    return [seq] if _start(tx, params, limited, seq) else []
+
+
+def _start(tx: Transaction, params: dict[str, Any], limited: Limited, seq: int) -> bool:
+    """Claim a row, and count it for the queue's rate; False where it is not ready."""
+    if not tx.update("claim", {**params, "seq": seq}):
+        return False
+    if limited.per_minute is not None:
+        tx.rows("note_start", params)
+    return True
+
+
+def _is_full(tx: Transaction, params: dict[str, Any], limited: Limited) -> bool:
+    if limited.running is None:
+        return False
+    return bool(tx.rows("count_claimed", {**params, "n": limited.running})[0][0] >= limited.running)
+
+
+def _longest_lapsed(tx: Transaction, params: dict[str, Any], limited: Limited) -> int | None:
+    rows = tx.rows("longest_lapsed", {**params, "n": limited.running})
+    return rows[0][0] if rows else None
+
+
+def due_in(tx: Transaction, params: dict[str, Any], seconds: float) -> float:
+    """Return the seconds until a queue may start a job, where one that is not held is due in `seconds`."""
+    limited = of_claim(tx, params)
+    if limited is None:
+        return seconds
+    if limited.paused or (_is_full(tx, params, limited) and _longest_lapsed(tx, params, limited) is None):
+        return notifier.SAFETY
+    if limited.has_names:
+        seconds = min(seconds, name_limits.due_in(tx, params))
+    return float(max(seconds, (limited.next_at or 0.0) - params["now"]))

@@ -1,0 +1,141 @@
+"""Lists of jobs, newest first, and the tags by which jobs are found again."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable
+from typing import Any, Final
+
+from lakeshore import wire
+from lakeshore.errors import DispatchError, UnknownInvocation
+from lakeshore.planes.contract import MOST_TAGS, check_id, check_tags
+from lakeshore.planes.search import Search
+from lakeshore.planes.store import dependencies
+from lakeshore.planes.store.base import StoreBase
+from lakeshore.planes.store.engine import Transaction
+from lakeshore.states import State
+
+ALL: Final = 2**62
+"""More than any row's number."""
+_WALKED: Final = 2000
+"""How many of the newest rows a list of one queue or state reads before it uses the indexes."""
+_PAGE: Final = 500
+"""The most rows of a search that are read at once, some with their envelopes."""
+_SEARCHED_BYTES: Final = 1 << 20
+"""The largest envelope that is searched for a name or an argument."""
+_ROW: Final = (
+    *("id", "ns", "queue", "state", "priority", "key", "result", "error", "traceback", "worker_id"),
+    *("attempt", "fence", "losses", "parent", "submitted_at", "not_before", "lease_expires_at"),
+    *("started_at", "finished_at", "tags"),
+)
+
+
+class ListStore(StoreBase):
+    """The part of a store that lists jobs and tags them."""
+
+    def tag(self, inv_id: str, add: Iterable[str] = (), remove: Iterable[str] = ()) -> list[str]:
+        """Change the tags of a job; see `BasePlane.tag`."""
+        params = {"ns": self._ns, "id": check_id(inv_id)}
+        added, removed = check_tags(add), check_tags(remove)
+
+        def work(tx: Transaction) -> list[str]:
+            place = tx.rows("place", params)
+            if not place:
+                raise UnknownInvocation(f"tag: no invocation {inv_id!r} here. Check the id and the plane.")
+            seq = place[0][0]
+            if removed:
+                tx.run_many("remove_tag", [{"seq": seq, "name": tag} for tag in removed])
+            if added:
+                tx.run_many("add_tag", [{"ns": self._ns, "seq": seq, "name": tag} for tag in added])
+            tags = [name for (name,) in tx.rows("tags", {"seq": seq})]
+            if len(tags) > MOST_TAGS:
+                raise DispatchError(
+                    f"tag: job {inv_id!r} would have {len(tags)} tags, and may have {MOST_TAGS}. Remove some."
+                )
+            return tags
+
+        return self._write(work) if added or removed else self._read(work)
+
+    def tags(self) -> list[str]:
+        """Return the tags that are in use, up to 1,000."""
+        return [name for (name,) in self._read(lambda tx: tx.rows("known_tags", {"ns": self._ns}))]
+
+    def _shown(self, row: tuple[Any, ...]) -> dict[str, Any]:
+        """Return the columns of a row as a caller gets them."""
+        shown = dict(zip(_ROW, row, strict=True))
+        shown["tags"] = sorted(shown["tags"].split(",")) if shown["tags"] else []
+        if dependencies.is_waiting(shown["not_before"]):  # or is held
+            shown["not_before"] = None
+        if shown["lease_expires_at"] is not None:
+            shown["lease_expires_at"] += self._now() - self._lease_clock()
+        return shown
+
+    def _invocations(self, search: Search, limit: int, before: str | None) -> list[dict[str, Any]]:
+        params = {"ns": self._ns, "queue": search.queue, "state": search.state, "limit": min(limit, ALL)}
+
+        def work(tx: Transaction) -> list[tuple[Any, ...]]:
+            place = [(ALL,)] if before is None else tx.rows("place", {"ns": self._ns, "id": before})
+            if not place:
+                return []
+            first = 0 if search.since is None else _first_from(tx, search.since)
+            past = ALL if search.until is None else _first_from(tx, search.until)
+            params.update(first=first, before=min(past, place[0][0]))
+            return _search(tx, search, params) if search.tags or search.traces else _list(tx, params)
+
+        rows = [self._shown(row) for row in self._read(work)]
+        for row in rows:
+            del row["result"]
+        return rows
+
+
+def _first_from(tx: Transaction, moment: float) -> int:
+    """Return the number of the first row that was submitted at a time or later.
+
+    Rows have the order of their times, unless a clock was set back between them. So halving finds the row,
+    and no index of times slows submits down.
+    """
+    low, high = 0, (tx.rows("newest", {})[0][0] or 0) + 1
+    while low < high:
+        middle = (low + high) // 2
+        rows = tx.rows("submitted_from", {"seq": middle})
+        if rows and rows[0][1] < moment:
+            low = rows[0][0] + 1
+        else:
+            high = middle
+    return low
+
+
+def _list(tx: Transaction, params: dict[str, Any]) -> list[tuple[Any, ...]]:
+    """Return the rows of a queue and a state, or of all."""
+    queue, state = params["queue"], params["state"]
+    if state == State.RUNNING:
+        return tx.rows("list_running", params)
+    is_all = queue is None and state is None
+    rows = tx.rows("list", {**params, "window": ALL if is_all else _WALKED})
+    if is_all or len(rows) >= params["limit"]:
+        return rows
+    queues = [queue] if queue is not None else [name for (name,) in tx.rows("queues_of", params)]
+    return tx.rows("list_rare", {**params, "queues": json.dumps(queues)})
+
+
+def _search(tx: Transaction, search: Search, params: dict[str, Any]) -> list[tuple[Any, ...]]:
+    """Return the rows with some tags, a name and arguments.
+
+    The rows with the first tag are read, or without one those that the engine finds by the traces.
+    """
+    traces, limit, n_rows = search.traces, params["limit"], min(params["limit"], _PAGE)
+    params = {**params, "limit": n_rows, "most": 0 if traces is None else _SEARCHED_BYTES}
+    if search.tags:
+        statement, params["tag"] = "list_tagged", search.tags[0]
+    else:
+        assert traces is not None
+        statement = "list_traced"
+        params |= {**traces._asdict(), "args": wire.pack("args")}
+    found: list[tuple[Any, ...]] = []
+    while len(found) < limit:
+        rows = tx.rows(statement, params)
+        found += [tuple(row) for *row, _, envelope in rows if search.accepts(row[-1], envelope)]
+        if len(rows) < n_rows:
+            break
+        params["before"] = rows[-1][-2]
+    return found[:limit]

@@ -1,0 +1,111 @@
+"""Claims under the limits of the jobs with one name in a queue.
+
+A job's name is in its envelope. Only claims in such a queue read it, so submits and other queues pay nothing.
+A job whose turn comes while its name is at a limit is held: it stays queued, and leaves the index of ready
+rows. So no later claim walks past it. Every write here is made with the queue's row of limits locked.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, Final
+
+from lakeshore.planes.limits import name_in
+from lakeshore.planes.store.engine import Transaction
+
+_NEIGHBOURS: Final = 200
+"""Rows on each side of a held job that are held with it: the jobs of a sweep lie together."""
+_NEIGHBOUR_BYTES: Final = 64 * 1024
+"""A neighbour with a larger envelope is read when its own turn comes."""
+
+
+@dataclass(slots=True)
+class Usage:
+    """The limits of a name, its running jobs, and those of them whose lease has not lapsed."""
+
+    running: int | None
+    next_at: float | None
+    has_held: int
+    claimed: int = 0
+    alive: int = 0
+
+    def wait(self, now: float, *, lapsed: bool = False) -> float:
+        """Return the seconds until a job may start; a `lapsed` one has a place already."""
+        if self.running is not None and (self.alive if lapsed else self.claimed) >= self.running:
+            return math.inf
+        return (self.next_at or 0.0) - now
+
+
+def of_claim(tx: Transaction, params: dict[str, Any]) -> dict[str, Usage]:
+    """Return the usage of each limited name; jobs that began before the limits count, too."""
+    names, unknown = _usage(tx, params)
+    for seq in unknown:
+        for _, envelope in tx.rows("state_and_envelope", {"seq": seq}):
+            tx.rows("put_job_name", {"seq": seq, "name": _limited_name(envelope, names), "held": 0})
+    return _usage(tx, params)[0] if unknown else names
+
+
+def _usage(tx: Transaction, params: dict[str, Any]) -> tuple[dict[str, Usage], list[int]]:
+    """Return the usage of each limited name, and the running rows whose names were not read yet."""
+    names = {name: Usage(*row) for name, *row in tx.rows("limited_names", params)}
+    unknown = []
+    for seq, name, is_alive in tx.rows("running_names", params):
+        if name is None:
+            unknown.append(seq)
+        elif name in names:
+            names[name].claimed += 1
+            names[name].alive += is_alive
+    return names, unknown
+
+
+def _limited_name(envelope: bytes | None, names: Mapping[str, Usage]) -> str:
+    name = name_in(envelope)
+    return name if name in names else ""
+
+
+def unhold_next(tx: Transaction, params: dict[str, Any], names: Mapping[str, Usage], *, newest: bool) -> None:
+    """Make the next held job ready, of each name that may start one; it has its old place in the queue."""
+    for name, usage in names.items():
+        if usage.has_held and usage.wait(params["now"]) <= 0:
+            while rows := tx.rows("newest_held" if newest else "oldest_held", {**params, "name": name}):
+                row = {**params, "seq": rows[0][0]}
+                is_ready = tx.update("unhold", row)
+                tx.rows("drop_job_name", row)
+                if is_ready:  # else it was cancelled, by an older version or just now
+                    break
+
+
+def admit(tx: Transaction, params: dict[str, Any], names: Mapping[str, Usage], seq: int) -> bool:
+    """Count the start of a job where its name allows it; else hold the job, and return False."""
+    state, envelope = tx.rows("state_and_envelope", {"seq": seq})[0]
+    name = _limited_name(envelope, names)
+    if name and names[name].wait(params["now"], lapsed=state == "running") > 0:
+        _hold(tx, params, {seq: name, **_neighbours_to_hold(tx, params, names, seq)})
+        return False
+    tx.rows("put_job_name", {"seq": seq, "name": name, "held": 0})
+    if name:
+        tx.rows("note_name_start", {**params, "name": name})
+    return True
+
+
+def _neighbours_to_hold(
+    tx: Transaction, params: dict[str, Any], names: Mapping[str, Usage], seq: int
+) -> dict[int, str]:
+    at_limit = {name: usage for name, usage in names.items() if usage.wait(params["now"]) > 0}
+    bounds = {"first": seq - _NEIGHBOURS, "last": seq + _NEIGHBOURS, "max_bytes": _NEIGHBOUR_BYTES}
+    rows = tx.rows("ready_between", {**params, **bounds})
+    return {other: name for other, envelope in rows if (name := _limited_name(envelope, at_limit))}
+
+
+def _hold(tx: Transaction, params: dict[str, Any], jobs: Mapping[int, str]) -> None:
+    rows = [{**params, "seq": seq, "name": name, "held": 1} for seq, name in jobs.items()]
+    counts = tx.update_many("hold", rows)
+    tx.run_many("put_job_name", [row for row, count in zip(rows, counts, strict=True) if count])
+
+
+def due_in(tx: Transaction, params: dict[str, Any]) -> float:
+    """Return the seconds until a held job may start."""
+    waits = (usage.wait(params["now"]) for usage in _usage(tx, params)[0].values() if usage.has_held)
+    return min(waits, default=math.inf)

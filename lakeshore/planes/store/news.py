@@ -1,0 +1,108 @@
+"""What is new in many rows and journals, read with few queries."""
+
+from __future__ import annotations
+
+import json
+import zlib
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, Final
+
+from lakeshore.planes.base import ANSWER_BYTES, FRAME_BYTES, OUTLINED_BYTES, Newest, small_envelope
+from lakeshore.planes.contract import check_id, check_whole, invocation_of
+from lakeshore.planes.store.base import StoreBase
+from lakeshore.states import TERMINAL
+
+_JOURNALS_AT_ONCE: Final = 100
+"""Of one query for frames, so that an answer ends soon after `ANSWER_BYTES`."""
+
+
+class NewsStore(StoreBase):
+    """The part of a store that reads many rows and journals together."""
+
+    def newest(self, rows: Mapping[str, int | None], journals: Mapping[str, int], *, most: int) -> Newest:
+        """Return the rows that have changed, and some new frames; see `BasePlane.newest`."""
+        check_whole(most, "most", 2)
+        found, size = Newest({}, {}), 0
+        for id, mark in self.marks(list(rows)).items():
+            if mark == rows[id]:
+                continue
+            if size >= ANSWER_BYTES:
+                return found._replace(is_all=False)
+            row = self._get(id)
+            if row is not None and rows[id] is None:
+                row["envelope"] = self._small_envelope(id)
+            found.rows[id] = mark, row
+            size += sum(len((row or {}).get(name) or b"") for name in ("result", "envelope"))
+        spans = self.spans(list(journals.items()), in_attempt=True)
+        names = {jid: journal for journal, (jid, *_) in zip(journals, spans, strict=True)}
+        with_news = [(jid, since, last) for jid, since, last, _ in spans if since < last]
+        for start in range(0, len(with_news), _JOURNALS_AT_ONCE):
+            if size >= ANSWER_BYTES:
+                return found._replace(is_all=False)
+            some = with_news[start : start + _JOURNALS_AT_ONCE]
+            runs = [(jid, *run) for jid, since, last in some for run in _runs(since, last, most)]
+            for jid, seq, body in self._frames_in(runs):
+                found.journals.setdefault(names[jid], []).append((seq, bytes(body)))
+                size += len(body)
+        return found
+
+    def marks(self, ids: Sequence[str]) -> dict[str, int]:
+        """Return a mark of each row; it changes with state, claim, error and priority. 0 is of no row."""
+        if not ids:
+            return {}
+        params = {"ns": self._ns, "names": json.dumps([check_id(id) for id in ids])}
+        rows = self._read(lambda tx: tx.rows("row_states", params))
+        return {**dict.fromkeys(ids, 0), **{id: zlib.crc32(repr(state).encode()) for id, *state in rows}}
+
+    def spans(self, cursors: Sequence[tuple[str, int]], *, in_attempt: bool = False) -> list[Span]:
+        """Return what follows the cursor of each journal; `in_attempt` leaves out what is of earlier ones."""
+        if not cursors:
+            return []
+        names = json.dumps([[journal, invocation_of(journal)] for journal, _ in cursors])
+        rows = self._read(lambda tx: tx.rows("journal_states", {"ns": self._ns, "names": names}))
+        found = {place: span(cursors[place][1], *state, in_attempt=in_attempt) for place, *state in rows}
+        return [found[place] for place in range(len(cursors))]
+
+    def _frames_in(self, runs: list[tuple[int | None, int, int]]) -> list[tuple[Any, ...]]:
+        """Return the small frames between two seqs of each journal."""
+        params = {"runs": json.dumps(runs), "largest": FRAME_BYTES}
+        return self._read(lambda tx: tx.rows("frames_in", params))
+
+    def _small_envelope(self, inv_id: str) -> bytes | None:
+        params = {"ns": self._ns, "id": inv_id, "largest": OUTLINED_BYTES}
+        rows = self._read(lambda tx: tx.rows("small_envelope", params))
+        return small_envelope(bytes(rows[0][0])) if rows and rows[0][0] is not None else None
+
+
+Span = tuple[int | None, int, int, bool]
+"""A journal's number, the seq before its next frames, its last seq, and whether no more frames will come."""
+
+
+def span(
+    since: int,
+    state: str | None,
+    jid: int | None,
+    next_seq: int,
+    attempt_seq: int,
+    closed: int | None,
+    *,
+    in_attempt: bool = False,
+) -> Span:
+    """Return what follows a cursor; the parameters after `since` are a row of ``journal_state``."""
+    finished = state in TERMINAL or closed is not None
+    if jid is None:
+        return None, 0, 0, finished
+    last = next_seq - 1 if closed is None else min(closed, next_seq - 1)
+    if since == -1 or (in_attempt and since < attempt_seq - 1):
+        since = attempt_seq - 1
+    return jid, since, last, finished
+
+
+def _runs(since: int, last: int, most: int) -> Iterator[tuple[int, int]]:
+    """Yield the first and last seqs of what `BasePlane.newest` returns of the frames after `since`."""
+    newest = max(since, last - most // 2) + 1
+    n_before = min(most - most // 2, newest - since - 1)
+    for n in range(n_before):
+        seq = since + 1 + n * (newest - since - 1) // n_before
+        yield seq, seq
+    yield newest, last

@@ -1,0 +1,120 @@
+"""The verbs of what decides when jobs start: other jobs, limits and schedules."""
+
+from __future__ import annotations
+
+from dataclasses import asdict
+
+from lakeshore.planes.contract import Need, check_bytes, check_id, check_name
+from lakeshore.planes.limits import MOST_NAMES, Limits, NameLimits
+from lakeshore.planes.schedules import Schedule, check_schedule
+from lakeshore.planes.store import dependencies, schedules
+from lakeshore.planes.store.base import StoreBase
+from lakeshore.planes.store.engine import Transaction
+from lakeshore.states import State
+
+
+class RuleStore(StoreBase):
+    """The part of a store that keeps these rules."""
+
+    def needs(self, inv_id: str) -> list[Need]:
+        """Return the jobs that a job waits for, or waited for; see `BasePlane.needs`."""
+        params = {"ns": self._ns, "id": check_id(inv_id)}
+        rows = self._read(lambda tx: tx.rows("needs", params))
+        return [Need(id, state, bool(any_ending)) for id, any_ending, _, state in rows]
+
+    def limits(self, queue: str | None = None) -> dict[str, Limits]:
+        """Return the limits of queues; see `BasePlane.limits`."""
+        params = {"ns": self._ns, "queue": None if queue is None else check_name(queue, "queue")}
+        rows = self._read(lambda tx: tx.rows("queue_limits", params))
+        names: dict[str, dict[str, NameLimits]] = {}
+        for its_queue, name, running, rate in self._read(lambda tx: tx.rows("name_limits", params)):
+            names.setdefault(its_queue, {})[name] = NameLimits(running, rate)
+        return {
+            each: Limits(running, rate, bool(paused), names.get(each, {}))
+            for each, paused, running, rate in rows
+        }
+
+    def set_limits(self, queue: str, limits: Limits) -> None:
+        """Limit or pause a queue; see `BasePlane.set_limits`."""
+        params = {
+            "ns": self._ns,
+            "queue": check_name(queue, "queue"),
+            "paused": int(limits.paused),
+            "running": limits.running,
+            "per_minute": limits.per_minute,
+        }
+
+        def work(tx: Transaction) -> None:
+            tx.rows("set_limit", params)
+            tx.rows("drop_empty_limit", params)
+            tx.notify(self._queue_topic(queue))
+
+        self._write(work)
+
+    def set_name_limits(self, queue: str, name: str, limits: NameLimits) -> None:
+        """Limit the jobs with one name; see `BasePlane.set_name_limits`."""
+        params = {"ns": self._ns, "queue": check_name(queue, "queue"), "name": check_name(name, "name")}
+
+        def work(tx: Transaction) -> None:
+            tx.rows("lock_limit", params)
+            tx.rows("drop_job_names", {**params, "name": ""})  # the next claim reads these names again
+            if limits == NameLimits():
+                for statement in ("unhold_all", "drop_job_names", "drop_name_limit", "drop_empty_limit"):
+                    tx.rows(statement, params)
+            else:
+                tx.rows("set_name_limit", {**params, **asdict(limits)})
+                if len(tx.rows("name_limits", params)) > MOST_NAMES:
+                    raise ValueError(
+                        f"name {name!r}: {MOST_NAMES:,} names of the queue {queue!r} have limits, which is "
+                        "the most. End those of another name."
+                    )
+            tx.notify(self._queue_topic(queue))
+
+        self._write(work)
+
+    def schedules(self) -> list[Schedule]:
+        """Return all schedules, by name."""
+        return schedules.read(self._read, self._ns)
+
+    def set_schedule(self, schedule: Schedule) -> float:
+        """Add or replace a schedule; see `BasePlane.set_schedule`."""
+        check_name(schedule.name, "name")
+        check_name(schedule.queue, "queue")
+        check_bytes(schedule.envelope, "envelope")
+        next_at = check_schedule(schedule, self._now())
+        self._write(lambda tx: schedules.put(tx, self._ns, schedule, next_at))
+        return next_at
+
+    def remove_schedule(self, name: str) -> bool:
+        """Remove a schedule; see `BasePlane.remove_schedule`."""
+        params = {"ns": self._ns, "name": check_name(name, "name")}
+        return bool(self._write(lambda tx: tx.update("drop_schedule", params)))
+
+    def submit_due(self) -> float:
+        """Submit the jobs of schedules that are due; see `BasePlane.submit_due`."""
+        stranded = self._read(lambda tx: tx.rows("stranded", {"ns": self._ns}))
+        if stranded:
+            ended = [(id, State(state)) for id, state in dict(stranded).items()]
+            self._write(lambda tx: self._follow(tx, ended))
+        return schedules.submit_due(self, self._ns, self._now())
+
+    def _follow(self, tx: Transaction, ended: list[tuple[str, State]]) -> bool:
+        """After jobs have ended: start those that waited for them, and wake workers of limited queues.
+
+        Returns whether any queue has limits.
+        """
+        has_dependencies, has_limits, has_names = tx.rows("has_followers", {})[0]
+        if has_dependencies:
+            self._notify_followed(tx, dependencies.end(tx, self._ns, ended, self._now()))
+        if has_limits:
+            for id, _ in ended:
+                tx.notify(self._queue_topic(tx.rows("place", {"ns": self._ns, "id": id})[0][1]))
+        if has_names:
+            tx.run_many("drop_ended_name", [{"ns": self._ns, "id": id} for id, _ in ended])
+        return bool(has_limits)
+
+    def _notify_followed(self, tx: Transaction, followed: dependencies.Followed) -> None:
+        """Notify the workers of jobs that may start now, and the readers of those that failed."""
+        tx.notify(*map(self._queue_topic, followed.queues))
+        for id in followed.failed:
+            tx.notify(*self._end_topics(id))

@@ -1,0 +1,126 @@
+"""Schedules in a store: each due time makes one job, however many workers and servers submit."""
+
+from __future__ import annotations
+
+import itertools
+import logging
+import math
+from collections.abc import Callable
+from dataclasses import replace
+from functools import cache
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from lakeshore.ids import new_id
+from lakeshore.planes.schedules import LATE_SECONDS, MOST_MISSED, Schedule, submissions_for, times
+from lakeshore.planes.store.engine import Transaction
+from lakeshore.states import TERMINAL
+
+if TYPE_CHECKING:
+    from lakeshore.planes.store.base import StoreBase
+
+T = TypeVar("T")
+_log = logging.getLogger("lakeshore")
+
+
+def read(read: Callable[[Callable[[Transaction], Any]], Any], ns: str) -> list[Schedule]:
+    """Return all schedules of a namespace."""
+    return [_schedule(row) for row in read(lambda tx: tx.rows("schedules", {"ns": ns}))]
+
+
+def _schedule(row: tuple[Any, ...]) -> Schedule:
+    name, queue, cron, tz, missed, overlap, paused, priority, next_at, last_id, envelope, tags = row
+    return Schedule(
+        name=name,
+        queue=queue,
+        cron=cron,
+        tz=tz,
+        envelope=bytes(envelope),
+        missed=missed,
+        overlap=bool(overlap),
+        paused=bool(paused),
+        priority=priority,
+        next_at=next_at,
+        last_id=last_id,
+        tags=tuple(tags.split(",")) if tags else (),
+    )
+
+
+def put(tx: Transaction, ns: str, schedule: Schedule, next_at: float) -> None:
+    """Add or replace a schedule."""
+    tx.rows(
+        "put_schedule",
+        {
+            "ns": ns,
+            "name": schedule.name,
+            "queue": schedule.queue,
+            "cron": schedule.cron,
+            "tz": schedule.tz,
+            "missed": schedule.missed,
+            "overlap": int(schedule.overlap),
+            "paused": int(schedule.paused),
+            "priority": schedule.priority,
+            "next_at": next_at,
+            "envelope": schedule.envelope,
+            "tags": ",".join(schedule.tags),
+        },
+    )
+
+
+def submit_due(store: StoreBase, ns: str, now: float) -> float:
+    """Submit what is due; return seconds until the next time, infinite when there is none.
+
+    A schedule that fails here, for example since this machine lacks its time zone, does not hold up others.
+    """
+    next_at = store._read(lambda tx: tx.rows("next_schedule", {"ns": ns}))[0][0]
+    if next_at is None:
+        return math.inf
+    if next_at > now:
+        return float(next_at - now)
+    coming = [math.inf]
+    for schedule in read(store._read, ns):
+        if schedule.paused:
+            continue
+        try:
+            is_due = schedule.next_at <= now
+            coming.append(_submit(store, ns, schedule, now) if is_due else schedule.next_at)
+        except ValueError as error:
+            _warn_once(schedule.name, str(error))
+    return max(0.0, min(coming) - now)
+
+
+@cache
+def _warn_once(name: str, reason: str) -> None:
+    _log.warning("schedule %r makes no jobs here: %s", name, reason)
+
+
+def _submit(store: StoreBase, ns: str, schedule: Schedule, now: float) -> float:
+    """Submit the jobs of one schedule for its due times, move it on to the next, and return that."""
+    due = [schedule.next_at]
+    if schedule.missed == "all":
+        coming = itertools.islice(times(schedule.cron, schedule.tz, schedule.next_at), MOST_MISSED - 1)
+        due += itertools.takewhile(lambda at: at <= now, coming)
+    elif schedule.missed == "skip" and schedule.next_at < now - LATE_SECONDS:
+        recent = next(times(schedule.cron, schedule.tz, now - LATE_SECONDS))
+        due = [recent] if recent <= now else []
+    next_at = next(times(schedule.cron, schedule.tz, now))
+
+    def work(tx: Transaction) -> None:
+        jobs = due
+        if not schedule.overlap and schedule.last_id is not None:
+            row = tx.rows("needed", {"ns": ns, "id": schedule.last_id})
+            jobs = [] if row and row[0][0] not in TERMINAL else due
+        ids = [new_id() for _ in jobs]
+        moved = {"ns": ns, "name": schedule.name, "due": schedule.next_at, "next_at": next_at}
+        if tx.update("take_schedule", {**moved, "last_id": ids[-1] if ids else None}) and ids:
+            items = []
+            for index, id in enumerate(ids):
+                job, *notices = submissions_for(schedule, id)
+                if index and not schedule.overlap:
+                    job = replace(job, after_any=(ids[index - 1],))
+                # without a result that was deleted the job fails; a refusal here would stop all schedules
+                after = tuple(needs for needs in job.after if tx.rows("needed", {"ns": ns, "id": needs}))
+                items += [replace(job, after=after), *notices]
+            store._insert_jobs(tx, [store._new_row(schedule.queue, item) for item in items])
+
+    store._write(work)
+    return next_at

@@ -1,0 +1,71 @@
+"""The arguments of a call by name, as the bytes that were packed: none is decoded."""
+
+from __future__ import annotations
+
+import io
+from collections.abc import Iterator
+from typing import Final
+
+import msgpack
+
+from lakeshore.errors import UnpackError
+from lakeshore.wire.codecs import Pickled
+from lakeshore.wire.envelope import Envelope
+from lakeshore.wire.values import pack
+
+SHOWN_BYTES: Final = 1024
+"""The largest argument in an `outline`."""
+
+
+def packed_argument(envelope: Envelope, name: str) -> bytes | None:
+    """Return an argument as `pack` made it, or None where the call has none of this name."""
+    try:
+        args, kwargs = envelope.shown
+        named = dict(_items(kwargs, has_keys=True))
+        if name in named:
+            return named[name]
+        positional = envelope.cfg.get("params") or []
+        values = dict(_items(args, has_keys=False)) if name in positional else {}
+        return values.get(positional.index(name)) if values else None
+    except (ValueError, TypeError, msgpack.exceptions.UnpackException):  # damaged, by another program
+        return None
+
+
+def outline(data: bytes) -> bytes | None:
+    """Return an envelope with only what lists of jobs show: the name, and the small arguments.
+
+    None of a plain payload.
+    """
+    try:
+        envelope = Envelope.from_bytes(data, copy=False)
+        args, kwargs = map(bytes, envelope.shown)
+        shown = [_small(args, has_keys=False), _small(kwargs, has_keys=True)]
+    except (UnpackError, ValueError, msgpack.exceptions.UnpackException):
+        return None
+    fn = {name: value for name, value in envelope.fn.items() if name in ("kind", "qualname")}
+    return Envelope(envelope.id, fn, pack([]), pack({}), cfg={**envelope.cfg, "shown": shown}).to_bytes()
+
+
+def _small(data: bytes, *, has_keys: bool) -> bytes:
+    """Return a packed list or dict with an empty text in place of each large value."""
+    items = [
+        (key, value if len(value) <= SHOWN_BYTES else _LEFT_OUT)
+        for key, value in _items(data, has_keys=has_keys)
+    ]
+    packer = msgpack.Packer()
+    if not has_keys:
+        return b"".join((packer.pack_array_header(len(items)), *(value for _, value in items)))
+    return b"".join((packer.pack_map_header(len(items)), *(pack(key) + value for key, value in items)))
+
+
+_LEFT_OUT: Final = pack(Pickled("", "", b""))
+
+
+def _items(data: bytes, *, has_keys: bool) -> Iterator[tuple[object, bytes]]:
+    """Yield the keys of a packed dict, or the numbers of a list, each with the bytes of its value."""
+    unpacker = msgpack.Unpacker(io.BytesIO(data), max_buffer_size=len(data))
+    for number in range(unpacker.read_map_header() if has_keys else unpacker.read_array_header()):
+        key = unpacker.unpack() if has_keys else number
+        start = unpacker.tell()
+        unpacker.skip()
+        yield key, data[start : unpacker.tell()]

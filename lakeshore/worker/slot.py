@@ -1,0 +1,467 @@
+"""A slot of a worker: claim jobs, run them one by one, and end them in the commit that claims the next.
+
+A job's error becomes its state, and an unavailable plane is waited for.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import time
+from collections import deque
+from collections.abc import Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+
+from lakeshore import wire
+from lakeshore.errors import ClaimLost, DispatchError, PlaneUnavailable
+from lakeshore.locks import Lock
+from lakeshore.planes.base import capabilities, end_each
+from lakeshore.planes.contract import (
+    CHECKPOINT_SUFFIX,
+    Claimed,
+    ClaimSpec,
+    Ended,
+    Ending,
+)
+from lakeshore.retry import Backoff
+from lakeshore.states import State
+from lakeshore.worker.heartbeat import RunningJob, is_permanent, retry_while_unavailable
+from lakeshore.worker.journals import write_result
+from lakeshore.worker.options import Event
+from lakeshore.worker.outcome import (
+    NO_OPTIONS,
+    CannotRun,
+    Failed,
+    Outcome,
+    Stopped,
+    earlier_attempts,
+    ending,
+    failed,
+    read_job,
+)
+
+if TYPE_CHECKING:
+    from lakeshore.wire import Envelope
+    from lakeshore.worker.loop import Worker
+
+CLAIM_WAIT: Final = 0.5
+"""Seconds an idle worker waits in the plane before it asks `stop` again."""
+GATHER: Final = 0.005
+"""Seconds that an ending waits for company, and that a job may take while others are claimed behind it."""
+MOST_TOGETHER: Final = 64
+"""The most jobs that are claimed together."""
+_PROBE_SECONDS: Final = 3.0
+"""How long a control plane that was away is asked for a sign of life, before the worker looks at signals."""
+
+_log = logging.getLogger("lakeshore.worker")
+
+
+class Runner(Protocol):
+    """Runs the functions of one slot's jobs: in this process, or in a child process."""
+
+    def run(self, job: RunningJob, envelope: Envelope) -> Outcome:
+        """Run one job's function to its outcome.
+
+        Raises
+        ------
+        ClaimLost
+            When a frame was refused.
+        CannotRun
+            When no function can run here.
+        """
+        ...
+
+    def send_ahead(self, claims: Sequence[Claimed]) -> None:
+        """Take all jobs that wait: they may begin without a pause between them. `run` follows for each."""
+        ...
+
+    def take_back(self, claims: list[Claimed]) -> list[Claimed]:
+        """Return those of `claims` that have not begun; none of them begins until `run`."""
+        ...
+
+    def warm_up(self) -> None:
+        """Get ready for a job while there is none.
+
+        Raises
+        ------
+        CannotRun
+            When no function can run here.
+        """
+        ...
+
+    def close(self) -> None:
+        """Free what is kept between jobs."""
+        ...
+
+
+class _Finished(NamedTuple):
+    """A job that has run, and how it is to end."""
+
+    claimed: Claimed
+    end: Ending
+    name: str
+    seconds: float
+    has_checkpoint: bool
+
+
+class Slot:
+    """Runs one job at a time, as one of a worker's `concurrency`.
+
+    Short jobs are claimed together, and end together in the commit that claims the next ones. While a long
+    job runs, the flusher's thread sends the endings before it, and releases the jobs behind it.
+
+    Attributes
+    ----------
+    running : RunningJob or None
+        The job whose function runs.
+    """
+
+    __slots__ = (
+        "__weakref__",
+        "_began_at",
+        "_finished",
+        "_lock",
+        "_runner",
+        "_size",
+        "_taken_at",
+        "_together",
+        "_unmarked",
+        "_waiting",
+        "executed",
+        "running",
+        "worker",
+        "worker_id",
+    )
+    _runner: Runner
+
+    def __init__(self, worker: Worker, worker_id: str) -> None:
+        self.worker, self.worker_id = worker, worker_id
+        self.executed = 0
+        self.running: RunningJob | None = None
+        self._lock = Lock()  # of what waits; held while it is sent
+        self._waiting: deque[Claimed] = deque()
+        self._finished: list[_Finished] = []
+        self._size = 1
+        self._taken_at = self._began_at = 0.0
+        self._together = False  # the jobs that wait were claimed together
+        self._unmarked = False  # the plane does not know that the running job has begun
+
+    def work(self) -> None:
+        """Run jobs until the worker drains; with `once`, at most one."""
+        worker = self.worker
+        self._runner = worker.make_runner(first=self is worker.slots[0])
+        try:
+            while True:
+                if not self._waiting:
+                    if worker.is_draining():
+                        return
+                    self._claim()
+                if worker.drain_requested:  # also while the claim was made
+                    self._send(release=True)
+                claimed = self._begin_next()
+                if claimed is not None:
+                    self.executed += 1
+                    self._finish(self._run_job(claimed))
+                if worker.options.once:
+                    return
+        finally:
+            self._send(release=True, patient=False)
+            for claimed in self._waiting:
+                _log.warning("%s could not be released, so its lease must expire", claimed.id)
+            self._runner.close()
+            if worker.remote is not None:
+                worker.remote.hand_back(worker.spec.queue, self.worker_id)
+
+    def _claim(self) -> None:
+        """Wait for one job."""
+        worker, spec = self.worker, self.worker.spec
+        wait = 0.0 if worker.options.once else worker.claim_wait
+        began = time.monotonic()
+        try:
+            worker.expire_leases()
+            claimed = worker.plane.claim(
+                spec.queue,
+                self.worker_id,
+                kind=spec.kind,
+                temperature=spec.temperature,
+                lease=spec.lease,
+                wait=wait,
+            )
+        except PlaneUnavailable as exc:
+            self._wait_for_plane(exc)
+            return
+        if claimed is not None:
+            with self._lock:
+                self._taken_at = self._began_at = time.monotonic()
+                self._together = False
+                self._waiting.append(claimed)
+        elif wait:
+            self._runner.warm_up()
+            worker.prune()
+            early = worker.options.poll - (time.monotonic() - began)
+            if early > 0:  # a plane that does not wait
+                time.sleep(min(early, CLAIM_WAIT))
+
+    @property
+    def has_jobs(self) -> bool:
+        """Whether it has claims that have not ended in the plane."""
+        return self.running is not None or bool(self._finished or self._waiting)
+
+    def _begin_next(self) -> Claimed | None:
+        with self._lock:
+            self._began_at = time.monotonic()
+            if not self._waiting:
+                return None
+            claimed, self._unmarked = self._waiting.popleft(), self._together
+            if self._together:
+                self.worker.flusher.at(self, self._began_at + GATHER)
+            return claimed
+
+    def _wait_for_plane(self, exc: PlaneUnavailable) -> None:
+        worker = self.worker
+        if worker.options.once or is_permanent(exc):
+            raise exc
+        worker.report(Event("plane_away", queue=worker.queue.name, detail=str(exc)))
+        plane = worker.plane if worker.remote is None else worker.remote.with_timeout(_PROBE_SECONDS)
+        backoff = Backoff(0.5, 30.0)
+        while not worker.is_draining():
+            until = time.monotonic() + backoff.next_pause()
+            while time.monotonic() < until and not worker.is_draining():
+                time.sleep(min(CLAIM_WAIT, max(0.0, until - time.monotonic())))
+            try:
+                plane.get("probe")  # the one read that every control plane answers
+            except PlaneUnavailable as again:
+                if is_permanent(again):
+                    raise
+                _log.debug("the plane is still unavailable: %s", again)
+            else:
+                worker.report(Event("plane_back", queue=worker.queue.name))
+                return
+
+    def _run_job(self, claimed: Claimed) -> _Finished:
+        """Run a claimed job, and decide how it ends."""
+        worker, options = self.worker, self.worker.options
+        began = time.monotonic()
+        job_options, losses, name = NO_OPTIONS, 0, ""
+        try:
+            outcome: Outcome | None
+            job = read_job(claimed.envelope)
+            if isinstance(job, Failed):
+                outcome = job
+            else:
+                envelope, job_options = job
+                log = options.log and job_options.log
+                outcome = None
+                if claimed.attempt > 1:
+                    losses, outcome = self._check_earlier_attempts(claimed, log=log)
+                if options.on_event is not None:
+                    name = envelope.name[:200]
+                if outcome is None:
+                    if options.on_event is not None:
+                        worker.report(Event("started", claimed.id, claimed.queue, claimed.attempt, name))
+                    self.running = RunningJob(
+                        claimed, self.worker_id, options.lease, timeout=job_options.timeout, log=log
+                    )
+                    worker.heartbeat.watch(self.running)
+                    outcome = self._runner.run(self.running, envelope)
+        except ClaimLost:
+            outcome = Stopped("lost")
+        except CannotRun:
+            self._forget_running()
+            worker.plane.release(claimed.id, self.worker_id, fence=claimed.fence)
+            raise
+        except Exception as exc:  # noqa: BLE001 - an error of this package fails the job, not the worker
+            _log.exception("running %s failed in the worker", claimed.id)
+            outcome = failed(exc)
+        end = ending(
+            outcome, claimed, job_options, retries=options.retries, backoff=options.backoff, losses=losses
+        )
+        has_checkpoint = self.running is not None and self.running.has_checkpoint
+        if not self._forget_running():
+            end = Ending("drop")
+        return _Finished(claimed, end, name, time.monotonic() - began, has_checkpoint)
+
+    def _check_earlier_attempts(self, claimed: Claimed, *, log: bool) -> tuple[int, Failed | None]:
+        """Count the attempts whose worker died, and begin the log with how the last one ended."""
+        plane, what = self.worker.plane, f"the start of {claimed.id}"
+        earlier = retry_while_unavailable(
+            partial(earlier_attempts, plane, claimed), what, self._give_up_reason
+        )
+        if earlier.summary and log and earlier.refusal is None:
+            text = f"[lakeshore: {earlier.summary}]\n"
+            write = partial(
+                plane.journal_extend,
+                f"{claimed.id}.log",
+                wire.value_frames({"stream": "stderr", "text": text}),
+                worker_id=self.worker_id,
+                fence=claimed.fence,
+            )
+            retry_while_unavailable(write, what, self._give_up_reason)
+        return earlier.losses, earlier.refusal
+
+    def _finish(self, finished: _Finished) -> None:
+        """Let a short job's ending wait for those of the next ones; else send all, and claim again."""
+        worker, now = self.worker, time.monotonic()
+        with self._lock:
+            self._finished.append(finished)
+            self._unmarked = False
+        took, age = now - self._began_at, now - self._taken_at
+        is_long = took >= GATHER
+        if worker.is_draining() or worker.options.once:
+            self._send(release=True)
+        elif age >= GATHER or not self._waiting:
+            is_late = is_long or bool(self._waiting)
+            if is_late:  # on a busy machine a short job may take as long now and then
+                self._size = 1 if took >= 4 * GATHER else max(1, self._size // 2)
+            self._send(release=is_long, next=worker.spec)
+            if not is_late:
+                self._size = min(2 * self._size, MOST_TOGETHER)
+
+    def flush_due(self) -> None:
+        """Send what has waited long enough while a job runs; called by the flusher."""
+        with self._lock:
+            now, running = time.monotonic(), self.running
+            is_long = running is not None and now - self._began_at >= GATHER
+            if is_long and self._unmarked and running is not None:
+                self._unmarked = False
+                running.renew_at = 0.0
+                self.worker.heartbeat.wake()
+            is_due = is_long or now - self._taken_at >= GATHER
+            sent = self._exchange(release=is_long, patient=False) if is_due else []
+            if self._unmarked or self._finished:
+                due = now if is_long else min(self._taken_at, self._began_at)
+                self.worker.flusher.at(self, due + GATHER)
+        try:
+            self._report(sent)
+        except BaseException as exc:  # noqa: BLE001 - an `on_event` that exits ends the worker
+            self.worker.end_with(exc)
+
+    def _send(self, *, release: bool = False, next: ClaimSpec | None = None, patient: bool = True) -> None:
+        with self._lock:
+            sent = self._exchange(release=release, next=next, patient=patient)
+        self._report(sent)
+
+    def _exchange(
+        self, *, release: bool, next: ClaimSpec | None = None, patient: bool
+    ) -> list[tuple[_Finished, DispatchError | None]]:
+        """End what has finished, `release` what has not begun, and claim the next jobs, in one commit.
+
+        Returns
+        -------
+        list
+            The jobs that have finished, each with the error where its ending was refused.
+        """
+        finished, unbegun = self._finished, list(self._waiting) if release else []
+        if unbegun:
+            unbegun = self._runner.take_back(unbegun)
+        items = [(claimed, Ending("release")) for claimed in unbegun]
+        items += [(done.claimed, done.end) for done in finished if done.end.verb != "drop"]
+        ended, n = Ended([], {}), max(1, self._size - len(self._waiting) + len(unbegun))
+        if items:
+            try:
+                ended = self._deliver(items, next, n, patient=patient)
+            except PlaneUnavailable as exc:
+                _log.debug("%d endings wait: %s", len(items), exc)
+                return []
+        self._finished = []
+        for _ in unbegun:
+            self._waiting.pop()
+        self._taken_at = time.monotonic()
+        if next is not None:
+            self._began_at = self._taken_at
+            self._together = bool(self._waiting) or n > 1
+            self._waiting.extend(ended.claims)
+            self._runner.send_ahead(list(self._waiting))
+        return [(done, ended.refused.get(done.claimed.id)) for done in finished]
+
+    def _report(self, sent: list[tuple[_Finished, DispatchError | None]]) -> None:
+        """Report the ends of jobs, after the commit; delete the checkpoints of those that succeeded."""
+        for done, refusal in sent:
+            end = done.end if refusal is None else self._after_refusal(done, refusal)
+            if done.has_checkpoint and end.verb == "ack":
+                with contextlib.suppress(DispatchError):  # it goes with the job
+                    self.worker.plane.journal_trim(done.claimed.id + CHECKPOINT_SUFFIX)
+            if self.worker.options.on_event is not None:
+                is_cancelled = end.verb == "drop" and self._was_cancelled(done.claimed)
+                self.worker.report(_ended(done, end, cancelled=is_cancelled))
+
+    def _deliver(
+        self, items: list[tuple[Claimed, Ending]], next: ClaimSpec | None, n: int, *, patient: bool
+    ) -> Ended:
+        """Call the plane; while it is unavailable, wait where `patient`, or raise `PlaneUnavailable`."""
+        plane = self.worker.plane
+        call = partial(capabilities(plane).end_many, self.worker_id, items, next=next, n=n)
+        if len(items) == n == 1:
+            call = partial(end_each, plane, self.worker_id, items, next)
+        try:
+            if not patient:
+                return call()
+            return retry_while_unavailable(call, f"the ending of {items[-1][0].id}", self._give_up_reason)
+        except PlaneUnavailable:
+            raise
+        except DispatchError as exc:
+            if len(items) == 1 or isinstance(exc, ClaimLost):
+                return Ended([], {claimed.id: exc for claimed, _ in items})
+        refused: dict[str, DispatchError] = {}  # one of them is refused with all others
+        for item in items:
+            refused |= self._deliver([item], None, 1, patient=patient).refused
+        return Ended([], refused)
+
+    def _after_refusal(self, done: _Finished, refusal: DispatchError) -> Ending:
+        """Fail a job whose result was refused; returns how it ended in fact."""
+        claimed, end = done.claimed, done.end
+        if isinstance(refusal, ClaimLost):
+            what = "the result" if end.verb == "ack" else "the error"
+            _log.warning("job %s (attempt %d): %s is dropped: %s", claimed.id, claimed.attempt, what, refusal)
+            return Ending("drop")
+        if refusal.too_large and end.result is not None:
+            with contextlib.suppress(DispatchError):  # then the first refusal counts
+                result = write_result(
+                    self.worker.plane, claimed, self.worker_id, end.result, self._give_up_reason
+                )
+                smaller = [(claimed, end._replace(result=result))]
+                if not self._deliver(smaller, None, 1, patient=True).refused:
+                    return end
+        if end.verb == "ack":  # another attempt would give the same result
+            frames = 0 if end.frame is None else wire.Frame.from_bytes(end.frame).seq
+            error = DispatchError(f"the body returned, but its result was refused: {refusal}")
+            outcome = failed(error, refused=True, frames=frames)
+            end = ending(outcome, claimed, NO_OPTIONS, retries=0, backoff=0.0)
+            refused = self._deliver([(claimed, end)], None, 1, patient=True).refused
+            if not refused:
+                _log.warning("job %s (attempt %d) failed: %s", claimed.id, claimed.attempt, error)
+                return end
+            refusal = refused[claimed.id]
+        _log.warning(
+            "job %s (attempt %d): its ending was refused, so it runs again once its lease has expired: %s",
+            claimed.id,
+            claimed.attempt,
+            refusal,
+        )
+        return Ending("drop")
+
+    def _forget_running(self) -> bool:
+        """Take the running job from the heartbeat; returns False where that released it already."""
+        job, self.running = self.running, None
+        return job is None or self.worker.heartbeat.forget(job)
+
+    def _give_up_reason(self) -> str | None:
+        left = self.worker.heartbeat.time_left()
+        return None if left is None or left > 0 else "this worker is to stop"
+
+    def _was_cancelled(self, claimed: Claimed) -> bool:
+        try:
+            row = self.worker.plane.get(claimed.id)
+        except DispatchError:
+            return False
+        return row is not None and row["state"] == State.CANCELLED
+
+
+def _ended(done: _Finished, end: Ending, *, cancelled: bool) -> Event:
+    endings = {"ack": "succeeded", "release": "released", "drop": "cancelled" if cancelled else "lost"}
+    what = endings.get(end.verb) or ("retry" if end.retry else "failed")
+    claimed, detail = done.claimed, ""
+    if isinstance(end.error, dict):
+        detail = f"{end.error.get('type')}: {end.error.get('message')}".splitlines()[0][:300]
+    return Event("ended", claimed.id, claimed.queue, claimed.attempt, done.name, what, detail, done.seconds)

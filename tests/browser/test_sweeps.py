@@ -1,0 +1,129 @@
+"""The panel of a sweep where people use it: with a mouse, by the keyboard alone, and as axe sees it."""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING, Any
+
+import pytest
+from axe_playwright_python.sync_playwright import Axe
+
+if TYPE_CHECKING:
+    from conftest import Front
+
+pytestmark = [pytest.mark.browser, pytest.mark.slow]
+
+THEME = """async theme => {
+    await window.jupyterapp.commands.execute('apputils:change-theme', {theme});
+    while (document.body.dataset.jpThemeName !== theme) await new Promise(done => setTimeout(done, 20)) }"""
+SWEEP = """
+from pathlib import Path
+from lakeshore import thunk
+
+release = Path("release")
+release.unlink(missing_ok=True)
+
+def train(lr, depth=2, epochs=5, release=str(release.absolute())):
+    import os, time
+    for epoch in range(epochs):
+        if lr > 1 and epoch == 2:
+            raise ValueError(f"loss is nan at epoch {epoch}")
+        while lr == 0.5 and epoch == 3 and not os.path.exists(release):
+            time.sleep(0.01)
+        yield {"epoch": epoch, "loss": 1 / (lr * depth * (epoch + 1)), "accuracy": lr}
+
+def sweep(rates):
+    ids = q.submit_many([thunk(train, lr, depth=depth) for lr in rates for depth in (2, 4)])
+    show_jobs(plane, ids, name="sweep")
+    q.worker(concurrency=8, retries=0)
+    return ids
+"""
+FIRST_LOSS = "loss => +document.querySelectorAll('.lk-jobs td')[4].innerText === loss"
+RECORD = """
+from IPython.display import HTML
+from lakeshore.notebook.feed import GroupFeed
+feed = GroupFeed(plane, ids)
+feed.poll()
+HTML(feed.record())
+"""
+
+
+def ended(output: Any, counts: str) -> None:
+    """Wait until the live panel says so."""
+    output.locator(".lk-live .lk-head").get_by_text(counts).wait_for()
+
+
+def column(output: Any, name: str) -> list[str]:
+    """The cells below a heading."""
+    heads = output.get_by_role("columnheader").all_inner_texts()
+    rows = output.get_by_role("row").all()[1:]
+    return [row.get_by_role("cell").nth(heads.index(name)).inner_text() for row in rows]
+
+
+def faults(front: Front) -> list[str]:
+    """What axe finds wrong in the outputs."""
+    found = Axe().run(front.page, context=".jp-OutputArea").response["violations"]
+    return [f"{each['id']}: {node['html'][:300]}" for each in found for node in each["nodes"]]
+
+
+def test_a_click_on_a_heading_sorts_and_the_saved_table_has_that_order(front: Front) -> None:
+    front.execute(SWEEP)
+    output = front.cell("ids = sweep([0.1, 0.5, 0.25, 3.0])")
+    ended(output, "6 of 8 ended")
+    assert column(output, "lr") == ["0.1", "0.1", "0.5", "0.5", "0.25", "0.25", "3", "3"]
+    loss = output.get_by_role("button", name="loss")
+    loss.click()
+    output.locator(".lakeshore-up").wait_for()
+    front.execute("release.touch()")
+    ended(output, "8 of 8 ended")
+    front.page.wait_for_function("() => !document.querySelector('.lk-bar')")
+    losses = [float(text) for text in column(output, "loss")]
+    assert losses == sorted(losses) and column(output, "state")[2].endswith("succeeded \u2605")
+    loss.click()
+    output.locator(".lakeshore-down").wait_for()
+    front.page.wait_for_function(FIRST_LOSS, arg=max(losses))
+    assert column(output, "notes").count("ValueError: loss is nan at epoch 2") == 2
+    saved = front.save()["cells"][-1]["outputs"][-1]["data"]
+    assert re.findall(r"^  (succeeded|failed)", "".join(saved["text/plain"]), re.MULTILINE) == [
+        text.split()[-1 - text.endswith("\u2605")] for text in column(output, "state")
+    ]
+    output.get_by_role("button", name="Run failed again").click()
+    front.execute("while {plane.get(id)['fence'] for id in ids[6:]} != {2}: time.sleep(0.02)")
+    ended(output, "8 of 8 ended")
+
+
+def test_the_keyboard_alone_is_enough(front: Front) -> None:
+    front.execute(SWEEP)
+    output = front.cell("ids = sweep([n / 100 for n in range(1, 16)])")
+    ended(output, "30 of 30 ended")
+    output.get_by_role("button", name="state").focus()
+    for _ in range(2):
+        front.page.keyboard.press("Tab")
+    assert front.page.evaluate("() => document.activeElement.innerText") == "depth"
+    front.page.keyboard.press("Enter")
+    output.locator(".lakeshore-up").wait_for()
+    assert front.page.evaluate("() => document.activeElement.innerText") == "depth", "the focus stays"
+    assert set(column(output, "depth")[:15]) == {"2"}
+    output.get_by_role("button", name="Next").press("Space")
+    output.get_by_text("21 to 30 of 30").wait_for()
+    assert column(output, "depth") == ["4"] * 10
+
+
+@pytest.mark.parametrize("width", [400, 1400])
+def test_nothing_is_wrong_for_readers_of_any_kind(front: Front, width: int) -> None:
+    front.page.set_viewport_size({"width": width, "height": 900})
+    front.execute(SWEEP)
+    live = front.cell("ids = sweep([0.1, 0.5, 3.0])")
+    ended(live, "4 of 6 ended")
+    front.cell("show_jobs(plane, ids[2]); show_jobs(plane, ids[0])").locator(".lk-record").wait_for()
+    front.cell("show_jobs(plane, ids[4])").get_by_role("button", name="Run again").wait_for()
+    front.cell(RECORD).locator(".lk-record").wait_for()
+    wrong = {}
+    for theme in ("JupyterLab Light", "JupyterLab Dark"):
+        front.page.evaluate(THEME, theme)
+        wrong[theme] = faults(front)
+        boxes = live.locator(".lakeshore-view").bounding_box(), live.bounding_box()
+        assert all(boxes) and boxes[0]["width"] <= boxes[1]["width"], "it is wider than its cell"
+    front.execute("release.touch()")
+    front.page.evaluate(THEME, "JupyterLab Light")
+    assert not any(wrong.values()), wrong

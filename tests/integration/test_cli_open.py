@@ -1,0 +1,73 @@
+"""`lakeshore open` in a terminal, and `%lakeshore open` in one."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import httpx
+import pytest
+
+from lakeshore import Dispatch, SyncQueue
+from lakeshore.cli.app import run
+from lakeshore.server import create_app
+from lakeshore.server.run import background
+from lakeshore.server.tokens import EVERYWHERE, Tokens
+
+
+def page_of(link: str) -> str:
+    """Open the page by its link, as a browser does."""
+    url, code = link.split("/#enter=")
+    with httpx.Client(base_url=url, trust_env=False) as browser:
+        token = browser.get("/page/enter", headers={"Authorization": f"Bearer {code}"}).json()["token"]
+        return browser.get("/page/view", headers={"Authorization": f"Bearer {token}"}).text
+
+
+def test_a_local_store_has_a_page_until_ctrl_c(tmp_path: Path) -> None:
+    with Dispatch(tmp_path / "dispatch.sqlite") as plane:
+        SyncQueue("mine", dispatch=plane).submit({"x": 1})
+    command = [sys.executable, "-m", "lakeshore.cli", "open", "--plane", str(tmp_path), "--json"]
+    env = {name: value for name, value in os.environ.items() if name not in ("BROWSER", "DISPLAY")}
+    with subprocess.Popen(
+        command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env=env
+    ) as opened:
+        assert opened.stdout is not None
+        assert opened.stderr is not None
+        answer = json.loads("".join(iter(opened.stdout.readline, "}\n")) + "}")
+        assert "mine" in page_of(answer["url"])
+        assert "ssh -N -L" in opened.stderr.readline()
+        assert "Ctrl-C" in opened.stderr.readline()
+        opened.send_signal(signal.SIGINT)
+        assert opened.wait(30) == 0
+        assert opened.stderr.read() == ""
+
+
+def test_a_control_plane_opens_its_own_page(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.delenv("BROWSER", raising=False)
+    monkeypatch.delenv("DISPLAY", raising=False)
+    with Dispatch(":memory:") as plane, background(create_app(plane)) as url:
+        SyncQueue("theirs", dispatch=plane).submit({"x": 1})
+        file = tmp_path / "token"
+        file.write_text(Tokens(plane).create(ns=EVERYWHERE, role="admin")[0])
+        assert run(["open", "--url", url, "--token-file", str(file)]) == 0
+        link = capsys.readouterr().out.strip()
+        assert link.startswith(url)
+        assert "theirs" in page_of(link)
+
+
+def test_without_the_server_s_packages_it_says_what_to_install(tmp_path: Path) -> None:
+    Dispatch(tmp_path / "dispatch.sqlite").close()
+    code = "import sys; sys.modules['starlette'] = None; from lakeshore.cli.app import run; "
+    code += "sys.exit(run(sys.argv[1:]))"
+    command = [sys.executable, "-c", code, "open", "--plane", str(tmp_path)]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=60)
+    assert (done.returncode, done.stdout) == (2, "")
+    assert "starlette" in done.stderr
+    assert "is not installed. Run: " in done.stderr
+    assert "[server]" in done.stderr

@@ -1,0 +1,289 @@
+"""The user is told once how a job or a sweep has ended, and the address is shown nowhere."""
+
+import json
+import os
+import re
+import subprocess
+import sys
+import threading
+from contextlib import closing
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+import postgres_server
+import pytest
+from waiting import wait_until
+
+from lakeshore import Dispatch, HttpDispatch, SyncQueue, run_worker, thunk
+from lakeshore.cli.app import run
+from lakeshore.planes.default import name_of
+from lakeshore.queues import notice
+from lakeshore.queues.job import submission
+
+SECRET = "T0KEN"
+
+
+class Webhook(ThreadingHTTPServer):
+    """A chat tool's server; it answers with the statuses in `answers`, then with 200."""
+
+    def __init__(self):
+        super().__init__(("127.0.0.1", 0), Handler)
+        self.texts, self.answers = [], []
+        self.url = f"http://127.0.0.1:{self.server_port}/hooks/{SECRET}"
+
+
+class Handler(BaseHTTPRequestHandler):
+    def do_POST(self):
+        assert self.path == f"/hooks/{SECRET}"
+        body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        self.server.texts.append(body["text"])
+        self.send_response(self.server.answers.pop(0) if self.server.answers else 200)
+        self.send_header("Location", self.server.url)
+        self.send_header("Content-Length", "0")
+        self.end_headers()
+
+    def log_message(self, *args):
+        pass
+
+
+@pytest.fixture
+def webhook():
+    with Webhook() as server:
+        thread = threading.Thread(target=server.serve_forever, args=(0.01,))
+        thread.start()
+        yield server
+        server.shutdown()
+        thread.join()
+
+
+@pytest.fixture(params=["sqlite", "postgres", "http"])
+def plane(request, tmp_path):
+    if request.param == "sqlite":
+        with Dispatch(tmp_path / "d.sqlite") as opened:
+            yield opened
+    elif request.param == "postgres":
+        from lakeshore.planes.postgres import PostgresDispatch
+
+        with PostgresDispatch(postgres_server.shared_dsn()) as opened:
+            yield opened
+    else:
+        from lakeshore.server import Options, create_app
+        from lakeshore.server.run import background
+
+        with (
+            Dispatch(tmp_path / "d.sqlite") as store,
+            background(create_app(store, Options(auth=False))) as url,
+            closing(HttpDispatch(url)) as opened,
+        ):
+            yield opened
+
+
+@pytest.fixture
+def q(tmp_path):
+    with Dispatch(tmp_path / "dispatch.sqlite") as opened:
+        yield SyncQueue("gpu", dispatch=opened)
+
+
+def train(lr):
+    return 1 / lr
+
+
+def drain(q, **options):
+    """Run jobs until none is queued or running."""
+
+    def is_done():
+        counts = q.plane.queues()[q.name]
+        return not (counts.get("queued") or counts.get("running"))
+
+    run_worker(q, stop=is_done, retries=0, log=False, **options)
+
+
+@pytest.mark.parametrize("isolation", ["inline", "process"])
+def test_a_job_and_a_sweep_are_told_once_each(plane, webhook, isolation):
+    q = SyncQueue(f"gpu-{isolation}", dispatch=plane)
+    first, *calls = (thunk(train, lr).with_options(transport="pickle") for lr in (0.1, 0.1, 0.2, 0))
+    job, sweep = q.submit(first, notify=webhook.url), q.submit_many(calls, notify=webhook.url)
+    drain(q, isolation=isolation, allow_pickled=True)
+    assert q.result(job) == 10
+    assert [q.status(id)["state"] for id in sweep] == ["succeeded", "succeeded", "failed"]
+    one, many = sorted(webhook.texts, reverse=True)
+    assert re.fullmatch(r"Job train: succeeded after \d\.\d s", one)
+    assert re.fullmatch(r"3 jobs of train: 2 succeeded, 1 failed after \d\.\d s", many)
+
+
+def test_each_job_of_a_schedule_is_told(plane, webhook):
+    q = SyncQueue("nightly", dispatch=plane)
+    call = thunk(train, 0).with_options(transport="pickle")
+    q.schedule(call, "0 3 * * *", name="train", notify=webhook.url, tags="paper")
+    job = q.run_schedule("train")
+    drain(q, allow_pickled=True)
+    assert [text.partition(" after ")[0] for text in webhook.texts] == ["Job train: failed"]
+    assert plane.get(job)["tags"] == ["paper"]
+    assert webhook.url.encode() not in plane.envelope(job)
+    assert q.unschedule("train")
+    with pytest.raises(ValueError, match="wants a call"):
+        q.schedule({"path": "a.png"}, "@daily", name="plain", notify=webhook.url)
+
+
+def test_jobs_of_several_names_are_counted_and_a_plain_value_has_none(q, webhook):
+    q.submit_many([thunk(train, 1), thunk(abs, 1)], notify=webhook.url)
+    q.submit({"path": "a.png"}, notify=webhook.url)
+    names = {name_of(q.plane, row["id"]) for row in q.invocations()}
+    assert names == {"train", "abs", None, "notice of 2 jobs", "notice of 1 job"}
+    drain(q)
+    assert [text.partition(":")[0] for text in sorted(webhook.texts)] == ["2 jobs", "Job"]
+
+
+def test_a_notice_comes_before_the_jobs_that_wait(q, webhook):
+    first = q.submit(thunk(train, 1), notify=webhook.url)
+    later = q.submit(thunk(train, 2), priority=100)
+    run_worker(q, once=True)
+    assert q.status(later)["state"] == "succeeded"
+    run_worker(q, once=True)
+    last = q.submit(thunk(train, 3), priority=100)
+    run_worker(q, once=True)
+    assert (q.status(first)["state"], q.status(last)["state"], len(webhook.texts)) == (
+        "succeeded",
+        "queued",
+        1,
+    )
+
+
+def test_a_key_gives_one_notice_however_often_it_is_submitted(q, webhook):
+    ids = {q.submit(thunk(train, 1), key="nightly", notify=webhook.url) for _ in range(3)}
+    drain(q)
+    ids.add(q.submit(thunk(train, 1), key="nightly", notify=webhook.url))
+    drain(q)
+    assert (len(ids), len(webhook.texts), q.count("succeeded")) == (1, 1, 2)
+
+
+def test_an_address_is_shown_nowhere_also_when_it_fails(q, webhook, monkeypatch, capfd, caplog):
+    monkeypatch.setattr(notice, "BACKOFF", 0.0)
+    monkeypatch.setenv("LAKESHORE_URL", "")
+    caplog.set_level(0)
+    webhook.answers = [302, 404, 500, 503]
+    job = q.submit(thunk(train, 1), notify=webhook.url)
+    drain(q)
+    told = next(row for row in q.invocations() if row["id"] != job)
+    assert (q.status(job)["state"], told["state"], len(webhook.texts)) == ("succeeded", "failed", 4)
+    assert told["error"] == "NotSent: the webhook answered with HTTP status 503"
+    place = ["--plane", str(q.plane.path)]
+    for command in (["ls"], ["show", told["id"]], ["why", told["id"]], ["logs", told["id"]]):
+        for form in ([], ["--json"]):
+            assert run([*command, *form, *place]) == 0
+    assert run(["result", told["id"], *place]) == 1
+    shown = "".join(capfd.readouterr())
+    assert "notice of train" in shown
+    assert SECRET not in shown + caplog.text + repr(q.plane.envelope) + str(q.why(told["id"]))
+
+
+WRITE = """
+import os, sys
+print(sys.argv[1:], *os.environ.keys() & {"LAKESHORE_CLIENT_TOKEN"}, file=open("told", "a"))
+"""
+
+
+@pytest.mark.parametrize("isolation", ["inline", "process"])
+def test_a_command_gets_the_text_as_one_argument(q, tmp_path, monkeypatch, isolation):
+    (tmp_path / "write.py").write_text(WRITE)
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("LAKESHORE_CLIENT_TOKEN", SECRET)
+    monkeypatch.setenv("LAKESHORE_NOTIFY", f"{sys.executable} write.py")
+    seen = q.submit(thunk(os.getenv, "LAKESHORE_NOTIFY"), notify=True)
+    named = thunk(train, 1).with_options(name="$(id) `id`")
+    q.submit(named, notify=[sys.executable, "write.py", "{}", "x"])
+    drain(q, isolation=isolation)
+    first, second = (tmp_path / "told").read_text().splitlines()
+    assert re.fullmatch(r"\['Job getenv: succeeded after [^']*'\]", first)
+    assert re.fullmatch(r"\['Job \$\(id\) `id`: succeeded after [^']*', 'x'\]", second)
+    if isolation == "process":
+        assert q.result(seen) is None
+
+
+@pytest.mark.parametrize(
+    ("address", "says"),
+    [
+        (["/no/such/program"], "cannot be started (FileNotFoundError)"),
+        ("false", "ended with exit code 1"),
+        ("{absent_url}/T0KEN", "cannot be reached (ConnectionRefusedError)"),
+    ],
+)
+def test_what_cannot_be_told_harms_no_job(q, monkeypatch, absent_url, address, says):
+    monkeypatch.setattr(notice, "RETRIES", 0)
+    if isinstance(address, str):
+        address = address.format(absent_url=absent_url)
+    job = q.submit(thunk(train, 1), notify=address)
+    drain(q)
+    (told,) = q.invocations(state="failed")
+    assert says in told["error"]
+    assert q.result(job) == 1
+
+
+def test_without_an_address_the_submit_and_the_notice_say_so(q, monkeypatch):
+    monkeypatch.delenv("LAKESHORE_NOTIFY", raising=False)
+    monkeypatch.setattr(notice, "RETRIES", 0)
+    with pytest.warns(notice.NotifyWarning, match="LAKESHORE_NOTIFY is not set here") as warned:
+        q.submit(thunk(train, 1), notify=True)
+    assert warned[0].filename == __file__
+    drain(q)
+    (told,) = q.invocations(state="failed")
+    assert "LAKESHORE_NOTIFY is not set for this worker" in told["error"]
+
+
+def test_a_worker_that_takes_no_code_takes_no_address(q, webhook, monkeypatch):
+    monkeypatch.setenv("LAKESHORE_NOTIFY", webhook.url)
+    q.submit(thunk(pow, 2, 3), notify=True)
+    q.submit(thunk(pow, 2, 3), notify=f"{webhook.url}/another")
+    drain(q, allow_pickled=False)
+    (told,) = q.invocations(state="failed")
+    assert "--allow-pickled" in told["error"]
+    assert len(webhook.texts) == 1
+
+
+@pytest.mark.parametrize(
+    "address",
+    [
+        "",
+        None,
+        [],
+        "hooks.example.com/services/T0KEN",
+        "ntfy://T0KEN",
+        "https://a b/T0KEN",
+        ["x", 3],
+        "say 'T0KEN",
+    ],
+)
+def test_what_is_no_address_is_refused_unseen(q, address):
+    with pytest.raises(ValueError, match="wants a webhook's address") as refused:
+        q.submit(thunk(train, 1), notify=address)
+    assert SECRET not in str(refused.value)
+    assert not q.invocations()
+
+
+def test_a_job_whose_worker_was_killed_is_told_once(q, webhook, tmp_path):
+    def wait_for_a_file(path):
+        import pathlib
+        import time
+
+        print("up", flush=True)
+        while not pathlib.Path(path).exists():
+            time.sleep(0.01)
+
+    job = q.submit(thunk(wait_for_a_file, str(tmp_path / "go")), notify=webhook.url)
+    command = [sys.executable, "-m", "lakeshore.daemon", "--queue", "gpu"]
+    with subprocess.Popen(command, env={**os.environ, "LAKESHORE_HOME": str(tmp_path)}) as daemon:
+        next(q.logs(job))
+        daemon.kill()
+    (tmp_path / "go").touch()
+    with q.worker():
+        wait_until(lambda: webhook.texts)
+        wait_until(lambda: not q.count() and not q.count("running"))
+    assert len(webhook.texts) == 1
+    assert q.status(job)["attempt"] == 2
+
+
+def test_a_sweep_with_a_key_that_has_grown_is_told_of_again(q, webhook):
+    for count in (2, 3, 3):
+        items = [submission(thunk(train, 1), plane=q.plane, key=f"grid:{n}") for n in range(count)]
+        notice.submit_with_notice(q.plane, q.name, items, webhook.url)
+        drain(q)
+    assert [text.partition(":")[0] for text in webhook.texts] == ["2 jobs of train", "3 jobs of train"]

@@ -1,0 +1,187 @@
+"""The panel of many jobs: its table, order, curves and buttons, as HTML and as text."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from html import unescape
+from typing import Any
+
+import nh3
+import pytest
+
+from lakeshore import Dispatch, SyncQueue
+from lakeshore.notebook.feed import GroupFeed
+from lakeshore.notebook.render.plot import Curve, goal, main_key, plot_html
+from lakeshore.notebook.render.sweep import PAGE, SweepState, View, live_parts, sweep_record, sweep_text
+from lakeshore.queues.numbers import Metric, Progress
+from lakeshore.queues.sweep import SweepJob
+from tests.unit.notebook.conftest import Notebook
+
+NOW = 1000.0
+
+
+def job(n: int, state: str = "succeeded", error: str | None = None, **numbers: Any) -> SweepJob:
+    """A job with `lr` and `seed`; each number is a curve that ends there."""
+    row = {"id": f"ID{n:03}", "state": state, "queue": "gpu", "attempt": 1, "error": error}
+    row |= {"started_at": None if state == "queued" else 990.0, "finished_at": 995.0 if error else None}
+    made = SweepJob(f"ID{n:03}", row, "train", {"lr": n / 10, "seed": 0})
+    for key, value in numbers.items():
+        made.metrics[key] = Metric(key)
+        for step in range(1, 5):
+            made.metrics[key].add(value * 4 / step)
+    return made
+
+
+def cells(html: str) -> list[list[str]]:
+    """The rows of the table as GitHub shows them: without styles, classes, pictures and scripts."""
+    tags = {"table", "thead", "tbody", "tr", "td", "th", "b", "code", "div", "span"}
+    plain = nh3.clean(html, tags=tags, attributes={}, clean_content_tags={"style", "script"})
+    rows = [re.split(r"<t[dh]>", row)[1:] for row in plain.split("<tr>")[1:]]
+    return [[unescape(re.sub(r"<[^>]+>", "", cell)).replace("\u00a0", " ") for cell in row] for row in rows]
+
+
+def test_the_table_has_a_column_for_what_differs() -> None:
+    jobs = [job(1, epoch=4, loss=0.25), job(2, epoch=4, loss=0.125), job(3, "queued")]
+    state = SweepState("grid", jobs)
+    assert cells(sweep_record(state, NOW)) == [
+        ["state", "lr", "epoch", "loss", "time", "id", "notes"],
+        ["\u25cf succeeded", "0.1", "4", "0.250", "10 s", "ID001", ""],
+        ["\u25cf succeeded \u2605", "0.2", "4", "0.125", "10 s", "ID002", ""],
+        ["\u25cf queued", "0.3", "", "", "", "ID003", ""],
+    ]
+    text = sweep_text(state, NOW)
+    assert text.startswith(
+        "grid \u00b7 1 queued, 2 succeeded\nall with seed=0\nbest loss 0.125 with lr=0.2\n"
+    )
+    assert "  succeeded  0.2" in text and "%lakeshore stream ID003" in text
+
+
+def test_of_long_arguments_the_part_that_differs_is_shown() -> None:
+    jobs = [job(1, loss=0.25), job(2, loss=0.125)]
+    for each, trees in zip(jobs, (10, 210), strict=True):
+        model = f"Pipeline([('a', Scaler()), ('forest', Forest(depth=3, trees={trees}, random_state=0))])"
+        each.arguments = {"model": model, "lr": 0.1}
+    state = SweepState("grid", jobs)
+    assert [row[1] for row in cells(sweep_record(state, NOW))] == [
+        "model",
+        "\u2026trees=10\u2026",
+        "\u2026trees=210\u2026",
+    ]
+    assert "all with lr=0.1\nbest loss 0.125 with model=\u2026trees=210\u2026\n" in sweep_text(state, NOW)
+
+
+def test_failed_rows_say_why_and_running_ones_how_far_they_are() -> None:
+    running = job(1, "running")
+    running.progress = Progress(3, 12, "epoch 3")
+    jobs = [running, job(2, "failed", "ValueError: <b>\nmore"), job(3)]
+    progress = [row[-1] for row in cells(sweep_record(SweepState("grid", jobs), NOW))[1:]]
+    assert progress == ["25% \u00b7 epoch 3", "ValueError: <b>", ""]
+    parts = live_parts(SweepState("grid", jobs), NOW)
+    assert "1 failed with ValueError: &lt;b&gt;" in parts.head
+    assert "width:25%" in parts.rows and "&lt;b&gt;" in parts.rows and parts.has_failed
+
+
+def test_a_click_sorts_and_again_the_other_way() -> None:
+    state = SweepState(
+        "grid", [job(1, loss=0.3, acc=0.7), job(2, loss=0.1, acc=0.9), job(3), job(4, loss=0.2)]
+    )
+    order = []
+    for key in ("metric loss", "metric loss", "metric acc", "argument lr", "id", "id"):
+        state.sort_by(key)
+        order.append("".join(job.id[-1] for job in View(state, NOW).jobs))
+    assert order == ["2413", "1423", "2134", "1234", "1234", "4321"]
+
+
+@pytest.mark.parametrize(
+    ("keys", "sort", "expected"),
+    [
+        (("epoch", "loss", "val_loss"), [], ("val_loss", 1)),
+        (("loss", "valAccuracy"), [], ("valAccuracy", 3)),
+        (("speed",), [], ("speed", None)),
+        (("speed", "loss"), ["metric speed"], ("speed", 1)),
+        (("speed", "loss"), ["metric speed", "metric speed"], ("speed", 3)),
+        (("f1", "loss"), ["metric loss", "metric loss"], ("loss", 1)),
+    ],
+)
+def test_the_best_is_found_by_name_or_by_the_sort(keys: Any, sort: list[str], expected: Any) -> None:
+    jobs = [job(n, **dict.fromkeys(keys, n)) for n in (1, 2, 3)]
+    state = SweepState(None, [*jobs, job(0, "failed", "E", **dict.fromkeys(keys, 0))])
+    for key in sort:
+        state.sort_by(key)
+    view = View(state, NOW)
+    assert (view.metric, view.best and int(view.best.id[2:])) == expected
+
+
+def test_names_tell_whether_low_is_good() -> None:
+    assert [goal(name) for name in ("val_loss", "RMSE", "error", "nll", "test/mse")] == [-1] * 5
+    assert [goal(name) for name in ("accuracy", "valAcc", "roc_auc", "F1", "mean_reward")] == [1] * 5
+    assert [goal(name) for name in ("epoch", "lossless", "size", "lr")] == [0] * 4
+    assert main_key(["epoch", "size", "acc"]) == "acc" and main_key(["epoch"]) == ""
+
+
+def test_many_jobs_have_pages_and_a_record_with_some_of_each_state() -> None:
+    jobs = [job(n, "queued") for n in range(300)]
+    jobs += [job(n, "failed", "E" * 500) for n in range(300, 600)]
+    jobs += [job(n, loss=n) for n in range(600, 900)]
+    state = SweepState("grid", jobs)
+    record = sweep_record(state, NOW)
+    assert "600 of 900 ended" in record and "ID300" in record and "ID600" in record and "880 more" in record
+    assert len(record) < 22_000 and len(sweep_text(state, NOW)) < 6_000
+    assert live_parts(state, NOW).page == (1, 20, 900)
+    for pages, first in ((1, 21), (1, 41), (-9, 1), (99, 881), (1, 881)):
+        state.turn(pages)
+        assert live_parts(state, NOW).page == (first, first + PAGE - 1, 900)
+    state.sort_by("metric loss")
+    assert state.page == 0 and cells(live_parts(state, NOW).rows)[1][-2] == "ID600"
+
+
+def test_curves_have_a_range_and_a_logarithm_where_it_is_wide() -> None:
+    flat, falling = Metric("loss"), Metric("loss")
+    for n in range(200):
+        flat.add(2.0)
+        falling.add(float("nan") if n == 7 else 1 / (n + 1))
+    html = plot_html("loss", [Curve(flat), Curve(falling)])
+    assert "loss of 2 jobs, logarithmic" in html and "from 0.005 to 2" in html
+    assert html.count("polyline") == 2 and "nan" not in html
+    assert "logarithmic" not in plot_html("loss", [Curve(flat)])
+    assert plot_html("loss", []) == plot_html("loss", [Curve(Metric("loss", 1.0, [1.0], [0], 0))]) == ""
+
+
+@pytest.fixture
+def queue() -> Iterator[SyncQueue]:
+    plane = Dispatch(":memory:")
+    yield SyncQueue("gpu", dispatch=plane)
+    plane.close()
+
+
+def test_the_failed_jobs_of_a_panel_run_again_together(queue: SyncQueue) -> None:
+    first = queue.submit({"n": 0})
+    ids = [queue.submit({"n": 1}, after=first), queue.submit({"n": 2}), queue.submit({"n": 3})]
+    feed = GroupFeed(queue.plane, ids)
+    for _ in range(3):
+        claim = queue.claim()
+        assert claim is not None
+        if claim.id == ids[2]:
+            claim.ack()
+        else:
+            claim.nack("ValueError: bad", retry=False)
+    feed.poll()
+    assert feed.ended and feed.state == "failed" and "2 failed" in feed.line()
+    feed.requeue()
+    feed.poll()
+    assert [job.state for job in feed.panel.jobs] == ["queued", "queued", "succeeded"]
+    assert queue.status(first)["state"] == "queued", "it made the other fail"  # type: ignore[index]
+
+
+def test_the_magic_returns_the_numbers(nb: Notebook) -> None:
+    nb("def train(lr, n):\n    yield {'loss': lr / n}")
+    nb("%%lakeshore submit gpu --quiet\nsweep = {lr: train(lr, 2) for lr in (0.5, 0.25)}")
+    nb.drain()
+    runs = nb("runs = %lakeshore table sweep\nruns")
+    assert runs[["lr", "n", "loss"]].to_numpy().tolist() == [[0.5, 2, 0.25], [0.25, 2, 0.125]]
+    assert list(runs.index) == list(nb.names["sweep"].values())
+    nb("runs = %lakeshore table sweep\nbest = runs.tail(1)")
+    assert list(nb("%lakeshore table best").index) == list(runs.index)[-1:]
+    assert nb("%lakeshore result best") == [None]
+    assert "no id" in nb.refused("%lakeshore table nothing")

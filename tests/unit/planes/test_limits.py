@@ -1,0 +1,66 @@
+"""Limits in a store: what waiting costs, and workers of the first release, which write no `schema`."""
+
+import time
+
+import apsw
+import pytest
+
+from lakeshore import Dispatch
+from lakeshore.planes.limits import MOST_NAMES, Limits, NameLimits
+
+PRESENCE = """
+INSERT INTO worker (ns, worker_id, queue, host, pid, version, seen_at)
+VALUES ('default', 'w', ?, 'h', 1, '0.1.0', ?)
+ON CONFLICT (ns, worker_id, queue) DO UPDATE SET seen_at = excluded.seen_at
+"""
+
+
+def test_a_worker_of_the_first_release(tmp_path):
+    path = tmp_path / "d.sqlite"
+    with Dispatch(path) as plane:
+        plane.set_limits("limited", Limits(running=1))
+        old = apsw.Connection(str(path))
+        for seen_at in (1.0, 2.0):
+            old.execute(PRESENCE, ("free", seen_at))
+            with pytest.raises(apsw.ConstraintError, match=r"has limits.*Upgrade it"):
+                old.execute(PRESENCE, ("limited", seen_at))
+        old.close()
+        plane.set_limits("limited", Limits())
+        assert [worker["queue"] for worker in plane.workers()] == ["free"]
+
+
+@pytest.mark.parametrize(
+    "options", [{"running": 0}, {"running": 1.5}, {"running": 10**30}, {"per_minute": 0}, {"per_minute": "x"}]
+)
+def test_limits_that_make_no_sense_are_refused(options):
+    with pytest.raises(ValueError, match=next(iter(options))):
+        Limits(**options)
+
+
+@pytest.mark.parametrize("limits", [Limits(paused=True), Limits(running=1), Limits(per_minute=0.1)])
+@pytest.mark.parametrize("due", ["delayed", "lapsed"])
+def test_a_worker_sleeps_while_a_due_job_may_not_start(limits, due):
+    with Dispatch() as plane:
+        plane.submit("q", b"", id="first")
+        first = plane.claim("q", "w")
+        plane.set_limits("q", Limits(per_minute=0.1))
+        plane.submit("q", b"", id="second")
+        assert plane.claim("q", "w")
+        plane.set_limits("q", limits)
+        if due == "delayed":
+            plane.nack(first.id, "w", error="again", retry=True, delay=0.01)
+        else:
+            plane.heartbeat(first.id, "w", lease=0.01)
+        began = time.thread_time()
+        assert plane.claim("q", "w", wait=0.5) is None
+        assert time.thread_time() - began < 0.05
+
+
+def test_one_name_too_many_is_refused():
+    with Dispatch() as plane:
+        for n in range(MOST_NAMES):
+            plane.set_name_limits("q", str(n), NameLimits(1))
+        with pytest.raises(ValueError, match="End those of another name"):
+            plane.set_name_limits("q", "more", NameLimits(1))
+        plane.set_name_limits("q", "0", NameLimits(2))
+        assert len(plane.limits()["q"].names) == MOST_NAMES

@@ -1,0 +1,82 @@
+"""A page that is opened in this machine's browser: nothing that others can read holds its secret."""
+
+from __future__ import annotations
+
+import stat
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import httpx
+import pytest
+
+from lakeshore import Dispatch, HttpDispatch, SyncQueue
+from lakeshore.planes.http import browser
+from lakeshore.server import local
+from lakeshore.server.tokens import Tokens
+
+
+@pytest.fixture
+def client() -> Iterator[HttpDispatch]:
+    with Dispatch(":memory:", ns="mine") as plane:
+        SyncQueue("gpu", dispatch=plane).submit({"x": 1})
+        client = local.local_page(plane)
+        assert local.local_page(plane) is client
+        assert Tokens(plane).list() == []
+        yield client
+
+
+@pytest.fixture
+def visited(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Callable[[], str]:
+    """Stand in for the user's browser; returns what it was started with."""
+    told, program = tmp_path / "told", tmp_path / "browser"
+    program.write_text(f'#!/bin/sh\nprintf %s "$*" > {told}\n')
+    program.chmod(0o700)
+    monkeypatch.setenv("BROWSER", str(program))
+    return told.read_text
+
+
+def enter(url: str, code: str) -> httpx.Response:
+    return httpx.get(f"{url}/page/enter", headers={"Authorization": f"Bearer {code}"}, trust_env=False)
+
+
+def test_a_link_holds_a_code_for_one_use(client: HttpDispatch) -> None:
+    url, code = browser.link_to(client).split("/#enter=")
+    assert url == client.url
+    first, second = enter(url, code), enter(url, code)
+    assert (first.status_code, second.status_code) == (200, 401)
+    assert first.headers["cache-control"] == "no-store"
+    assert "used before" in second.json()["error"]["message"]
+    headers = {"Authorization": f"Bearer {first.json()['token']}", "Host": "hub.example.com"}
+
+    def status(path: str) -> int:
+        return httpx.get(f"{url}{path}", headers=headers, trust_env=False).status_code
+
+    assert (status("/page/view"), status("/page/view?ns=other"), status("/metrics")) == (200, 404, 403)
+    assert enter(url, headers["Authorization"].partition(" ")[2]).status_code == 401
+
+
+def test_an_old_code_is_void(client: HttpDispatch, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("lakeshore.server.page.entry.CODE_SECONDS", 0.0)
+    assert enter(*browser.link_to(client).split("/#enter=")).status_code == 401
+
+
+def test_the_browser_gets_a_private_file_and_no_secret(
+    client: HttpDispatch, visited: Callable[[], str]
+) -> None:
+    assert browser.open_page(client)
+    told = visited()
+    assert "enter=" not in told
+    file = Path(told.removeprefix("file://"))
+    assert stat.S_IMODE(file.stat().st_mode) == 0o600
+    link = file.read_text().partition("url=")[2].partition('"')[0]
+    assert enter(*link.split("/#enter=")).status_code == 200
+
+
+def test_a_machine_without_a_screen_opens_nothing(
+    client: HttpDispatch, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in ("BROWSER", "DISPLAY", "WAYLAND_DISPLAY"):
+        monkeypatch.delenv(name, raising=False)
+    monkeypatch.setattr("sys.platform", "linux")
+    assert not browser.open_page(client)
+    assert browser.tunnel_to(client).startswith(f"ssh -N -L {client.url.rpartition(':')[2]}:127.0.0.1:")

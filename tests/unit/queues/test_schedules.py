@@ -1,0 +1,243 @@
+"""Schedules: each due time makes one job, through clock changes, pauses and many submitters."""
+
+import time
+from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime
+from functools import partial
+from itertools import islice
+from zoneinfo import ZoneInfo
+
+import pytest
+
+from lakeshore import Dispatch, DispatchError, SyncQueue, result_of, run_worker, thunk
+from lakeshore.planes.schedules import times
+
+
+class Clock:
+    """A plane's clock that a test moves."""
+
+    def __init__(self, plane, at):
+        self.at = at
+        plane._now = lambda: self.at
+
+
+def moment(text, tz="Europe/Berlin"):
+    return datetime.fromisoformat(text).replace(tzinfo=ZoneInfo(tz)).timestamp()
+
+
+def shown(cron, after, n, tz="Europe/Berlin"):
+    found = islice(times(cron, tz, moment(after, tz)), n)
+    return [datetime.fromtimestamp(at, UTC).astimezone(ZoneInfo(tz)).isoformat()[:16] for at in found]
+
+
+@pytest.fixture
+def plane(tmp_path):
+    with Dispatch(tmp_path / "d.sqlite") as opened:
+        yield opened
+
+
+def test_times_follow_the_zones_clock():
+    assert shown("0 3 * * *", "2026-03-28 12:00", 2) == ["2026-03-29T03:00", "2026-03-30T03:00"]
+    # 02:30 does not exist on 29 March, and comes twice on 25 October
+    assert shown("30 2 * * *", "2026-03-28 12:00", 2) == ["2026-03-29T03:00", "2026-03-30T02:30"]
+    assert shown("30 2 * * *", "2026-10-24 12:00", 2) == ["2026-10-25T02:30", "2026-10-26T02:30"]
+    assert shown("@daily", "2026-01-01 12:00", 1) == ["2026-01-02T00:00"]
+
+
+@pytest.mark.parametrize("cron", ["0 0 30 2 *", "0 0 31 4 *", "* * * *", "61 * * * *", "", "0 3 * * * *"])
+def test_an_expression_that_no_clock_meets_is_refused(plane, cron):
+    with pytest.raises(ValueError, match="cron"):
+        SyncQueue("s", dispatch=plane).schedule({}, cron, name="never")
+    assert plane.schedules() == []
+
+
+def test_each_time_makes_one_job_whoever_submits(tmp_path):
+    planes = [Dispatch(tmp_path / "d.sqlite") for _ in range(7)]
+    at = moment("2026-10-24 12:00")
+    clocks = [Clock(plane, at) for plane in planes]
+    q = SyncQueue("s", dispatch=planes[0])
+    q.schedule({"n": 1}, "30 2 * * *", tz="Europe/Berlin", name="nightly", overlap=True)
+    with ThreadPoolExecutor(7) as pool:
+        for hour in range(72):
+            back = 3600 if hour == 30 else 0  # a clock that is set back by an hour
+            for clock in clocks:
+                clock.at = at + hour * 3600 - back
+            list(pool.map(lambda plane: plane.submit_due(), planes))
+    assert q.count() == 3
+    for plane in planes:
+        plane.close()
+
+
+@pytest.mark.parametrize(("missed", "jobs"), [("once", 1), ("skip", 0), ("all", 24)])
+def test_a_machine_that_slept_over_a_day(plane, missed, jobs):
+    clock = Clock(plane, moment("2026-05-01 12:10"))
+    q = SyncQueue("s", dispatch=plane)
+    q.schedule({}, "0 * * * *", name="hourly", missed=missed, tz="Europe/Berlin", tags=["b", "a"])
+    clock.at += 24 * 3600
+    assert 0 < plane.submit_due() <= 3600
+    assert q.count() == jobs == len(q.invocations(tags=["a", "b"]))
+
+
+def test_a_run_that_would_overlap_is_skipped(plane):
+    clock = Clock(plane, moment("2026-05-01 12:10"))
+    q = SyncQueue("s", dispatch=plane)
+    q.schedule({}, "0 * * * *", name="hourly")
+    for jobs in (1, 1):
+        clock.at += 3600
+        plane.submit_due()
+        assert q.count() == jobs
+    q.ack(q.claim())
+    clock.at += 3600
+    plane.submit_due()
+    assert q.count() == 1
+
+
+def test_a_job_at_its_time_has_a_notice(plane, tmp_path):
+    clock = Clock(plane, moment("2026-05-01 12:10"))
+    q = SyncQueue("s", dispatch=plane)
+    q.schedule(thunk(pow, 2, 3), "0 * * * *", notify=["sh", "-c", f"touch '{tmp_path}/told'"])
+    for n_told in (1, 2):
+        clock.at += 3600
+        plane.submit_due()
+        run_worker(q, once=True)
+        assert not (tmp_path / "told").exists()
+        run_worker(q, once=True)
+        (tmp_path / "told").unlink()
+        assert q.count("succeeded") == 2 * n_told
+
+
+def test_a_schedule_is_paused_run_and_removed(plane):
+    clock = Clock(plane, time.time())
+    q = SyncQueue("s", dispatch=plane)
+    q.schedule(thunk(pow, 2, 3).with_options(tags="t"), "* * * * *")
+    q.pause_schedule("pow")
+    clock.at += 600
+    plane.submit_due()
+    assert q.count() == 0
+    job = q.run_schedule("pow")
+    run_worker(q, once=True)
+    assert q.result(job) == 8
+    assert q.status(job)["tags"] == ["t"]
+    q.resume_schedule("pow")
+    assert [each.paused for each in q.schedules()] == [False]
+    assert q.unschedule("pow")
+    assert not q.unschedule("pow")
+    with pytest.raises(DispatchError, match="none named 'pow'"):
+        q.run_schedule("pow")
+
+
+@pytest.mark.parametrize(
+    ("queue", "call"),
+    [
+        ("other", thunk(pow, 2, 3)),
+        ("s", thunk(pow, 2, 4)),
+        ("s", thunk(pow, 2, exp=3)),
+        ("s", thunk(partial(pow, 2), 3)),
+    ],
+)
+def test_without_a_name_a_schedule_replaces_no_other(plane, queue, call):
+    SyncQueue("s", dispatch=plane).schedule(thunk(pow, 2, 3), "@daily")
+    q = SyncQueue(queue, dispatch=plane)
+    with pytest.raises(ValueError, match=r"'pow' exists, for pow\(2, 3\) in queue 's'.*--name"):
+        q.schedule(call, "@hourly")
+    assert [(each.queue, each.cron) for each in plane.schedules()] == [("s", "@daily")]
+    q.schedule(call, "@hourly", name="pow")
+    assert [(each.queue, each.cron) for each in plane.schedules()] == [(queue, "@hourly")]
+
+
+def test_the_same_call_replaces_its_schedule_whatever_the_order_of_a_set(plane):
+    q = SyncQueue("s", dispatch=plane)
+    for values in ({0, 8}, {8, 0}, {0, 8}):  # their bytes differ
+        q.schedule(thunk(len, values), "@daily")
+    assert len(plane.schedules()) == 1
+    with pytest.raises(ValueError, match="exists"):
+        q.schedule(thunk(len, {0, 9}), "@daily")
+
+
+def test_a_schedule_that_fails_here_holds_up_no_other(plane, monkeypatch, caplog):
+    clock = Clock(plane, moment("2026-05-01 12:10"))
+    q = SyncQueue("s", dispatch=plane)
+    q.schedule({}, "0 * * * *", name="a", tz="Asia/Tokyo")
+    q.schedule({}, "0 * * * *", name="b")
+    real = ZoneInfo
+
+    def without_tokyo(name):
+        if name == "Asia/Tokyo":
+            raise ValueError(name)
+        return real(name)
+
+    monkeypatch.setattr("lakeshore.planes.schedules.zoneinfo.ZoneInfo", without_tokyo)
+    clock.at += 3600
+    for _ in range(2):
+        assert plane.submit_due() > 0
+    assert [each.last_id is not None for each in q.schedules()] == [False, True]
+    assert caplog.text.count("'a' makes no jobs here") == 1
+
+
+@pytest.mark.parametrize(("missed", "jobs"), [("once", 1), ("skip", 1), ("all", 1000)])
+def test_more_missed_times_than_are_made_up_for(plane, missed, jobs):
+    clock = Clock(plane, moment("2026-05-01 12:10"))
+    q = SyncQueue("s", dispatch=plane)
+    q.schedule({}, "* * * * *", name="often", missed=missed)
+    clock.at += 24 * 3600
+    plane.submit_due()
+    assert q.count() == jobs
+
+
+@pytest.mark.parametrize(("overlap", "turns"), [(False, [1, 1, 1]), (True, [3])])
+def test_jobs_for_missed_times_overlap_only_where_they_may(plane, overlap, turns):
+    clock = Clock(plane, moment("2026-05-01 12:10"))
+    SyncQueue("s", dispatch=plane).schedule({}, "@hourly", name="a", missed="all", overlap=overlap)
+    clock.at += 3 * 3600
+    plane.submit_due()
+    for n in turns:
+        claims = plane.claim_many("s", "w", 9)
+        assert len(claims) == n
+        plane.nack(claims[0].id, "w", error="E", retry=False)
+
+
+def test_a_job_at_its_time_waits_for_a_result_in_its_arguments(plane):
+    clock = Clock(plane, moment("2026-05-01 12:10"))
+    q, other = SyncQueue("s", dispatch=plane), SyncQueue("other", dispatch=plane)
+    first = other.submit(thunk(int, "-7"))
+    q.schedule(thunk(abs, result_of(first)), "@hourly")
+    clock.at += 3600
+    plane.submit_due()
+    assert q.claim() is None
+    run_worker(other, once=True)
+    run_worker(q, once=True)
+    assert q.result(q.schedules()[0].last_id) == 7
+    clock.at += 3600
+    plane.prune(older_than=0)
+    plane.submit_due()
+    run_worker(q, once=True)
+    assert first in q.status(q.schedules()[0].last_id)["error"]
+
+
+@pytest.mark.parametrize("priority", [float("nan"), float("inf"), "high"])
+def test_a_priority_that_no_job_may_have_is_refused(plane, priority):
+    with pytest.raises((TypeError, ValueError), match="priority"):
+        SyncQueue("s", dispatch=plane).schedule({}, "@daily", name="a", priority=priority)
+    assert plane.schedules() == []
+
+
+@pytest.mark.parametrize(
+    ("cron", "paused", "jobs"), [("@daily", False, 1), ("@daily", True, 0), ("@hourly", False, 0)]
+)
+def test_a_schedule_that_is_set_again_keeps_its_missed_time(plane, cron, paused, jobs):
+    clock = Clock(plane, moment("2026-05-01 12:10"))
+    q = SyncQueue("s", dispatch=plane)
+    q.schedule({}, "@daily", name="a")
+    if paused:
+        q.pause_schedule("a")
+    clock.at += 24 * 3600
+    q.schedule({}, cron, name="a")
+    plane.submit_due()
+    assert q.count() == jobs
+
+
+@pytest.mark.parametrize("any_ending", [False, True])
+def test_a_call_that_waits_with_after_is_refused(plane, any_ending):
+    q = SyncQueue("s", dispatch=plane)
+    with pytest.raises(ValueError, match="cannot wait"):
+        q.schedule(thunk(int).after(q.submit(1), any_ending=any_ending), "@daily")

@@ -1,0 +1,152 @@
+"""Every cause for which a job does not run: `why` names it, and the command that helps."""
+
+import time
+
+import pytest
+from waiting import wait_until
+
+from lakeshore import Dispatch, InvocationFailed, SyncQueue, UnknownInvocation, result_of, thunk, wire
+
+
+@pytest.fixture
+def q(home):
+    with Dispatch(home / "dispatch.sqlite") as plane:
+        yield SyncQueue("gpu", dispatch=plane)
+
+
+def test_a_job_that_waits_names_the_one_it_waits_for(q):
+    first = q.submit(thunk(pow, 2, 3))
+    second = q.submit(thunk(pow, 2, 4), after=first)
+    last = q.submit(thunk(pow, 2, 5), after_any=[first, second])
+    why = q.why(second)
+    assert (why.cause, why.text) == ("waits", f"it waits for {first}, pow, queued")
+    assert why.command == f"lakeshore why {first}"
+    assert q.why(last).text.endswith("queued, and 1 more job")
+    q.cancel(first)
+    assert q.why(last).cause == "no_worker"
+    assert first in q.why(second).text
+    assert q.why(first).cause == "cancelled"
+
+
+@pytest.mark.parametrize(("total", "shown"), [(20, "running, 45 %"), (None, "running"), (0, "running")])
+def test_how_far_the_other_job_is(q, total, shown):
+    first = q.submit(thunk(pow, 2, 3))
+    second = q.submit({}, after=first)
+    q.claim()
+    for seq, done in enumerate((1, 9)):
+        (frame,) = wire.value_frames({"done": done, "total": total, "note": None})
+        q.plane.journal_append(f"{first}.progress", seq, frame)
+    assert q.why(second).text == f"it waits for {first}, pow, {shown}"
+
+
+def test_a_paused_queue(q):
+    job = q.submit(thunk(pow, 2, 3))
+    q.pause()
+    assert str(q.why(job)) == "queue 'gpu' is paused. Run: lakeshore resume gpu"
+    q.resume()
+    assert q.why(job).cause == "no_worker"
+
+
+def test_a_delay_and_a_retry(q):
+    assert q.why(q.submit({}, delay=90)).text.startswith("it is due in")
+    job = q.submit({})
+    q.nack(q.claim(), ValueError("bad"), delay=60)
+    why = q.why(job)
+    assert why.cause == "retry"
+    assert "ValueError: bad" in why.text
+
+
+def test_a_limit_and_a_turn(q):
+    q.limit(running=1)
+    running, waiting = q.submit({"n": 1}), q.submit({"n": 2})
+    claimed = q.claim(lease=30)
+    assert claimed.id == running
+    assert q.why(running).cause == "running"
+    assert q.why(waiting).cause == "limit"
+    q.limit()
+    assert q.why(waiting).cause == "turn"
+    q.limit(per_minute=1)
+    assert q.why(waiting).cause == "rate"
+
+
+def test_the_limits_of_a_name(q):
+    q.limit(running=1, name="big fit")
+    _, waiting = q.submit_many([thunk(abs, 1).with_options(name="big fit")] * 2)
+    q.claim()
+    assert str(q.why(waiting)) == (
+        "queue 'gpu' runs 1 job of 'big fit' at a time. Run: lakeshore limit --running 2 --name 'big fit' gpu"
+    )
+    assert q.why(q.submit(thunk(abs, 1))).cause == "turn"
+    q.limit(running=2, per_minute=6, name="big fit")
+    assert q.why(waiting).text == "queue 'gpu' starts 6 jobs of 'big fit' a minute"
+
+
+def test_a_job_that_idle_workers_do_not_take(q):
+    q.plane.claim("gpu", "elsewhere")
+    why = q.why(q.submit({}))
+    assert why.cause == "turn"
+    assert why.text.startswith("it waits for a worker; the last one asked for jobs ")
+
+
+def test_no_worker_and_no_job(q):
+    why = q.why(q.submit({}))
+    assert why.cause == "no_worker"
+    assert why.command == "lakeshore worker start --queue gpu"
+    with pytest.raises(UnknownInvocation, match="why"):
+        q.why("nobody")
+
+
+def test_a_job_that_has_ended(q):
+    job = q.submit({})
+    q.nack(q.claim(), ValueError("it is bad."), retry=False)
+    assert q.why(job).cause == "failed"
+    assert str(q.why(job)) == f"it failed: ValueError: it is bad. Run: lakeshore requeue {job}"
+
+
+def test_a_job_that_failed_with_others_names_the_one_to_requeue_and_its_error(q):
+    parts = q.submit_many([thunk(divmod, n, 0).with_options(name=f"part {n}", retries=0) for n in range(2)])
+    last = q.submit(thunk(str, result_of(q.submit(thunk(sum, result_of(parts))))))
+    with q.worker(), pytest.raises(InvocationFailed):
+        q.result(last)
+    assert str(q.why(last)) == (
+        f"it needs {parts[0]}, part 0, which failed: ZeroDivisionError: integer division or modulo by zero. "
+        f"Run: lakeshore requeue {parts[0]}"
+    )
+
+
+@pytest.mark.parametrize(
+    ("file", "command", "worker"),
+    [
+        (":memory:", "q.resume()", "q.worker()"),
+        ("other.sqlite", "lakeshore resume 'a b' --plane {folder}/other.sqlite", "q.worker()"),
+        (
+            "dispatch.sqlite",
+            "lakeshore resume 'a b' --plane {folder}",
+            "lakeshore worker start --queue 'a b' --plane {folder}",
+        ),
+    ],
+)
+def test_the_command_reaches_the_plane(home, tmp_path, file, command, worker):
+    with Dispatch(file if file == ":memory:" else tmp_path / file) as plane:
+        q = SyncQueue("a b", dispatch=plane)
+        job = q.submit({})
+        assert q.why(job).command == worker.format(folder=tmp_path)
+        q.pause()
+        assert q.why(job).command == command.format(folder=tmp_path)
+
+
+def test_a_job_whose_worker_died(q):
+    job = q.submit({})
+    q.plane.claim("gpu", "elsewhere", lease=0.01)
+    wait_until(lambda: q.why(job).cause == "lost")
+    why = q.why(job)
+    assert why.text.startswith("its worker elsewhere is silent: its lease expired")
+
+
+def test_it_answers_quickly_among_many_jobs(q):
+    for _ in range(20):
+        q.submit_many([{}] * 5000)
+    job = q.submit({}, priority=-1)
+    began = time.perf_counter()
+    q.why(job)
+    assert time.perf_counter() - began < 0.05

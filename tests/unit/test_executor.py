@@ -1,0 +1,233 @@
+"""`Executor`: what the interface of `concurrent.futures` means for jobs."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import threading
+import time
+from collections.abc import Iterator
+from concurrent.futures import CancelledError, as_completed
+from pathlib import Path
+
+import pytest
+from unit.planes_http.legacy_server import LegacyServer
+from unit.planes_http.real_server import RealServer
+from unit.planes_http.scripted_server import TOKEN
+from waiting import wait_until
+
+from lakeshore import (
+    Detached,
+    Dispatch,
+    Executor,
+    HttpDispatch,
+    InvocationFailed,
+    SyncQueue,
+    UnknownInvocation,
+    thunk,
+    udf,
+)
+from lakeshore.queues import stream
+
+
+class Refused(Exception):
+    """An error of the user's own, with an argument that its message does not show."""
+
+    def __init__(self, reason: str, code: int = 3) -> None:
+        super().__init__(reason)
+        self.code = code
+
+
+def double(n: int) -> int:
+    return 2 * n
+
+
+def refuse_three(n: int) -> int:
+    if n == 3:
+        raise Refused("no threes")
+    return n
+
+
+@pytest.fixture
+def q() -> Iterator[SyncQueue]:
+    with Dispatch(":memory:") as plane:
+        yield SyncQueue("gpu", dispatch=plane)
+
+
+def test_a_future_is_made_again_from_its_job(tmp_path: Path) -> None:
+    with Dispatch(tmp_path / "d.sqlite") as plane, Dispatch(tmp_path / "d.sqlite") as other:
+        job = Executor("gpu", dispatch=plane).submit(double, 4).id
+        again = Executor("other", dispatch=other).future(job)
+        assert not again.done()
+        with SyncQueue("gpu", dispatch=plane).worker():
+            assert again.result(20) == 8
+        assert Executor("gpu", dispatch=other).future(job).result(20) == 8
+        with pytest.raises(UnknownInvocation, match="Check the id"):
+            Executor("gpu", dispatch=other).future("absent")
+
+
+def test_an_exception_has_its_class_and_the_traceback_of_the_job(q: SyncQueue) -> None:
+    class Local(Exception):
+        pass
+
+    def fail() -> None:
+        raise Local("here")
+
+    with q.worker(), Executor(q) as executor:
+        with pytest.raises(Refused, match="no threes") as caught:
+            executor.submit(refuse_three, 3).result()
+        assert isinstance(caught.value.__cause__, InvocationFailed)
+        assert "refuse_three" in str(caught.value.__cause__)
+        assert type(executor.submit(double, None).exception()) is TypeError
+        assert isinstance(executor.submit(fail).exception(), InvocationFailed)  # no process can look it up
+        assert q.count("failed") == 3
+
+
+def test_map_puts_many_calls_into_one_job(q: SyncQueue) -> None:
+    with q.worker(), Executor(q) as executor:
+        assert list(executor.map(double, range(2000))) == list(range(0, 4000, 2))
+        assert q.count("succeeded") == 250
+        assert q.invocations(limit=1)[0]["state"] == "succeeded"
+        assert list(executor.map(pow, [2, 3, 4], [2, 2, 2], chunksize=2)) == [4, 9, 16]
+        assert q.count("succeeded") == 252
+        assert list(executor.map(double, [])) == []
+
+
+@pytest.mark.parametrize("size", [1, 5])
+def test_map_gives_the_results_before_an_error(q: SyncQueue, size: int) -> None:
+    with q.worker(), Executor(q) as executor:
+        results = executor.map(refuse_three, range(5), chunksize=size)
+        assert [next(results) for _ in range(3)] == [0, 1, 2]
+        with pytest.raises(Refused):
+            next(results)
+
+
+def test_a_call_is_tried_once_unless_retries_are_given(q: SyncQueue) -> None:
+    with q.worker(retries=2):
+        for retries in (0, 1):
+            future = Executor(q, retries=retries).submit(refuse_three, 3)
+            assert isinstance(future.exception(20), Refused)
+            assert q.status(future.id)["attempt"] == retries + 1  # type: ignore[index]
+
+
+def test_cancel_takes_back_what_has_not_begun(q: SyncQueue, tmp_path: Path) -> None:
+    executor = Executor(q)
+    running, queued, cancelled = (
+        executor.submit(hold, tmp_path),
+        executor.submit(double, 1),
+        executor.submit(double, 2),
+    )
+    with q.worker():
+        wait_until((tmp_path / "begun").exists)
+        assert running.running()
+        assert not running.cancel()
+        assert queued.cancel()
+        assert queued.cancelled()
+        assert q.cancel(cancelled.id)  # by anybody
+        with pytest.raises(CancelledError):
+            cancelled.result(20)
+        (tmp_path / "end").touch()
+        assert running.result(20) == "held"
+    assert [q.status(future.id)["state"] for future in (queued, cancelled)] == ["cancelled"] * 2  # type: ignore[index]
+
+
+def hold(folder: Path) -> str:
+    (folder / "begun").touch()
+    while not (folder / "end").exists():
+        time.sleep(0.01)
+    return "held"
+
+
+def test_one_thread_waits_for_all_and_ends(q: SyncQueue) -> None:
+    executor = Executor(q)
+    before = threading.active_count()
+    futures = [executor.submit(double, n) for n in range(300)]
+    last = executor.future(q.submit(thunk(double, 300), priority=1))  # runs before them
+    assert threading.active_count() == before + 1
+    with q.worker():
+        assert last.result(20) == 600
+        assert sum(future.result() for future in as_completed(futures, 20)) == 299 * 300
+    wait_until(lambda: threading.active_count() <= before)
+
+
+def test_a_wait_for_a_queue_without_a_worker_says_so(q: SyncQueue, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(stream, "NOTICE", 0.05)
+    with pytest.warns(UserWarning, match="no worker has asked for 'gpu'") as warned:
+        Executor(q).submit(double, 1)
+        wait_until(lambda: len(warned))
+
+
+def test_ctrl_c_leaves_the_jobs_in_the_queue(q: SyncQueue) -> None:
+    timer = threading.Timer(0.15, lambda: os.kill(os.getpid(), signal.SIGINT))
+    with pytest.raises(Detached, match="goes on"), Executor(q) as executor:
+        results = executor.map(double, range(3))
+        timer.start()
+        next(results)
+    assert q.count("queued") == 3
+    with pytest.raises(RuntimeError, match="after shutdown"):
+        executor.submit(double, 1)
+    timer = threading.Timer(0.15, lambda: os.kill(os.getpid(), signal.SIGINT))
+    with pytest.raises(Detached, match="go on;"), Executor(q) as executor:
+        executor.map(double, range(2))
+        timer.start()
+    assert q.count("queued") == 5
+
+
+def test_it_works_through_a_control_plane() -> None:
+    with RealServer() as server, contextlib.closing(HttpDispatch(server.url, token=TOKEN)) as plane:
+        q = SyncQueue("gpu", dispatch=plane)
+        with q.worker(allow_pickled=True, allow_modules=[__name__]), Executor(q) as executor:
+            futures = [executor.submit(double, n) for n in range(20)]
+            assert [future.result(20) for future in futures] == list(range(0, 40, 2))
+            assert list(executor.map(double, range(20), chunksize=10)) == list(range(0, 40, 2))
+            assert isinstance(executor.submit(refuse_three, 3).exception(20), Refused)
+
+
+def test_it_works_with_an_older_control_plane() -> None:
+    with LegacyServer() as server, contextlib.closing(HttpDispatch(server.url, token=TOKEN)) as plane:
+        future = Executor("gpu", dispatch=plane).submit(pow, 2, 3)
+        server.done(future.id, 8)
+        assert future.result(20) == 8
+
+
+def test_map_keeps_the_options_of_a_udf(q: SyncQueue) -> None:
+    limited = udf(double, timeout=20)
+    lasting = udf(double, retries=3, name="twice")
+    with q.worker(), Executor(q) as executor:
+        assert list(executor.map(limited, range(300))) == list(range(0, 600, 2))
+        assert q.count("succeeded") == 300  # its time is that of one call
+        assert list(executor.map(lasting, range(300))) == list(range(0, 600, 2))
+        assert q.count("succeeded") == 450
+        with pytest.raises(TypeError, match="double"):
+            executor.map(lasting, range(300), range(300))
+
+
+def test_a_cancel_logs_nothing(q: SyncQueue, caplog: pytest.LogCaptureFixture) -> None:
+    before = set(threading.enumerate())
+    future = Executor(q).submit(double, 1)
+    watchers = [it for it in set(threading.enumerate()) - before if it.name == "lakeshore-futures"]
+    assert future.cancel()
+    wait_until(lambda: not any(it.is_alive() for it in watchers))
+    assert [it.message for it in caplog.records if it.name == "concurrent.futures"] == []
+
+
+def test_a_map_that_timed_out_leaves_no_job_to_wait_for(q: SyncQueue) -> None:
+    with pytest.raises(TimeoutError):
+        list(Executor(q).map(double, range(3), timeout=0))
+    assert q.count("cancelled") == 3
+
+
+def test_shutdown_waits_for_a_result_that_is_being_read(
+    q: SyncQueue, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    executor, result, seen = Executor(q), q.result, []
+
+    def read(id: str, timeout: float) -> object:
+        seen.append(repr(executor))  # it counts the futures that `shutdown` waits for
+        return result(id, timeout=timeout)
+
+    monkeypatch.setattr(q, "result", read)
+    with q.worker():
+        assert executor.submit(double, 1).result(60) == 2
+    assert seen == ["<Executor on 'gpu', 1 jobs not done>"]

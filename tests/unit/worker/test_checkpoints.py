@@ -1,0 +1,443 @@
+"""`run.checkpoint` and `run.resume`: a job continues where it was, and so do its values."""
+
+import contextlib
+import os
+import subprocess
+import threading
+import time
+from dataclasses import dataclass
+
+import pytest
+
+from lakeshore import Dispatch, InvocationFailed, SyncQueue, WaitTimeout, run, run_worker, thunk
+from lakeshore.errors import PlaneUnavailable
+from lakeshore.planes.base import BasePlane
+from lakeshore.planes.contract import CHECKPOINT_SUFFIX
+from lakeshore.planes.store import Store
+from lakeshore.worker.checkpoints import read, stored
+from lakeshore.worker.journals import COMMIT_BYTES
+
+
+@dataclass
+class Model:
+    epochs: int = 0
+
+
+def epochs(n, fail_at=()):
+    """Yield epoch after epoch with a checkpoint after each; fail once at each of `fail_at`."""
+    model, first = run.resume((Model(), 0))
+    assert isinstance(model, Model)
+    for epoch in range(first, n):
+        if epoch in fail_at and run.attempt <= fail_at.index(epoch) + 1:
+            yield "lost"
+            raise OSError(f"at {epoch}")
+        model.epochs += 1
+        yield epoch
+        run.checkpoint((model, epoch + 1))
+    return model.epochs
+
+
+def saved(q, job):
+    checkpoint = read(frame for _, frame in stored(q.plane, job))
+    return None if checkpoint is None else checkpoint.value
+
+
+def result(q, job, **options):
+    """Return a job's result from a worker of its own."""
+    with q.worker(**options):
+        return q.result(job)
+
+
+def logged(q, job):
+    """Return what a job has logged, also while it is queued."""
+    lines = []
+    with contextlib.suppress(WaitTimeout):
+        lines.extend(str(line) for line in q.logs(job, timeout=0.1))
+    return "".join(lines)
+
+
+def test_a_retry_continues_at_the_checkpoint_and_its_values_too(q, isolation):
+    job = q.submit(thunk(epochs, 6, fail_at=(3, 5)).with_options(retries=2))
+    assert result(q, job, isolation=isolation) == 6
+    assert list(q.stream(job)) == list(range(6))
+
+
+def test_a_checkpoint_has_the_class_that_came_with_the_function(q, isolation):
+    call = thunk(epochs, 4, fail_at=(2,)).with_options(retries=1, transport="pickle")
+    assert result(q, q.submit(call), isolation=isolation) == 4
+
+
+def test_a_live_reader_sees_each_value_once(q):
+    ready, go = threading.Event(), threading.Event()
+
+    def body():
+        for n in range(run.resume(0), 4):
+            yield n
+            if n == 2 and run.attempt == 1:
+                ready.set()
+                go.wait(10)
+                raise OSError("preempted")
+            run.checkpoint(n + 1)
+
+    job = q.submit(thunk(print))
+    worker = threading.Thread(
+        target=lambda: [run_worker(q, once=True, registry={"print": body}) for _ in range(2)]
+    )
+    worker.start()
+    stream = q.stream(job)
+    assert ready.wait(10)
+    live = [next(stream) for _ in range(3)]
+    go.set()
+    assert live + list(stream) == [0, 1, 2, 3]
+    worker.join()
+
+
+def test_outside_a_job_there_is_the_default():
+    assert (run.resume(3), run.resume(), run.checkpoint(1), run.stopping) == (3, None, None, False)
+
+
+def test_a_changed_value_does_not_change_its_checkpoint(q, isolation):
+    def body():
+        kept = run.resume([])
+        if not kept:
+            kept.append(1)
+            run.checkpoint(kept)
+            kept.append(2)
+            raise OSError
+        return kept
+
+    job = q.submit(thunk(body))
+    assert result(q, job, isolation=isolation) == [1]
+
+
+def test_a_large_checkpoint_comes_back(q, isolation):
+    def body():
+        import numpy
+
+        weights = run.resume()
+        if weights is None:
+            run.checkpoint({"w": numpy.arange(2_000_000), "n": 1})
+            raise OSError
+        return int(weights["w"].sum())
+
+    job = q.submit(thunk(body))
+    assert result(q, job, isolation=isolation) == sum(range(2_000_000))
+
+
+def test_a_job_that_does_not_resume_begins_anew(q, isolation):
+    def body():
+        for n in range(3):
+            yield run.attempt, n
+            run.checkpoint(n)
+            if run.attempt == 1 and n == 1:
+                raise OSError
+
+    job = q.submit(thunk(body))
+    result(q, job, isolation=isolation)
+    assert list(q.stream(job)) == [(2, 0), (2, 1), (2, 2)]
+
+
+def test_a_job_that_only_returns_leaves_no_values_of_its_first_attempt(q, drain):
+    def body():
+        if run.attempt == 1:
+            yield 1
+            run.checkpoint(1)
+            raise OSError
+
+    job = q.submit(thunk(body))
+    drain()
+    assert list(q.stream(job)) == []
+
+
+def test_a_failure_before_resume_keeps_the_checkpoint(q, isolation):
+    def body():
+        if run.attempt == 2:
+            raise OSError("no data")
+        first = run.resume(0)
+        yield first
+        run.checkpoint(first + 1)
+        if run.attempt == 1:
+            raise OSError
+
+    job = q.submit(thunk(body).with_options(retries=2))
+    result(q, job, isolation=isolation)
+    assert list(q.stream(job)) == [0, 1]
+
+
+@pytest.mark.parametrize("early", [lambda: [1], lambda: run.checkpoint(1) or []], ids=["yield", "checkpoint"])
+def test_resume_comes_first(q, drain, early):
+    def body():
+        yield from early()
+        run.resume()
+
+    job = q.submit(thunk(body))
+    assert drain() == 1
+    with pytest.raises(InvocationFailed, match=r"run\.resume: .* before the first `yield`"):
+        q.result(job)
+
+
+def test_the_key_of_a_checkpoint_counts_as_returned(q, tmp_path, isolation):
+    def body():
+        run.resume()
+        for n in range(3):
+            run.write(f"model-{n}").write_text(str(n))
+            run.checkpoint({"model": f"model-{n}"})
+            if n:
+                run.read(f"model-{n - 1}").unlink()
+        return run.resume()
+
+    job = q.submit(thunk(body))
+    assert result(q, job, isolation=isolation, root=tmp_path) == {"model": "model-2"}
+    assert [path.name for path in tmp_path.iterdir()] == ["model-2"]
+
+
+@pytest.mark.parametrize("last", [4, 3], ids=["more keys", "no more keys"])
+@pytest.mark.parametrize(
+    "form", [str, lambda key: [key], lambda key: {key: key}], ids=["str", "list", "dict"]
+)
+def test_the_keys_that_a_resumed_generator_yields_are_its_result(q, drain, tmp_path, last, form):
+    def body(fails):
+        for n in range(run.resume(0), last):
+            run.write(str(n)).write_text("")
+            yield form(str(n))
+            run.checkpoint(n + 1)
+            if fails and n == 2 and run.attempt == 1:
+                raise OSError
+
+    jobs = [q.submit(thunk(body, fails)) for fails in (False, True)]
+    assert drain(root=tmp_path) == 3
+    assert q.result(jobs[1]) == q.result(jobs[0])
+    assert len(q.result(jobs[0])) == last
+
+
+def test_a_result_of_arrays_is_returned_as_it_is(q, drain):
+    def body():
+        import numpy
+
+        yield "key" if run.resume() else "first"
+        run.checkpoint(1)
+        if run.attempt == 1:
+            raise OSError
+        return [numpy.ones(2)]
+
+    job = q.submit(thunk(body))
+    drain()
+    assert q.result(job)[0].tolist() == [1, 1]
+
+
+def test_a_thread_that_outlives_its_job_saves_nothing(q, tmp_path, isolation):
+    def body():
+        def save():
+            until = time.monotonic() + 0.5
+            while time.monotonic() < until:
+                run.checkpoint("file")  # waits until it is stored
+                run.resume()
+
+        run.write("file").touch()
+        run.resume()
+        threading.Thread(target=save).start()
+        return "file"
+
+    jobs = [q.submit(thunk(body)), *(q.submit(thunk(pow, 2, n)) for n in range(30))]
+    with q.worker(isolation=isolation, root=tmp_path):
+        assert q.result(jobs[0]) == "file"
+        assert [q.result(job) for job in jobs[1:]] == [2**n for n in range(30)]
+
+
+def test_a_value_that_cannot_travel_is_no_checkpoint(q, drain):
+    job = q.submit(thunk(lambda: run.checkpoint(threading.Lock())))
+    assert drain() == 1
+    with pytest.raises(InvocationFailed, match="lock"):
+        q.result(job)
+
+
+def test_a_plane_without_checkpoints_runs_the_job_and_says_so_once(drain, monkeypatch, q):
+    monkeypatch.setattr(Store, "checkpoint", BasePlane.checkpoint)
+    job = q.submit(thunk(epochs, 5))
+    drain()
+    assert list(q.stream(job)) == list(range(5))
+    assert logged(q, job).count("a checkpoint was not stored") == 1
+
+
+def frames_of_checkpoint(q, job):
+    """Delete and count the frames that are stored for a job's checkpoint, also those that none can read."""
+    return q.plane.journal_trim(job + CHECKPOINT_SUFFIX)
+
+
+@pytest.mark.parametrize("fails", [False, True])
+def test_a_checkpoint_is_deleted_once_its_job_has_succeeded(q, isolation, fails):
+    def body():
+        run.checkpoint(bytes(9_000_000))
+        if fails:
+            raise OSError
+
+    job = q.submit(thunk(body).with_options(retries=0))
+    with q.worker(isolation=isolation), contextlib.suppress(InvocationFailed):
+        q.result(job)
+    assert bool(frames_of_checkpoint(q, job)) is fails
+
+
+def test_a_checkpoint_that_failed_midway_leaves_no_pieces(q, monkeypatch, isolation):
+    def body():
+        run.checkpoint("small")
+        time.sleep(0.11)  # it is written, and not replaced
+        run.checkpoint(bytes(20_000_000))
+        raise OSError
+
+    extend, calls = Store._journal_extend, []
+
+    def fill_up(self, journal, *args):
+        if journal.endswith(CHECKPOINT_SUFFIX):
+            calls.append(journal)
+            if len(calls) > 2:
+                raise PlaneUnavailable("the disk is full")
+        return extend(self, journal, *args)
+
+    monkeypatch.setattr(Store, "_journal_extend", fill_up)
+    job = q.submit(thunk(body).with_options(retries=0))
+    with q.worker(isolation=isolation), pytest.raises(InvocationFailed):
+        q.result(job)
+    assert len(calls) > 2
+    assert saved(q, job) == "small"
+    assert frames_of_checkpoint(q, job) == 2
+
+
+@pytest.mark.parametrize("has_earlier", [False, True])
+def test_the_next_claim_deletes_the_pieces_of_a_worker_that_died(q, has_earlier):
+    job = q.submit(thunk(print))
+    claimed = q.plane.claim("gpu", "w", lease=0.01)
+    held = {"worker_id": "w", "fence": claimed.fence}
+    if has_earlier:
+        q.plane.checkpoint(job, frame=b"whole", **held)
+    q.plane.journal_extend(job + CHECKPOINT_SUFFIX, [b"piece", b"piece"], **held)
+    assert q.plane.claim("gpu", "w2", wait=5).id == job
+    assert frames_of_checkpoint(q, job) == 2 * has_earlier
+
+
+def test_a_live_reader_gets_no_value_of_two_attempts(q, monkeypatch, isolation):
+    """Kill the worker between the commits of a large value; its next attempt gives another value there."""
+    size = 3 * COMMIT_BYTES
+
+    def body():
+        run.resume()
+        if run.attempt == 1:
+            run.checkpoint(1)
+            time.sleep(0.11)  # it is written before
+        yield bytes([run.attempt]) * size
+
+    extend, commits = Store._journal_extend, []
+
+    def lose_the_claim(self, journal, frames, *args):
+        if journal == job and not commits:
+            commits.append(extend(self, journal, frames, *args))
+            began.set()
+            assert read.wait(10)
+            raise OSError("the worker is killed")
+        return extend(self, journal, frames, *args)
+
+    began, read = threading.Event(), threading.Event()
+    monkeypatch.setattr(Store, "_journal_extend", lose_the_claim)
+    job = q.submit(thunk(body).with_options(retries=1))
+    values = q.stream(job)
+    with q.worker(isolation=isolation):
+        assert began.wait(10)
+        frames = values.frames()
+        for _ in range(commits[0] + 1):
+            next(frames)
+        read.set()
+        rest = list(values)
+    assert [set(value) for value in rest] in ([], [{2}])
+
+
+@pytest.fixture
+def small_disk(tmp_path):
+    folder = tmp_path / "disk"
+    folder.mkdir()
+    mount = ["mount", "-t", "tmpfs", "-o", "size=24m,mode=0700", "tmpfs", str(folder)]
+    if os.geteuid() != 0 or subprocess.run(mount, capture_output=True, check=False).returncode != 0:
+        pytest.skip("may not mount a small disk here")
+    yield folder
+    subprocess.run(["umount", "-l", str(folder)], check=True)
+
+
+def test_a_full_disk_leaves_the_checkpoint_before(small_disk):
+    def body():
+        first = run.resume()
+        if first is not None:
+            return first
+        run.checkpoint("small")
+        for _ in range(2):
+            run.checkpoint(bytes(40_000_000))
+        subprocess.run(["mount", "-o", "remount,size=34m", str(small_disk)], check=True)
+        yield "goes on"
+        raise OSError
+
+    with Dispatch(small_disk / "dispatch.sqlite") as plane:
+        q = SyncQueue("gpu", dispatch=plane)
+        job = q.submit(thunk(body))
+        assert run_worker(q, once=True) == 1
+        assert saved(q, job) == "small"
+        assert logged(q, job).count("a checkpoint was not stored") == 1
+        assert run_worker(q, once=True) == 1
+        assert q.result(job) == "small"
+        large = q.submit(thunk(bytes, 8_000_000))  # it fits where the pieces were
+        assert run_worker(q, once=True) == 1
+        assert len(q.result(large)) == 8_000_000
+
+
+def fails_once():
+    for n in range(run.resume(0), 4):
+        if n == 2 and run.fence == 1:
+            raise OSError
+        yield n
+        run.checkpoint(n + 1)
+
+
+def test_the_cursor_of_a_failed_job_misses_no_value_once_it_is_resumed(q, drain):
+    job = q.submit(thunk(fails_once).with_options(retries=0))
+    drain()
+    stream = q.stream(job)
+    with pytest.raises(InvocationFailed):
+        list(stream)
+    q.requeue(job, resume=True)
+    drain()
+    assert list(q.stream(job, since=stream.cursor)) == [2, 3]
+
+
+@pytest.mark.parametrize("is_frame", [True, False])
+def test_a_topic_with_the_name_of_a_checkpoint_stops_no_claim(q, is_frame):
+    q.submit(1, id="train")
+    first = q.claim()
+    if is_frame:
+        q.post("train.checkpoint", 1, final=True)
+    else:
+        q.plane.journal_append("train.checkpoint", None, b"text", final=True)
+    q.nack(first, "again")
+    assert q.claim().id == "train"
+
+
+def test_a_reader_of_a_resumed_job_that_is_still_queued_misses_no_value(q, drain):
+    job = q.submit(thunk(fails_once).with_options(retries=0))
+    drain()
+    q.requeue(job, resume=True)
+    stream = q.stream(job, timeout=0)
+    with pytest.raises(WaitTimeout):
+        list(stream)
+    drain()
+    assert list(stream) == [2, 3]
+
+
+def never_resumes():
+    for n in range(4):
+        if n == 2 and run.fence == 1:
+            raise OSError
+        yield n
+        run.checkpoint(n + 1)
+
+
+def test_a_requeued_job_that_does_not_resume_shows_its_values_once(q, drain):
+    job = q.submit(thunk(never_resumes).with_options(retries=0))
+    drain()
+    q.requeue(job, resume=True)
+    drain()
+    assert list(q.stream(job)) == [0, 1, 2, 3]

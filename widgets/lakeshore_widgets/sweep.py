@@ -1,0 +1,175 @@
+"""Many jobs as a table whose headings are buttons, with plain ipywidgets 7 or 8.
+
+The headings and the rows are one grid: the rows are a single HTML element that takes over its columns.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import ipywidgets
+
+from lakeshore_widgets.view import View
+
+_LABELS = {
+    "cancel": ("Cancel", "Cancel all jobs that have not ended"),
+    "requeue": ("Run failed again", "Queue the failed jobs again from the start"),
+    "detach": ("Detach", "Stop following; the jobs go on"),
+    "freeze": ("Freeze", "Keep the panel as it is; the jobs go on"),
+}
+_SUBGRID = "display:grid;grid-column:1/-1;grid-template-columns:subgrid"
+_ROWS = ".lakeshore-grid>.lakeshore-rows"
+_GRIDS = f"{_ROWS},{_ROWS}>*,{_ROWS} :is(.lakeshore-panel,table,tbody,tr)"
+"""The elements from the grid down to a row, all with its columns."""
+_CSS = (
+    ".lakeshore-grid{overflow-x:auto;align-items:baseline;gap:0;margin:6px 0 0}"
+    f"{_GRIDS}{{{_SUBGRID};margin:0;padding:0;width:auto}}"
+    f"{_ROWS} thead{{position:absolute;width:1px;height:1px;overflow:hidden;clip-path:inset(50%)}}"
+    ".lakeshore-grid>button{width:auto;height:24px;line-height:22px;margin:0;padding:0 14px 0 0;"
+    "font-size:12px;color:inherit;background:transparent;box-shadow:none;text-align:right}"
+    ".lakeshore-grid>button.lakeshore-text{text-align:left}"
+    ".lakeshore-grid>button:hover{text-decoration:underline}"
+    ".lakeshore-grid>button:focus-visible{outline-offset:-2px}"
+    ".lakeshore-pages{align-items:center;gap:6px}.lakeshore-pages .widget-label{font-size:12px}"
+    # In the padding, so that no column changes its width.
+    ".lakeshore-grid>button:is(.lakeshore-up,.lakeshore-down)::after{position:absolute;margin-left:2px}"
+    ".lakeshore-up::after{content:'\\2191'}.lakeshore-down::after{content:'\\2193'}"
+)
+
+
+class SweepView(View):
+    """A panel for many jobs. Its parts are HTML that must be safe: nothing here escapes it.
+
+    Parameters
+    ----------
+    css : str
+        A stylesheet for the parts, sent once.
+    gestures : sequence of str
+        Which buttons to show.
+
+    Attributes
+    ----------
+    head, plot, rows : str
+        What stands above the table, the curves, and the rows. Each change is one message.
+    columns : list of (str, str, bool)
+        Key, heading, and whether it is text, of each column. A click on it is the gesture ``"sort KEY"``.
+    sort : (str, bool)
+        The key by which the rows are sorted, and whether the highest is first.
+    page : (int, int, int)
+        The numbers of the first and last row that are shown, and how many there are. Where that is more,
+        there are buttons with the gestures ``"previous"`` and ``"next"``.
+    has_failed : bool
+        Whether there is a job to run again.
+    """
+
+    def __init__(self, *, css: str = "", gestures: Sequence[str] = tuple(_LABELS)) -> None:
+        layout = ipywidgets.Layout
+        self._head, self._plot, self._rows = (ipywidgets.HTML("") for _ in range(3))
+        self._rows.add_class("lakeshore-rows")
+        self._grid = ipywidgets.GridBox([self._rows])
+        self._grid.add_class("lakeshore-grid")
+        self._headings: dict[str, Any] = {}
+        self._shared = {"layout": layout(width="auto", margin="0"), "style": ipywidgets.ButtonStyle()}
+        self._previous, self._next = (
+            ipywidgets.Button(description=text, **self._shared) for text in ("Previous", "Next")
+        )
+        self._range = ipywidgets.Label("")
+        turning = [self._previous, self._next, self._range]
+        self._pages = ipywidgets.HBox(turning, layout=layout(display="none", margin="6px 0 0"))
+        self._pages.add_class("lakeshore-pages")
+        self._columns: list[tuple[str, str, bool]] = []
+        self._sort, self._page = ("", False), (0, 0, 0)
+        self._callback: Callable[[str], Any] = str
+        self._previous.on_click(lambda _: self._callback("previous"))
+        self._next.on_click(lambda _: self._callback("next"))
+        labels = {gesture: _LABELS[gesture] for gesture in _LABELS if gesture in gestures}
+        super().__init__([self._head, self._plot, self._grid, self._pages], css=_CSS + css, labels=labels)
+
+    def on_gesture(self, callback: Callable[[str], Any]) -> None:
+        """Call ``callback(gesture)`` at each click, in the thread that gets the message."""
+        self._callback = callback
+        super().on_gesture(callback)
+
+    @property
+    def head(self) -> str:
+        """What stands above the table."""
+        return str(self._head.value)
+
+    @head.setter
+    def head(self, value: str) -> None:
+        self._head.value = value
+
+    @property
+    def plot(self) -> str:
+        """The curves."""
+        return str(self._plot.value)
+
+    @plot.setter
+    def plot(self, value: str) -> None:
+        self._plot.value = value
+
+    @property
+    def rows(self) -> str:
+        """A table with these columns, whose own headings are only for screen readers."""
+        return str(self._rows.value)
+
+    @rows.setter
+    def rows(self, value: str) -> None:
+        self._rows.value = value
+
+    @property
+    def columns(self) -> list[tuple[str, str, bool]]:
+        """Key, heading, and whether it is text, of each column."""
+        return self._columns
+
+    @columns.setter
+    def columns(self, columns: list[tuple[str, str, bool]]) -> None:
+        self._columns = columns
+        for key, title, is_text in columns:
+            if key not in self._headings:
+                heading = self._headings[key] = ipywidgets.Button(
+                    description=title, tooltip=f"Sort by {title}", **self._shared
+                )
+                heading.on_click(lambda _, key=key: self._callback(f"sort {key}"))
+                if is_text:
+                    heading.add_class("lakeshore-text")
+        self._grid.layout.grid_template_columns = f"repeat({len(columns)}, max-content)"
+        self._grid.children = [*(self._headings[key] for key, _, _ in columns), self._rows]
+
+    @property
+    def sort(self) -> tuple[str, bool]:
+        """The key by which the rows are sorted, and whether the highest is first."""
+        return self._sort
+
+    @sort.setter
+    def sort(self, sort: tuple[str, bool]) -> None:
+        for key, _, _ in self._columns:
+            if key in (sort[0], self._sort[0]):
+                heading = self._headings[key]
+                heading.remove_class("lakeshore-up")
+                heading.remove_class("lakeshore-down")
+                if key == sort[0]:
+                    heading.add_class("lakeshore-down" if sort[1] else "lakeshore-up")
+        self._sort = sort
+
+    @property
+    def page(self) -> tuple[int, int, int]:
+        """The numbers of the first and last row that are shown, and how many there are."""
+        return self._page
+
+    @page.setter
+    def page(self, page: tuple[int, int, int]) -> None:
+        self._page = first, last, n = page
+        self._range.value = f"{first} to {last} of {n}"
+        self._previous.disabled, self._next.disabled = first <= 1, last >= n
+        self._pages.layout.display = None if last - first + 1 < n else "none"
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether there is a job to run again."""
+        return not self._buttons["requeue"].disabled
+
+    @has_failed.setter
+    def has_failed(self, has_failed: bool) -> None:
+        self._buttons["requeue"].disabled = not has_failed
