@@ -4,12 +4,13 @@ Starts `lakeshore serve` as a process of its own over a new SQLite file, and ask
 submitters are raw connections that send and read as fast as the server lets them, since a client in Python
 costs more than the server; `--clients httpdispatch` takes real ones.
 
-    python benchmarks/control_plane.py [submit] [work] [roundtrip] [frames] [idle]
+    python benchmarks/control_plane.py [submit] [call] [work] [roundtrip] [frames] [idle]
 """
 
 from __future__ import annotations
 
 import argparse
+import asyncio
 import contextlib
 import multiprocessing
 import os
@@ -118,26 +119,78 @@ def _submit_client(url: str, client: int, n: int, start: Barrier) -> None:
     plane.close()
 
 
+class _Fixed(asyncio.Protocol):
+    """Answers whatever arrives with the same bytes."""
+
+    def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
+        self._write = transport.write
+
+    def data_received(self, data: bytes) -> None:
+        self._write(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok")
+
+
+def _serve_fixed(sock: socket.socket) -> None:
+    async def serve() -> None:
+        server = await asyncio.get_running_loop().create_server(_Fixed, sock=sock)
+        await server.serve_forever()
+
+    asyncio.run(serve())
+
+
+def _run_clients(kind: str, url: str, n: int) -> float:
+    """Return the seconds from when all clients have started until all are done."""
+    spawn = multiprocessing.get_context("spawn")
+    start = spawn.Barrier(CLIENTS + 1)
+    target = _submit_raw if kind == "raw" else _submit_client
+    jobs = [spawn.Process(target=target, args=(url, c, n, start)) for c in range(CLIENTS)]
+    for job in jobs:
+        job.start()
+    start.wait()
+    began = time.perf_counter()
+    for job in jobs:
+        job.join()
+    return time.perf_counter() - began
+
+
 def submit(kind: str, n: int = 1500) -> None:
-    """Measure submits a second with 8 clients at once, from when all have started until all are done."""
+    """Measure submits a second with 8 clients at once, and what a bare socket would answer to raw ones."""
+    with socket.create_server(("127.0.0.1", 0)) as sock:
+        bare = multiprocessing.get_context("spawn").Process(target=_serve_fixed, args=(sock,))
+        bare.start()
+        limit = CLIENTS * n / _run_clients("raw", f"http://127.0.0.1:{sock.getsockname()[1]}", n)
+        bare.terminate()
+        bare.join()
     with served() as server:
-        spawn = multiprocessing.get_context("spawn")
-        start = spawn.Barrier(CLIENTS + 1)
-        target = _submit_raw if kind == "raw" else _submit_client
-        jobs = [spawn.Process(target=target, args=(server.url, c, n, start)) for c in range(CLIENTS)]
-        for job in jobs:
-            job.start()
-        start.wait()
-        before, began = server.seconds(), time.perf_counter()
-        for job in jobs:
-            job.join()
-        seconds = time.perf_counter() - began
+        before = server.seconds()
+        seconds = _run_clients(kind, server.url, n)
         with contextlib.closing(lakeshore.HttpDispatch(server.url)) as plane:
             assert plane.count("gpu") == CLIENTS * n
         print(
             f"submit, {CLIENTS} {kind} clients: {CLIENTS * n / seconds:,.0f}/s "
-            f"({server.seconds() - before:.1f} s of server CPU in {seconds:.1f} s)"
+            f"({server.seconds() - before:.1f} s of server CPU in {seconds:.1f} s; "
+            f"a bare socket: {limit:,.0f}/s)"
         )
+
+
+def call(n: int = 1000) -> None:
+    """Measure the processor time that a submit costs the client, and what a bare socket would cost it."""
+    with served() as server, contextlib.closing(lakeshore.HttpDispatch(server.url)) as plane:
+        costs = []
+        with socket.create_connection(server.address) as line:
+
+            def send(id: str) -> None:
+                item = Submission(envelope=b"x" * 300, id=id)
+                body = protocol.pack(protocol.submit_body("gpu", item))
+                line.sendall(request("POST", protocol.SUBMIT.path(ns="default"), body))
+                answer(line)
+
+            for submit in (lambda job: plane.submit("gpu", b"x" * 300, id=job), send):
+                submit(f"first-{len(costs)}")
+                began = time.process_time()
+                for i in range(n):
+                    submit(f"{len(costs)}-{i}")
+                costs.append((time.process_time() - began) / n * 1e6)
+        print(f"a submit costs the client {costs[0]:.0f} µs (a bare socket: {costs[1]:.0f} µs)")
 
 
 def work(n: int = 3000) -> None:
@@ -261,14 +314,14 @@ def idle(polls: int = 500, streams: int = 500, seconds: float = 20.0) -> None:
 def main() -> None:
     """Run the parts named, or all."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("parts", nargs="*", default=["submit", "work", "roundtrip", "frames", "idle"])
+    parser.add_argument("parts", nargs="*", default=["submit", "call", "work", "roundtrip", "frames", "idle"])
     parser.add_argument("--clients", choices=["raw", "httpdispatch"], default="raw")
     chosen = parser.parse_args()
     for part in chosen.parts:
         if part == "submit":
             submit(chosen.clients)
         else:
-            {"work": work, "roundtrip": roundtrip, "frames": frames, "idle": idle}[part]()
+            {"call": call, "work": work, "roundtrip": roundtrip, "frames": frames, "idle": idle}[part]()
 
 
 if __name__ == "__main__":

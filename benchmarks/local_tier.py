@@ -26,7 +26,7 @@ from importlib import metadata
 from pathlib import Path
 from typing import Any
 
-from peers import stage_claims, stage_rates, stage_waits
+from peers import stage_claims, stage_order, stage_rates, stage_waits
 from peers.side import SideError
 from peers.turns import PEERS, Run
 
@@ -52,6 +52,7 @@ def main() -> None:
         "four": stage_rates.four_workers,
         "claim": stage_claims.claiming,
         "serve": stage_waits.serving,
+        "order": stage_order.ordering,
         "idle": lambda run: stage_waits.idling(run, options.idle),
         "start": stage_waits.starting,
     }

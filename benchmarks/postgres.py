@@ -6,8 +6,9 @@
 
 The peers come with the extra ``bench``; ``--peers-python`` may name another interpreter that has them. All
 commit to the same server with its own `synchronous_commit`. pgqueuer writes endings by the batch, some time
-after the bodies ran; with batches of 1 it promises what the others do, and that is what the target is. Only
-ratios mean something: what shares a target takes turns, and the medians are compared.
+after the bodies ran; with batches of 1 it promises what procrastinate does. lakeshore ends short jobs
+together, in the commit that claims the next ones. Only ratios mean something: what shares a target takes
+turns, and the medians are compared.
 """
 
 from __future__ import annotations
@@ -32,6 +33,7 @@ from psycopg import conninfo
 
 JOBS = {"postgres": 4000, "pgqueuer": 1500, "procrastinate": 1200}
 ROUNDS = 4
+BATCHED = "pgqueuer, endings in batches of 10"
 
 
 @dataclass
@@ -97,6 +99,10 @@ def draining(run: Run) -> None:
                 sides[name] = [run.side(name, address, f"{name}-drain") for _ in range(4)]
             except SideError as exc:
                 run.skipped[name] = str(exc)
+        mine = sides["postgres"][0]
+        calls = statistics.median(float(mine.ask("exchange", n=JOBS["postgres"])) for _ in range(ROUNDS))
+        run.add("claims and endings of 64 together, without the jobs", "/s", calls)
+        ours: dict[int, float] = {}
         for workers in (1, 4):
             rates: dict[str, list[float]] = {}
             for _ in range(ROUNDS):
@@ -104,8 +110,10 @@ def draining(run: Run) -> None:
                     for label, options in ways(name):
                         rate = together(four[:workers], JOBS[name], options)
                         rates.setdefault(label, []).append(rate)
-            told_drain(run, workers, {label: statistics.median(each) for label, each in rates.items()})
-        mine = sides["postgres"][0]
+            medians = {label: statistics.median(each) for label, each in rates.items()}
+            ours[workers] = medians["postgres"]
+            told_drain(run, workers, medians)
+        run.add("drain, 4 workers over 1", "x", ours[4] / ours[1], wants=1.0)
         rate = max(20_000 / float(mine.ask("submit_many", n=20_000)) for _ in range(3))
         run.add("submit_many: rows", "/s", rate, wants=20_000)
     finally:
@@ -118,7 +126,7 @@ def ways(name: str) -> list[tuple[str, dict[str, Any]]]:
     """Return how a system is to drain: its label and options."""
     if name != "pgqueuer":
         return [(name, {})]
-    return [("pgqueuer", {"batch": 1}), ("pgqueuer, endings in batches of 10", {"batch": 10})]
+    return [("pgqueuer", {"batch": 1}), (BATCHED, {"batch": 10})]
 
 
 def together(sides: list[Side], n: int, options: dict[str, Any]) -> float:
@@ -138,7 +146,7 @@ def told_drain(run: Run, workers: int, rates: dict[str, float]) -> None:
     """Make figures of the rates."""
     mine, title = rates.pop("postgres"), f"drain, {workers} worker{'s' * (workers > 1)}"
     run.add(title, "/s", mine, peers=rates)
-    for peer, wants in (("procrastinate", 3.0), ("pgqueuer", 1.0)):
+    for peer, wants in (("procrastinate", 3.0), ("pgqueuer", 1.0), (BATCHED, 1.2)):
         if peer in rates:
             run.add(f"{title}, over {peer}", "x", mine / rates[peer], wants=wants)
 

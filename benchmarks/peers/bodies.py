@@ -26,6 +26,11 @@ def echo(value: Any) -> Any:
     return value
 
 
+def count(values: list[Any]) -> int:
+    """Return how many values were given."""
+    return len(values)
+
+
 def ticks(n: int, pause: float = 0.0) -> Iterator[dict[str, float]]:
     """Yield `n` times, at once or `pause` seconds apart, each with its time on the machine's clock."""
     for step in range(n):

@@ -73,6 +73,22 @@ class Adapter:
         array = megabyte()
         return rested(lambda: self._client.submit(bodies.echo, array, pure=False).result(), n)
 
+    def chain(self, n: int) -> float:
+        def run() -> None:
+            future = self._client.submit(bodies.echo, 0, pure=False)
+            for _ in range(n - 1):
+                future = self._client.submit(bodies.echo, future, pure=False)
+            future.result()
+
+        return timed(run, 1)
+
+    def fan_in(self, n: int) -> float:
+        def run() -> None:
+            futures = self._client.map(bodies.echo, range(n), pure=False)
+            self._client.submit(len, futures, pure=False).result()
+
+        return timed(run, 1)
+
     def _listen(self) -> tuple[str, queue.SimpleQueue[tuple[float, Any]]]:
         topic, seen = f"t{time.monotonic_ns()}", queue.SimpleQueue[tuple[float, Any]]()
         self._client.subscribe_topic(topic, lambda event: seen.put((time.monotonic(), event[1])))

@@ -10,12 +10,14 @@ import time
 from pathlib import Path
 
 from huey import SqliteHuey
+from huey.api import chord
 
 from peers import bodies
 from peers.side import drained, each, end, megabyte, program, rested, timed
 
 queue = SqliteHuey("bench", filename=os.environ.get("BENCH_HUEY", "huey.sqlite"))
 nothing, now, echo = queue.task()(bodies.nothing), queue.task()(bodies.now), queue.task()(bodies.echo)
+count = queue.task()(bodies.count)
 
 COPIES = """
 INSERT INTO task (queue, data, priority)
@@ -73,6 +75,10 @@ class Adapter:
     def array(self, n: int) -> list[float]:
         array = megabyte()
         return rested(lambda: echo(array)(blocking=True), n)
+
+    def fan_in(self, n: int) -> float:
+        tasks = chord([echo.s(1) for _ in range(n)], count)
+        return timed(lambda: queue.enqueue(tasks)(blocking=True, timeout=80), 1)
 
     def cold_result(self) -> float:
         queue.storage.flush_queue()

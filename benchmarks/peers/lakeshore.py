@@ -11,8 +11,9 @@ from typing import Any
 
 import apsw
 
-from lakeshore import Dispatch, SyncQueue, run_worker, thunk, udf
+from lakeshore import Dispatch, SyncQueue, Thunk, result_of, run, run_worker, thunk, udf
 from lakeshore.planes.contract import Submission
+from lakeshore.planes.limits import Limits, NameLimits
 from peers import bodies
 from peers.side import each, end, megabyte, program, rested, timed
 
@@ -40,6 +41,12 @@ def echo(value: Any) -> Any:
 def ticks(n: int, pause: float = 0.0) -> Iterator[dict[str, float]]:
     """Yield as `bodies.ticks` does."""
     return bodies.ticks(n, pause)
+
+
+@BY_REFERENCE
+def save(n: int) -> float:
+    """Save `n` small checkpoints; return the seconds that took."""
+    return timed(lambda: run.checkpoint({"epoch": n}), n)
 
 
 WORKER = """
@@ -135,6 +142,19 @@ class Adapter:
         plane.claim("gpu", "w", kind=kind)
         return each(lambda: plane.claim("gpu", "w", kind=kind), n, 1e6)
 
+    def claim_limited(self, n: int, running: int | None, of_name: int | None = None) -> list[float]:
+        """Return what claims take, in microseconds; each job ends before the next one is claimed."""
+        plane, taken = self._planes[False], []
+        plane.set_limits("gpu", Limits(running=running))
+        plane.set_name_limits("gpu", "train", NameLimits(running=of_name))
+        for _ in range(n):
+            began = time.perf_counter()
+            claimed = plane.claim("gpu", "w")
+            taken.append((time.perf_counter() - began) * 1e6)
+            assert claimed is not None
+            plane.ack(claimed.id, "w")
+        return taken
+
     # -- with a worker in another process
 
     def start(self, durable: bool = True, isolation: str = "process", daemon: bool = False) -> list[int]:
@@ -162,6 +182,24 @@ class Adapter:
     def array(self, n: int) -> list[float]:
         queue, array = self._serving, megabyte()
         return rested(lambda: queue.result(queue.submit(thunk(echo, array))), n)
+
+    def chain(self, n: int) -> float:
+        calls = [thunk(echo, 0)]
+        while len(calls) < n:
+            calls.append(thunk(echo, result_of(calls[-1])))
+        return self._last_of(calls)
+
+    def fan_in(self, n: int) -> float:
+        calls = [thunk(nothing) for _ in range(n)]
+        return self._last_of([*calls, thunk(nothing).after(*calls)])
+
+    def _last_of(self, calls: list[Thunk]) -> float:
+        """Submit calls, and return the seconds until the last one has ended."""
+        queue = self._serving
+        return timed(lambda: queue.result(queue.submit_many(calls)[-1], timeout=80), 1)
+
+    def checkpoints(self, n: int) -> float:
+        return float(self._serving.call(thunk(save, n), timeout=80))
 
     def first_frame(self, n: int) -> list[float]:
         queue = self._serving

@@ -13,7 +13,7 @@ from typing import Any
 import psycopg
 
 from lakeshore import DispatchError, HttpDispatch, SyncQueue, run_worker, thunk, udf
-from lakeshore.planes.contract import Submission
+from lakeshore.planes.contract import ClaimSpec, Ending, Submission
 from lakeshore.planes.postgres import PostgresDispatch
 from peers import bodies
 from peers.pgserver import server
@@ -92,6 +92,16 @@ class Adapter:
         queue = SyncQueue("drained", dispatch=self._plane)
         run_worker(queue, stop=stop, on_event=told, allow_modules=["peers.postgres"])
         return [jobs, first, last]
+
+    def exchange(self, n: int, together: int = 64) -> float:
+        """Claim and end `n` jobs as a worker does that runs nothing; returns jobs/s."""
+        self._fill("exchanged", n)
+        spec, held = ClaimSpec("exchanged"), self._plane.claim_many("exchanged", "w", 1)
+        began = time.perf_counter()
+        while held:
+            endings = [(claimed, Ending("ack", result=b"r" * 20)) for claimed in held]
+            held = self._plane.end_many("w", endings, next=spec, n=together).claims
+        return n / (time.perf_counter() - began)
 
     # -- claims
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from plane import BODY, Raw
 
-from peers.side import timed
+from peers.side import megabyte, rested, timed
 
 ROWS = """
 CREATE TABLE IF NOT EXISTS row (
@@ -53,6 +53,18 @@ class Adapter:
 
     def submit_many(self, n: int, durable: bool = True) -> float:
         return timed(lambda: self._stores[durable].fill(n), 1)
+
+    def array(self, n: int, durable: bool = True) -> list[float]:
+        """What an argument and a result of 1 MiB ask of the file: each is written, synced and read."""
+        db, body = self._stores[durable].db, megabyte().tobytes()
+        db.execute("CREATE TABLE IF NOT EXISTS large (seq INTEGER PRIMARY KEY, body BLOB)")
+
+        def there_and_back() -> None:
+            for _ in range(2):
+                db.execute("INSERT INTO large (body) VALUES (?)", (body,))
+                db.execute("SELECT body FROM large WHERE seq = last_insert_rowid()").fetchone()
+
+        return rested(there_and_back, n)
 
     def close(self) -> None:
         for store in self._stores.values():

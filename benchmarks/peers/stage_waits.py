@@ -19,6 +19,7 @@ IMPORTS = {
     "litequeue": "import litequeue",
     "persist_queue": "import persistqueue",
     "procrastinate": "import procrastinate",
+    "dbos": "import dbos",
     "dask": "import distributed",
     "ipyparallel": "import ipyparallel",
 }
@@ -74,6 +75,7 @@ def serving(run: Run) -> None:
             )
             look(mode, sides["lakeshore"], 300, 20_000)
             paced[mode] = statistics.median(sides["lakeshore"].ask("frames", n=300, pause=0.002)[1])
+        raw_array = statistics.median(sides["raw"].ask("array", n=20))
     for group in run.groups():
         for name in group:
             with run.sides(name, where="serving") as sides:
@@ -111,6 +113,7 @@ def serving(run: Run) -> None:
         run.add("... lag p50 of yields 2 ms apart", "ms", paced.get(mode), more_is_better=False)
         told("... submit -> first frame, p50", "ms", firsts, mode, 5)
     told("1 MiB array there and back, the daemon, p50", "ms", arrays, "daemon", 15)
+    run.add("raw, two commits of 1 MiB, each then read, FULL", "ms", raw_array, more_is_better=False)
 
 
 def idling(run: Run, watched: float) -> None:

@@ -18,6 +18,7 @@ PEERS = {
     "litequeue": "litequeue",
     "persist_queue": "persist-queue",
     "procrastinate": "procrastinate",
+    "dbos": "dbos",
     "dask": "distributed",
     "ipyparallel": "ipyparallel",
 }
