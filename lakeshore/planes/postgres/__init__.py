@@ -175,6 +175,7 @@ class PostgresDispatch(Store):
     def _prune_rows(self, tx: Transaction, rows: list[tuple[Any, ...]], cut: float) -> int:
         self._keep_fences(tx, rows)
         seqs = "{" + ",".join(str(seq) for seq, _ in rows) + "}"
+        tx.rows("lock_prunable", {"seqs": seqs})
         removed, by_rows = tx.rows("prune_rows", {"seqs": seqs, "cut": cut})[0]
         if by_rows:
             tx.rows("prune_frames_of", {"jids": by_rows})

@@ -42,6 +42,11 @@ SELECT -nextval('lakeshore.journal_jid_seq'), ns, id || chr(1), id, fence, :unti
 FROM invocation WHERE seq = :seq AND fence > 0
 ON CONFLICT (ns, id) DO UPDATE SET next_seq = excluded.next_seq, posted_at = excluded.posted_at;
 
+-- name: lock_prunable
+-- Waits for submits that name one of these jobs. Only a later statement sees what they committed:
+-- https://www.postgresql.org/docs/current/transaction-iso.html#XACT-READ-COMMITTED
+SELECT seq FROM invocation WHERE seq = ANY (:seqs::bigint[]) ORDER BY seq FOR UPDATE;
+
 -- name: prune_rows
 -- Delete many rows with their payloads and journals. It returns the journals whose frames must be deleted by rows;
 -- the frames of others are dropped with their day.

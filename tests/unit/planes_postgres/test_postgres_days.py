@@ -5,9 +5,11 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
 import pytest
+from waiting import wait_until
 
 from lakeshore.planes.postgres import PostgresDispatch
 
@@ -259,3 +261,21 @@ def test_to_drop_a_day_writes_a_tenth_of_what_its_rows_would(
         with capsys.disabled():
             print(f"\n10,020 frames pruned by {way}: {seconds:.3f} s, {written[way]:,} bytes of log")
     assert written["day"] * 10 < written["rows"]
+
+
+def test_prune_keeps_a_job_that_a_submit_needs_before_its_commit(fresh, monkeypatch):
+    with PostgresDispatch(fresh) as plane, PostgresDispatch(fresh) as other, ThreadPoolExecutor(1) as pool:
+        plane.submit("q", b"", id="needed")
+        plane.ack(plane.claim("q", "w").id, "w", result=b"r")
+        insert, prunes = plane._insert_jobs, []
+
+        def overtaken(tx, rows):
+            ids = insert(tx, rows)
+            prunes.append(pool.submit(other.prune, older_than=0))
+            wait_until(lambda: tx.raw.execute("SELECT 1 FROM pg_locks WHERE NOT granted").fetchall())
+            return ids
+
+        monkeypatch.setattr(plane, "_insert_jobs", overtaken)
+        plane.submit("q", b"", id="waits", after=["needed"])
+        assert prunes[0].result() == 0
+        assert plane.result("needed") == b"r"
