@@ -89,17 +89,20 @@ IDLER = """
     def used():
         usage = resource.getrusage(resource.RUSAGE_SELF)
         return usage.ru_utime + usage.ru_stime
+    def wait(seconds):
+        try:
+            if sys.argv[2] == "claim":
+                plane.claim("none", "w", wait=seconds)
+            elif sys.argv[2] == "result":
+                plane.result("queued", timeout=seconds)
+            else:
+                list(plane.journal_read("silent", timeout=seconds))
+        except TimeoutError:
+            pass
+    wait(0.05)  # opens the connections, which is paid once and not each minute
     seconds = float(sys.argv[3])
     before = used()
-    try:
-        if sys.argv[2] == "claim":
-            plane.claim("none", "w", wait=seconds)
-        elif sys.argv[2] == "result":
-            plane.result("queued", timeout=seconds)
-        else:
-            list(plane.journal_read("silent", timeout=seconds))
-    except TimeoutError:
-        pass
+    wait(seconds)
     print(60 * (used() - before) / seconds)
 """
 
