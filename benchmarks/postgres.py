@@ -193,6 +193,17 @@ def told_claim(run: Run, what: str, kind: str, few: Side, many: Side) -> None:
     )
 
 
+def limiting(run: Run) -> None:
+    """Compare claims of a queue with a limit to those of one without."""
+    side = run.side("postgres", url(run.database()), "limits")
+    try:
+        side.ask("stock", n=20_000)
+        for title, ratio in side.ask("claim_limited", within=120).items():
+            run.add(title, "x", ratio, wants=1.1, more_is_better=False)
+    finally:
+        side.close()
+
+
 # -- waits
 
 
@@ -216,7 +227,12 @@ def waiting(run: Run) -> None:
 
 def main() -> None:
     """Run the stages and print the table."""
-    stages: dict[str, Callable[[Run], None]] = {"drain": draining, "claim": claiming, "wait": waiting}
+    stages: dict[str, Callable[[Run], None]] = {
+        "drain": draining,
+        "claim": claiming,
+        "limit": limiting,
+        "wait": waiting,
+    }
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )

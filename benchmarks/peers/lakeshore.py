@@ -13,8 +13,8 @@ import apsw
 
 from lakeshore import Dispatch, SyncQueue, Thunk, result_of, run, run_worker, thunk, udf
 from lakeshore.planes.contract import Submission
-from lakeshore.planes.limits import Limits, NameLimits
 from peers import bodies
+from peers.limits import claim_ratios
 from peers.side import each, end, megabyte, program, rested, timed
 
 BY_REFERENCE = udf(transport="ref")  # `benchmarks/` is on every process's path here, though not installed
@@ -142,18 +142,8 @@ class Adapter:
         plane.claim("gpu", "w", kind=kind)
         return each(lambda: plane.claim("gpu", "w", kind=kind), n, 1e6)
 
-    def claim_limited(self, n: int, running: int | None, of_name: int | None = None) -> list[float]:
-        """Return what claims take, in microseconds; each job ends before the next one is claimed."""
-        plane, taken = self._planes[False], []
-        plane.set_limits("gpu", Limits(running=running))
-        plane.set_name_limits("gpu", "train", NameLimits(running=of_name))
-        for _ in range(n):
-            began = time.perf_counter()
-            claimed = plane.claim("gpu", "w")
-            taken.append((time.perf_counter() - began) * 1e6)
-            assert claimed is not None
-            plane.ack(claimed.id, "w")
-        return taken
+    def claim_limited(self) -> dict[str, float]:
+        return claim_ratios(self._planes[False], "gpu")
 
     # -- with a worker in another process
 

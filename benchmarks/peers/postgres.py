@@ -16,6 +16,7 @@ from lakeshore import DispatchError, HttpDispatch, SyncQueue, run_worker, thunk,
 from lakeshore.planes.contract import ClaimSpec, Ending, Submission
 from lakeshore.planes.postgres import PostgresDispatch
 from peers import bodies
+from peers.limits import claim_ratios
 from peers.pgserver import server
 from peers.side import each, end, program, rested, timed
 
@@ -113,6 +114,9 @@ class Adapter:
     def claim(self, n: int, kind: str = "fifo") -> list[float]:
         self._plane.claim("claimed", "w", kind=kind)
         return each(lambda: self._plane.claim("claimed", "w", kind=kind), n, 1e6, within=20)
+
+    def claim_limited(self) -> dict[str, float]:
+        return claim_ratios(self._plane, "claimed")
 
     # -- with others in processes of their own
 

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import statistics
-
 from peers.side import Side, SideError
 from peers.turns import Run
 
@@ -34,6 +32,8 @@ def ordering(run: Run) -> None:
         for name in group:
             with run.sides(name, where="order") as sides:
                 for side in sides.values():
+                    if "start" not in side.verbs:
+                        continue
                     try:
                         side.ask("start")
                     except SideError as exc:
@@ -72,19 +72,5 @@ def limits(run: Run) -> None:
     with run.sides("lakeshore", where="limits") as sides:
         side = sides["lakeshore"]
         side.ask("stock", n=20_000)
-        of_queue, of_name = [], []
-        for _ in range(7):
-            free, limited, named = (
-                statistics.median(side.ask("claim_limited", n=300, running=most, of_name=most_of_name))
-                for most, most_of_name in ((None, None), (4, None), (None, 4))
-            )
-            of_queue.append(limited / free)
-            of_name.append(named / free)
-    for what, ratios in (("under a limit", of_queue), ("beside a name's limit", of_name)):
-        run.add(
-            f"a claim {what}, over one without",
-            "x",
-            statistics.median(ratios),
-            wants=1.1,
-            more_is_better=False,
-        )
+        for title, ratio in side.ask("claim_limited", within=120).items():
+            run.add(title, "x", ratio, wants=1.1, more_is_better=False)
