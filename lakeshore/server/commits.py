@@ -58,7 +58,7 @@ class GroupCommit:
 
     def _take(self) -> list[Waiting]:
         group = self._waiting[:MOST]
-        del self._waiting[:MOST]
+        del self._waiting[: len(group)]  # the event loop may have added one since
         return group
 
     def _commit_groups(self, loop: asyncio.AbstractEventLoop) -> None:
