@@ -21,6 +21,7 @@ from lakeshore.errors import UnpackError
 from lakeshore.ids import new_id
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane, Submission
+from lakeshore.planes.limits import name_in
 from lakeshore.planes.schedules import NOTICE, NOTICE_PRIORITY
 from lakeshore.states import State
 from lakeshore.text import one_line, plural, precise_duration
@@ -175,14 +176,5 @@ def _notice(
 
 def common_name(items: Sequence[Submission]) -> str:
     """Return the name that all the jobs have, or an empty text."""
-    names = {_name_of(item.envelope) for item in items}
+    names = {name_in(item.envelope).rpartition("<locals>.")[2] for item in items}
     return names.pop() if len(names) == 1 else ""
-
-
-def _name_of(data: bytes) -> str:
-    """Return a job's name, else its function's; empty for a plain payload."""
-    try:
-        envelope = wire.Envelope.from_bytes(data, copy=False)
-    except UnpackError:
-        return ""
-    return str(envelope.cfg.get("name") or envelope.fn.get("qualname")).rpartition("<locals>.")[2]

@@ -247,8 +247,7 @@ def _call_in(data: bytes | None) -> tuple[str, dict[str, Any]]:
         envelope = wire.Envelope.from_bytes(data or b"", copy=False)
     except LakeshoreError:
         return "", {}
-    name = str(envelope.cfg.get("name") or envelope.fn.get("qualname") or "")
-    return name.rpartition("<locals>.")[2], envelope.arguments()
+    return envelope.name.rpartition("<locals>.")[2], envelope.arguments()
 
 
 def _frame_in(data: bytes) -> wire.Frame:

@@ -57,8 +57,6 @@ _COLDEST = 5e-324
 """Temperature 0: every difference of priority becomes infinite, so the highest is taken."""
 _DUE_DELAYED = 2
 """The mark of a delayed row that is due, in the statements ``heads_fifo`` and ``heads_filo``."""
-_READ_BYTES = 8 * 1024 * 1024
-"""The most that one read of a journal returns, so that a long one needs little memory."""
 _WORKER = ("worker_id", "queue", "host", "pid", "version", "seen_at", "running")
 
 

@@ -18,7 +18,8 @@ from lakeshore.planes.contract import (
 from lakeshore.planes.store import checkpoints
 from lakeshore.planes.store.base import StoreBase
 from lakeshore.planes.store.engine import Transaction
-from lakeshore.states import TERMINAL, State
+from lakeshore.planes.store.news import span
+from lakeshore.states import State
 
 _READ_BYTES = 8 * 1024 * 1024
 """The most that one read of a journal returns, so that a long one needs little memory."""
@@ -169,13 +170,7 @@ class JournalStore(StoreBase):
         that had ended is read to its last frame, without those of a later attempt.
         """
         params = {"ns": self._ns, "id": journal, "stem": invocation_of(journal)}
-        state, jid, next_seq, attempt_seq, closed = tx.rows("journal_state", params)[0]
-        ended = state in TERMINAL
-        if jid is None:
-            return [], ended
-        since = attempt_seq - 1 if cursor == -1 else cursor
-        last = next_seq - 1 if closed is None else min(closed, next_seq - 1)
-        ended = ended or closed is not None
+        jid, since, last, ended = span(cursor, *tx.rows("journal_state", params)[0])
         if since >= last:
             return [], ended
         frames, is_complete = tx.frames({"jid": jid, "since": since, "last": last}, _READ_BYTES)

@@ -8,7 +8,7 @@ import math
 from collections.abc import Callable
 from dataclasses import replace
 from functools import cache
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from lakeshore.ids import new_id
 from lakeshore.planes.schedules import LATE_SECONDS, MOST_MISSED, Schedule, submissions_for, times
@@ -18,7 +18,6 @@ from lakeshore.states import TERMINAL
 if TYPE_CHECKING:
     from lakeshore.planes.store.base import StoreBase
 
-T = TypeVar("T")
 _log = logging.getLogger("lakeshore")
 
 
