@@ -247,7 +247,8 @@ def _read_grid(text: str) -> list[tuple[str, Any]]:
     """Return the name with each value of a ``--grid NAME=LIST``."""
     name, _, values = text.partition("=")
     try:
-        items = list(ast.literal_eval(values.strip()))
+        literal = ast.literal_eval(values.strip())
+        items = [] if isinstance(literal, str) else list(literal)
     except (ValueError, SyntaxError, TypeError):
         items = []
     if not items or not name.strip().isidentifier():

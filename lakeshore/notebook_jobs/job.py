@@ -79,22 +79,28 @@ class Notebook:
         if runs_here(path):
             raise ValueError(submits_itself(path))
         try:
-            content = json.loads(path.read_text("utf-8"))
+            content = json.loads(path.read_text("utf-8-sig"))
         except (OSError, ValueError) as error:
             reason = getattr(error, "strerror", None) or "it is no JSON"
             raise ValueError(f"notebook {str(file)!r}: cannot be read ({reason}).") from None
         if not isinstance(content, dict) or "cells" not in content or content.get("nbformat") != 4:
             raise ValueError(f"notebook {str(file)!r}: wants format 4. Open it in JupyterLab and save it.")
-        for cell in content["cells"]:
-            cell["source"] = "".join(cell["source"])  # a file may have it as a list of lines
-            if cell["cell_type"] == "code":
-                cell.update(outputs=[], execution_count=None)
-        content["metadata"].pop("widgets", None)  # the state of widgets in the outputs
+        try:
+            for cell in content["cells"]:
+                cell["source"] = "".join(cell["source"])  # a file may have it as a list of lines
+                cell.setdefault("metadata", {})
+                if cell["cell_type"] == "code":
+                    cell.update(outputs=[], execution_count=None)
+            content.setdefault("metadata", {}).pop("widgets", None)  # the state of widgets in the outputs
+            self.__signature__ = parameters.signature_of(content)
+        except (KeyError, TypeError, AttributeError) as error:
+            raise ValueError(
+                f"notebook {str(file)!r}: is damaged ({error!r}). Open it in JupyterLab and save it."
+            ) from None
         self.content: dict[str, Any] = content
         self.host, self.folder = socket.gethostname(), str(path.parent)
         self.files: dict[str, bytes] | None = None
         self.__name__ = self.__qualname__ = path.name
-        self.__signature__ = parameters.signature_of(content)
 
     thunk_type = _NotebookCall
 

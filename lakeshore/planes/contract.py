@@ -627,18 +627,22 @@ def check_submission(item: Submission) -> Submission:
     return replace(item, envelope=envelope, priority=priority, delay=delay, tags=tags)
 
 
+def _one_or_many(value: object) -> Iterable[object]:
+    return value if isinstance(value, Iterable) and not isinstance(value, str) else [value]
+
+
 def ids_of(value: Iterable[str], what: str) -> tuple[str, ...]:
     """Return the ids of jobs to wait for, or raise `ValueError`."""
     if not value:
         return ()
-    return tuple(check_id(id, what) for id in ([value] if isinstance(value, str) else value))
+    return tuple(check_id(id, what) for id in _one_or_many(value))
 
 
 def check_tags(value: Iterable[str]) -> tuple[str, ...]:
     """Return tags that a job may have, sorted and each once, or raise `ValueError`."""
     if not value:
         return ()
-    tags = sorted({_check_tag(tag) for tag in ([value] if isinstance(value, str) else value)})
+    tags = sorted({_check_tag(tag) for tag in _one_or_many(value)})
     if len(tags) > MOST_TAGS:
         raise ValueError(f"tags: wants at most {MOST_TAGS}, got {len(tags)}")
     return tuple(tags)

@@ -125,11 +125,11 @@ def times(cron: str, tz: str, after: float) -> Iterator[float]:
 
     try:
         zone = zoneinfo.ZoneInfo(tz)
-    except (zoneinfo.ZoneInfoNotFoundError, ValueError, OSError):
+    except (zoneinfo.ZoneInfoNotFoundError, ValueError, TypeError, OSError):
         raise ValueError(
             f"tz {tz!r}: wants the name of a time zone, such as 'Europe/Berlin' or 'UTC'"
         ) from None
-    text = _ALIASES.get(cron.strip().lower(), cron)
+    text = _ALIASES.get(cron.strip().lower(), cron) if isinstance(cron, str) else ""
     problem = f"cron {cron!r}: wants minute, hour, day of month, month and day of week, such as '0 3 * * *'"
     if len(text.split()) != 5:
         raise ValueError(problem)

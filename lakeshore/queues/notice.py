@@ -100,7 +100,7 @@ def read_address(notify: Notify) -> str | list[str] | None:
         return None
     words: list[str] = []
     if not isinstance(notify, str):
-        words = list(notify or ())
+        words = list(notify) if isinstance(notify, Sequence) else []
     elif _URL.fullmatch(notify):
         return notify
     elif not _OTHER_URL.match(notify):

@@ -298,3 +298,18 @@ def test_a_file_that_a_parameter_names_as_a_path_or_in_a_list_travels(make):
 def test_a_time_of_numpy_stays_a_time(make, q):
     job = run(q, notebook_job(make("print(day)"), day=numpy.datetime64("2020-01-02", "ns")))
     assert printed(q.result(job)).startswith("2020-01-02")
+
+
+@pytest.mark.parametrize("cells", ["null", "[1]", "[{}]", '[{"source": ""}]'])
+def test_a_damaged_notebook_is_refused(tmp_path, cells):
+    file = tmp_path / "damaged.ipynb"
+    file.write_text(f'{{"nbformat": 4, "cells": {cells}}}')
+    with pytest.raises(ValueError, match="is damaged"):
+        notebook_job(file)
+
+
+def test_a_notebook_with_a_byte_order_mark_and_no_metadata_runs(tmp_path, q):
+    file = tmp_path / "written.ipynb"
+    cell = '{"cell_type": "code", "source": "print(7)"}'
+    file.write_text(f'{{"nbformat": 4, "nbformat_minor": 4, "cells": [{cell}]}}', "utf-8-sig")
+    assert printed(q.result(run(q, notebook_job(file)))) == "7\n"

@@ -104,6 +104,7 @@ def test_a_grid_gives_a_job_for_each_point(home, capsys):
     assert results == [[0, "a", 0.1], [0, "b", 0.1], [0, "a", 0.2], [0, "b", 0.2]]
     for more, message in (
         (["--grid", "rate=0.1"], "wants NAME=LIST, such as lr=[0.1,0.2]"),
+        (["--grid", "name='adam'"], "wants NAME=LIST"),
         (["--grid", "rat=[1]"], "Did you mean 'rate'"),
         (["--grid", "rate=[1]", "--wait"], "Leave out --cron and --wait"),
     ):

@@ -241,3 +241,11 @@ def test_a_call_that_waits_with_after_is_refused(plane, any_ending):
     q = SyncQueue("s", dispatch=plane)
     with pytest.raises(ValueError, match="cannot wait"):
         q.schedule(thunk(int).after(q.submit(1), any_ending=any_ending), "@daily")
+
+
+@pytest.mark.parametrize("wrong", [{"cron": 60}, {"tz": ZoneInfo("UTC")}, {"tags": 5}, {"notify": 1}])
+def test_an_option_of_another_type_is_refused_with_the_fix(plane, wrong):
+    q = SyncQueue("q", dispatch=plane)
+    with pytest.raises(ValueError, match="wants"):
+        q.schedule(thunk(abs, 1), **{"cron": "@daily", **wrong})
+    assert q.schedules() == []

@@ -184,3 +184,9 @@ def test_prune_keeps_a_job_that_is_needed_since_it_was_chosen(q, monkeypatch):
 
     monkeypatch.setattr(q.plane, "_write", after_a_submit)
     assert q.plane.prune(older_than=0) == 0
+
+
+def test_a_call_in_place_of_an_id_to_wait_for_is_refused_with_the_fix(q):
+    with pytest.raises(ValueError, match="A call has an id once it is submitted"):
+        q.submit(thunk(abs, 2), after=thunk(abs, 1))
+    assert q.count() == 0
