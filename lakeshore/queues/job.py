@@ -208,4 +208,6 @@ def submission(
 
 def load(value: Any, plane: Plane) -> Any:
     """Return a value from this plane; a pickled one is loaded where the plane is trusted."""
+    if type(value) is dict and any(type(item) is wire.Pickled for item in value.values()):
+        return {key: load(item, plane) for key, item in value.items()}  # older workers pickled item by item
     return value.load() if type(value) is wire.Pickled and plane.trusted else value

@@ -24,8 +24,8 @@ code  type                body
 23    slice               packed [start, stop, step]
 24    bytearray           the bytes
 25    re.Pattern          packed [pattern, flags], at most 64 KiB of pattern
-26    Pickled             packed [type, text, pickle]; decoding does not load the pickle
-27    LargeResult         packed [journal, type, text, sizes]; the value's bytes are in that journal
+26    Pickled             packed [type, text, numbers (optional), pickle]; decoding does not load it
+27    LargeResult         packed [journal, type, text, sizes, numbers (optional)]; the journal has the bytes
 28    ResultOf            8 marking bytes, the length of the id, the id in ASCII
 ====  ==================  =====================================================================
 
@@ -85,14 +85,15 @@ class NoCodec(Refused):
     """The type of a value has no codec."""
 
 
-def fields(body: bytes | memoryview, count: int, what: str) -> list[Any]:
+def fields(body: bytes | memoryview, count: int, what: str, *, optional: int = 0) -> list[Any]:
     """Return a body's packed list of plain values, or raise `ValueError`.
 
+    It has `count` of them, and up to `optional` more.
     Of a `memoryview` the last one may be a view of raw bytes.
     """
     items = split_raw(body) if type(body) is memoryview else None
     items = items or unpackb(body, max_array_len=MAX_FIELDS, max_map_len=0, max_ext_len=0)
-    if type(items) is not list or len(items) != count:
+    if type(items) is not list or not count <= len(items) <= count + optional:
         raise ValueError(f"{what} wants a list of {count}")
     return items
 
@@ -286,13 +287,16 @@ def _encode_pickled(value: Pickled) -> Any:
 
 
 def _decode_pickled(body: bytes | memoryview) -> Pickled:
-    kind, text, packed, data = fields(body, 4, "a pickled value")
+    kind, text, *packed, data = fields(body, 3, "a pickled value", optional=1)
     if type(kind) is not str or type(text) is not str or not isinstance(data, (bytes, memoryview)):
         raise ValueError("a pickled value wants a type, a text and bytes")
     return Pickled(kind, text, bytes(data), _decode_numbers(packed))
 
 
-def _decode_numbers(packed: object) -> dict[str, float]:
+def _decode_numbers(optional: list[object]) -> dict[str, float]:
+    if not optional:
+        return {}
+    [packed] = optional
     numbers = unpackb(packed, max_array_len=0, max_ext_len=0) if type(packed) is bytes else None
     if type(numbers) is not dict or not all(type(item) in (int, float) for item in numbers.values()):
         raise ValueError("wants a dict of numbers")
@@ -329,7 +333,7 @@ class LargeResult:
 
 
 def _decode_large_result(body: bytes) -> LargeResult:
-    journal, kind, text, sizes, packed = unpackb(body, max_ext_len=0, max_map_len=0)
+    journal, kind, text, sizes, *packed = unpackb(body, max_ext_len=0, max_map_len=0)
     if not all(type(part) is str for part in (journal, kind, text)):
         raise ValueError("a large result wants a journal, a type and a text")
     for token, code, size in sizes:
