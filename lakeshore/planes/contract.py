@@ -39,7 +39,9 @@ RESULT_SUFFIX = ".result"
 """Suffix of the journal that has the bytes of a large result."""
 CHECKPOINT_SUFFIX = ".checkpoint"
 """Suffix of the journal that has the newest checkpoint."""
-SIBLINGS = (".log", ".progress", RESULT_SUFFIX, CHECKPOINT_SUFFIX)
+VARIABLES_SUFFIX = ".variables"
+"""Suffix of the journal that has the variables of a notebook's cell, and the files that the cell read."""
+SIBLINGS = (".log", ".progress", RESULT_SUFFIX, CHECKPOINT_SUFFIX, VARIABLES_SUFFIX)
 """Suffixes of the journals that belong to an invocation beside its own."""
 MOST_TAGS = 32
 """The most tags of a job."""

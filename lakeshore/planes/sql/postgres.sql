@@ -143,7 +143,7 @@ ORDER BY priority DESC, seq DESC;
         AND NOT EXISTS (SELECT 1 FROM head WHERE CASE WHEN fence > 0 THEN EXISTS (
             SELECT 1 FROM journal j WHERE j.ns = :ns AND next_seq > 0 AND j.id = ANY (ARRAY(
                 SELECT head.id || suffix
-                FROM unnest(ARRAY['', '.log', '.progress', '.result', '.checkpoint']) AS suffix))) END)
+                FROM unnest(ARRAY['', '.log', '.progress', '.result', '.checkpoint', '.variables']) AS suffix))) END)
     RETURNING seq
 ), taken AS (
     UPDATE invocation SET

@@ -217,14 +217,14 @@ INSERT INTO frame (jid, seq, body) VALUES (:jid, :seq, :body) ON CONFLICT DO NOT
 UPDATE journal SET closed = :seq WHERE jid = :jid AND closed IS NULL AND :seq >= attempt_seq;
 
 -- name: reopen_journals
-UPDATE journal SET closed = NULL WHERE ns = :ns AND id IN (:id, :log, :progress, :large) AND closed IS NOT NULL;
+UPDATE journal SET closed = NULL WHERE ns = :ns AND id IN (:id, :log, :progress, :large, :variables) AND closed IS NOT NULL;
 
 -- name: restart_journals
 -- A requeued job starts again: a read from the start returns no earlier frame.
-UPDATE journal SET closed = NULL, attempt_seq = next_seq WHERE ns = :ns AND id IN (:id, :log, :progress, :large);
+UPDATE journal SET closed = NULL, attempt_seq = next_seq WHERE ns = :ns AND id IN (:id, :log, :progress, :large, :variables);
 
 -- name: written_journals
-SELECT jid, next_seq, id FROM journal WHERE ns = :ns AND id IN (:id, :log, :progress, :large) AND next_seq > 0;
+SELECT jid, next_seq, id FROM journal WHERE ns = :ns AND id IN (:id, :log, :progress, :large, :variables) AND next_seq > 0;
 
 -- name: keep_checkpoint
 -- A read from the start begins at :since, the checkpoint's first frame, and ends at :last, its mark.
@@ -287,10 +287,10 @@ WHERE seq = :seq AND state IN ('succeeded', 'failed', 'cancelled') AND finished_
 DELETE FROM payload WHERE seq = :seq;
 
 -- name: prune_frames
-DELETE FROM frame WHERE jid IN (SELECT jid FROM journal WHERE ns = :ns AND id IN (:id, :log, :progress, :large, :checkpoint));
+DELETE FROM frame WHERE jid IN (SELECT jid FROM journal WHERE ns = :ns AND id IN (:id, :log, :progress, :large, :checkpoint, :variables));
 
 -- name: prune_journals
-DELETE FROM journal WHERE ns = :ns AND id IN (:id, :log, :progress, :large, :checkpoint);
+DELETE FROM journal WHERE ns = :ns AND id IN (:id, :log, :progress, :large, :checkpoint, :variables);
 
 -- name: prune_dependencies
 DELETE FROM dependency WHERE ns = :ns AND id = :id;

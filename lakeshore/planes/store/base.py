@@ -70,7 +70,7 @@ class StoreBase(BasePlane):
 
     def _family(self, id: str) -> dict[str, str]:
         """Return the ids of an invocation's journals as parameters."""
-        log, progress, large, checkpoint = (id + suffix for suffix in SIBLINGS)
+        log, progress, large, checkpoint, variables = (id + suffix for suffix in SIBLINGS)
         return {
             "ns": self._ns,
             "id": id,
@@ -78,6 +78,7 @@ class StoreBase(BasePlane):
             "progress": progress,
             "large": large,
             "checkpoint": checkpoint,
+            "variables": variables,
         }
 
     def _queue_topic(self, queue: str) -> str:
