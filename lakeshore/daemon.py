@@ -85,6 +85,11 @@ def parser() -> _Parser:
     add("--allow-module", action="append", default=[], metavar="M", help="run M's functions by reference")
     add("--no-code-mounts", action="store_true", help="with --url: run no code that a job brings along")
     add(
+        "--no-job-folders",
+        action="store_true",
+        help="run the jobs of notebook cells in the worker's own folder, not in their notebook's",
+    )
+    add(
         "--runtime-policy",
         type=str.lower,
         choices=settings.RUNTIME_POLICIES,
@@ -150,6 +155,7 @@ def parse(argv: Sequence[str] | None) -> tuple[argparse.Namespace, settings.Sett
             jobs_per_process=flags.jobs_per_process,
             allow_modules=flags.allow_module,
             code_mounts=not flags.no_code_mounts,
+            job_folders=not flags.no_job_folders,
             grace=flags.grace,
             on_event=_log_event,
         )

@@ -62,6 +62,7 @@ def run_worker(
     jobs_per_process: int | None = None,
     allow_modules: Iterable[str] = (),
     code_mounts: bool = True,
+    job_folders: bool = True,
     log: bool = True,
     grace: float = 30.0,
     on_event: Callable[[Event], object] | None = None,
@@ -105,6 +106,9 @@ def run_worker(
         Modules whose functions may run by reference, on a plane that is not trusted.
     code_mounts : bool
         Whether jobs of a control plane may run the code they were submitted with.
+    job_folders : bool
+        Whether the job of a notebook cell runs in its notebook's folder, if it was submitted on this machine.
+        With False it runs in the worker's own folder.
     log : bool
         Whether a job's stdout and stderr go to its log.
     grace : float
@@ -144,6 +148,7 @@ def run_worker(
         jobs_per_process=jobs_per_process,
         allow_modules=allow_modules,
         code_mounts=code_mounts,
+        job_folders=job_folders,
         log=log,
         grace=grace,
         on_event=on_event,
@@ -198,6 +203,7 @@ class Worker:
             trusted=trusted,
             allow_modules=options.allow_modules,
             max_payload=settings.payload_limit(),
+            job_folders=options.job_folders,
             remote=None if remote is None else _remote_files(remote, code_mounts=options.code_mounts),
         )
         self.spec = ClaimSpec(q.name, q.kind, q.temperature, options.lease)

@@ -28,6 +28,8 @@ class Rules:
         The gates, as `run_worker` takes them (`allow_pickled` settled).
     max_payload : int or None
         Bytes that a result or a yielded value may have; None for no limit.
+    job_folders : bool
+        Whether the job of a notebook cell runs in its notebook's folder.
     known : dict
         Functions by reference that were loaded, for `execute._resolved`.
     remote : RemoteFiles or None
@@ -41,6 +43,7 @@ class Rules:
     trusted: bool = False
     allow_modules: tuple[str, ...] = ()
     max_payload: int | None = None
+    job_folders: bool = True
     known: dict[tuple[str, str, str], tuple[ModuleType, Callable[..., Any]]] = field(default_factory=dict)
     remote: RemoteFiles | None = None
 
@@ -93,6 +96,7 @@ class WorkerOptions:
     jobs_per_process: int | None = None
     allow_modules: tuple[str, ...] = ()
     code_mounts: bool = True
+    job_folders: bool = True
     log: bool = True
     grace: float = 30.0
     on_event: Callable[[Event], object] | None = None
