@@ -1,23 +1,34 @@
-"""A program written against the release: `test_program.py` runs it and compares what it prints."""
+"""A program written against the releases: `test_program.py` runs it and compares what it prints.
+
+``python program.py`` works on a plane in memory and prints ``program.txt``. ``python program.py STORE IDS``
+finishes the work in a copy of a store of 6d95d64 and prints ``6d95d64/says.txt``.
+"""
 
 from __future__ import annotations
 
 import asyncio
+import json
+import sys
 import tempfile
 from pathlib import Path
 from typing import Any
 
+import lakeshore
 from lakeshore import (
     Claimed,
     Dispatch,
+    InvocationCancelled,
     InvocationFailed,
+    Plane,
     Queue,
     State,
     Submission,
     SyncQueue,
     WaitTimeout,
     WorkerThread,
+    errors,
     run,
+    run_worker,
     scope,
     thunk,
     track,
@@ -25,36 +36,61 @@ from lakeshore import (
     wire,
 )
 
-ROW = {
-    *(
-        "attempt",
-        "error",
-        "fence",
-        "finished_at",
-        "id",
-        "key",
-        "lease_expires_at",
-        "losses",
-        "not_before",
-        "ns",
-    ),
-    *(
-        "parent",
-        "priority",
-        "queue",
-        "result",
-        "started_at",
-        "state",
-        "submitted_at",
-        "traceback",
-        "worker_id",
-    ),
-}
 WORKER = {"host", "pid", "queue", "running", "seen_at", "version", "worker_id"}
 
 
 def show(name: str, value: Any) -> None:
     print(f"{name}: {value!r}")
+
+
+def open_store(address: str, ns: str = "default") -> Plane:
+    """Open a PostgreSQL database or an SQLite file."""
+    if not address.startswith("postgres"):
+        return Dispatch(address, ns=ns)
+    from lakeshore.planes.postgres import PostgresDispatch
+
+    return PostgresDispatch(address, ns=ns)
+
+
+def finished(plane: Plane, ids: dict[str, str]) -> None:
+    """Read the jobs that ended in the release."""
+    q = SyncQueue("work", dispatch=plane)
+    show("train", q.result(ids["train"]))
+    show("stream", list(q.stream(ids["train"])))
+    show("log", "".join(each["text"] for each in q.logs(ids["train"])))
+    show("keyed", q.submit(thunk(print), key="nightly") == ids["train"])
+    try:
+        q.result(ids["boom"])
+    except InvocationFailed as error:
+        show("boom", (error.type, error.message))
+    show("values", q.result(ids["values"]))
+    array = q.result(ids["array"])
+    show("array", (array.dtype.str, array.tolist()))
+    show("big", len(q.result(ids["big"])))
+    show("twice", q.result(ids["twice"]))
+    show("once_more", q.result(ids["once_more"]))
+    try:
+        q.result(ids["cancelled"])
+    except InvocationCancelled:
+        show("cancelled", True)
+    show("metrics", list(q.topic("metrics").listen()))
+    show("counts", {name: dict(sorted(states.items())) for name, states in sorted(plane.queues().items())})
+
+
+def unfinished(plane: Plane, ids: dict[str, str]) -> None:
+    """Run the jobs that the release left queued, and the one whose worker it lost."""
+    later, ran = SyncQueue("later", dispatch=plane), 0
+    while later.count():
+        ran += run_worker(later, once=True, allow_pickled=True)
+    show("ran", ran)
+    show("queued", later.result(ids["queued"]))
+    show("queued_method", later.result(ids["queued_method"]))
+    with SyncQueue("plain", dispatch=plane).working() as job:
+        show("payload", job.payload)
+    again = plane.claim("held", "w-new")
+    show("held", (again.id == ids["held"], again.attempt, again.fence))
+    plane.ack(again.id, "w-new", result=wire.pack(1), fence=again.fence)
+    show("held result", wire.unpack(plane.result(again.id)))
 
 
 def verbs(plane: Dispatch) -> None:
@@ -82,7 +118,7 @@ def verbs(plane: Dispatch) -> None:
     show("journal_read", list(plane.journal_read("c", since=-1, timeout=0.2, poll=0.02)))
     show("journal_trim", plane.journal_trim("c", keep_last=1))
     show("envelope", plane.envelope("c"))
-    show("missing in a row", ROW.difference(plane.get("c")))
+    show("row", sorted(plane.get("c")))
     show("invocations", [row["id"] for row in plane.invocations("gpu", state="queued", limit=5)])
     show("queues", plane.queues())
     show("missing in a worker", WORKER.difference(*plane.workers("gpu")))
@@ -155,9 +191,26 @@ async def awaited(plane: Dispatch) -> Any:
     return [value async for value in q.stream(job)], await q.result(job)
 
 
-if __name__ == "__main__":
+def in_memory() -> None:
     with Dispatch(":memory:", ns="x") as plane, tempfile.TemporaryDirectory() as folder:
         verbs(plane)
         functions(plane, Path(folder))
     show("wire", wire.pack({"a": (1, 2.5, None, b"x"), 1: [True]}).hex())
     show("unpack", wire.unpack(wire.pack({"a": (1, 2)})))
+    classes = {name: value for name, value in vars(errors).items() if isinstance(value, type)}
+    show("errors", sorted(name for name, value in classes.items() if issubclass(value, BaseException)))
+    show("names", sorted(lakeshore.__all__))
+
+
+def in_store(address: str, ids_file: str) -> None:
+    ids = json.loads(Path(ids_file).read_text("utf-8"))["ids"]
+    with open_store(address) as plane:
+        finished(plane, ids)
+        unfinished(plane, ids)
+
+
+if __name__ == "__main__":
+    if sys.argv[1:]:
+        in_store(*sys.argv[1:])
+    else:
+        in_memory()

@@ -1,6 +1,6 @@
 """All that users can name: Python names and arguments, commands, magics and their flags, HTTP routes.
 
-``python tests/released/surface.py`` prints it as JSON. `surface.json` is what the release printed.
+``python tests/released/surface.py`` prints it as JSON. `surface.json` is what release 6d95d64 printed.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ MODULES: dict[str, tuple[str, ...]] = {
     "lakeshore_widgets": (),
 }
 """Documented modules, each with the names that are documented there; all public ones where it lists none."""
+CELL_MAGICS = ("run", "submit")
 _FLAG = re.compile(r"(?<![\w-])--?[a-zA-Z][\w-]*")
 
 
@@ -98,18 +99,21 @@ def commands() -> dict[str, list[str]]:
 
 
 def magics() -> dict[str, list[str]]:
-    """Return each command of the magics with its flags."""
+    """Return each command and subcommand of the magics with its flags."""
     from IPython.core.interactiveshell import InteractiveShell
 
     shell = InteractiveShell.instance()
     shell.run_line_magic("load_ext", "lakeshore")
     overview = _output(shell.run_line_magic, "lakeshore", "help")
-    found = {}
-    for command in re.findall(r"^    ([a-z]+) {2,}", overview, re.MULTILINE):
-        if command == "submit":
-            help_text = _output(shell.run_cell_magic, "lakeshore", "submit --help", "pass")
+    found, left = {}, re.findall(r"^    ([a-z]+) ", overview, re.MULTILINE)
+    while left:
+        command = left.pop()
+        if command in CELL_MAGICS:
+            help_text = _output(shell.run_cell_magic, "lakeshore", f"{command} --help", "pass")
         else:
             help_text = _output(shell.run_line_magic, "lakeshore", f"{command} --help")
+        listed = help_text.partition("\npositional arguments:\n")[2].partition("\n\n")[0]
+        left += [f"{command} {name}" for name in re.findall(r"^    ([a-z]+) ", listed, re.MULTILINE)]
         found[command] = _flags(help_text)
     return found
 

@@ -1,16 +1,67 @@
-"""A program that was written against the release runs, and prints what it printed then."""
+"""Programs that were written against the releases run, and print what they printed then."""
 
 from __future__ import annotations
 
+import ast
+import os
 import subprocess
 import sys
 from pathlib import Path
 
-HERE = Path(__file__).parent
+import pytest
+from released.stores import FIRST, KINDS, SECOND, runs_stored_functions
+
+MAY_GROW = ("row", "errors", "names")
+"""The lines that list names: a later release may add to them."""
 
 
-def test_it_prints_the_same() -> None:
-    command = [sys.executable, "-X", "utf8", HERE / "program.py"]
-    done = subprocess.run(command, capture_output=True, encoding="utf-8", timeout=120)
+def printed(folder: Path, program: str, *arguments: str | Path) -> list[str]:
+    command = [sys.executable, "-X", "utf8", FIRST / program, *arguments]
+    env = os.environ | {"LAKESHORE_HOME": str(folder / "home")}
+    done = subprocess.run(command, cwd=folder, env=env, capture_output=True, encoding="utf-8", timeout=240)
     assert done.returncode == 0, done.stderr
-    assert done.stdout.splitlines() == (HERE / "program.txt").read_text("utf-8").splitlines()
+    return done.stdout.splitlines()
+
+
+def recorded(path: Path) -> list[str]:
+    return path.read_text("utf-8").splitlines()
+
+
+def without_additions(today: list[str], released: list[str]) -> list[str]:
+    """Return today's lines without the names that were added to those which may grow."""
+    known = dict(line.split(": ", 1) for line in released)
+    lines = []
+    for line in today:
+        name, _, value = line.partition(": ")
+        if name in MAY_GROW:
+            old = ast.literal_eval(known[name])
+            line = f"{name}: {[each for each in ast.literal_eval(value) if each in old]}"
+        lines.append(line)
+    return lines
+
+
+def test_it_prints_the_same(tmp_path):
+    released = recorded(FIRST / "program.txt")
+    assert without_additions(printed(tmp_path, "program.py"), released) == released
+
+
+@runs_stored_functions
+@pytest.mark.parametrize("restore", KINDS)
+def test_it_prints_the_same_of_a_released_store(restore, tmp_path):
+    today = printed(tmp_path, "program.py", restore(SECOND, tmp_path), SECOND / "ids.json")
+    assert today == recorded(SECOND / "says.txt")
+
+
+@pytest.mark.slow
+@runs_stored_functions
+@pytest.mark.parametrize("restore", KINDS)
+def test_released_workflows_are_finished(restore, tmp_path):
+    today = printed(tmp_path, "workflows.py", "read", restore(SECOND, tmp_path))
+    assert [line for line in today if line.startswith("> ")] == recorded(SECOND / "workflows.txt")
+
+
+def test_lists_of_names_may_only_grow():
+    released = ["names: ['a', 'c']", "map: [1]"]
+    assert without_additions(["names: ['a', 'b', 'c']", "map: [1]"], released) == released
+    assert without_additions(["names: ['a', 'b']", "map: [1]"], released) != released
+    assert without_additions(["names: ['a', 'c']", "map: [1, 2]"], released) != released

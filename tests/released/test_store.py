@@ -1,18 +1,16 @@
-"""Stores that the release left behind open whole, and its queued jobs still run (see `make_store.py`)."""
+"""Stores that the first release left open whole, and its queued jobs still run (see `make_store.py`)."""
 
 from __future__ import annotations
 
 import datetime
-import gzip
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-import postgres_server
 import pytest
+from released.program import open_store
+from released.stores import FIRST, KINDS, runs_stored_functions
 
 from lakeshore import (
-    Dispatch,
     InvocationCancelled,
     InvocationFailed,
     Plane,
@@ -22,7 +20,6 @@ from lakeshore import (
     wire,
 )
 
-HERE = Path(__file__).parent
 EPOCHS = [{"epoch": 0, "loss": 0.75}, {"epoch": 1, "loss": 0.5625}, {"epoch": 2, "loss": 0.421875}]
 MOMENT = datetime.datetime(2026, 3, 29, 2, 30, tzinfo=datetime.UTC)
 DONE = {
@@ -46,32 +43,10 @@ LATER = {
 }
 
 
-def sqlite(folder: Path) -> Plane:
-    path = folder / "store.sqlite"
-    path.write_bytes(gzip.decompress((HERE / "store.sqlite.gz").read_bytes()))
-    return Dispatch(path)
-
-
-def postgres(folder: Path) -> Plane:
-    dsn = postgres_server.shared().fresh()  # skips where there can be none
-    import psycopg
-
-    from lakeshore.planes.postgres import PostgresDispatch
-    from lakeshore.planes.postgres.migrate import migrate
-
-    dump = gzip.decompress((HERE / "store.sql.gz").read_bytes()).decode()
-    statements = "\n".join(line for line in dump.split("\n") if not line.startswith("\\"))  # psql's commands
-    with psycopg.connect(dsn, autocommit=True) as raw:
-        raw.execute(statements)
-    migrate(dsn, say=print)
-    return PostgresDispatch(dsn)
-
-
-@pytest.fixture(params=[sqlite, postgres], ids=lambda make: make.__name__)
+@pytest.fixture(params=KINDS)
 def plane(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Plane]:
-    opened = request.param(tmp_path)
-    yield opened
-    opened.close()
+    with open_store(request.param(FIRST, tmp_path)) as opened:
+        yield opened
 
 
 def ids(plane: Plane) -> dict[str, str]:
@@ -104,9 +79,7 @@ def test_all_that_was_recorded_is_there(plane):
     assert "a-lost-worker" in {worker["worker_id"] for worker in plane.workers()}
 
 
-@pytest.mark.skipif(
-    sys.version_info[:2] != (3, 11), reason="functions by value run in the Python they are from"
-)
+@runs_stored_functions
 def test_queued_jobs_run(plane):
     q, job = SyncQueue("later", dispatch=plane), ids(plane)
     while q.count():
