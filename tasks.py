@@ -40,6 +40,8 @@ UNIT_TESTS = ("-p", "no:nbval", "tests/unit", "tests/house", "tests/conformance"
 PROCESS_TESTS = ("-p", "no:nbval", "tests/integration", "tests/notebook", "tests/browser")
 NBVAL = ("--nbval", "--nbval-current-env", "--nbval-sanitize-with", "notebooks/sanitize.cfg")
 CHROMIUM = ("chromium", "chromium-browser", "google-chrome", "google-chrome-stable")
+TORCH = "2.13.0"
+TORCH_CPU_INDEX = "https://download.pytorch.org/whl/cpu"
 
 
 class TaskError(Exception):
@@ -246,6 +248,33 @@ def find_chromium():
     return found
 
 
+def torch_installers():
+    """Return the commands that may install a CPU build of PyTorch, the one to try first in front.
+
+    On Linux the plain version is a CUDA build of several GB, which a version with `+cpu` never matches. They
+    use pip, since uv does not read the folders and mirrors of pip's configuration.
+    """
+    pip = [PYTHON, "-m", "pip", "--disable-pip-version-check", "install", "--quiet", "--only-binary", ":all:"]
+    if sys.platform != "linux":
+        return [[*pip, f"torch=={TORCH}"]]
+    cpu = [*pip, f"torch=={TORCH}+cpu"]
+    return [cpu, [*cpu, "--index-url", TORCH_CPU_INDEX, "--timeout", "10", "--retries", "0"]]
+
+
+def install_torch():
+    """Install a CPU build of PyTorch unless `.venv` has any build; say so where that is impossible."""
+    if run([PYTHON, "-c", "import importlib.util as u, sys; sys.exit(u.find_spec('torch') is None)"]) == 0:
+        return
+    say(f"installing a CPU build of PyTorch {TORCH} into .venv")
+    for command in torch_installers():
+        with tempfile.TemporaryFile() as log:
+            if run(command, stdout=log, stderr=log) == 0:
+                return
+            log.seek(0)
+            reason = log.read().decode(errors="replace").strip().rpartition("\n")[2]
+    say(f"PyTorch could not be installed: its tests will be skipped, by name. pip said: {reason}")
+
+
 def pytest(env, *arguments, at_once, share="loadfile"):
     """Run pytest in `at_once` processes, which `share` files or tests; what fails is tried again, alone."""
     many = ["-n", str(at_once), "--dist", share]
@@ -269,6 +298,7 @@ def test(arguments):
             return pytest(
                 env, "-m", "not slow", *away, *UNIT_TESTS, at_once=min(2 * cores, 16), share="worksteal"
             )
+        install_torch()
         chromium = find_chromium()
         if chromium is None:
             say("no Chromium here and no way to install it: the browser tests will be skipped, by name")

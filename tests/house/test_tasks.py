@@ -5,6 +5,7 @@ import importlib.util
 import subprocess
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -67,6 +68,50 @@ def test_a_failed_installation_is_told_and_leaves_no_stamp(tasks, monkeypatch):
     with pytest.raises(tasks.TaskError, match="the installation failed"):
         tasks.install("dev")
     assert not tasks.STAMP.exists()
+
+
+@pytest.fixture
+def pip(tasks, monkeypatch):
+    """Note the calls of pip in an environment without PyTorch; each fails unless `codes` has a 0 for it."""
+    pip = SimpleNamespace(calls=[], codes=[])
+
+    def run(command, **options):
+        if "pip" not in command:
+            return 1
+        pip.calls.append(command)
+        options["stderr"].write(b"WARNING: slow\nERROR: no such version\n")
+        return pip.codes.pop(0) if pip.codes else 1
+
+    monkeypatch.setattr(tasks, "run", run)
+    return pip
+
+
+@pytest.mark.parametrize("codes", [[0], [1, 0]])
+def test_linux_asks_for_a_cpu_build_of_torch_only(tasks, pip, monkeypatch, capsys, codes):
+    monkeypatch.setattr(tasks.sys, "platform", "linux")
+    pip.codes += codes
+    tasks.install_torch()
+    assert all(f"torch=={tasks.TORCH}+cpu" in call for call in pip.calls)
+    assert [tasks.TORCH_CPU_INDEX in call for call in pip.calls] == [False, True][: len(codes)]
+    assert "skipped" not in capsys.readouterr().out
+
+
+def test_macos_takes_the_plain_build_of_torch(tasks, pip, monkeypatch):
+    monkeypatch.setattr(tasks.sys, "platform", "darwin")
+    tasks.install_torch()
+    assert [call[-1] for call in pip.calls] == [f"torch=={tasks.TORCH}"]
+
+
+def test_a_failed_installation_of_torch_is_told(tasks, pip, capsys):
+    tasks.install_torch()
+    assert "skipped, by name. pip said: ERROR: no such version" in capsys.readouterr().out
+
+
+def test_any_installed_torch_is_kept(tasks, monkeypatch):
+    (tasks.ROOT / "torch.py").touch()
+    monkeypatch.setattr(tasks, "PYTHON", sys.executable)
+    monkeypatch.setattr(tasks, "torch_installers", lambda: pytest.fail("it would be replaced"))
+    tasks.install_torch()
 
 
 def test_an_old_python_is_told_what_to_install(tasks, monkeypatch):
