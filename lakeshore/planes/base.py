@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 from lakeshore.errors import DispatchError, NotSupported, PlaneUnavailable, WaitTimeout
 from lakeshore.install import install_command
 from lakeshore.planes.contract import Claimed, ClaimSpec, Ended, Ending, Need, Plane, Submission, check_whole
+from lakeshore.states import State
 
 if TYPE_CHECKING:
     from lakeshore.planes.health import Finding, Measure
@@ -80,6 +81,26 @@ class BasePlane(Plane):
     def remote(self) -> HttpDispatch | None:
         """The client of a control plane, which also transfers files and code, and can follow many jobs."""
         return None
+
+    @property
+    def is_gone(self) -> bool:
+        """Whether the file of this plane was deleted, moved or replaced since it was opened."""
+        return False
+
+    def variables(self) -> dict[str, str]:
+        """Return the environment variables with which another process opens this plane; none if it cannot.
+
+        They may contain a token or a password. A file with another name than the default needs `path` too.
+        """
+        return {}
+
+    def would_take(self, worker_id: str, inv_id: str) -> bool:
+        """Whether a worker of a job's queue takes that job. On a SQLite file, some take only a share."""
+        return True
+
+    def has_jobs_for(self, worker_id: str, queue: str) -> bool:
+        """Whether a job is queued that this worker takes, now or when it is due."""
+        return self.count(queue, State.QUEUED) > 0
 
     def checks(self) -> Iterable[Finding]:
         """Check what this plane depends on, for `lakeshore doctor`."""

@@ -254,7 +254,7 @@ def why(plane: Plane, row: Mapping[str, Any], command: Command = shell_command) 
         text = f"its worker {row['worker_id']} is {fault}"
         if fault == "silent":
             text += f": its lease expired {duration(now - row['lease_expires_at'])} ago"
-        if _is_served(plane, row["queue"]):
+        if _is_served(plane, row):
             return Why("lost", f"{text}. Another worker will run it again")
         return Why("lost", f"{text}, and there is no other", command("worker start --queue", row["queue"]))
     if state == State.SUCCEEDED:
@@ -286,6 +286,12 @@ def _of_queued(plane: Plane, row: Mapping[str, Any], command: Command) -> Iterat
         yield Why("later", f"it is due in {wait}")
     if (problem := without_worker(plane, queue, command)) is not None:
         yield problem
+    if not _is_served(plane, row):
+        text = (
+            f"no worker of {queue!r} takes it: an automatic worker runs only the cells of its own "
+            "environment, and one that ends with a kernel runs no %%lakeshore run"
+        )
+        yield Why("no_worker", text, command("worker start --queue", queue))
     yield from _of_limits(plane, row, limits, command)
     if plane.count(queue, State.RUNNING):
         yield Why("turn", "it waits for its turn: the workers run other jobs")
@@ -355,21 +361,31 @@ def _progress_of(plane: Plane, id: str) -> str:
 
 def without_worker(plane: Plane, queue: str, command: Command = shell_command) -> Why | None:
     """Return that no worker takes the jobs of a queue, and the `command` that starts one; else None."""
-    if _is_served(plane, queue):
+    if any(_serving(plane, queue)):
         return None
     text = f"no worker has asked for {queue!r} lately"
     return Why("no_worker", text, command("worker start --queue", queue))
 
 
-def _is_served(plane: Plane, queue: str) -> bool:
-    """Whether a worker asked for jobs of a queue lately, or runs one."""
+def is_present(worker: Mapping[str, Any], now: float) -> bool:
+    """Whether a worker of a plane runs a job, or has asked for one lately."""
+    return bool(worker["running"] or now - worker["seen_at"] < PRESENT_SECONDS) and not is_gone(worker)
+
+
+def _serving(plane: Plane, queue: str) -> Iterator[str]:
+    """Yield the ids of the workers that asked for jobs of a queue lately, or run one."""
     now = time.time()
-    return any(
-        now - worker["seen_at"] <= PRESENT_SECONDS and not is_gone(worker) for worker in plane.workers(queue)
-    ) or any(
-        (row["lease_expires_at"] or 0.0) > now and not has_died(row["worker_id"])
-        for row in plane.invocations(queue, state=State.RUNNING)
-    )
+    for worker in plane.workers(queue):
+        if now - worker["seen_at"] <= PRESENT_SECONDS and not is_gone(worker):
+            yield worker["worker_id"]
+    for row in plane.invocations(queue, state=State.RUNNING):
+        if (row["lease_expires_at"] or 0.0) > now and not has_died(row["worker_id"]):
+            yield row["worker_id"]
+
+
+def _is_served(plane: Plane, row: Mapping[str, Any]) -> bool:
+    """Whether one of the workers of a job's queue would take that job."""
+    return any(capabilities(plane).would_take(id, row["id"]) for id in _serving(plane, row["queue"]))
 
 
 def needs_of(plane: Plane, id: str) -> list[Need]:

@@ -13,7 +13,7 @@ import time
 import zlib
 from collections.abc import Iterable, Mapping
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from lakeshore.states import State
 
@@ -21,13 +21,37 @@ SILENT_SECONDS: Final = 600.0
 """A worker that runs nothing and has asked for nothing for so long is gone."""
 CLOCK_SLACK: Final = 5.0
 """How far two readings of a process's start may differ, seconds."""
+_ID_END: Final = r"[0-9a-f]{6}(?:-(?P<share>kernel|auto(?P<environment>[0-9a-f]{16})))?(-gpu\d+)?(\.\d+)?"
 
 
-def new_worker_id() -> str:
+class Share(NamedTuple):
+    """The jobs that a worker on a SQLite file takes, where those are not all of its queue.
+
+    It is a part of the worker's id, so the plane and everyone who lists workers know it.
+
+    Attributes
+    ----------
+    environment : str or None
+        An automatic worker takes only the jobs that magics submitted from this environment. With None the
+        worker ends with a kernel, and takes all jobs but those of ``%%lakeshore run``, which must outlive it.
+    """
+
+    environment: str | None = None
+
+
+def new_worker_id(share: Share | None = None) -> str:
     """Return a new worker id: ``host-pid-random``, with ``-gpu0`` for a worker with that GPU alone."""
     gpu = os.environ.get("CUDA_VISIBLE_DEVICES", "")
     device = f"-gpu{gpu}" if gpu.isdecimal() else ""
-    return f"{id_prefix(os.getpid())}{os.urandom(3).hex()}{device}"
+    mark = "" if share is None else "-kernel" if share.environment is None else f"-auto{share.environment}"
+    return f"{id_prefix(os.getpid())}{os.urandom(3).hex()}{mark}{device}"
+
+
+@functools.lru_cache(maxsize=1024)
+def share_of(worker_id: str) -> Share | None:
+    """Return which jobs the worker with a `traceable_id` takes; None for all of its queue."""
+    match = re.search(rf"-\d+-[0-9a-f]{{4}}{_ID_END}$", worker_id)
+    return Share(match["environment"]) if match and match["share"] else None
 
 
 def id_prefix(pid: int) -> str:
@@ -36,16 +60,16 @@ def id_prefix(pid: int) -> str:
     return f"{host}-{pid}-"
 
 
-def traceable_id() -> str:
+def traceable_id(share: Share | None = None) -> str:
     """Return a new worker id from which `has_died` finds the process."""
     prefix = id_prefix(os.getpid())
-    return f"{prefix}{_namespace()}{new_worker_id().removeprefix(prefix)}"
+    return f"{prefix}{_namespace()}{new_worker_id(share).removeprefix(prefix)}"
 
 
 def has_died(worker_id: str) -> bool:
     """Whether the process of a `traceable_id` has surely ended; False where this process cannot know."""
     host = id_prefix(0).removesuffix("0-")
-    match = re.fullmatch(rf"{re.escape(host)}(\d+)-{_namespace()}[0-9a-f]{{6}}(-gpu\d+)?(\.\d+)?", worker_id)
+    match = re.fullmatch(rf"{re.escape(host)}(\d+)-{_namespace()}{_ID_END}", worker_id)
     return match is not None and not exists(int(match[1]))
 
 
@@ -94,13 +118,18 @@ def _namespace() -> str:
 
 def is_gone(worker: Mapping[str, Any]) -> bool:
     """Whether a worker of a plane has ended: certain on this machine, elsewhere judged by its silence."""
-    if worker["host"] == socket.gethostname():
-        if not exists(worker["pid"]):
-            return True
-        with contextlib.suppress(OSError, ValueError):
-            if inspect(worker["pid"])[1] > worker["seen_at"] + CLOCK_SLACK:
-                return True  # the pid is another process's by now
+    if worker["host"] == socket.gethostname() and has_ended(worker["pid"], worker["seen_at"]):
+        return True
     return not worker["running"] and time.time() - worker["seen_at"] > SILENT_SECONDS
+
+
+def has_ended(pid: int, seen_at: float) -> bool:
+    """Whether the process of this machine that had this pid at `seen_at` has ended."""
+    if not exists(pid):
+        return True
+    with contextlib.suppress(OSError, ValueError):
+        return inspect(pid)[1] > seen_at + CLOCK_SLACK  # the pid is another process's by now
+    return False
 
 
 def none_for(queue: str | None, workers: Iterable[Mapping[str, Any]]) -> str | None:

@@ -22,7 +22,7 @@ from lakeshore.planes.contract import (
     ClaimSpec,
     Plane,
 )
-from lakeshore.planes.workers import has_died, id_prefix, traceable_id
+from lakeshore.planes.workers import Share, has_died, id_prefix, traceable_id
 from lakeshore.states import State
 from lakeshore.worker import os_process
 from lakeshore.worker.heartbeat import Heartbeat, RunningJob
@@ -167,6 +167,10 @@ class Worker:
         Called when a job was released although its function still runs.
     spawned : Spawned, optional
         A child process that was started ahead, for the first slot.
+    share : Share, optional
+        The jobs that it takes on a SQLite file. Default: all, but in a kernel not those that must outlive it.
+    on_idle : callable, optional
+        Called with the worker after each wait that brought no job, before the next claim.
     claim_wait : float
         Seconds an idle worker waits in the plane before it asks `stop` again.
 
@@ -186,11 +190,13 @@ class Worker:
         tee: Callable[[str], object] | None = None,
         on_stuck: Callable[[], object] | None = None,
         spawned: Spawned | None = None,
+        share: Share | None = None,
+        on_idle: Callable[[Worker], object] | None = None,
         claim_wait: float = CLAIM_WAIT,
     ) -> None:
         self.queue, self.options, self.claim_wait = q, options, claim_wait
         self.plane: Plane = q.plane
-        self.tee = tee
+        self.tee, self.on_idle = tee, on_idle
         self._spawned = spawned
         self._keep = settings.read().keep
         self.remote = remote = capabilities(self.plane).remote
@@ -210,14 +216,17 @@ class Worker:
         self.flusher = Flusher()
         quick = self.plane if remote is None else remote.with_timeout(max(2.0, options.lease / 3))
         self.heartbeat = Heartbeat(quick, options.lease, self._time_left, on_stuck)
-        self.id = traceable_id()
+        is_file = capabilities(self.plane).path is not None
+        if share is None and os_process.shell() is not None:
+            share = Share()
+        self.id = traceable_id(share if is_file else None)
         self.slots = [Slot(self, self.id if n == 0 else f"{self.id}.{n}") for n in range(options.concurrency)]
         self.drain_requested = False
         self._draining_since: float | None = None
         self._at_once = False
         self._error: BaseException | None = None
         self._prune_at = time.monotonic() + PRUNE_AFTER
-        self._expire_at = 0.0 if capabilities(self.plane).path is not None else math.inf
+        self._expire_at = 0.0 if is_file else math.inf
 
     @property
     def executed(self) -> int:

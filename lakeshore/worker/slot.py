@@ -199,6 +199,8 @@ class Slot:
         elif wait:
             self._runner.warm_up()
             worker.prune()
+            if worker.on_idle is not None:
+                worker.on_idle(worker)
             early = worker.options.poll - (time.monotonic() - began)
             if early > 0:  # a plane that does not wait
                 time.sleep(min(early, CLAIM_WAIT))

@@ -176,6 +176,17 @@ class HttpDispatch(FileTransfers, RuleVerbs, BasePlane):
         """Seconds for which a verb is retried while the control plane does not answer."""
         return self._client.timeout
 
+    def variables(self) -> dict[str, str]:
+        """Return the address, the namespace and the token as variables."""
+        token = self._client.secret.source
+        if isinstance(token, PurePath):
+            token = settings.read_secret(token, "token file")
+        return {
+            "LAKESHORE_URL": self.url,
+            "LAKESHORE_NAMESPACE": self.namespace,
+            "LAKESHORE_CLIENT_TOKEN": token or "",
+        }
+
     def with_timeout(self, seconds: float) -> HttpDispatch:
         """Return the same plane with another `timeout`. It shares the connections: closing one closes both.
 

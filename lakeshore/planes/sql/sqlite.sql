@@ -289,3 +289,37 @@ RETURNING lease_until;
 UPDATE invocation SET lease_until = :until, lease_boot = :boot
 WHERE state = 'running' AND abs(lease_until - :spared_at) < 0.00001
 RETURNING lease_until;
+
+-- name: has_cell_tag
+-- The jobs of `%%lakeshore run` have such a tag; the envelopes of other jobs need not be read to tell.
+SELECT EXISTS (SELECT 1 FROM tag WHERE seq = :seq AND name >= 'cell:' AND name < 'cell;');
+
+-- name: offered
+-- The rows among which a worker chooses that takes only some jobs.
+SELECT seq, priority, EXISTS (SELECT 1 FROM tag WHERE tag.seq = invocation.seq AND name >= 'cell:' AND name < 'cell;')
+FROM invocation WHERE ns = :ns AND queue = :queue
+
+-- name: offered_oldest
+-- include: offered
+    AND state = 'queued' AND not_before IS NULL ORDER BY priority DESC, seq LIMIT :n OFFSET :skipped;
+
+-- name: offered_newest
+-- include: offered
+    AND state = 'queued' AND not_before IS NULL ORDER BY priority DESC, seq DESC LIMIT :n OFFSET :skipped;
+
+-- name: offered_lapsed
+-- include: offered
+    AND state = 'running' AND lease_until <= :mono ORDER BY lease_until, seq LIMIT :n OFFSET :skipped;
+
+-- name: offered_later
+-- include: offered
+    AND state = 'queued' AND not_before IS NOT NULL ORDER BY not_before LIMIT :n OFFSET :skipped;
+
+-- name: envelope_place
+-- A small envelope, or the row of `payload` that has a large one.
+SELECT envelope, (SELECT rowid FROM payload p WHERE p.seq = :seq AND part = 'envelope') FROM invocation WHERE seq = :seq;
+
+-- name: first_needed
+SELECT u.seq FROM invocation w CROSS JOIN dependency d ON d.ns = w.ns AND d.id = w.id
+CROSS JOIN invocation u ON u.ns = d.ns AND u.id = d.needs
+WHERE w.seq = :seq LIMIT 1;

@@ -15,7 +15,7 @@ import time
 import weakref
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
 import apsw
 
@@ -41,9 +41,10 @@ from lakeshore.planes.sqlite.files import (
     refuse_foreign,
     refuse_network,
 )
+from lakeshore.planes.sqlite.selection import Selector
 from lakeshore.planes.store import Store, engine
 from lakeshore.planes.store.engine import Transaction
-from lakeshore.planes.workers import boot_id
+from lakeshore.planes.workers import boot_id, share_of
 
 if TYPE_CHECKING:
     from lakeshore.planes.health import Finding, Measure
@@ -54,6 +55,8 @@ MOST_COMPACTED = 256 * 1024 * 1024
 PAGE_BYTES = 4096
 """With half of that, a value of 1 MiB takes half as long again to store, and a small row 4 % less."""
 _READERS_KEPT = 8
+_PASSED_SECONDS = 0.25
+"""Between two claims of a worker while only jobs are due that it passes over."""
 
 T = TypeVar("T")
 
@@ -111,6 +114,7 @@ class Dispatch(Store):
         self._forking = False
         self._boot = boot_id()
         self._identity: FileIdentity | None = None
+        self._selector = Selector()
         if self._path is None:
             self._write_lock = locking.write_lock_for(None)
             self._notifier = notifier.notifier_for(None)
@@ -151,6 +155,24 @@ class Dispatch(Store):
     def trusted(self) -> bool:
         """True for `:memory:`, and for a file that nobody but this user may write to."""
         return self._path is None or is_own(self._path)
+
+    @property
+    def is_gone(self) -> bool:
+        """Whether the file was deleted, moved or replaced since it was opened."""
+        try:
+            if self._identity is not None:
+                self._identity.check()
+        except PlaneUnavailable:
+            return True
+        return False
+
+    def variables(self) -> dict[str, str]:
+        """Return the namespace and, for a file with the default name, its folder, as variables."""
+        if self._path is None:
+            return {}
+        default = settings.read().database.name
+        home = {"LAKESHORE_HOME": str(self._path.parent)} if self._path.name == default else {}
+        return {"LAKESHORE_NAMESPACE": self._ns, **home}
 
     def checks(self) -> Iterator[Finding]:
         """Check the file, its disk and its rows."""
@@ -202,6 +224,38 @@ class Dispatch(Store):
             raise unavailable(self._path, error) from error
         self._notifier.close()
         self._write_lock = locking.write_lock_for(None)  # the side file closes with the last plane
+
+    # -- workers that take only a share of their queue ------------------------
+
+    def would_take(self, worker_id: str, inv_id: str) -> bool:
+        """Whether a worker of a job's queue takes that job."""
+        share, params = share_of(worker_id), {"ns": self._ns, "id": inv_id}
+        return share is None or self._read(
+            lambda tx: all(self._selector.takes(tx, share, seq) for seq, _ in tx.rows("place", params))
+        )
+
+    def has_jobs_for(self, worker_id: str, queue: str) -> bool:
+        """Whether a job is queued that this worker takes, now or when it is due."""
+        share, params = share_of(worker_id), {"ns": self._ns, "queue": queue}
+        if share is None:
+            return super().has_jobs_for(worker_id, queue)
+        offered = ("offered_later", "offered_oldest")  # in the direction in which rows move
+        return self._read(lambda tx: self._selector.first(tx, share, offered, params)) is not None
+
+    def _pause(self, queue: str, worker_id: str) -> float:
+        seconds = self._due_in(queue)
+        return seconds if seconds > 0 or share_of(worker_id) is None else _PASSED_SECONDS
+
+    def _chosen(self, tx: Transaction, params: dict[str, Any], order: str, seq: int | None) -> int | None:
+        share = share_of(params["worker"])
+        if share is None or seq is None or self._selector.takes(tx, share, seq):
+            return seq
+        ready = () if order == "lapsed" else ("offered_newest" if order == "filo" else "offered_oldest",)
+        return self._selector.first(tx, share, ("offered_lapsed", *ready), params)
+
+    def _takes_first(self, tx: Transaction, params: dict[str, Any], n: int) -> bool:
+        share = share_of(params["worker"])
+        return share is None or self._selector.takes_first(tx, share, params, n)
 
     # -- transactions ---------------------------------------------------------
 

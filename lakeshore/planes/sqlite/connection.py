@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import sys
 import time
 from collections.abc import Iterable, Iterator, Sequence
@@ -101,6 +102,15 @@ class Connection(Transaction):
         rows = self.rows("ready_rows", {**params, "n": n})
         self.run_many("claim_ready", ({**params, "seq": row[0]} for row in rows))
         return rows
+
+    def envelope_end(self, seq: int, most: int) -> bytes:
+        """Return the last `most` bytes of a row's envelope; ``substr`` would load all of a large one."""
+        small, row = self.rows("envelope_place", {"seq": seq})[0]
+        if row is None:
+            return bytes(small or b"")[-most:]
+        with contextlib.closing(self.raw.blob_open("main", "payload", "body", row, False)) as blob:
+            blob.seek(max(0, blob.length() - most))
+            return blob.read()
 
     def run_many(self, name: str, params: Iterable[dict[str, Any]]) -> None:
         """Run the statement `name` once for each set of parameters."""

@@ -176,9 +176,24 @@ class Store(JournalStore, NewsStore, RuleStore, ListStore):
                 lambda: claim() if self._due_in(queue) <= 0 else None,
                 lambda: self._notifier.subscribe(self._queue_topic(queue)),
                 notifier.deadline_of(wait),
-                due=lambda: self._due_in(queue),
+                due=lambda: self._pause(queue, worker_id),
             )
         return claims or []
+
+    def _pause(self, queue: str, worker_id: str) -> float:
+        """Return the seconds until a worker that has found no job looks again, unless it is notified."""
+        return self._due_in(queue)
+
+    def _chosen(self, tx: Transaction, params: dict[str, Any], order: str, seq: int | None) -> int | None:
+        """Return the row `seq`, or where the worker of a claim passes over it, the next one that it takes.
+
+        `order` is the kind of the claim, or ``"lapsed"`` where only a job whose lease has lapsed will do.
+        """
+        return seq
+
+    def _takes_first(self, tx: Transaction, params: dict[str, Any], n: int) -> bool:
+        """Whether the worker of a claim takes each of the first `n` ready rows."""
+        return True
 
     def _write_claims(self, take: Callable[[Transaction], list[Claimed] | None]) -> list[Claimed]:
         """Run `take` again while it holds jobs; others can write between its transactions."""
@@ -212,13 +227,23 @@ class Store(JournalStore, NewsStore, RuleStore, ListStore):
         newest = _NEWEST_FIRST.get(spec.kind)
         together = n > 1 and after is not None
         marked = {**params, "after": f"{TOGETHER}{after}"} if together else params
-        ready = None if newest is None else tx.claim_ready(marked, n, newest=newest)
+        ready = None
+        if newest is not None and (n == 1 or self._takes_first(tx, params, n)):
+            ready = tx.claim_ready(marked, n, newest=newest)
+        if drawn is not None:
+            drawn = self._chosen(tx, params, spec.kind, drawn)
         rows = ready or []
         if together:
             n = len(rows) or 1
         if ready is None and has_limits and (limited := limits.of_claim(tx, params)) is not None:
             seqs = limits.claim(
-                tx, params, limited, lambda: self._next_row(tx, spec, params), drawn, newest=bool(newest)
+                tx,
+                params,
+                limited,
+                lambda: self._chosen(tx, params, spec.kind, self._next_row(tx, spec, params)),
+                lambda seq: self._chosen(tx, params, "lapsed", seq),
+                drawn,
+                newest=bool(newest),
             )
             if seqs is None:
                 return None
@@ -254,7 +279,7 @@ class Store(JournalStore, NewsStore, RuleStore, ListStore):
             tx.rows("promote", params)
             if tx.update("claim", {**params, "seq": drawn}):
                 return drawn
-        seq = self._next_row(tx, spec, params)
+        seq = self._chosen(tx, params, spec.kind, self._next_row(tx, spec, params))
         if seq is not None:
             tx.update("claim", {**params, "seq": seq})
         return seq

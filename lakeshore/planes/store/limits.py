@@ -31,6 +31,7 @@ def claim(
     params: dict[str, Any],
     limited: Limited,
     next_row: Callable[[], int | None],
+    lapsed_row: Callable[[int | None], int | None],
     drawn: int | None,
     *,
     newest: bool,
@@ -38,13 +39,13 @@ def claim(
     """Claim one job where the limits allow it; return the number of its row, or None where it was held.
 
     A job whose worker died holds its place until it is claimed again. So at the limit, such a job is the only
-    one that may be claimed.
+    one that may be claimed; `lapsed_row` returns the one that the worker takes in place of the first.
     """
     if limited.paused or (limited.next_at or 0.0) > params["now"]:
         return []
     names = name_limits.of_claim(tx, params) if limited.has_names else {}
     if _is_full(tx, params, limited):
-        seq = _longest_lapsed(tx, params, limited)
+        seq = lapsed_row(_longest_lapsed(tx, params, limited))
     elif names:
         name_limits.unhold_next(tx, params, names, newest=newest)
         seq = next_row()
