@@ -16,6 +16,7 @@ import threading
 import time
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from types import FrameType
 from typing import TYPE_CHECKING, Any, Final, NoReturn
@@ -23,12 +24,14 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 from lakeshore import settings
 from lakeshore.errors import DispatchError, LakeshoreError, PlaneUnavailable
 from lakeshore.planes.contract import check_name
+from lakeshore.planes.workers import Share
 from lakeshore.text import nearest, parse_duration
 from lakeshore.worker import os_process
 from lakeshore.worker.options import Event, WorkerOptions
 
 if TYPE_CHECKING:
     from lakeshore.planes.contract import Plane
+    from lakeshore.worker.detached import Detached
     from lakeshore.worker.loop import Worker
     from lakeshore.worker.pipe import Spawned
 
@@ -76,6 +79,7 @@ def parser() -> _Parser:
     add("--queue", help="the queue (or LAKESHORE_QUEUE)")
     add("--root", help="root of run.write and run.read (or LAKESHORE_ROOT; default: the working directory)")
     add("--once", action="store_true", help="run at most one job, then exit")
+    add("--file", type=Path, help="an existing SQLite file of any name, instead of the one in LAKESHORE_HOME")
     add("--url", help="a control plane's address (or LAKESHORE_URL)")
     add("--token", help="its token (better: LAKESHORE_CLIENT_TOKEN or --token-file)")
     add("--token-file", help="a file that holds its token")
@@ -112,6 +116,8 @@ def parser() -> _Parser:
     add("--grace", **seconds, default=30.0, help="seconds for a running job once the worker is to stop (30)")
     add("--after", type=_count, metavar="PID", help="release the jobs of this dead worker process at once")
     add("--drain-on-eof", action="store_true", help="drain once standard input closes: the supervisor ended")
+    add("--no-run-cells", action="store_true", help="on a SQLite file: leave %%%%lakeshore run to others")
+    add("--detached", type=_count, metavar="FD", help="set by a notebook: the descriptor of a locked record")
     return flags_parser
 
 
@@ -133,9 +139,11 @@ def parse(argv: Sequence[str] | None) -> tuple[argparse.Namespace, settings.Sett
         if not flags.queue:
             raise ValueError("no queue; give --queue NAME or set LAKESHORE_QUEUE")
         check_name(flags.queue, "queue")
+        if flags.file and flags.url:
+            raise ValueError("two planes, --file and --url; give one")
         environment = replace(
             environment,
-            url=flags.url or environment.url,
+            url=None if flags.file else flags.url or environment.url,
             token=token,
             token_file=Path(flags.token_file).expanduser().absolute() if flags.token_file else None,
             namespace=flags.namespace or environment.namespace,
@@ -181,7 +189,15 @@ def main(argv: Sequence[str] | None = None) -> int:
     logging.getLogger("psycopg.pool").setLevel(logging.ERROR)  # and this one several for each try to connect
     logging.raiseExceptions = False  # a closed stderr must not end a worker
     settings.forget_token()  # jobs, and processes that they start, inherit the environment
-    signals = _Signals()
+    detached = None
+    if flags.detached is not None:
+        from lakeshore.worker.detached import Detached
+
+        try:
+            detached = Detached(flags.detached)
+        except ValueError as exc:
+            parser().fail(exc)
+    signals = _Signals(detached)
     if flags.drain_on_eof:
         threading.Thread(target=_drain_on_eof, name="lakeshore-eof", daemon=True).start()
     plane = spawned = None
@@ -191,7 +207,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         with contextlib.suppress(OSError):  # the worker tries again, and reports the error
             spawned = Spawned()  # it starts while this process loads modules and opens the plane
     try:
-        plane = _open(environment, signals, once=flags.once)
+        plane = _open(environment, flags.file, signals, once=flags.once)
     except (LakeshoreError, ValueError) as exc:
         parser().fail(exc)
     finally:
@@ -206,7 +222,13 @@ def main(argv: Sequence[str] | None = None) -> int:
                 "chmod go-w the file and its directory",
                 plane,
             )
-        return _work(plane, flags, options, signals, spawned)
+        code = 1
+        try:
+            code = _work(plane, flags, options, signals, spawned)
+        finally:
+            if code and detached is not None:
+                detached.fail()
+        return code
     finally:
         plane.close()
 
@@ -214,8 +236,8 @@ def main(argv: Sequence[str] | None = None) -> int:
 class _Signals:
     """SIGTERM, SIGINT and SIGHUP: the first one drains, the second releases the running jobs at once."""
 
-    def __init__(self) -> None:
-        self.count = 0
+    def __init__(self, detached: Detached | None) -> None:
+        self.count, self.detached = 0, detached
         self.worker: Worker | None = None
         for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
             if number != signal.SIGHUP or signal.getsignal(number) is not signal.SIG_IGN:  # nohup
@@ -224,11 +246,15 @@ class _Signals:
 
     def _on_signal(self, number: int, frame: FrameType | None) -> None:
         self.count += 1
+        if self.detached is not None:
+            self.detached.give_way()
         if self.worker is not None:
             self.worker.drain(at_once=self.count > 1)
 
 
-def _open(environment: settings.Settings, signals: _Signals, *, once: bool) -> Plane | None:
+def _open(
+    environment: settings.Settings, file: Path | None, signals: _Signals, *, once: bool
+) -> Plane | None:
     """Open the plane, and wait while it is unavailable; returns None after a signal.
 
     With `once`, and for a store that was moved, there is no waiting: the result is None too.
@@ -239,7 +265,7 @@ def _open(environment: settings.Settings, signals: _Signals, *, once: bool) -> P
     pause, logged = 0.5, ""
     while not signals.count:
         try:
-            return open_plane(environment)
+            return open_plane(environment) if file is None else _open_file(file, environment.namespace)
         except PlaneUnavailable as exc:
             if str(exc) != logged:
                 _log.error("plane away: %s", exc)
@@ -251,6 +277,15 @@ def _open(environment: settings.Settings, signals: _Signals, *, once: bool) -> P
             time.sleep(0.1)
         pause = min(30.0, pause * 2)
     return None
+
+
+def _open_file(file: Path, namespace: str) -> Plane:
+    """Open a SQLite plane, but do not make one: nobody would submit to it."""
+    from lakeshore.planes.sqlite import Dispatch
+
+    if not file.expanduser().is_file():
+        raise ValueError(f"--file {str(file)!r}: there is no such file. Name the file of an existing plane")
+    return Dispatch(file, ns=namespace)
 
 
 def _drain_on_eof() -> None:
@@ -273,14 +308,21 @@ def _work(
 
     os_process.reuse_memory()
     q = SyncQueue(flags.queue, dispatch=plane)
+    detached, share = signals.detached, Share() if flags.no_run_cells else None
+    if detached is not None:
+        options, share = replace(options, on_event=partial(_record_event, detached)), detached.share
     worker = signals.worker = Worker(
         q,
         options,
-        tee=os_process.tee_to(sys.stderr),
+        tee=os_process.tee_to(sys.stderr) if detached is None else None,  # the plane has the jobs' output
         on_stuck=lambda: _exit_stuck(plane),
         spawned=spawned,
+        share=share,
+        on_idle=None if detached is None else detached.end_if_idle,
         claim_wait=IDLE_SLICE,
     )
+    if detached is not None:
+        detached.begin(worker)
     if signals.count:
         worker.drain(at_once=signals.count > 1)
     if not flags.once:
@@ -330,6 +372,11 @@ def _exit_stuck(plane: Plane) -> None:
     _log.warning("a body did not stop; its job was handed back")
     plane.close()
     os._exit(0)
+
+
+def _record_event(detached: Detached, event: Event) -> None:
+    _log_event(event)
+    detached.note(event)
 
 
 def _log_event(event: Event) -> None:

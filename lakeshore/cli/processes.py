@@ -26,6 +26,7 @@ from lakeshore.locks import Lock
 from lakeshore.planes import workers
 
 _COMMAND: Final = ["-m", "lakeshore.daemon", "--drain-on-eof"]
+_STOPPABLE: Final = (_COMMAND, ["-m", "lakeshore.daemon", "--detached"])
 _POLL_SECONDS: Final = 0.05
 
 
@@ -65,7 +66,7 @@ class Process:
             return "cannot be looked at"
         if uid != os.geteuid():
             return "belongs to another user"
-        if not any(command[i : i + 3] == _COMMAND for i in range(len(command))):
+        if not any(command[i : i + 3] in _STOPPABLE for i in range(len(command))):
             return "was not started by `lakeshore worker start`"
         if started_at > seen_at + workers.CLOCK_SLACK:
             return "is another process: the worker is gone"

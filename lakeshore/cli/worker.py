@@ -26,6 +26,7 @@ from lakeshore.planes.contract import Plane
 from lakeshore.planes.default import is_postgres
 from lakeshore.planes.workers import is_gone, none_for
 from lakeshore.text import nearest, parse_duration, plural
+from lakeshore.worker import record
 
 worker_app = typer.Typer(help="Run, list and stop workers.", no_args_is_help=True, rich_markup_mode=None)
 
@@ -82,6 +83,10 @@ def stop(
     host = socket.gethostname()
     workers = sorted(plane.workers(queue), key=lambda worker: worker["seen_at"])
     latest = {worker["pid"]: worker for worker in workers if worker["host"] == host}
+    for found in record.living(plane, queue).values():  # the plane does not know one that is starting
+        if found.pid not in latest or latest[found.pid]["seen_at"] < found.started_at:
+            starting = {"worker_id": "starting", "queue": found.queue, "pid": found.pid}
+            latest[found.pid] = starting | {"seen_at": found.started_at}
     rows: list[dict[str, Any]] = []
     draining: list[tuple[Process, dict[str, Any]]] = []
     with ExitStack() as stack:

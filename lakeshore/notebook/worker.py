@@ -177,7 +177,7 @@ class _Process:
     """A worker in a process of its own; it has the attributes of a `WorkerThread`."""
 
     def __init__(self, plane: Plane, queue: str, root: str | None, *, allow_pickled: bool) -> None:
-        argv = [sys.executable, "-c", _LAUNCH, "--queue", queue]
+        argv = [sys.executable, "-c", _LAUNCH, "--queue", queue, "--no-run-cells"]
         if allow_pickled:
             argv.append("--allow-pickled")
         if root is not None:

@@ -1,0 +1,118 @@
+"""What a detached worker does beside its jobs: it keeps its record and its log, and decides when to exit."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import os
+import sys
+import threading
+import time
+from typing import TYPE_CHECKING, Final
+
+from lakeshore.errors import PlaneUnavailable
+from lakeshore.planes.base import capabilities
+from lakeshore.planes.workers import Share
+from lakeshore.text import duration
+from lakeshore.worker import record
+
+if TYPE_CHECKING:
+    from lakeshore.worker.loop import Worker
+    from lakeshore.worker.options import Event
+
+LOG_BYTES: Final = 1024 * 1024
+"""A log that has grown to this size is cut to its newer half."""
+_LOOK_SECONDS: Final = 0.5
+_LAST_SECONDS: Final = 3.0
+"""How long a worker whose store is gone has to end its job."""
+
+_log = logging.getLogger("lakeshore.daemon")
+
+
+class Detached:
+    """The locked record of this process, and the watch over its worker.
+
+    Raises
+    ------
+    ValueError
+        When the descriptor is not that of a record.
+    """
+
+    def __init__(self, descriptor: int) -> None:
+        found = None
+        with contextlib.suppress(OSError):
+            os.set_inheritable(descriptor, False)
+            found = record.read(descriptor)
+        if found is None:
+            raise ValueError(
+                f"--detached {descriptor}: wants the descriptor of a worker's record. Start a detached "
+                "worker in a notebook: %lakeshore worker start QUEUE --detach"
+            )
+        self._descriptor, self._record, self._starts = descriptor, found, found.starts
+        self._busy_at = time.monotonic()
+        self.share = None if found.environment is None else Share(found.environment)
+
+    def begin(self, worker: Worker) -> None:
+        """Record that the worker has started, and watch it from now on."""
+        self._record.starts = 0
+        self._write()
+        threading.Thread(target=self._watch, args=(worker,), name="lakeshore-detached", daemon=True).start()
+
+    def fail(self) -> None:
+        """Record that the worker has ended with an error, which counts as a failed start."""
+        self._record.starts = self._starts
+        self._write()
+
+    def note(self, event: Event) -> None:
+        """Record the start or the end of a job."""
+        self._busy_at = time.monotonic()
+        self._record.executed += event.kind == "ended"
+        if event.kind == "started" or event.id == self._record.current:
+            self._record.current = event.id if event.kind == "started" else None
+        self._write()
+
+    def give_way(self) -> None:
+        """Let another worker be started, since this one takes no more jobs."""
+        record.unlock(self._descriptor)
+
+    def end_if_idle(self, worker: Worker) -> None:
+        """Drain a worker that has been idle for long enough; called between two claims."""
+        idle = self._record.idle
+        if idle is None or time.monotonic() - self._busy_at < idle:
+            return
+        # A kernel submits and then tries the lock. In this order here, one of the two sees the other.
+        self.give_way()
+        is_needed = True
+        with contextlib.suppress(PlaneUnavailable):
+            is_needed = capabilities(worker.plane).has_jobs_for(worker.id, worker.queue.name)
+        if is_needed and not worker.drain_requested and record.lock(self._descriptor):
+            self._busy_at = time.monotonic()
+        else:
+            _log.info("no job for %s: this worker exits", duration(idle))
+            worker.drain()
+
+    def _write(self) -> None:
+        with contextlib.suppress(OSError):  # a full disk must not end the worker
+            found = record.read(self._descriptor)
+            if found is not None and found.started_at == self._record.started_at:  # else a successor's
+                record.write(self._descriptor, self._record)
+
+    def _watch(self, worker: Worker) -> None:
+        while not capabilities(worker.plane).is_gone:
+            with contextlib.suppress(OSError):
+                _cut_log(sys.stderr.fileno())
+            time.sleep(_LOOK_SECONDS)
+        _log.warning("the file of %r was deleted or replaced: this worker exits", worker.plane)
+        self.give_way()
+        worker.drain(at_once=True)
+        time.sleep(_LAST_SECONDS)
+        os._exit(0)
+
+
+def _cut_log(descriptor: int) -> None:
+    """Cut a log that is too large. Unlike a rotation, this keeps the descriptors of all writers valid."""
+    size = os.fstat(descriptor).st_size
+    if size > LOG_BYTES:
+        kept = os.pread(descriptor, LOG_BYTES // 2, size - LOG_BYTES // 2)
+        os.ftruncate(descriptor, 0)
+        os.write(descriptor, kept.partition(b"\n")[2])

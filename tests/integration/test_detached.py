@@ -1,0 +1,184 @@
+"""The automatic worker and `--detach`: real processes, started as a kernel starts them."""
+
+import os
+import shutil
+import signal
+import subprocess
+import sys
+from dataclasses import replace
+
+import psutil
+import pytest
+from waiting import wait_until
+
+from lakeshore import Dispatch, DispatchError, SyncQueue, thunk, wire
+from lakeshore.notebook import detached
+from lakeshore.planes.place import environment_id
+from lakeshore.planes.workers import exists
+from lakeshore.queues.job import submission
+from lakeshore.worker import record
+
+
+@pytest.fixture
+def plane(home, tmp_path):
+    """A plane with an unusual file name and namespace; no worker of it outlives the test."""
+    (tmp_path / "store").mkdir(mode=0o700)
+    with Dispatch(tmp_path / "store" / "my jobs.db", ns="lab") as opened:
+        yield opened
+    for process in psutil.process_iter(["cmdline"]):
+        if f"--file={opened.path}" in (process.info["cmdline"] or ()):
+            process.kill()
+            wait_until(lambda: not exists(process.pid))  # noqa: B023 - called in this round
+
+
+def submit(plane, source, *, environment=None, **order):
+    """Submit the evaluation of an expression as a magic of this environment would."""
+    item = submission(thunk(eval, source), plane=plane, **order)
+    envelope = wire.Envelope.from_bytes(item.envelope)
+    envelope.cfg["origin"] = {"environment": environment or environment_id()}
+    return plane.submit_many("q", [replace(item, envelope=envelope.to_bytes())])[0]
+
+
+def result(plane, id):
+    return SyncQueue("q", dispatch=plane).result(id, timeout=30)
+
+
+def pid_of(plane):
+    (found,) = record.living(plane, "q").values()
+    return found.pid
+
+
+def log_of(plane):
+    return record.path_of(plane, "q", environment_id()).with_suffix(".log")
+
+
+def kernel(plane, code, **options):
+    """Start a process that has the plane open, and runs `code`."""
+    head = (
+        "import os, sys; from lakeshore import Dispatch; from lakeshore.notebook import detached; "
+        f"plane = Dispatch({str(plane.path)!r}, ns='lab')\n"
+    )
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    return subprocess.Popen([sys.executable, "-c", head + code], text=True, **pipes, **options)
+
+
+def test_ensure_starts_one_worker_that_runs_the_job(plane):
+    job = submit(plane, "6 * 7")
+    assert [detached.ensure(plane, "q") for _ in range(2)] == [True, False]
+    assert result(plane, job) == 42
+    assert not detached.ensure(plane, "q")
+    assert [row["pid"] for row in plane.workers("q")] == [pid_of(plane)]
+    assert log_of(plane).stat().st_mode & 0o777 == 0o600
+    assert job in log_of(plane).read_text()
+
+
+def test_ensure_does_nothing_in_memory():
+    assert not detached.ensure(Dispatch(":memory:"), "q")
+
+
+def test_an_explicit_worker_is_enough(plane):
+    plane.claim("q", "in-a-terminal")
+    assert not detached.ensure(plane, "q")
+
+
+def test_concurrent_kernels_start_one_worker(plane):
+    kernels = [kernel(plane, "print(flush=True); input(); print(detached.ensure(plane, 'q'))") for _ in "abc"]
+    for process in kernels:
+        process.stdout.readline()
+    for process in kernels:
+        print(file=process.stdin, flush=True)
+    assert sorted(process.communicate()[0] for process in kernels) == ["False\n", "False\n", "True\n"]
+
+
+def test_the_worker_outlives_its_kernel_and_has_nothing_of_its_notebook(plane, tmp_path):
+    (tmp_path / "of_project.py").touch()
+    code = "os.environ['LATER'] = '1'; detached.ensure(plane, 'q'); print(flush=True); input()"
+    variables = {**os.environ, "AT_START": "1", "JPY_PARENT_PID": "1"}
+    with kernel(plane, code, env=variables, cwd=tmp_path, start_new_session=True) as process:
+        process.stdout.readline()
+        assert not psutil.Process(process.pid).children(recursive=True)
+        os.killpg(process.pid, signal.SIGKILL)
+        assert process.stdout.read() == ""  # the worker does not hold the pipe
+    names = "[n for n in ('AT_START', 'LATER', 'JPY_PARENT_PID') if n in __import__('os').environ]"
+    assert result(plane, submit(plane, names)) == ["AT_START"]
+    assert result(plane, submit(plane, "__import__('importlib.util').util.find_spec('of_project')")) is None
+
+
+def test_an_idle_worker_exits_but_not_while_a_job_waits(plane, monkeypatch):
+    monkeypatch.setattr(detached, "IDLE_SECONDS", 0.0)
+    job = submit(plane, "1", delay=2.5)
+    submit(plane, "2", environment="0" * 16)
+    detached.ensure(plane, "q")
+    pid = pid_of(plane)
+    assert result(plane, job) == 1
+    wait_until(lambda: not exists(pid))
+    assert detached.ensure(plane, "q")
+
+
+def test_a_draining_worker_is_replaced_at_once(plane):
+    long = submit(plane, "__import__('time').sleep(60)")
+    detached.ensure(plane, "q")
+    wait_until(lambda: plane.get(long)["state"] == "running")
+    os.kill(pid_of(plane), signal.SIGTERM)
+    job = submit(plane, "1")
+    wait_until(lambda: detached.ensure(plane, "q"))
+    assert result(plane, job) == 1
+    assert plane.get(long)["state"] == "running"
+
+
+def test_the_job_of_a_killed_worker_runs_again(plane):
+    job = submit(plane, "__import__('lakeshore').run.attempt > 1 or __import__('time').sleep(60)")
+    detached.ensure(plane, "q")
+    wait_until(lambda: plane.get(job)["state"] == "running")
+    os.kill(pid_of(plane), signal.SIGKILL)
+    wait_until(lambda: detached.ensure(plane, "q"))
+    assert result(plane, job) is True
+
+
+@pytest.mark.parametrize("what", ["folder", "file", "replaced"])
+def test_the_worker_exits_when_its_store_is_gone(plane, what):
+    job = submit(plane, "__import__('time').sleep(60)")
+    detached.ensure(plane, "q")
+    wait_until(lambda: plane.get(job)["state"] == "running")
+    pid = pid_of(plane)
+    children = psutil.Process(pid).children()
+    if what == "folder":
+        shutil.rmtree(plane.path.parent)
+    else:
+        plane.path.unlink()
+    if what == "replaced":
+        plane.path.touch()
+    wait_until(lambda: not any(map(exists, [pid, *(child.pid for child in children)])))
+    assert plane.path.stat().st_size == 0 if what == "replaced" else not plane.path.exists()
+
+
+def test_a_worker_that_cannot_start_is_reported(plane, monkeypatch):
+    monkeypatch.setattr(psutil.Process, "environ", lambda self: {**os.environ, "LAKESHORE_KEEP": "a while"})
+    started = []
+    with pytest.raises(DispatchError, match=r"(?s)3 times in a row.*LAKESHORE_KEEP") as raised:
+        wait_until(lambda: started.append(detached.ensure(plane, "q")))
+    assert sum(started) == 3
+    assert str(log_of(plane)) in str(raised.value)
+    monkeypatch.undo()
+    assert detached.ensure(plane, "q")
+
+
+def test_the_log_is_bounded(plane):
+    detached.ensure(plane, "q")
+    with log_of(plane).open("a") as log:
+        log.write("an old line\n" * 200_000 + "the last line\n")
+    wait_until(lambda: 0 < log_of(plane).stat().st_size < 600_000)
+    assert "the last line\n" in log_of(plane).read_text()
+
+
+@pytest.mark.parametrize("is_up", [False, True])
+def test_the_command_stops_it(plane, is_up, capsys):
+    from lakeshore.cli.app import run
+
+    detached.ensure(plane, "q")
+    pid = pid_of(plane)
+    if is_up:
+        wait_until(lambda: plane.workers("q"))
+    run(["worker", "stop", "--now", "--plane", str(plane.path), "--namespace", "lab"])
+    assert "stopped" in capsys.readouterr().out
+    assert not exists(pid)
