@@ -167,7 +167,19 @@ class Thunk:
     The function and its captures travel as they are at each submit.
     """
 
-    __slots__ = ("_after", "_after_any", "_id", "_shared", "args", "fn", "kwargs", "options", "tags")
+    __slots__ = (
+        "_after",
+        "_after_any",
+        "_any_arguments",
+        "_cfg",
+        "_id",
+        "_shared",
+        "args",
+        "fn",
+        "kwargs",
+        "options",
+        "tags",
+    )
 
     def __init__(
         self,
@@ -185,6 +197,8 @@ class Thunk:
         self._id: str | None = None
         self._after: tuple[str, ...] = ()
         self._after_any: tuple[str, ...] = ()
+        self._cfg: Mapping[str, Any] = {}
+        self._any_arguments = False
         self.tags: tuple[str, ...] = ()
         _check_call(fn, args, self.kwargs)
 
@@ -228,6 +242,26 @@ class Thunk:
             transport=transport,
             capture_limit=capture_limit,
         )
+        return call
+
+    def with_cfg(self, **entries: Any) -> Thunk:
+        """Return this call with more entries in its envelope's `cfg`; for lakeshore's own use.
+
+        The values must be plain: no tuples or objects. They replace what the call would write itself.
+        """
+        call = copy.copy(self)
+        call._shared = call._id = None
+        call._cfg = {**self._cfg, **entries}
+        return call
+
+    def with_any_arguments(self) -> Thunk:
+        """Return this call as one that is pickled where its arguments need it; for lakeshore's own use.
+
+        Otherwise such arguments of a function that goes by reference are refused.
+        """
+        call = copy.copy(self)
+        call._shared = call._id = None
+        call._any_arguments = True
         return call
 
     def after(self, *jobs: str | Thunk, any_ending: bool = False) -> Thunk:
@@ -300,7 +334,8 @@ class Thunk:
         except PackError as error:
             refused = error
         if refused is not None:  # outside the handler, or errors raised here would show the first as context
-            if transport != "pickle" and by_reference(fn, force=transport == "ref") is not None:
+            may_pickle = transport == "pickle" or (transport == "auto" and self._any_arguments)
+            if not may_pickle and by_reference(fn, force=transport == "ref") is not None:
                 raise PackError(
                     f"{refused}. {label_of(fn)}() goes by reference, so its arguments must have a form on "
                     "the wire; with transport='pickle' they travel inside the pickle."
@@ -331,6 +366,7 @@ class Thunk:
             cfg["code"] = code
         if setup is not None:
             cfg["logging"] = setup
+        cfg.update(self._cfg)
         context = active_context()
         prefix = "" if context is None else context.prefix
         if parent is None and context is not None:

@@ -37,6 +37,8 @@ if TYPE_CHECKING:
     from lakeshore.queues.sync import SyncQueue
 
 _STATES = tuple(str(state) for state in State)
+_NO_OPTIONS = ("params", "shown", "origin")
+"""Entries of a job's `cfg` that the user did not choose."""
 FAILURES_SHOWN = 20
 """Of the jobs whose results are asked for at once."""
 
@@ -80,10 +82,11 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
         except commands.HelpWanted as text:
             sys.stdout.write(str(text))
             return None
+        written = f"%lakeshore {line}" if cell is None else f"%%lakeshore {line}\n{cell}"
         if options.notebook is not None:
-            return self._submit_notebook(options)
+            return self._submit_notebook(options, written)
         if command == "submit":
-            return self._submit(options, f"%%lakeshore {line}", "pass" if cell is None else cell)
+            return self._submit(options, f"%%lakeshore {line}", "pass" if cell is None else cell, written)
         names = {**self.shell.user_ns, **(local_ns or {})}
         value = getattr(self, f"_{command}")(options, names)
         return None if self._is_silenced() else value
@@ -95,25 +98,26 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
         last = cell.rstrip().rpartition("\n")[2]
         return last.startswith("%lakeshore") and last.endswith(";")
 
-    def _submit(self, options: argparse.Namespace, header: str, body: str) -> None:
+    def _submit(self, options: argparse.Namespace, header: str, body: str, text: str) -> None:
         __tracebackhide__ = True
         from lakeshore.notebook.submit import submit
 
         number = self._cell_number(body)
         try:
             plane = default_plane() if options.plane is None else plane_at(options.plane)
-            submit(self.shell, options, header, body, plane=plane, number=number)
+            submit(self.shell, options, header, body, plane=plane, number=number, text=text)
         except SyntaxError as error:
             if str(error.filename).startswith(("<lakeshore ", "<tokenize>")):
                 show_syntax_error(self.shell, error, header=header, body=body, number=number)
             raise error.with_traceback(None) from None
 
-    def _submit_notebook(self, options: argparse.Namespace) -> None:
+    def _submit_notebook(self, options: argparse.Namespace, text: str) -> None:
         __tracebackhide__ = True
         from lakeshore.notebook.submit import submit_notebook
 
         plane = default_plane() if options.plane is None else plane_at(options.plane)
-        submit_notebook(self.shell, options, options.notebook, plane=plane)
+        number = self._cell_number(text)
+        submit_notebook(self.shell, options, options.notebook, plane=plane, number=number, text=text)
 
     def _cell_number(self, body: str) -> str:
         """Return the cell's execution count; ``7.2`` for the second text that runs under one count."""
@@ -194,7 +198,7 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
             record["transport"] = fn.get("kind")
             record["arguments"] = envelope.arguments() or None
             record["options"] = {
-                name: value for name, value in envelope.cfg.items() if name not in ("params", "shown")
+                name: value for name, value in envelope.cfg.items() if name not in _NO_OPTIONS
             } or None
             record["source"] = fn.get("source")
         record["why"] = str(why) if row["state"] == State.QUEUED else None

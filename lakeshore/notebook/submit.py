@@ -16,7 +16,7 @@ import threading
 import time
 import warnings
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from types import CodeType
 from typing import Any
 
@@ -29,7 +29,9 @@ from lakeshore.functions.capture import LargeCaptureWarning, UndefinedNameWarnin
 from lakeshore.functions.source import signature_of
 from lakeshore.functions.thunk import Thunk, thunk
 from lakeshore.notebook import cell, jobs, source, whole
+from lakeshore.notebook.origin import origin
 from lakeshore.notebook.tables import Table
+from lakeshore.notebook.written import recorded
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import (
     Plane,
@@ -50,12 +52,13 @@ for _feature in __future__.all_feature_names:
 
 @dataclass(slots=True)
 class Call:
-    """A function and its arguments, to be submitted as one job."""
+    """A function and its arguments, to be submitted as one job with `cfg` among its options."""
 
     fn: Callable[..., Any]
     args: tuple[Any, ...]
     kwargs: dict[str, Any]
     id: str = ""
+    cfg: dict[str, Any] = field(default_factory=dict)
 
     @property
     def name(self) -> str:
@@ -65,7 +68,7 @@ class Call:
 
 
 def submit(
-    shell: Any, options: argparse.Namespace, header: str, body: str, *, plane: Plane, number: str
+    shell: Any, options: argparse.Namespace, header: str, body: str, *, plane: Plane, number: str, text: str
 ) -> None:
     """Submit a cell's jobs. Nothing is stored when the cell cannot be submitted.
 
@@ -79,6 +82,8 @@ def submit(
         The magic's line and the code below it.
     number : str
         The cell's number, for tracebacks.
+    text : str
+        The magic as it was written, which the jobs record.
     """
     __tracebackhide__ = True
     _check(shell, options, plane)
@@ -106,10 +111,13 @@ def submit(
     lines = code.lines if plan.code is None else code.as_function(plan.name)
     linecache.cache[plan.filename] = (sum(map(len, lines)), None, list(lines), plan.filename)
     shape, calls = _make_calls(shell, plan, options, code, flags)
+    _record_origin(shell, calls, number, text)
     _submit_calls(shell, plan, shape, calls, options, plane)
 
 
-def submit_notebook(shell: Any, options: argparse.Namespace, file: str, *, plane: Plane) -> None:
+def submit_notebook(
+    shell: Any, options: argparse.Namespace, file: str, *, plane: Plane, number: str, text: str
+) -> None:
     """Submit the run of a whole notebook, or one for each point of a grid."""
     __tracebackhide__ = True
     from lakeshore.notebook_jobs.job import Notebook, runs_here, submits_itself
@@ -123,7 +131,14 @@ def submit_notebook(shell: Any, options: argparse.Namespace, file: str, *, plane
     notebook = Notebook(file)
     plan = cell.Plan("def", options.name or notebook.__name__, notebook.__name__, "", ast.Module([], []))
     shape, calls = _calls_of(notebook, notebook.__name__, shell.user_ns, options)
+    _record_origin(shell, calls, number, text)
     _submit_calls(shell, plan, shape, calls, options, plane)
+
+
+def _record_origin(shell: Any, calls: list[Call], number: str, text: str) -> None:
+    place = origin(shell, number=number, source=recorded(text, len(calls)))
+    for call in calls:
+        call.cfg["origin"] = place
 
 
 def _check(shell: Any, options: argparse.Namespace, plane: Plane) -> None:
@@ -308,6 +323,7 @@ def _thunk(call: Call, plan: cell.Plan, options: argparse.Namespace) -> Thunk:
     except TypeError as error:  # the arguments do not fit
         fix = " Give arguments with -a NAME=EXPR" if plan.shape == "def" and not call.kwargs else ""
         raise UsageError(f"{error}{fix}") from error
+    made = made.with_cfg(**call.cfg).with_any_arguments()
     return made.with_options(
         retries=options.retries,
         timeout=options.timeout,

@@ -36,7 +36,8 @@ def test_a_call(nb: Notebook) -> None:
     assert nb.names["factor"] == 10
     assert nb.result(id) == 20
     made = envelope(nb, id)
-    assert made.cfg == {"log": True, "name": "train", "params": ["lr"]}
+    assert made.cfg.items() >= {"log": True, "name": "train"}.items()
+    assert made.cfg["params"] == ["lr"]
 
 
 def test_a_fan_out_keeps_its_shape(nb: Notebook) -> None:
@@ -394,7 +395,8 @@ def test_flags_reach_the_row(nb: Notebook) -> None:
     assert row is not None
     assert (row["key"], row["priority"]) == ("key", 2.5)
     assert row["not_before"] > row["submitted_at"] + 3000
-    assert envelope(nb, row["id"]).cfg == {"retries": 3, "timeout": 10.0, "name": "shown", "log": True}
+    options = {"retries": 3, "timeout": 10.0, "name": "shown", "log": True}
+    assert envelope(nb, row["id"]).cfg.items() >= options.items()
 
 
 def test_dry_run_stores_nothing(nb: Notebook) -> None:
