@@ -39,8 +39,9 @@ from lakeshore.notebook.render.values import (
     show,
     text_figure,
 )
+from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
-from lakeshore.planes.health import PRESENT_SECONDS, limits_of, limits_text, origin_of
+from lakeshore.planes.health import is_present, limits_of, limits_text, origin_of
 from lakeshore.planes.limits import Limits
 from lakeshore.planes.workers import absence, is_gone
 from lakeshore.queues.notice import text_of_ending
@@ -417,7 +418,11 @@ class JobFeed:
         now = time.monotonic()
         if now - self._workers_at >= WORKERS_SECONDS or not self._workers_at:
             self._workers_at = now
-            self._has_worker = worker_present(self._reader, self.panel.queue or "", self._clock())
+            self._has_worker = any(
+                is_present(worker, self._clock())
+                and capabilities(self.plane).would_take(worker["worker_id"], self.id)
+                for worker in self._reader.workers(self.panel.queue or "")
+            )
         return self._has_worker
 
 
@@ -431,10 +436,7 @@ def _fitting(displays: list[Figure]) -> list[Figure]:
 
 def worker_present(plane: Plane | BatchReader, queue: str, now: float) -> bool:
     """Whether a worker runs a job of `queue`, or has asked for one lately."""
-    return any(
-        (worker["running"] or now - worker["seen_at"] < PRESENT_SECONDS) and not is_gone(worker)
-        for worker in plane.workers(queue)
-    )
+    return any(is_present(worker, now) for worker in plane.workers(queue))
 
 
 def _absent_note(worker: str, fault: str, taken_over: bool) -> str:
