@@ -5,7 +5,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
+import signal
 import subprocess
 import sys
 import time
@@ -29,6 +31,8 @@ IDLE_SECONDS = 600.0
 """How long an automatic worker waits for a job before it exits."""
 MOST_STARTS: Final = 3
 """After so many automatic workers in a row that did not get to work, `ensure` raises."""
+_FORK_SECONDS: Final = 5.0
+"""How long `start` waits for the process that another kernel is starting."""
 _TAIL_BYTES: Final = 4096
 _TAIL_LINES: Final = 10
 _OF_KERNEL: Final = ("JPY_", "KERNEL_", "PYDEVD_", "JUPYTERHUB_API_TOKEN", settings.RUNNING_NOTEBOOK)
@@ -69,8 +73,8 @@ def ensure(plane: Plane, queue: str) -> bool:
     return _start(plane, Record(queue=queue, started_at=now, environment=environment_id(), idle=IDLE_SECONDS))
 
 
-def start(plane: Plane, queue: str, *, root: str | None, allow_pickled: bool) -> Path:
-    """Start a worker that takes all jobs of a queue until it is stopped, unless one runs; return its record.
+def start(plane: Plane, queue: str, *, root: str | None, allow_pickled: bool) -> DetachedProcess:
+    """Start a worker that takes all jobs of a queue until it is stopped, or return the one that runs.
 
     Raises
     ------
@@ -85,11 +89,75 @@ def start(plane: Plane, queue: str, *, root: str | None, allow_pickled: bool) ->
             f"worker start --detach: another process cannot open {plane!r}. Leave out --detach, or use a "
             "plane in a file"
         )
-    _start(plane, Record(queue=queue, started_at=time.time(), root=root, allow_pickled=allow_pickled))
-    return record.path_of(plane, queue, None)
+    path, deadline = record.path_of(plane, queue, None), time.monotonic() + _FORK_SECONDS
+    while time.monotonic() < deadline:
+        _start(plane, Record(queue=queue, started_at=time.time(), root=root, allow_pickled=allow_pickled))
+        if (found := record.read_at(path)) is not None and found.pid:
+            return DetachedProcess(path, found)
+        time.sleep(0.01)
+    raise DispatchError(
+        f"worker start --detach: another process has locked {path} and starts no worker. Try again, or "
+        "delete that file"
+    )
 
 
-def last_output(path: Path) -> list[str]:
+def running(plane: Plane) -> list[DetachedProcess]:
+    """Return the detached workers of a plane, but not the automatic ones of other environments."""
+    records = record.living(plane, None).items()
+    return [DetachedProcess(path, r) for path, r in records if r.environment in (None, environment_id())]
+
+
+class DetachedProcess:
+    """A detached worker as a kernel sees it; it has the attributes of a `WorkerThread`."""
+
+    def __init__(self, path: Path, found: Record) -> None:
+        self._path, self._record, self.pid = path, found, found.pid
+        self._stop_called = False
+
+    @property
+    def record(self) -> Record:
+        """Its record; the last one that was seen, once another worker has taken its place."""
+        found = record.read_at(self._path)
+        if found is not None and found.pid == self.pid:
+            self._record = found
+        return self._record
+
+    @property
+    def running(self) -> bool:
+        """Whether its process has not ended."""
+        return self._record.is_alive
+
+    @property
+    def stopping(self) -> bool:
+        """Whether this kernel told it to stop and it has not ended."""
+        return self._stop_called and self.running
+
+    @property
+    def executed(self) -> int:
+        """The number of jobs run so far."""
+        return self.record.executed
+
+    @property
+    def current(self) -> str | None:
+        """The id of the running job, or None."""
+        return self.record.current if self.running else None
+
+    @property
+    def error(self) -> str | None:
+        """The last line of its log where it has ended with an error, or None."""
+        if self._stop_called or self.running or not self.record.starts:
+            return None
+        return f"{_last_output(self._path)[-1]} (its log is {self._path.with_suffix('.log')})"
+
+    def stop(self, drain: bool, timeout: float) -> None:
+        """Let the process drain, without waiting."""
+        if self.running and not self._stop_called:  # a second signal would end its job's grace
+            self._stop_called = True
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(self.pid, signal.SIGTERM)
+
+
+def _last_output(path: Path) -> list[str]:
     """Return the last lines in the log of the worker with this record."""
     try:
         with path.with_suffix(".log").open("rb") as log:
@@ -104,6 +172,8 @@ def _start(plane: Plane, wanted: Record) -> bool:
     """Start a worker unless another has its record locked; returns whether it did."""
     path = record.path_of(plane, wanted.queue, wanted.environment)
     try:
+        if capabilities(plane).path is None:
+            settings.read().home.mkdir(mode=0o700, parents=True, exist_ok=True)
         descriptor = _open(path, os.O_RDWR)
         try:
             if not record.lock(descriptor):
@@ -112,7 +182,7 @@ def _start(plane: Plane, wanted: Record) -> bool:
             starts = before.starts if before is not None and wanted.environment is not None else 0
             os.ftruncate(descriptor, 0)
             if starts >= MOST_STARTS:
-                output = "".join(f"    {line}\n" for line in last_output(path))
+                output = "".join(f"    {line}\n" for line in _last_output(path))
                 raise DispatchError(
                     f"the worker for {wanted.queue!r} ended at once, {starts} times in a row. Its last "
                     f"output:\n{output}Its log is {path.with_suffix('.log')}. Remove the cause, then run the "
@@ -123,7 +193,7 @@ def _start(plane: Plane, wanted: Record) -> bool:
         finally:
             os.close(descriptor)
     except (OSError, subprocess.CalledProcessError) as error:
-        reason = error if isinstance(error, OSError) else last_output(path)[-1]
+        reason = error if isinstance(error, OSError) else _last_output(path)[-1]
         raise DispatchError(
             f"no worker for {wanted.queue!r} can be started: {reason}. Remove the cause, or start one in a "
             "terminal with `lakeshore worker start`."

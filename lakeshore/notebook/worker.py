@@ -1,6 +1,7 @@
 """The workers of this kernel, and the line that shows each: threads, or a process that ends with the kernel.
 
-There is one for each plane and queue; starting it again returns the one that runs.
+There is one for each plane and queue; starting it again returns the one that runs. Detached workers, which
+`lakeshore.notebook.detached` starts, are shown and stopped with them, but outlive kernel and extension.
 """
 
 from __future__ import annotations
@@ -24,7 +25,9 @@ from typing import Any
 from lakeshore import settings
 from lakeshore.errors import DispatchError
 from lakeshore.locks import Lock
-from lakeshore.notebook.planes import flag
+from lakeshore.notebook import detached
+from lakeshore.notebook.detached import DetachedProcess
+from lakeshore.notebook.planes import flag, named_planes
 from lakeshore.notebook.surface import UI_THREAD, Display, surface
 from lakeshore.notebook.tables import Table
 from lakeshore.planes.base import capabilities
@@ -74,41 +77,39 @@ runpy.run_module("lakeshore.daemon", run_name="__main__", alter_sys=True)
 
 
 class KernelWorker:
-    """A queue's worker in this kernel, or in a process that this kernel started.
+    """A queue's worker in this kernel, in a process that this kernel started, or in a detached one.
 
     Attributes
     ----------
     queue : str
         Its queue.
     kind : str
-        ``"thread"``, ``"N threads"`` or ``"process"``.
+        ``"thread"``, ``"N threads"``, ``"process"``, ``"detached"`` or ``"automatic"``.
     """
 
     def __init__(
         self,
         plane: Plane,
         queue: str,
+        runner: WorkerThread | _Process | DetachedProcess,
         *,
-        threads: int,
-        process: bool,
+        kind: str,
         root: str | None,
         allow_pickled: bool,
     ) -> None:
         self.plane, self.queue, self.root, self.allow_pickled = plane, queue, root, allow_pickled
-        self.kind = "process" if process else "thread" if threads == 1 else f"{threads} threads"
-        q = SyncQueue(queue, dispatch=plane)
-        self._runner: WorkerThread | _Process
-        if process:
-            self._runner = _Process(plane, queue, root, allow_pickled=allow_pickled)
-        else:
-            allowed = {"allow_pickled": True} if allow_pickled else {}  # else as the plane is trusted
-            self._runner = WorkerThread(q, root=root, concurrency=threads, **allowed).start()
-        self._has_asked = not process
+        self.kind, self._runner = kind, runner
+        self._has_asked = isinstance(runner, DetachedProcess) and not runner.record.starts
+
+    @property
+    def is_detached(self) -> bool:
+        """Whether it outlives this kernel."""
+        return isinstance(self._runner, DetachedProcess)
 
     @property
     def pid(self) -> int:
         """The process that runs its jobs."""
-        return self._runner.pid if isinstance(self._runner, _Process) else os.getpid()
+        return os.getpid() if isinstance(self._runner, WorkerThread) else self._runner.pid
 
     @property
     def running(self) -> bool:
@@ -123,8 +124,10 @@ class KernelWorker:
     @property
     def starting(self) -> bool:
         """Whether it has not asked for a job yet."""
-        if not self._has_asked and isinstance(self._runner, _Process):
-            self._has_asked = any(row["pid"] == self._runner.pid for row in self.plane.workers(self.queue))
+        if not self._has_asked:
+            self._has_asked = isinstance(self._runner, WorkerThread) or any(
+                row["pid"] == self.pid for row in self.plane.workers(self.queue)
+            )
         return not self._has_asked and self.running
 
     @property
@@ -257,7 +260,36 @@ def _environment(plane: Plane) -> dict[str, str]:
 _workers: dict[tuple[int, str], KernelWorker] = {}
 _stopping: list[KernelWorker] = []
 """Workers that were told to stop and had not ended by then."""
+_found: dict[int, KernelWorker] = {}
+"""The detached workers that this kernel knows, by pid."""
 _lock = Lock()
+
+
+def _detached(plane: Plane, process: DetachedProcess) -> KernelWorker:
+    """Return the one `KernelWorker` of a detached process; with the lock held."""
+    if process.pid not in _found:
+        found = process.record
+        kind = "detached" if found.environment is None else "automatic"
+        _found[process.pid] = KernelWorker(
+            plane, found.queue, process, kind=kind, root=found.root, allow_pickled=found.allow_pickled
+        )
+    _found[process.pid].plane = plane  # the one before may be closed
+    return _found[process.pid]
+
+
+def _attached(
+    plane: Plane, queue: str, *, threads: int, process: bool, root: str | None, allow_pickled: bool
+) -> KernelWorker:
+    """Start a worker that ends with this kernel."""
+    q = SyncQueue(queue, dispatch=plane)
+    runner: WorkerThread | _Process
+    if process:
+        runner = _Process(plane, queue, root, allow_pickled=allow_pickled)
+    else:
+        allowed = {"allow_pickled": True} if allow_pickled else {}  # else as the plane is trusted
+        runner = WorkerThread(q, root=root, concurrency=threads, **allowed).start()
+    kind = "process" if process else "thread" if threads == 1 else f"{threads} threads"
+    return KernelWorker(plane, queue, runner, kind=kind, root=root, allow_pickled=allow_pickled)
 
 
 def start(
@@ -266,6 +298,7 @@ def start(
     *,
     threads: int = 1,
     process: bool = False,
+    detach: bool = False,
     root: str | None = None,
     allow_pickled: bool = False,
 ) -> KernelWorker:
@@ -279,6 +312,8 @@ def start(
         The number of jobs that run at a time, each in a thread of the kernel.
     process : bool
         Use a process beside the kernel instead.
+    detach : bool
+        Use a process that outlives the kernel instead. One that an earlier kernel started is returned too.
     root : str, optional
         Root of `run.write` and `run.read`; default the working directory.
 
@@ -293,9 +328,12 @@ def start(
         existing = _workers.get((id(plane), queue))
         if existing is not None and existing.running and not existing.stopping:
             return existing
-        worker = KernelWorker(
-            plane, queue, threads=threads, process=process, root=root, allow_pickled=allow_pickled
-        )
+        if detach:
+            worker = _detached(plane, detached.start(plane, queue, root=root, allow_pickled=allow_pickled))
+        else:
+            worker = _attached(
+                plane, queue, threads=threads, process=process, root=root, allow_pickled=allow_pickled
+            )
         if existing is not None:
             _stopping.append(existing)
         _workers[id(plane), queue] = worker
@@ -305,13 +343,16 @@ def start(
     return worker
 
 
-def stop(queue: str | None = None, *, drain: bool = True) -> list[KernelWorker]:
+def stop(queue: str | None = None) -> list[KernelWorker]:
     """Stop the workers of a queue, or all, and return them.
 
-    A worker whose job does not end within `STOP_SECONDS` is left to end by itself. With `drain` False a
-    thread's job returns to the queue at once.
+    A worker whose job does not end within `STOP_SECONDS` is left to end by itself.
     """
-    workers = workers_of(queue)
+    return _stop(workers_of(queue), drain=True)
+
+
+def _stop(workers: list[KernelWorker], *, drain: bool) -> list[KernelWorker]:
+    """Stop these workers; with `drain` False a thread's job returns to the queue at once."""
     for worker in workers:
         worker.tell_to_stop(drain=drain)
     started = time.monotonic()
@@ -332,9 +373,10 @@ def stop(queue: str | None = None, *, drain: bool = True) -> list[KernelWorker]:
 
 
 def stop_all() -> list[str]:
-    """Stop all workers at once, since the extension is unloaded; return a sentence on each."""
+    """Stop all but the detached workers at once, as the extension is unloaded; return a sentence on each."""
     sentences = []
-    for worker in workers_of(None):
+    workers = [worker for worker in _known() if not worker.is_detached]
+    for worker in workers:
         if not worker.running:
             continue
         sentence = f"the worker for {worker.queue!r} ({worker.kind}) was stopped with the extension"
@@ -343,32 +385,57 @@ def stop_all() -> list[str]:
             sentence += f"; {id} {'has its grace to end' if process else 'goes back to the queue'}"
         command = f"{shlex.quote(worker.queue)}{flag(worker.plane)}{' --process' if process else ''}"
         sentences.append(f"{sentence}. %lakeshore worker start {command} starts one again")
-    stop(drain=False)
+    _stop(workers, drain=False)
     return sentences
 
 
 def workers_of(queue: str | None) -> list[KernelWorker]:
-    """Return this kernel's workers of a queue, or all; also those that are stopping or have ended."""
+    """Return this kernel's workers of a queue, or all; also those that are stopping or have ended.
+
+    The detached workers of its planes count too, whichever kernel started them.
+    """
+    planes = named_planes()
+    with contextlib.suppress(DispatchError):  # this kernel knows its own without the plane
+        planes.append(default_plane())
     with _lock:
+        for plane in planes:
+            for process in detached.running(plane):
+                _detached(plane, process)
+    return [worker for worker in _known() if queue in (None, worker.queue)]
+
+
+def _known() -> list[KernelWorker]:
+    with _lock:
+        for pid in [pid for pid, worker in _found.items() if not worker.running]:
+            del _found[pid]
         stopping = [worker for worker in _stopping if worker.running]
-        return [worker for worker in (*_workers.values(), *stopping) if queue in (None, worker.queue)]
+        return list(dict.fromkeys((*_workers.values(), *stopping, *_found.values())))
 
 
 def difference(
-    worker: KernelWorker, *, threads: int, process: bool, root: str | None, allow_pickled: bool = False
+    worker: KernelWorker,
+    *,
+    threads: int,
+    process: bool,
+    root: str | None,
+    allow_pickled: bool = False,
+    detach: bool = False,
 ) -> str | None:
     """Return how a worker that runs already differs from the requested one; None when it does not."""
     kind = "process" if process else f"{threads} threads" if threads > 1 else worker.kind
+    kind = "detached" if detach else kind
     if kind == worker.kind and root in (None, worker.root) and allow_pickled <= worker.allow_pickled:
         return None
     flags = ["--process"] if process else [f"--threads {threads}"] if threads > 1 else []
+    flags = ["--detach"] if detach else flags
     flags += [] if root is None else [f"--root {shlex.quote(root)}"]
     flags += ["--allow-pickled"] if allow_pickled else []
     queue = shlex.quote(worker.queue)
-    article = "a " if worker.kind in ("thread", "process") else ""
+    what = "detached process" if worker.is_detached else worker.kind
+    article = "" if what.endswith("threads") else "a "
     folder = f" in {worker.root}" if worker.root is not None else ""
     return (
-        f"the worker of {worker.queue!r} runs already, as {article}{worker.kind}{folder}, and stays so. "
+        f"the worker of {worker.queue!r} runs already, as {article}{what}{folder}, and stays so. "
         f"%lakeshore worker stop {queue}, then worker start {' '.join([queue, *flags])}"
     )
 
@@ -466,7 +533,7 @@ class WorkerPanel:
             return
         self._over.clear()
         UI_THREAD.add(self)
-        if self._kind != "process" and (self._lag_thread is None or not self._lag_thread.is_alive()):
+        if "thread" in self._kind and (self._lag_thread is None or not self._lag_thread.is_alive()):
             self._lag_thread = threading.Thread(target=self._watch_lag, name="lakeshore-lag", daemon=True)
             self._lag_thread.start()
 

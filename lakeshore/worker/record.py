@@ -106,10 +106,10 @@ def read(descriptor: int) -> Record | None:
 
 
 def read_at(path: Path) -> Record | None:
-    """Return what a record says; None also where there is none."""
+    """Return what a record says; None also where there is none, or it is another user's."""
     try:
         with path.open("rb") as file:
-            return read(file.fileno())
+            return read(file.fileno()) if os.fstat(file.fileno()).st_uid == os.geteuid() else None
     except OSError:
         return None
 

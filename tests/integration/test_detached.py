@@ -9,10 +9,13 @@ from dataclasses import replace
 
 import psutil
 import pytest
+from integration import served
+from jupyter_client.manager import start_new_kernel
 from waiting import wait_until
 
-from lakeshore import Dispatch, DispatchError, SyncQueue, thunk, wire
-from lakeshore.notebook import detached
+from lakeshore import Dispatch, DispatchError, HttpDispatch, SyncQueue, thunk, wire
+from lakeshore.notebook import detached, worker
+from lakeshore.planes.default import set_default_plane
 from lakeshore.planes.place import environment_id
 from lakeshore.planes.workers import exists
 from lakeshore.queues.job import submission
@@ -31,11 +34,13 @@ def plane(home, tmp_path):
             wait_until(lambda: not exists(process.pid))  # noqa: B023 - called in this round
 
 
-def submit(plane, source, *, environment=None, **order):
+def submit(plane, source, *, environment=None, is_run=False, **order):
     """Submit the evaluation of an expression as a magic of this environment would."""
     item = submission(thunk(eval, source), plane=plane, **order)
     envelope = wire.Envelope.from_bytes(item.envelope)
     envelope.cfg["origin"] = {"environment": environment or environment_id()}
+    if is_run:
+        envelope.cfg["process"], item = "p", replace(item, tags=("cell:1",))
     return plane.submit_many("q", [replace(item, envelope=envelope.to_bytes())])[0]
 
 
@@ -182,3 +187,101 @@ def test_the_command_stops_it(plane, is_up, capsys):
     run(["worker", "stop", "--now", "--plane", str(plane.path), "--namespace", "lab"])
     assert "stopped" in capsys.readouterr().out
     assert not exists(pid)
+
+
+@pytest.fixture
+def workers(plane):
+    """The workers of a kernel whose default plane is `plane`."""
+    set_default_plane(plane)
+    yield worker
+    worker.stop()
+    set_default_plane(None)
+
+
+def test_a_kernel_shows_and_stops_the_automatic_worker_but_leaves_it_at_unload(plane, workers):
+    detached.ensure(plane, "q")
+    result(plane, submit(plane, "1"))
+    wait_until(lambda: repr(workers.workers_of("q")) == "[worker for 'q' (automatic): running, 1 executed]")
+    assert workers.stop_all() == []
+    assert [row["pid"] for row in workers.table_of_all(plane, "q")] == [pid_of(plane)]
+    assert [stopped.state for stopped in workers.stop("q")] == ["stopped"]
+    assert workers.workers_of("q") == []
+
+
+def test_a_kernel_leaves_the_automatic_worker_of_another_environment_alone(plane, workers, tmp_path):
+    with kernel(plane, "detached.ensure(plane, 'q')", env={**os.environ, "PYTHONPATH": str(tmp_path)}):
+        pass
+    assert workers.stop() == []
+    wait_until(lambda: plane.workers("q"))
+    assert detached.ensure(plane, "q")
+    assert len(record.living(plane, "q")) == 2
+
+
+def test_a_detached_worker_takes_all_jobs_and_is_started_once(plane, workers, tmp_path):
+    root = str(tmp_path)
+    with kernel(plane, f"detached.start(plane, 'q', root={root!r}, allow_pickled=False)"):
+        pass
+    pid = pid_of(plane)
+    started = workers.start(plane, "q", detach=True)
+    assert (started.pid, started.kind, started.state, started.root) == (pid, "detached", "running", root)
+    assert workers.start(plane, "q", detach=True) is started
+    wanted = {"threads": 1, "process": False, "detach": True}
+    assert workers.difference(started, root=None, **wanted) is None
+    assert "then worker start q --detach --root /b" in workers.difference(started, root="/b", **wanted)
+    assert SyncQueue("q", dispatch=plane).call(thunk(abs, -2), timeout=30) == 2
+    assert not detached.ensure(plane, "q")
+
+
+def test_a_detached_worker_that_cannot_start_says_why(plane, workers):
+    started = workers.start(plane, "q", detach=True, root=str(plane.path))
+    assert started.state == "ended"
+    assert "is a file; give a directory" in started.error
+
+
+def test_a_plane_in_memory_has_no_detached_worker():
+    with pytest.raises(DispatchError, match="Leave out --detach"):
+        worker.start(Dispatch(":memory:"), "q", detach=True)
+
+
+def test_a_detached_worker_of_a_control_plane_has_no_token_in_sight(home, tmp_path):
+    with served.Process(tmp_path / "server") as server:
+        remote = HttpDispatch(server.url, token=server.token)
+        try:
+            started = worker.start(remote, "q", detach=True, allow_pickled=True, root=str(tmp_path))
+            assert server.token not in " ".join(psutil.Process(started.pid).cmdline())
+            assert SyncQueue("q", dispatch=remote).call(thunk(lambda: 3), timeout=30) == 3
+            assert not any(server.token in file.read_text() for file in (home / "workers").iterdir())
+            assert not detached.ensure(remote, "other")
+        finally:
+            worker.stop()
+            remote.close()
+            set_default_plane(None)
+    assert started.state == "stopped"
+
+
+def test_the_workers_of_a_real_kernel(plane):
+    """Those that end with the kernel pass over a cell's job; the automatic one takes it, and survives."""
+    manager, client = start_new_kernel()
+    try:
+
+        def execute(code):
+            reply = client.execute_interactive(code, timeout=60, output_hook=lambda message: None)
+            assert reply["content"]["status"] == "ok", reply["content"]
+
+        execute(
+            f"import os; os.environ.update(LAKESHORE_HOME={str(plane.path.parent)!r})\n"
+            "from lakeshore import Dispatch, SyncQueue; from lakeshore.notebook import detached, worker\n"
+            "from lakeshore.planes.default import default_plane\n"
+            "worker.start(default_plane(), 'q', process=True)\n"
+            "assert default_plane().workers('q')[0]['worker_id'].endswith('-kernel'); worker.stop()\n"
+            f"plane = Dispatch({str(plane.path)!r}, ns='lab'); worker.start(plane, 'q')"
+        )
+        job = submit(plane, "__import__('os').getppid()", is_run=True)
+        assert result(plane, submit(plane, "1")) == 1
+        assert plane.get(job)["state"] == "queued"
+        execute("assert detached.ensure(plane, 'q')")
+    finally:
+        client.stop_channels()
+        manager.shutdown_kernel()
+    assert result(plane, job) == pid_of(plane)
+    assert result(plane, submit(plane, "2")) == 2
