@@ -35,11 +35,8 @@ from lakeshore.cli.options import (
 from lakeshore.cli.output import FAILED, answer, progress_bar
 from lakeshore.errors import DispatchError, NotSupported, UnknownInvocation, WaitTimeout
 from lakeshore.planes.base import capabilities
-from lakeshore.planes.contract import (
-    Need,
-    Plane,
-)
-from lakeshore.planes.default import call_of, name_of
+from lakeshore.planes.contract import Plane
+from lakeshore.planes.default import listing_of
 from lakeshore.planes.health import limits_of, limits_text, needs_of, open_needs, origin_of, shell_command
 from lakeshore.planes.workers import is_gone, none_for
 from lakeshore.queues.find import find_ids, rows_of
@@ -112,12 +109,10 @@ def list_jobs(
     rows = list(rows_of(plane, queue, state=states, limit=limit, before=before, **search))
     is_local = capabilities(plane).path is not None
     if json and is_local:
-        rows = [{"id": row["id"], "name": name_of(plane, row["id"]), **row} for row in rows]
+        rows = [_described(plane, row) for row in rows]
     elif is_local or (not json and sys.stdout.isatty() and len(rows) <= _MAX_REMOTE_NAMES):
         with contextlib.suppress(DispatchError):  # an older control plane has no names
-            rows = [
-                {**row, "name": call_of(plane, row["id"]), "needs": _open_needs(plane, row)} for row in rows
-            ]
+            rows = [_listed(plane, row) for row in rows]
     answer(rows, output.print_jobs, json=json)
     if json:
         return
@@ -133,8 +128,18 @@ def list_jobs(
             typer.echo(f"lakeshore: queue {visible(name)!r} {status} {visible(command)}", err=True)
 
 
-def _open_needs(plane: Plane, row: dict[str, Any]) -> list[Need]:
-    return open_needs(plane, row["id"]) if row["state"] == State.QUEUED else []
+def _listed(plane: Plane, row: dict[str, Any]) -> dict[str, Any]:
+    """Return a row for a table, with the job's title, its notebook, and the jobs that it waits for."""
+    listing = listing_of(plane, row["id"])
+    needs = open_needs(plane, row["id"]) if row["state"] == State.QUEUED else []
+    return {**row, "name": listing.title, "notebook": listing.origin.notebook, "needs": needs}
+
+
+def _described(plane: Plane, row: dict[str, Any]) -> dict[str, Any]:
+    """Return a row with the job's name, and with its notebook and cell where a magic submitted it."""
+    name, _, origin = listing_of(plane, row["id"])
+    place = {"notebook": origin.path or None, "cell": origin.cell, "source": origin.source}
+    return {"id": row["id"], "name": name or None, **row, **(place if origin.source else {})}
 
 
 @with_plane
@@ -143,7 +148,7 @@ def show(plane: Plane, ref: Id, json: Json = False) -> None:
     id = find_id(plane, ref)
     row = plane.get(id) or {}
     with contextlib.suppress(NotSupported):
-        row = {"id": id, "name": name_of(plane, id), **row}
+        row = _described(plane, {"id": id, **row})
     row["needs"] = [need._asdict() for need in needs_of(plane, id)]
     if (problem := _problem_of(plane, id)) is not None:
         row["problem"] = str(problem)

@@ -22,6 +22,7 @@ from pprint import pformat
 from typing import TYPE_CHECKING, Any, Final, TextIO
 
 from lakeshore.errors import LakeshoreError
+from lakeshore.planes.default import shown_tags
 from lakeshore.planes.health import limits_text
 from lakeshore.planes.limits import Limits
 from lakeshore.planes.workers import absence, problem_of
@@ -73,15 +74,17 @@ def print_jobs(rows: list[dict[str, Any]]) -> None:
     from rich.text import Text
 
     with_names, with_due = any(row.get("name") for row in rows), any(map(_due, rows))
-    with_tags = any(row.get("tags") for row in rows)
+    with_tags = any(shown_tags(row.get("tags")) for row in rows)
+    with_notebooks = any(row.get("notebook") for row in rows)
     print_table(
         [
             {
                 "id": row["id"],
                 **({"name": _on_one_line(row["name"] or "")} if with_names else {}),
+                **({"notebook": _on_one_line(row["notebook"])} if with_notebooks else {}),
                 "queue": row["queue"],
                 "state": Text(row["state"], style=_STYLES.get(row["state"], "")),
-                **({"tags": ", ".join(row["tags"])} if with_tags else {}),
+                **({"tags": ", ".join(shown_tags(row["tags"]))} if with_tags else {}),
                 **({"due": _due(row)} if with_due else {}),
                 "attempt": row["attempt"],
                 "submitted": age(row["submitted_at"]),
@@ -90,7 +93,7 @@ def print_jobs(rows: list[dict[str, Any]]) -> None:
             }
             for row in rows
         ],
-        optional=("attempt", "took", "submitted", "tags", "error", "name", "queue"),
+        optional=("attempt", "took", "submitted", "tags", "error", "notebook", "name", "queue"),
         if_empty="no jobs",
     )
 
@@ -121,7 +124,7 @@ def _run_time(row: dict[str, Any]) -> str:
 def print_job(row: dict[str, Any]) -> None:
     """Print one job."""
     for name, value in row.items():
-        if value in (None, []) or name in ("result", "traceback"):
+        if value in (None, []) or name in ("result", "traceback", "source"):
             continue
         if name.endswith("_at") or name == "not_before":
             text = f"{timestamp(value)} ({age(value)})"
@@ -135,6 +138,8 @@ def print_job(row: dict[str, Any]) -> None:
         _print(f"{label:>16}  {one_line(text)}")
     if row.get("result") is not None:
         _print(f"{'result':>16}  {len(row['result']):,} bytes; see: lakeshore result {row['id']}")
+    if row.get("source"):
+        _print(f"\n{row['source']}")
     if row.get("traceback"):
         _print(f"\n{row['traceback'].rstrip()}")
 

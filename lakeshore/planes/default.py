@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from pathlib import Path
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from lakeshore import settings, wire
 from lakeshore.errors import NotSupported, UnpackError
 from lakeshore.install import install_command
 from lakeshore.locks import Lock
-from lakeshore.planes.base import capabilities
+from lakeshore.planes.base import OUTLINED_BYTES, capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.store import Store
+from lakeshore.wire.large import take_args
+from lakeshore.wire.origin import Origin
 
 _lock = Lock()
 _default: Plane | None = None
@@ -107,8 +110,8 @@ def set_default_plane(plane: Plane | None) -> None:
         _default = plane
 
 
-NAMED = 1 << 20
-"""The largest envelope that is read for a job's name, bytes."""
+_READ_WHOLE = 256 * 1024
+"""Of an envelope with more bytes, lists read an outline."""
 
 
 class HasEnvelopes(Protocol):
@@ -119,38 +122,54 @@ class HasEnvelopes(Protocol):
         ...
 
 
-def name_of(plane: HasEnvelopes, id: str, *, most: int = NAMED) -> str | None:
-    """Return a job's name, else its function's; both are in its envelope.
+class Listing(NamedTuple):
+    """What lists show of a job; the texts are empty for a plain payload.
 
-    Parameters
+    Attributes
     ----------
-    most : int
-        The largest envelope that is read, bytes.
-
-    Returns
-    -------
-    str or None
-        None for a plain payload, an envelope over `most`, and one that cannot be read.
+    name : str
+        The job's name, else its function's.
+    title : str
+        The name with the arguments, such as ``fit(0.1, rounds=40)``, or with a line of its cell.
+    origin : Origin
+        Its notebook and cell.
     """
-    return _name(_envelope(plane, id, most))
+
+    name: str
+    title: str
+    origin: Origin
 
 
-def call_of(plane: HasEnvelopes, id: str, *, most: int = NAMED) -> str | None:
-    """Return a job's name with its arguments, such as ``fit(0.1, rounds=40)``, else as `name_of` does."""
-    envelope = _envelope(plane, id, most)
-    name = _name(envelope)
-    return None if envelope is None or name is None else f"{name}{envelope.arguments_text()}"
+def name_of(plane: HasEnvelopes, id: str) -> str | None:
+    """Return a job's name, else its function's; None for a plain payload and what cannot be read."""
+    envelope = listed_envelope(plane, id)
+    return None if envelope is None else envelope.name or None
 
 
-def _envelope(plane: HasEnvelopes, id: str, most: int) -> wire.Envelope | None:
-    data = plane.envelope(id)
-    if data is None or len(data) > most:
-        return None
+def listing_of(plane: HasEnvelopes, id: str) -> Listing:
+    """Return what lists show of a job, from its envelope."""
+    envelope = listed_envelope(plane, id)
+    if envelope is None or not envelope.name:
+        return Listing("", "", Origin())
+    origin = Origin.of(envelope)
+    return Listing(envelope.name, origin.title(envelope.name + envelope.arguments_text()), origin)
+
+
+def listed_envelope(plane: HasEnvelopes, id: str) -> wire.Envelope | None:
+    """Return a job's envelope, or the outline of a large one; None for a plain payload."""
+    data = plane.envelope(id) or b""
     try:
+        if len(data) > _READ_WHOLE:
+            from lakeshore.wire.arguments import outline  # a submit need not load it
+
+            if len(take_args(data)[0]) > OUTLINED_BYTES:
+                return None
+            data = outline(data) or b""
         return wire.Envelope.from_bytes(data)
     except UnpackError:
         return None
 
 
-def _name(envelope: wire.Envelope | None) -> str | None:
-    return None if envelope is None else envelope.name or None
+def shown_tags(tags: Iterable[str] | None) -> list[str]:
+    """Return a job's tags without the one by which `%%lakeshore run` finds its job again."""
+    return [tag for tag in tags or () if not tag.startswith("cell:")]

@@ -26,7 +26,7 @@ from lakeshore.errors import LakeshoreError
 from lakeshore.ids import new_id
 from lakeshore.planes import protocol
 from lakeshore.planes.contract import check_id, check_name, check_state, check_tags
-from lakeshore.planes.default import call_of
+from lakeshore.planes.default import listing_of, shown_tags
 from lakeshore.planes.health import limits_text, origin_of, why
 from lakeshore.planes.limits import Limits
 from lakeshore.planes.schedules import submissions_for
@@ -282,8 +282,7 @@ SEARCHED: Final = ("find", "tag", "arg", "queue", "state", "since")
 AGES: Final = {"1h": "last hour", "1d": "last day", "7d": "last 7 days", "30d": "last 30 days"}
 _SEARCHED: Final = 5000
 """How many of the newest jobs are searched for the beginning of an id."""
-_NAMED_BYTES: Final = 256 * 1024
-"""The largest envelope that is read for a job's name."""
+_TITLE_CHARACTERS: Final = 80
 
 
 def overview(plane: NamespaceStore) -> dict[str, Any]:
@@ -327,7 +326,7 @@ def jobs(plane: NamespaceStore, query: Mapping[str, str]) -> dict[str, Any]:
         problem = str(error)
     return {
         "queue_names": queues,
-        "tag_names": plane.tags(),
+        "tag_names": shown_tags(plane.tags()),
         "ages": AGES | ({query["since"]: query["since"]} if query["since"] not in ("", *AGES) else {}),
         **_table(plane, rows[:PAGE]),
         "older": rows[PAGE - 1]["id"] if len(rows) > PAGE else "",
@@ -371,11 +370,13 @@ def job(plane: NamespaceStore, id: str) -> dict[str, Any]:
     row = plane.listed(check_id(id))
     if row is None:
         raise Refusal("not_found", f"no job {id[:140]!r} in this namespace. Check the id and the namespace.")
+    listed = _listed(plane, row)
     return {
         "why": why(plane, row) if row["state"] == State.QUEUED else None,
         "needs": [(need, _name(plane, need.id)) for need in plane.needs(id)],
         "job": {
-            **_listed(plane, row),
+            **listed,
+            "source": visible(listed["origin"].source),
             "ended": row["state"] in TERMINAL,
             "may_cancel": row["state"] not in TERMINAL,
             "requeues": origin_of(plane, id) if row["state"] in (State.FAILED, State.CANCELLED) else None,
@@ -396,14 +397,17 @@ def _table(plane: NamespaceStore, rows: list[dict[str, Any]]) -> dict[str, Any]:
 
 
 def _listed(plane: NamespaceStore, row: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a row with the job's call, "" for a plain payload, and the seconds that it ran."""
+    """Return a row with the job's title ("" for a plain payload), its origin, and the seconds that it ran."""
     began, ended = row["started_at"], row["finished_at"]
+    listing = listing_of(plane, row["id"])
     return {
         **row,
-        "name": _name(plane, row["id"]),
+        "name": one_line(listing.title, _TITLE_CHARACTERS),
+        "origin": listing.origin,
+        "tags": shown_tags(row["tags"]),
         "seconds": None if began is None or ended is None else max(0.0, ended - began),
     }
 
 
 def _name(plane: NamespaceStore, id: str) -> str:
-    return one_line(call_of(plane, id, most=_NAMED_BYTES) or "", 80)
+    return one_line(listing_of(plane, id).title, _TITLE_CHARACTERS)
