@@ -18,8 +18,8 @@ _lock = Lock()
 _last = _maker = 0
 
 
-def new_id() -> str:
-    """Return a new ULID, greater than those that this process made before."""
+def new_id(reserve: int = 0) -> str:
+    """Return a new ULID, greater than those that this process made before; `reserve` more follow it."""
     global _last, _maker
     now, process = time.time_ns() // 1_000_000, os.getpid()
     with _lock:
@@ -28,5 +28,17 @@ def new_id() -> str:
             random = int.from_bytes(os.urandom(10))
             # a forked process takes a random step, or it would make the ids that its parent makes
             value = max(now << 80 | random, value + (random & 0xFFFFFFFF))
-        _last, _maker = value, process
+        _last, _maker = value + reserve, process
+    return _written(value)
+
+
+def ids_from(first: str, count: int) -> list[str]:
+    """Return `count` consecutive ids from `first` on; raises `ValueError` where that is no ULID."""
+    if len(first) != 2 * len(_SHIFTS):
+        raise ValueError(f"{first[:40]!r} is no ULID")
+    value = sum(_DIGITS.index(digit) << 5 * place for place, digit in enumerate(reversed(first)))
+    return [_written(value + n) for n in range(count)]
+
+
+def _written(value: int) -> str:
     return "".join([_PAIRS[value >> shift & 1023] for shift in _SHIFTS])

@@ -1,0 +1,106 @@
+"""The jobs of one sweep, found again from any of them.
+
+A sweep's jobs get consecutive ids, so that each records all members in a few bytes.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator, Sequence
+from dataclasses import asdict, dataclass
+from typing import Any, Final
+
+from lakeshore import wire
+from lakeshore.errors import NotSupported
+from lakeshore.ids import ids_from, new_id
+from lakeshore.planes.contract import Plane
+from lakeshore.planes.default import listed_envelope
+from lakeshore.queues.find import MAX_ROWS, rows_of
+
+RECENT_SUBMITS: Final = 50
+"""How many submits `recent_sweeps` reads, one envelope of each."""
+_MOST_JOBS: Final = 10_000_000
+
+
+@dataclass(frozen=True, slots=True)
+class Members:
+    """What each job of a sweep records of the whole.
+
+    Attributes
+    ----------
+    first : str
+        The id that the first job was submitted with.
+    size : int
+        The number of jobs.
+    name : str
+        The name that all of them have; empty where they differ.
+    key : str
+        The key of the submit, or empty. With a key, a member may be a job of an earlier submit.
+    variables : list of str
+        The notebook's variables that got the ids.
+    """
+
+    first: str
+    size: int
+    name: str
+    key: str
+    variables: list[str]
+
+    @classmethod
+    def new(cls, names: Sequence[str], key: str | None, variables: Sequence[str]) -> Members:
+        """Reserve the ids of a sweep whose jobs have these names."""
+        name = names[0] if len(set(names)) == 1 else ""
+        return cls(new_id(reserve=len(names) - 1), len(names), name, key or "", list(variables))
+
+    @classmethod
+    def of(cls, envelope: wire.Envelope | None) -> Members | None:
+        """Return the sweep that a job belongs to; None for none, and for what another program wrote."""
+        match None if envelope is None else envelope.cfg.get("sweep"):
+            case {"first": str(first), "size": int(n), "name": str(name), "key": str(key), "variables": [*v]}:
+                with contextlib.suppress(ValueError):
+                    if 0 < n <= _MOST_JOBS and ids_from(first, 1):
+                        return cls(first, n, name, key, v)
+        return None
+
+    def cfg(self) -> dict[str, Any]:
+        """Return the entry ``sweep`` of an envelope's `cfg`."""
+        return asdict(self)
+
+    def ids(self) -> list[str]:
+        """Return the ids to submit the jobs with."""
+        return ids_from(self.first, self.size)
+
+    def keys(self) -> list[str | None]:
+        """Return the keys to submit the jobs with: the sweep's, and each job's number."""
+        return [f"{self.key}:{n}" if self.key else None for n in range(self.size)]
+
+    def stored(self, plane: Plane, queue: str) -> list[str]:
+        """Return the ids of the members that are not deleted, in the order of the submit."""
+        if not self.key:
+            return [id for id in self.ids() if plane.get(id) is not None]
+        found: dict[str | None, str] = {}
+        keys = self.keys()
+        wanted = set(keys)
+        for row in rows_of(plane, queue, limit=MAX_ROWS + self.size):
+            if row["key"] in wanted:
+                found.setdefault(row["key"], row["id"])
+                if len(found) == self.size:
+                    break
+        return [found[key] for key in keys if key in found]
+
+
+def recent_sweeps(plane: Plane) -> Iterator[tuple[dict[str, Any], wire.Envelope, Members]]:
+    """Yield the sweeps among the newest submits, newest first, each with the row and envelope of one job."""
+    seen: set[str] = set()
+    remaining = RECENT_SUBMITS
+    with contextlib.suppress(NotSupported):  # an older control plane has no lists
+        for row in rows_of(plane):
+            if row["id"] in seen:
+                continue
+            envelope = listed_envelope(plane, row["id"])
+            if envelope is not None and (members := Members.of(envelope)) is not None:
+                seen.update(members.ids())
+                yield row, envelope, members
+            remaining -= 1
+            if not remaining:
+                return
