@@ -267,7 +267,9 @@ class CaptureError(TransportError):
 
 
 class CaptureTooLarge(CaptureError):
-    """A by-value function captured more than the limit that was set."""
+    """A by-value function captured more than the limit that was set; `size_bytes` says how much."""
+
+    size_bytes = 0
 
 
 class WireError(LakeshoreError):

@@ -48,6 +48,8 @@ if TYPE_CHECKING:
 __all__ = ["capture_report", "describe", "resolve"]
 
 WARN_BYTES = 1 << 20
+WHOLE_CELL = "_lakeshore_cell"
+"""The attribute of a function that stands for a whole cell, which messages then speak of."""
 
 _RUNTIME = {
     "python": platform.python_version(),
@@ -144,8 +146,9 @@ def capture_report(
     is that of the value pickled alone; 0 where it cannot be pickled.
     """
     rows: dict[str, tuple[str, str, int]] = {}
-    for name, _, value, _ in capture.captured(fn, args, kwargs or {}):
-        if not isinstance(value, ModuleType) and name not in rows:
+    for name, kind, value, user in capture.captured(fn, args, kwargs or {}):
+        is_internal = kind == "closure variable" and hasattr(user, WHOLE_CELL)
+        if not (is_internal or isinstance(value, ModuleType) or name in rows):
             rows[name] = name, capture.type_name(value), size_of(value)
     return sorted(rows.values(), key=lambda row: -row[2])
 
@@ -159,10 +162,14 @@ def _check_size(
     names = f"; the largest: {largest}" if largest else ""
     label, takes = f"{label_of(fn)}()", f"takes {shown_size(size)} along by value"
     fix = "Load it inside the function, or write it to a file and pass the path."
+    if hasattr(fn, WHOLE_CELL):
+        label, fix = "the cell", "Load it in the cell, from a file that the worker can read."
     if limit is not None and size > limit:
-        raise CaptureTooLarge(
+        error = CaptureTooLarge(
             f"cannot ship {label}: it {takes}, over the limit of {shown_size(limit)}{names}. {fix}"
         )
+        error.size_bytes = size
+        raise error
     capture.warn(f"{label} {takes}{names}. {fix}", capture.LargeCaptureWarning)
 
 
@@ -188,7 +195,24 @@ def _capture_error(
     names = list(capture.captured(fn, args, kwargs))
     if isinstance(error, RecursionError):  # a notebook takes half a minute to show its thousand frames
         error.__traceback__ = error.__context__ = None
-    return CaptureError(capture.explain(fn, names, culprit, reason, fails))
+    text = capture.explain(fn, names, culprit, reason, fails)
+    return CaptureError(_of_a_cell(text, label_of(fn)) if hasattr(fn, WHOLE_CELL) else text)
+
+
+def _of_a_cell(refusal: str, label: str) -> str:
+    """Return the refusal of a function in the words for a whole cell, which has no name and no arguments."""
+    for of_function, of_cell in (
+        (f"{label}() by value", "the cell"),
+        ("inside the function", "in the cell"),
+        ("in the function", "in the cell"),
+        ("Pass its path, and open it", "Open it"),
+        (", or pass what it is made from", ""),
+        (", or pass list(...) of it", ", or make a list of it in a cell before"),
+        ("Pass its value: w.value", "Assign its value in a cell before: value = w.value"),
+        ("before, and pass that", "in a cell before"),
+    ):
+        refusal = refusal.replace(of_function, of_cell)
+    return refusal
 
 
 def resolve(
@@ -285,7 +309,7 @@ def _load(fn: Mapping[str, Any], *, allow_pickled: bool, runtime_policy: str) ->
         return copy
     if not is_known:
         if runtime_policy != "off":
-            _check_runtime(name, fn.get("runtime"), exact=runtime_policy == "strict")
+            check_runtime(name, fn.get("runtime"), exact=runtime_policy == "strict")
         if not isinstance(blob, bytes) or fn.get("hash") != f"sha256:{hashlib.sha256(blob).hexdigest()}":
             raise TransportError(f"the pickle of {name!r} does not match its hash; submit it again")
     assert isinstance(blob, bytes)
@@ -315,7 +339,7 @@ def _load(fn: Mapping[str, Any], *, allow_pickled: bool, runtime_policy: str) ->
     return loaded  # type: ignore[no-any-return]
 
 
-def _check_runtime(name: object, runtime: object, *, exact: bool) -> None:
+def check_runtime(name: object, runtime: object, *, exact: bool) -> None:
     """Refuse a pickle of an interpreter that differs from this one, before it is unpickled."""
     theirs: Mapping[str, Any] = runtime if isinstance(runtime, Mapping) else {}
     # a pickle depends on the minor version of Python (bytecode) and the major one of cloudpickle (names)

@@ -190,7 +190,7 @@ def submission(
     if len(envelope) > limit:
         raise PackError(
             f"submit: the job is {len(envelope):,} bytes and the limit is {limit:,} (LAKESHORE_MAX_PAYLOAD). "
-            "Write large data to a file (run.write) and pass its key."
+            "Write large data to a file and pass its path; within a job, use run.write and pass its key."
         )
     waits, own_tags = (payload.waits, payload.tags) if is_call else ({"after": (), "after_any": ()}, ())
     return Submission(
