@@ -23,6 +23,8 @@ from IPython.core.error import UsageError
 
 from lakeshore.functions.capture import MAY_DEFINE
 from lakeshore.functions.reference import is_installed
+from lakeshore.notebook.earlier import with_results
+from lakeshore.notebook.hints import assigned_names, may_change
 from lakeshore.notebook.source import (
     FUNCTIONS,
     Source,
@@ -38,11 +40,10 @@ Shape = Literal["call", "def", "cell"]
 COLLECT = "__lakeshore_call__"
 _IPYTHON = frozenset({"display", "exit", "quit"})
 """Builtins that a kernel adds."""
-_NAMES_SHOWN = 4
 _WRAPPERS = frozenset({"partial", "lru_cache", "cache", "udf"})
 """What these return can be the job, as the function that they wrap."""
-_CHANGE_THEIR_OBJECT = frozenset({"add", "append", "extend", "fit", "partial_fit", "update"})
-"""Methods that are called for what they do to their object."""
+_IN_TURN = frozenset({"epoch", "step"})
+"""A loop over one of these continues its own work: it is no sweep."""
 _NOT_IN_NAMES = re.compile(r"[^\w.-]+")
 
 
@@ -73,6 +74,10 @@ class Plan:
         Shape "cell": the body, for `whole.make_function`.
     captures : mapping of str to int
         Shape "cell": the notebook's names that travel with it, each with the line that reads it.
+    results : mapping
+        Shape "cell": captures that the notebook does not have, which stand for the results of other jobs.
+    assigned, copied : tuple of str
+        Shape "cell": the variables that it assigns, and the notebook's objects that it may change in place.
     hints : tuple of str
         Sentences to show.
     """
@@ -87,6 +92,9 @@ class Plan:
     fn: str | None = None
     code: CodeType | None = None
     captures: Mapping[str, int] = field(default_factory=dict)
+    results: Mapping[str, Any] = field(default_factory=dict)
+    assigned: tuple[str, ...] = ()
+    copied: tuple[str, ...] = ()
     hints: tuple[str, ...] = ()
 
 
@@ -98,7 +106,6 @@ def plan(
     name: str | None = None,
     fn: str | None = None,
     whole: bool = False,
-    result: str | None = None,
     flags: int = 0,
 ) -> Plan:
     """Decide what a cell submits; nothing of it has run when a `UsageError` or `SyntaxError` is raised.
@@ -113,12 +120,10 @@ def plan(
         The job's name.
     fn, whole : str, bool
         Submit this function (`--fn`), or the whole cell (`--cell`).
-    result : str, optional
-        The variable that gets the result (`--result`).
     flags : int
         Compiler flags of the `__future__` features in force.
     """
-    planner = _Planner(source, namespace, number, name, result, flags)
+    planner = _Planner(source, namespace, number, name, flags)
     if fn is not None:
         return planner.as_def(fn)
     if whole or source.indivisible:
@@ -137,11 +142,10 @@ class _Planner:
         namespace: Mapping[str, Any],
         number: str,
         name: str | None,
-        result: str | None,
         flags: int,
     ) -> None:
         self.source, self.namespace, self.number = source, namespace, number
-        self.name, self.result, self.flags = name, result, flags
+        self.name, self.flags = name, flags
         self.body = source.tree.body
         self.callees = _Callees(source.bound, namespace)
         self.defs = {stmt.name: stmt for stmt in self.body if isinstance(stmt, FUNCTIONS)}
@@ -263,17 +267,23 @@ class _Planner:
                             f"line {node.lineno}: {base}.{verb}(...) submits by itself; "
                             f"run this cell without the magic"
                         )
-        captures = {
-            name: line
-            for name, line in free_names(self.source.tree, flags=self.flags).items()
-            if name in self.namespace and not _is_exit(self.namespace[name])
-        }
+        sent, results, unresolved = with_results(self.source, self.namespace)
+        free = free_names(sent.tree, flags=self.flags)
+        own = [name for name in free if name in self.namespace and not _is_exit(self.namespace[name])]
+        captures = {name: free[name] for name in (*own, *results) if name in free}
         n_lines = len(self.source.lines) - 1
         label = f"the whole cell, {n_lines} {plural(n_lines, 'line')}"
         plan = self.make("cell", f"cell-{self.number}", label, ast.Module([], []), captures=captures)
-        code = compile_module(self.source.tree, plan.filename, flags=self.flags)
-        missing = self.missing_names(captures, code)
-        return replace(plan, code=code, hints=(*missing, *self.hints(), *self.changed_copies(captures)))
+        code = compile_module(sent.tree, plan.filename, flags=self.flags)
+        assigned = assigned_names(self.source.bound)
+        return replace(
+            plan,
+            code=code,
+            results=results,
+            assigned=assigned,
+            copied=tuple(name for name in own if name not in assigned and may_change(self.namespace[name])),
+            hints=(*self.missing_names(own, code), *unresolved, *self.hints()),
+        )
 
     def missing_names(self, captures: Iterable[str], code: CodeType) -> list[str]:
         """Refuse a name that nobody defines and the job surely reads; return hints on other such names."""
@@ -303,51 +313,24 @@ class _Planner:
             if name in missing and not name.startswith("__")
         ]
 
-    def changed_copies(self, captures: Iterable[str]) -> Iterable[str]:
-        """Say which of the notebook's objects the job changes, such as a model that it fits."""
-        last = self.body[-1]
-        is_value = isinstance(last, ast.Expr) and not isinstance(last.value, ast.Call)
-        seen = {self.result, *(loads(last) if is_value else ())}  # what comes back
-        for call in _calls_below(self.body):
-            match call.func:
-                case ast.Attribute(value=ast.Name(id=name), attr=verb) if verb in _CHANGE_THEIR_OBJECT:
-                    if name in seen or name not in captures or isinstance(self.namespace[name], ModuleType):
-                        continue
-                    seen.add(name)
-                    yield (
-                        f"the job changes a copy of `{name}`, and yours stays as it is. To get the copy, "
-                        f"end the cell with `{name}` and add --wait -r {name}"
-                    )
+    def as_sweep(self, loop: ast.stmt) -> str | None:
+        """Return a loop as a list of calls, where its body is one call with its variable, printed or not."""
+        match loop:
+            case ast.For(target=target, body=[ast.Expr(value=ast.Call() as call)], orelse=[]):
+                if _last_name(call.func) == "print" and [type(arg) for arg in call.args] == [ast.Call]:
+                    _, call, *_ = _calls_below([call])
+                names = {node.id for node in ast.walk(target) if isinstance(node, ast.Name)}
+                callee, *inner = (self.callees.of(each.func) for each in _calls_below([call]))
+                is_nested = any(each is not None and each.is_users for each in inner)
+                if callee is not None and not is_nested and names & loads(call) and not names & _IN_TURN:
+                    return ast.unparse(ast.ListComp(call, [ast.comprehension(target, loop.iter, [], 0)]))
+        return None
 
     def hints(self) -> Iterable[str]:
         last = self.body[-1]
         yield from _import_hints(self.body)
-        if assigned := _assigned_names(self.body):
-            shown = ", ".join(f"`{name}`" for name in assigned[:_NAMES_SHOWN])
-            more = ", …" if len(assigned) > _NAMES_SHOWN else ""
-            verb = "stays" if len(assigned) == 1 else "stay"
-            result = ""
-            if names := _assigned_names([last]):
-                value = "its value" if names == assigned else f"the value of `{names[0]}`"
-                result = f": {value if len(names) == 1 else 'what the last line assigns'} is the result"
-            yield f"the whole cell is the job; {shown}{more} {verb} on the worker{result}"
-        for call in _calls_below(self.body):
-            callee = self.callees.of(call.func)
-            arguments = [*call.args, *(keyword.value for keyword in call.keywords)]
-            for inner in arguments if callee is not None and callee.is_users else ():
-                if isinstance(inner, ast.Call) and _last_name(inner.func) == "result_of":
-                    text = ast.unparse(inner)
-                    yield (
-                        f"line {inner.lineno}: {text} gives no result within a whole cell. "
-                        f"Assign it in a cell before, such as value = {text}, and use that name here"
-                    )
-        if isinstance(last, ast.For):
-            for call in _calls_below(last.body):
-                callee = self.callees.of(call.func)
-                if callee is not None:
-                    loop = f"for {ast.unparse(last.target)} in {_short(ast.unparse(last.iter))}"
-                    yield f"the loop runs as one job. For a job each write [{ast.unparse(call)} {loop}]"
-                    return
+        if (sweep := self.as_sweep(last)) is not None:
+            yield f"the loop runs as one job. If its calls are independent, write {sweep} for a job each"
         if isinstance(last, (*FUNCTIONS, ast.ClassDef)):
             other = next((stmt for stmt in self.body if not _is_definition(stmt)), last)
             yield (
@@ -498,22 +481,6 @@ class _Callees:
             case ast.Attribute(value=base, attr=attr):
                 value = getattr(self._module(base, shadowed), attr, None)
         return value if isinstance(value, ModuleType) else None
-
-
-def _assigned_names(body: Iterable[ast.stmt]) -> list[str]:
-    """Return the names that assignments at the top of a cell set, in order."""
-    names: list[str] = []
-    for stmt in body:
-        match stmt:
-            case ast.Assign(targets=targets):
-                pass
-            case ast.AugAssign(target=target) | ast.AnnAssign(target=target, value=ast.expr()):
-                targets = [target]
-            case _:
-                continue
-        nodes = (node for target in targets for node in ast.walk(target) if isinstance(node, ast.Name))
-        names += [node.id for node in nodes if isinstance(node.ctx, ast.Store)]
-    return list(dict.fromkeys(names))
 
 
 def _own_imports(nodes: Iterable[ast.AST]) -> dict[str, tuple[int, str]]:

@@ -52,10 +52,21 @@ def resolve(plane: Plane, ref: str, namespace: Mapping[str, Any], *, newest: boo
     A REF is a variable of `namespace` that holds an id or a shape of ids, an id, a unique prefix of one, a
     key or a name. With `newest`, it may be the name of several jobs: then a line says which one is meant.
     """
-    held = list(ids_in(namespace[ref])) if ref.isidentifier() and ref in namespace else []
-    if held and all(plane.get(id) is not None for id in held):
-        return held
-    ids = find_ids(plane, ref)
+    return held_by(plane, ref, namespace) or chosen(
+        plane, ref, find_ids(plane, ref), namespace, newest=newest
+    )
+
+
+def held_by(plane: Plane, ref: str, namespace: Mapping[str, Any]) -> list[str]:
+    """Return the ids in the variable `ref`, where all of them are jobs of this plane."""
+    held = list(ids_in(namespace.get(ref)))
+    return held if all(plane.get(id) is not None for id in held) else []
+
+
+def chosen(
+    plane: Plane, ref: str, ids: list[str], namespace: Mapping[str, Any], *, newest: bool
+) -> list[str]:
+    """Return the one that `ref` means of the jobs that `find_ids` found for it; see `resolve`."""
     if len(ids) == 1:
         return ids
     if ids and newest:
@@ -65,7 +76,7 @@ def resolve(plane: Plane, ref: str, namespace: Mapping[str, Any], *, newest: boo
         shown = ", ".join(ids[:5]) + (", …" if len(ids) > 5 else "")
         raise UnknownInvocation(f"{ref!r} fits {len(ids)} jobs: {shown}. Write an id.")
     variable = ""
-    if held:
+    if held := list(ids_in(namespace.get(ref))):
         variable = f" (the variable {ref} holds {held[0]}, of no job on {plane!r})"
     elif ref in namespace:
         variable = f" (the variable {ref} holds no id)"

@@ -12,7 +12,9 @@ import shlex
 import sys
 import time
 import traceback
+from collections.abc import Callable
 from dataclasses import asdict
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from IPython.core.error import UsageError
@@ -25,19 +27,20 @@ from lakeshore.notebook.planes import TAB_SECONDS, answers, impatient, named_pla
 from lakeshore.notebook.tables import Count, Record, Table, Text, plain
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
-from lakeshore.planes.default import default_plane, name_of, set_default_plane
+from lakeshore.planes.default import default_plane, listed_envelope, name_of, set_default_plane, shown_tags
 from lakeshore.planes.limits import Limits
 from lakeshore.planes.workers import problem_of
 from lakeshore.queues.find import rows_of
 from lakeshore.states import TERMINAL, State
-from lakeshore.text import age, duration, exact_duration, first_line, nearest, plural, timestamp
+from lakeshore.text import age, duration, exact_duration, first_line, nearest, plural, timestamp, visible
+from lakeshore.wire.origin import Origin
 
 if TYPE_CHECKING:
     from lakeshore.planes.health import Why
     from lakeshore.queues.sync import SyncQueue
 
 _STATES = tuple(str(state) for state in State)
-_NO_OPTIONS = ("params", "shown", "origin")
+_NO_OPTIONS = ("params", "shown", "origin", "sweep", "fingerprint")
 """Entries of a job's `cfg` that the user did not choose."""
 FAILURES_SHOWN = 20
 """Of the jobs whose results are asked for at once."""
@@ -130,6 +133,14 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
         index = bodies.index(hash(body))
         return f"{count}.{index + 1}" if index else str(count)
 
+    def _find_all(self, ref: str, names: dict[str, Any]) -> tuple[Plane, list[str]]:
+        """Do as `_find` does; the name of a sweep means all of its jobs."""
+        from lakeshore.notebook import sweeps
+        from lakeshore.notebook.origin import notebook_path
+
+        notebook = notebook_path(self.shell)
+        return _on_any_plane(partial(sweeps.resolve, ref=ref, namespace=names, notebook=notebook))
+
     def _status(self, options: argparse.Namespace, names: dict[str, Any]) -> Record:
         from lakeshore.notebook import worker
 
@@ -146,7 +157,7 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
         return status
 
     def _ls(self, options: argparse.Namespace, names: dict[str, Any]) -> Table:
-        from lakeshore.notebook.render.values import call_shown
+        from lakeshore.notebook.render.values import call_in
 
         plane = impatient(default_plane())
         search = {name: getattr(options, name) for name in ("before", "tags", "name", "since", "until")}
@@ -156,11 +167,15 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
         for row in rows_of(plane, options.queue, state=options.state, limit=options.limit, **search):
             start, end = row["started_at"], row["finished_at"]
             took = duration(end - start) if start is not None and end is not None else ""
+            envelope = listed_envelope(plane, row["id"])
+            origin = Origin() if envelope is None else Origin.of(envelope)
             rows.append(
                 {
                     **row,
-                    "name": name_of(plane, row["id"]),
-                    "job": call_shown(plane.envelope(row["id"])),
+                    "name": None if envelope is None else envelope.name or None,
+                    "job": "" if envelope is None else origin.title(call_in(envelope)),
+                    "notebook": origin.notebook,
+                    "source": origin.source,
                     "submitted": age(row["submitted_at"]),
                     "due": _due(plane, row),
                     "took": took,
@@ -168,10 +183,11 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
                 }
             )
         due = ["due"] if any(row["due"] for row in rows) else []
-        tags = ["tags"] if any(row.get("tags") for row in rows) else []
-        columns = ("id", "job", "queue", "state", *tags, *due, "attempt", "submitted", "took", "key", "error")
-        formats = dict.fromkeys(("job", "error"), lambda value: first_line(plain(value)))
-        formats["tags"] = ", ".join
+        tags = ["tags"] if any(shown_tags(row.get("tags")) for row in rows) else []
+        job = ["job", "notebook"] if any(row["notebook"] for row in rows) else ["job"]
+        columns = ("id", *job, "queue", "state", *tags, *due, "attempt", "submitted", "took", "key", "error")
+        formats = dict.fromkeys(("job", "notebook", "error"), lambda value: first_line(plain(value)))
+        formats["tags"] = lambda tags: ", ".join(shown_tags(tags))
         empty = "no jobs" + (f" in {options.queue}" if options.queue else "")
         if not (rows or plane.queues()):
             empty = "no jobs yet; %%lakeshore submit QUEUE"
@@ -196,14 +212,20 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
             fn = envelope.fn
             record["function"] = fn.get("where") or f"{fn.get('module')}:{fn.get('qualname')}"
             record["transport"] = fn.get("kind")
+            origin = Origin.of(envelope)
+            record["notebook"] = visible(origin.path) or None
             record["arguments"] = envelope.arguments() or None
             record["options"] = {
                 name: value for name, value in envelope.cfg.items() if name not in _NO_OPTIONS
             } or None
+            record["cell"] = visible(origin.source) or None
             record["source"] = fn.get("source")
         record["why"] = str(why) if row["state"] == State.QUEUED else None
         record["result_bytes"] = None if result is None else len(result)
-        return Record({name: value for name, value in record.items() if value is not None})
+        record = Record({name: value for name, value in record.items() if value is not None})
+        if "cell" in record and _is_within(record.get("source", ""), record["cell"]):
+            record.shown = {name: value for name, value in record.items() if name != "source"}
+        return record
 
     def _logs(self, options: argparse.Namespace, names: dict[str, Any]) -> Text:
         text = "".join(jobs.log_lines(*_find_one(options.ref, names)))
@@ -220,7 +242,7 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
     def _stream(self, options: argparse.Namespace, names: dict[str, Any]) -> Any:
         from lakeshore.notebook.panel import show_jobs
 
-        plane, ids = _find(options.ref, names)
+        plane, ids = self._find_all(options.ref, names)
         panel = show_jobs(
             plane,
             ids,
@@ -235,7 +257,7 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
         return DisplayedPanel(panel)
 
     def _wait(self, options: argparse.Namespace, names: dict[str, Any]) -> Any:
-        groups = [_find(ref, names) for ref in options.refs]
+        groups = [self._find_all(ref, names) for ref in options.refs]
         plane, ids = groups[0][0], [id for _, ids in groups for id in ids]
         if any(other is not plane for other, _ in groups):
             raise UsageError("%lakeshore wait: these jobs are on several planes; wait for those of each")
@@ -244,7 +266,7 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
         return results[0] if len(ids) == 1 else results
 
     def _result(self, options: argparse.Namespace, names: dict[str, Any]) -> Any:
-        plane, ids = _find(options.ref, names)
+        plane, ids = self._find_all(options.ref, names)
         with jobs.interruptible(plane, ids):
             outcomes = jobs.outcomes_of(plane, ids, timeout=options.timeout)
         failures = [outcome for outcome in outcomes if isinstance(outcome, jobs.Failure)]
@@ -253,14 +275,14 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
         if len(failures) == len(ids):
             raise failures[0].error
         shape = jobs.listed(names.get(options.ref))
-        if list(jobs.ids_in(shape)) != ids:  # an id, a key or a name, of one job
-            return outcomes[0]
+        if list(jobs.ids_in(shape)) != ids:  # an id, a key or a name: of one job, or of a sweep
+            return outcomes[0] if len(ids) == 1 else jobs.fill_shape(ids, outcomes)
         return jobs.fill_shape(shape, outcomes)
 
     def _table(self, options: argparse.Namespace, names: dict[str, Any]) -> Any:
         from lakeshore.queues.sweep import table
 
-        plane, ids = _find(options.ref, names)
+        plane, ids = self._find_all(options.ref, names)
         return table(impatient(plane), ids)
 
     def _cancel(self, options: argparse.Namespace, names: dict[str, Any]) -> Table:
@@ -456,13 +478,22 @@ def _find(ref: str, names: dict[str, Any], *, newest: bool = True) -> tuple[Plan
 
     Of several jobs with one name it is the newest, but for commands that change jobs.
     """
+    return _on_any_plane(partial(jobs.resolve, ref=ref, namespace=names, newest=newest))
+
+
+def _on_any_plane(resolve: Callable[[Plane], list[str]]) -> tuple[Plane, list[str]]:
     try:
-        return default_plane(), jobs.resolve(impatient(default_plane()), ref, names, newest=newest)
+        return default_plane(), resolve(impatient(default_plane()))
     except UnknownInvocation:
         for plane in named_planes():
             with contextlib.suppress(DispatchError):  # no such job there, or no answer
-                return plane, jobs.resolve(impatient(plane), ref, names, newest=newest)
+                return plane, resolve(impatient(plane))
         raise
+
+
+def _is_within(function: str, cell: str) -> bool:
+    """Whether a cell's text shows the source of the job's function too; that of a whole cell has a head."""
+    return all(line.strip() in cell for line in function.split("\n") if "# %%lakeshore" not in line)
 
 
 def _failures_text(plane: Plane, failures: list[jobs.Failure], n_jobs: int) -> str:

@@ -142,14 +142,16 @@ def read(body: str, *, header: str, filename: str, transformer: Any, flags: int 
 
 
 def _without_ipython(line: str) -> str:
-    if _TIMERS.search(line):
-        fix = "Drop it: the panel shows the elapsed time"
-    elif re.search(r"[!%]\s*(pip|conda|mamba|uv)\b", line):
+    if re.search(r"[!%]\s*(pip|conda|mamba|uv)\b", line):
         fix = "Install into the worker's environment before it starts"
+    elif timer := _TIMERS.search(line):
+        fix = f"Use %%lakeshore run, or remove {timer[0]} and keep the code: the panel shows the elapsed time"
     elif re.search(r"(^|=\s*)!", line):
-        fix = "Use subprocess.run([...], check=True)"
+        fix = "Use %%lakeshore run, or subprocess.run([...], check=True)"
     elif line.startswith("?") or line.endswith("?"):
         fix = "Ask for help in a cell of its own"
+    elif re.search(r"(^|=\s*)%(?!%?lakeshore\b)", line):
+        fix = "Use %%lakeshore run, or run it in a cell of its own"
     else:
         fix = "Run it in a cell of its own"
     return f"`{line}` in a job: no IPython runs on the worker. {fix}"

@@ -11,24 +11,27 @@ import contextvars
 import itertools
 import linecache
 import math
+import re
 import sys
 import threading
 import time
 import warnings
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from types import CodeType
 from typing import Any
 
 from IPython.core.error import UsageError
 
-from lakeshore import wire
+from lakeshore import settings, wire
 from lakeshore.errors import CaptureTooLarge
 from lakeshore.functions import transport
 from lakeshore.functions.capture import LargeCaptureWarning, UndefinedNameWarning
+from lakeshore.functions.fingerprint import fingerprint
 from lakeshore.functions.source import signature_of
 from lakeshore.functions.thunk import Thunk, thunk
-from lakeshore.notebook import cell, jobs, source, whole
+from lakeshore.notebook import cell, earlier, hints, jobs, source, whole
+from lakeshore.notebook.duplicates import duplicate_note
 from lakeshore.notebook.origin import origin
 from lakeshore.notebook.tables import Table
 from lakeshore.notebook.written import recorded
@@ -39,12 +42,14 @@ from lakeshore.planes.contract import (
 )
 from lakeshore.planes.default import name_of
 from lakeshore.queues.job import submission
+from lakeshore.queues.members import Members
 from lakeshore.queues.notice import NotifyWarning, common_name, submit_with_notice
 from lakeshore.queues.sync import SyncQueue
 from lakeshore.text import age, first_line, nearest, size, timestamp
 
 INTERRUPT_SECONDS = 0.2
 """The longest time that Ctrl-C takes to reach awaiting code."""
+_ULID = re.compile("[0-9A-Z]{26}")
 _FUTURES = 0
 for _feature in __future__.all_feature_names:
     _FUTURES |= getattr(__future__, _feature).compiler_flag
@@ -59,6 +64,8 @@ class Call:
     kwargs: dict[str, Any]
     id: str = ""
     cfg: dict[str, Any] = field(default_factory=dict)
+    content: object = None
+    """What tells the job from others, where `fn` does not: the function of a whole cell has its number."""
 
     @property
     def name(self) -> str:
@@ -102,7 +109,6 @@ def submit(
         name=options.name,
         fn=options.fn,
         whole=options.cell,
-        result=options.result,
         flags=flags,
     )
     if (options.arg or options.grid) and plan.shape != "def":
@@ -110,9 +116,13 @@ def submit(
         raise UsageError(f"{flag} is for a cell that ends in a def; this one submits {plan.label}")
     lines = code.lines if plan.code is None else code.as_function(plan.name)
     linecache.cache[plan.filename] = (sum(map(len, lines)), None, list(lines), plan.filename)
-    shape, calls = _make_calls(shell, plan, options, code, flags)
-    _record_origin(shell, calls, number, text)
-    _submit_calls(shell, plan, shape, calls, options, plane)
+    if plan.shape == "call" and (warning := hints.local_work(plan.local.body, plan.label)):
+        sys.stdout.write(f"lakeshore: {warning}\n")
+        sys.stdout.flush()  # before the kernel is busy
+    with earlier.lent(shell.user_ns, plan.results):
+        shape, calls = _make_calls(shell, plan, options, code, flags)
+        _record_origin(shell, calls, number, text)
+        _submit_calls(shell, plan, shape, calls, options, plane)
 
 
 def submit_notebook(
@@ -157,7 +167,7 @@ def _submit_calls(
 ) -> None:
     """Store the calls, show their jobs, and wait for them where the flags say so."""
     __tracebackhide__ = True
-    with _warnings_as_lines():
+    with _warnings_as_lines(), _with_advice_on_size():
         if options.dry_run:
             _show_dry_run(plan, calls, options, plane)
             return
@@ -165,6 +175,9 @@ def _submit_calls(
             _schedule(plan, calls, options, plane)
             return
         items = _submissions(plan, calls, options, plane)
+        marks = {call.cfg["fingerprint"] for call in calls if "fingerprint" in call.cfg}
+        is_compared = marks and not (options.key or options.quiet)
+        repeats = duplicate_note(plane, options.queue, marks) if is_compared else None
         has_page = False
         if options.notify and not options.quiet:
             from lakeshore.notebook.surface import shows_notices  # as in `_show`
@@ -174,11 +187,13 @@ def _submit_calls(
         for call, id in zip(calls, ids, strict=True):
             call.id = id
         shape = jobs.map_shape(shape, lambda call: call.id)
+    if repeats is not None:
+        sys.stdout.write(f"lakeshore: {repeats}\n")
     shell.user_ns.update({name: shape for name in (*plan.targets, options.out, "_lakeshore") if name})
     if options.quiet and options.wait is None:
         return
     with jobs.interruptible(plane, ids, options.on_interrupt):
-        panel = None if options.quiet else _show(plan, items, ids, options, plane, has_page)
+        panel = None if options.quiet else _show(plan, calls[0], items, ids, options, plane, has_page)
         if options.wait is None:
             return
         started = time.monotonic()
@@ -205,7 +220,8 @@ def _make_calls(
         function = whole.make_function(
             plan.code, plan.captures, namespace, name=plan.name, source=code.text, filename=plan.filename
         )
-        call = Call(function, (), {})
+        setattr(function, transport.WHOLE_CELL, True)
+        call = Call(function, (), {}, content=[ast.dump(code.tree), *map(namespace.get, plan.captures)])
         return call, [call]
     allowed = flags | ast.PyCF_ALLOW_TOP_LEVEL_AWAIT
     local = compile(shell.transform_ast(plan.local), plan.filename, "exec", allowed, dont_inherit=True)
@@ -329,7 +345,7 @@ def _thunk(call: Call, plan: cell.Plan, options: argparse.Namespace) -> Thunk:
         timeout=options.timeout,
         name=name,
         log=True,
-        capture_limit=options.max_size,
+        capture_limit=min(options.max_size, settings.max_payload()),
         tags=options.tags,
     )
 
@@ -338,18 +354,45 @@ def _submissions(
     plan: cell.Plan, calls: list[Call], options: argparse.Namespace, plane: Plane
 ) -> list[Submission]:
     """Pack every job before any is stored. The jobs of a fan-out have the key and their number as keys."""
-    keys = [options.key]
+    ids: Sequence[str | None] = [None]
+    keys: Sequence[str | None] = [options.key]
     if len(calls) > 1:
-        keys = [options.key and f"{options.key}:{n}" for n in range(len(calls))]
+        variables = [name for name in (*plan.targets, options.out) if name]
+        members = Members.new([options.name or call.name for call in calls], options.key, variables)
+        ids, keys, sweep = members.ids(), members.keys(), members.cfg()
+        for call in calls:
+            call.cfg["sweep"] = sweep
+    _record_fingerprints(calls)
     shared: dict[Any, Any] = {}
     order = {name: getattr(options, name) for name in ("priority", "delay", "after", "after_any")}
+    return [
+        submission(_thunk(call, plan, options), plane=plane, id=id, key=key, shared=shared, **order)
+        for call, id, key in zip(calls, ids, keys, strict=True)
+    ]
+
+
+def _record_fingerprints(calls: list[Call]) -> None:
+    """Give each call the mark by which a later submit knows it; a function is hashed once."""
+    functions: dict[int, str | None] = {}
+    for call in calls:
+        if id(call.fn) not in functions:
+            functions[id(call.fn)] = fingerprint(call.fn if call.content is None else call.content)
+        function = functions[id(call.fn)]
+        if function and (mark := fingerprint([function, call.args, sorted(call.kwargs.items())])):
+            call.cfg["fingerprint"] = mark
+
+
+@contextlib.contextmanager
+def _with_advice_on_size() -> Iterator[None]:
+    """Add the `--max-size` that is enough to the refusal of a large job, where there is one."""
     try:
-        return [
-            submission(_thunk(call, plan, options), plane=plane, key=key, shared=shared, **order)
-            for call, key in zip(calls, keys, strict=True)
-        ]
+        yield
     except CaptureTooLarge as error:
-        raise CaptureTooLarge(f"{error} Or allow more: --max-size SIZE, such as 50M.") from None
+        limit, mebibytes = settings.max_payload(), math.ceil(1.1 * error.size_bytes / 2**20)
+        advice = f"Or allow more: --max-size {mebibytes}M."
+        if error.size_bytes > limit:
+            advice = f"No job may be over {size(limit)} (LAKESHORE_MAX_PAYLOAD), whatever --max-size says."
+        raise CaptureTooLarge(f"{error} {advice}") from None
 
 
 def _check_schedule(options: argparse.Namespace) -> None:
@@ -399,6 +442,7 @@ def _schedule(plan: cell.Plan, calls: list[Call], options: argparse.Namespace, p
 
 def _show(
     plan: cell.Plan,
+    first: Call,
     items: list[Submission],
     ids: list[str],
     options: argparse.Namespace,
@@ -410,7 +454,7 @@ def _show(
     from lakeshore.notebook.panel import show_jobs
     from lakeshore.notebook.render.values import call_shown
 
-    lines = [*plan.hints]
+    lines = [*plan.hints, _variables_hint(plan, ids[0], options), _id_hint(plane, first)]
     lines += [
         _existing_key(plan, plane, item, id) for item, id in zip(items, ids, strict=True) if id != item.id
     ]
@@ -430,6 +474,23 @@ def _show(
         waits=options.wait is not None,
         notify=common_name(items) if has_page else None,
     )
+
+
+def _variables_hint(plan: cell.Plan, id: str, options: argparse.Namespace) -> str | None:
+    """Return the line on the variables of a whole cell, but for those that the magic itself sets."""
+    assigned, copied = (
+        [name for name in names if name not in (options.result, options.out)]
+        for names in (plan.assigned, plan.copied)
+    )
+    return hints.variables(assigned, copied, id, keeps=getattr(options, "keep", None) not in (0, ()))
+
+
+def _id_hint(plane: Plane, call: Call) -> str | None:
+    """Return a line on an argument that is the id of a job, where its result may be meant."""
+    for value in (*call.args, *call.kwargs.values()):
+        if isinstance(value, str) and _ULID.fullmatch(value) and plane.get(value) is not None:
+            return f"{call.name}() gets the id {value} as text. For that job's result, pass result_of(ID)"
+    return None
 
 
 def _existing_key(plan: cell.Plan, plane: Plane, item: Submission, id: str) -> str:

@@ -253,11 +253,17 @@ def result_shown(data: bytes | None) -> Shown | Figure | None:
 def call_shown(data: bytes | None) -> str:
     """Return a packed envelope as its call, such as ``train(0.1, rounds=40)``; ``""`` for a plain payload."""
     try:
-        envelope = wire.Envelope.from_bytes(data or b"")
-        name = envelope.name
-        name = name.rpartition("<locals>.")[2]
-        if sum(map(len, envelope.shown)) > CALL_BYTES:
-            envelope = wire.Envelope.from_bytes(outline(data or b"") or b"")
+        if len(data or b"") > CALL_BYTES:
+            data = outline(data or b"")
+        return call_in(wire.Envelope.from_bytes(data or b""))
+    except LakeshoreError:
+        return ""
+
+
+def call_in(envelope: wire.Envelope) -> str:
+    """Return the call in a small envelope or an outline; ``""`` where its arguments cannot be unpacked."""
+    name = envelope.name.rpartition("<locals>.")[2]
+    try:
         args, kwargs = map(wire.unpack, envelope.shown)
     except LakeshoreError:
         return ""

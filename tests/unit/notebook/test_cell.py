@@ -294,15 +294,13 @@ def test_hints() -> None:
     [
         ("model.fit()", ["model"]),
         ("for x in range(3):\n    grid.append(x)\n    model.fit()\nprint(model.fit())", ["grid", "model"]),
-        ("model.fit()\nmodel", []),
+        ("model.fit()\nmodel", ["model"]),
         ("model = Model()\nmodel.fit()", []),
         ("json.update()", []),
     ],
 )
 def test_an_object_that_the_job_changes_is_named(body: str, names: list[str]) -> None:
-    said = [hint for hint in plan(body).hints if "changes a copy" in hint]
-    assert [hint.rpartition(" ")[2] for hint in said] == names
-    assert plan("model.fit()", result="model").hints == ()
+    assert list(plan(body).copied) == names
 
 
 @pytest.mark.parametrize("verb", ["submit", "map", "remote"])
@@ -377,19 +375,15 @@ def test_a_missing_name_suggests_the_nearest() -> None:
 
 
 @pytest.mark.parametrize(
-    ("body", "says"),
+    ("body", "names"),
     [
-        ("res = model.fit()", "`res` stays on the worker: its value is the result"),
-        ("x = 1\nx + 1", "the whole cell is the job; `x` stays on the worker"),
-        (
-            "x = 1\nres = x + 1\nprint(x)\nres += 1",
-            "`x`, `res` stay on the worker: the value of `res` is the result",
-        ),
-        ("a = b = c = d = e = f = 1\na", "`a`, `b`, `c`, `d`, … stay on the worker"),
+        ("res = model.fit()", ("res",)),
+        ("x = 1\nres = x + 1\nprint(x)\nres += 1", ("x", "res")),
+        ("import os\ndef f(): pass\nfor n in grid:\n    a, _ = n, n\ndel model", ("n", "a")),
     ],
 )
-def test_names_that_stay_on_the_worker_are_said(body: str, says: str) -> None:
-    assert any(hint.endswith(says) for hint in plan(body).hints)
+def test_the_variables_that_a_whole_cell_assigns(body: str, names: tuple[str, ...]) -> None:
+    assert plan(body).assigned == names
 
 
 def test_the_label_counts_lines() -> None:

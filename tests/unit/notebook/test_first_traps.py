@@ -85,7 +85,7 @@ def test_a_prune_wants_a_unit_and_can_be_tried(nb: Notebook) -> None:
 def test_too_large_a_capture_names_the_flag(nb: Notebook) -> None:
     nb("big = bytes(2_000_000)")
     said = nb.refused("%%lakeshore submit gpu -q --max-size 1M\nx = len(big)")
-    assert "over the limit of" in said and "Or allow more: --max-size SIZE, such as 50M." in said
+    assert "over the limit of" in said and "Or allow more: --max-size 3M." in said
 
 
 def test_an_interrupt_says_that_a_job_is_queued(nb: Notebook) -> None:

@@ -294,9 +294,10 @@ def test_refs(nb: Notebook) -> None:
 
 def test_a_name_of_several_jobs_means_the_newest(nb: Notebook) -> None:
     nb("def train(x):\n    return x")
-    nb("%%lakeshore submit gpu -q\nruns = [train(1), train(2)]")
+    nb("%%lakeshore submit gpu -q\ntrain(1)")
+    nb("%%lakeshore submit gpu -q\nsecond = train(2)")
     nb.drain()
-    second = nb.names["runs"][1]
+    second = nb.names["second"]
     shown = nb.run("%lakeshore result train").out
     assert f"2 jobs are named 'train'; this is the newest, {second}" in shown
     assert nb("%lakeshore show train")["id"] == second

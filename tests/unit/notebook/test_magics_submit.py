@@ -179,7 +179,7 @@ def test_a_last_assignment_is_the_result(nb: Notebook, last: str, result: Any) -
     nb("class M:\n    def fit(self): return 42\nm = M(); res = 'mine'")
     cell = nb.run(f"%%lakeshore submit gpu --text\n{last}")
     assert cell.error is None
-    assert "on the worker" in cell.out or last.startswith("m.")
+    assert "the notebook's own variables do not change" in cell.out
     value = nb.result(nb.names["_lakeshore"])
     assert (list(value) if isinstance(value, tuple) else value) == result
     assert nb.names["res"] == "mine"

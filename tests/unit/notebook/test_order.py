@@ -223,9 +223,8 @@ def test_a_call_gets_the_results_of_a_sweep(nb: Notebook) -> None:
 def test_a_whole_cell_gets_the_result_of_another_job(nb: Notebook) -> None:
     nb("from lakeshore import result_of\ndef train(): return 3\ndef score(x): return x * 10")
     nb(f"{SUBMIT}\nmodel = train()")
-    hint = "line 2: result_of(model) gives no result within a whole cell"
-    assert hint in nb.run("%%lakeshore submit gpu --text\nx = score(result_of(model)) + 1").out
+    nb(f"{SUBMIT} -o direct\nx = score(result_of(model)) + 1")
     nb("value = result_of(model)")
-    assert hint not in nb.run("%%lakeshore submit gpu --text -o job\nx = score(value) + 1").out
+    nb(f"{SUBMIT} -o job\nx = score(value) + 1")
     nb.drain()
-    assert nb("%lakeshore result job") == 31
+    assert nb("%lakeshore result direct") == nb("%lakeshore result job") == 31

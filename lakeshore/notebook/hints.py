@@ -1,0 +1,84 @@
+"""What `%%lakeshore submit` says about where a cell's work runs, and about its variables."""
+
+from __future__ import annotations
+
+import ast
+import datetime as dt
+import enum
+import numbers
+import re
+from collections.abc import Mapping, Sequence
+from pathlib import PurePath
+from types import BuiltinFunctionType, FunctionType, ModuleType
+from typing import Any
+
+from lakeshore.notebook.source import FUNCTIONS, own_nodes
+
+NAMES_SHOWN = 6
+_TRAINS = re.compile(r"(?!train_test_split$)(partial_)?(fit|train|optimize|learn|fine_?tune)(_\w+)?")
+_UNCHANGING = (
+    *(type(None), numbers.Number, str, bytes, range, frozenset, PurePath, enum.Enum, re.Pattern),
+    *(dt.date, dt.time, dt.timedelta, ModuleType, type, FunctionType, BuiltinFunctionType),
+)
+_ITEMS_CHECKED = 100
+
+
+def local_work(statements: Sequence[ast.stmt], job: str) -> str | None:
+    """Return a warning where the statements before the call `job` hold a loop or a fit."""
+    for node in own_nodes(ast.Module(list(statements), [])):
+        match node:
+            case ast.For() | ast.AsyncFor() | ast.While():
+                what = "the loop"
+            case ast.Call(func=ast.Name(id=name) | ast.Attribute(attr=name)) if _TRAINS.fullmatch(name):
+                what = f"{name}(…)"
+            case _:
+                continue
+        first, last = statements[0].lineno, statements[-1].end_lineno
+        lines = f"line {first} runs" if first == last else f"lines {first}-{last} run"
+        return (
+            f"{lines} here in the kernel, with {what} in line {node.lineno}; only {job} is submitted. "
+            "To run the whole cell as one job, use %%lakeshore run, or add --cell"
+        )
+    return None
+
+
+def assigned_names(bound: Mapping[str, list[ast.AST]]) -> tuple[str, ...]:
+    """Return the variables among the names that a cell binds: no imports, functions or classes."""
+    others = (ast.Import, ast.ImportFrom, ast.ClassDef, ast.ExceptHandler, *FUNCTIONS)
+    return tuple(
+        name
+        for name, nodes in bound.items()
+        if name != "_" and not all(isinstance(node, others) or _is_deleted(node) for node in nodes)
+    )
+
+
+def _is_deleted(node: ast.AST) -> bool:
+    return isinstance(node, ast.Name) and isinstance(node.ctx, ast.Del)
+
+
+def may_change(value: Any) -> bool:
+    """Whether a job can change this object in place; modules, functions and classes do not count."""
+    if isinstance(value, tuple):
+        return any(not isinstance(item, (tuple, *_UNCHANGING)) for item in value[:_ITEMS_CHECKED])
+    is_ours = type(value).__module__.partition(".")[0] in ("lakeshore", "functools")
+    return not (is_ours or isinstance(value, _UNCHANGING))
+
+
+def variables(assigned: Sequence[str], copied: Sequence[str], id: str, *, keeps: bool) -> str | None:
+    """Return what becomes of the variables that a whole cell assigns, and of the objects that it uses."""
+    does = [f"assigns {_listed(assigned)}"] if assigned else []
+    if copied:
+        does.append(f"uses {'a copy' if len(copied) == 1 else 'copies'} of {_listed(copied)}")
+    if not does:
+        return None
+    end = (
+        f"%lakeshore load {id} fetches what the job assigned or changed"
+        if keeps
+        else "What the job assigns or changes is discarded"
+    )
+    return f"the job {' and '.join(does)}; the notebook's own variables do not change. {end}"
+
+
+def _listed(names: Sequence[str]) -> str:
+    shown = (f"`{name}`" for name in names[:NAMES_SHOWN])
+    return ", ".join(shown) + (", …" if len(names) > NAMES_SHOWN else "")

@@ -1,0 +1,70 @@
+"""A REF that names a sweep as a whole: by the name of its jobs, or by a variable of an earlier kernel."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from lakeshore.errors import UnknownInvocation
+from lakeshore.notebook import jobs
+from lakeshore.planes.contract import Plane
+from lakeshore.planes.default import listed_envelope
+from lakeshore.queues.find import find_ids
+from lakeshore.queues.members import Members, recent_sweeps
+from lakeshore.text import age, one_line
+from lakeshore.wire.origin import Origin
+
+
+def resolve(plane: Plane, ref: str, namespace: Mapping[str, Any], notebook: str | None) -> list[str]:
+    """Return the ids that a REF names, as `jobs.resolve` does; of a sweep's name, those of all its jobs.
+
+    Parameters
+    ----------
+    notebook : str or None
+        The path of this notebook: the variables of other notebooks do not count.
+    """
+    if held := jobs.held_by(plane, ref, namespace):
+        return held
+    ids = find_ids(plane, ref)
+    found = None
+    if ids:
+        found = _named(plane, ref, ids[0])
+    elif not any(jobs.ids_in(namespace.get(ref))):  # else its jobs are on another plane, or deleted
+        found = _recent(plane, ref, notebook)
+    if found is None:
+        return jobs.chosen(plane, ref, ids, namespace, newest=True)
+    row, members = found
+    stored = members.stored(plane, row["queue"])
+    if not stored:
+        raise UnknownInvocation(f"the jobs of the sweep {ref!r} are not found any more. See %lakeshore ls")
+    missing = members.size - len(stored)
+    gaps = f"; {missing} of them {'is' if missing == 1 else 'are'} not found and left out" if missing else ""
+    of = f" of {one_line(members.name, 60)}" if members.name not in ("", ref) else ""
+    sys.stdout.write(
+        f"lakeshore: {ref!r} is the sweep of {members.size} jobs{of}, "
+        f"submitted {age(row['submitted_at'])}{gaps}\n"
+    )
+    return stored
+
+
+def _named(plane: Plane, ref: str, id: str) -> tuple[dict[str, Any], Members] | None:
+    """Return the sweep of the job that `ref` found, unless `ref` is that job's own id or key."""
+    row = plane.get(id)
+    if row is None or ref == row["key"] or id.startswith((ref, ref.upper())):
+        return None
+    members = Members.of(listed_envelope(plane, id))
+    return (row, members) if members is not None and members.name == ref else None
+
+
+def _recent(plane: Plane, ref: str, notebook: str | None) -> tuple[dict[str, Any], Members] | None:
+    """Return the newest sweep with this variable, key or name; a search by name misses large jobs."""
+    for row, envelope, members in recent_sweeps(plane):
+        origin = Origin.of(envelope)
+        is_ours = (
+            origin.path == notebook if notebook else not origin.path and origin.folder == str(Path.cwd())
+        )
+        if ref and (ref in (members.name, members.key) or (is_ours and ref in members.variables)):
+            return row, members
+    return None

@@ -1,0 +1,174 @@
+"""The notes and the advice of `%%lakeshore submit` are true."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+
+SUBMIT = "%%lakeshore submit gpu --text"
+DEFINE = (
+    "from dataclasses import dataclass\n"
+    "@dataclass\nclass Model:\n    size: int = 2\n    def fit(self):\n        print('fitting')\n"
+    "model, scale = Model(), 2\n"
+    "def train(x, model=None):\n    return x * scale"
+)
+
+
+@pytest.fixture
+def nb(nb):
+    nb(DEFINE)
+    return nb
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        "train(1)",
+        "train(1, model)",
+        "[train(1), train(2)]",
+        "model.fit()\ny = scale",
+        "def g():\n    return 1",
+    ],
+)
+def test_a_duplicate_of_a_waiting_job_is_noted(nb, code):
+    assert "repeats" not in nb.run(f"{SUBMIT}\n{code}").out
+    first = nb.plane.invocations()
+    nb(DEFINE)
+    out = nb.run(f"{SUBMIT}\n{code}").out
+    assert f"this repeats {first[-1]['id']} (queued" in out
+    assert "--key" in out
+    assert len(nb.plane.invocations()) == 2 * len(first)
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        "scale = 3",
+        "model.size = 3",
+        "def train(x, model):\n    return x + scale",
+        "%lakeshore cancel _lakeshore",
+    ],
+)
+@pytest.mark.parametrize("code", ["train(1, model)", "print(train(1, model))"])
+def test_another_job_is_no_duplicate(nb, code, change):
+    nb(f"{SUBMIT}\n{code}")
+    nb(change)
+    assert "repeats" not in nb.run(f"{SUBMIT}\n{code}").out
+
+
+def test_a_job_of_another_queue_is_no_duplicate(nb):
+    nb(f"{SUBMIT}\ntrain(1)")
+    assert "repeats" not in nb.run("%%lakeshore submit cpu --text\ntrain(1)").out
+
+
+@pytest.mark.parametrize(
+    ("before", "what"),
+    [
+        ("for _ in [1]:\n    print('fitting')", "the loop in line 3"),
+        ("model.fit()\nx = 2", "fit(…) in line 3"),
+    ],
+)
+def test_work_in_the_kernel_is_announced_before_it_runs(nb, before, what):
+    note, after, *_ = nb.run(f"{SUBMIT}\nx = 1\n{before}\ntrain(x)").out.split("\n")
+    assert note.startswith(f"lakeshore: lines 2-4 run here in the kernel, with {what}; only train(x) is")
+    assert "%%lakeshore run" in note
+    assert "--cell" in note
+    assert after == "fitting"
+
+
+def test_a_loop_in_a_function_is_not_announced(nb):
+    cell = nb.run(
+        f"{SUBMIT}\ndef g():\n    for _ in [1]:\n        model.fit()\nxs = [x for x in (1, 2)]\ng()"
+    )
+    assert "kernel" not in cell.out
+
+
+def test_a_library_function_takes_objects(nb):
+    nb(f"{SUBMIT}\nfrom dataclasses import asdict\nasdict(model)")
+    assert nb.result(nb.names["_lakeshore"]) == {"size": 2}
+
+
+def test_the_hint_on_variables(nb):
+    nb("import os")
+    out = nb.run(f"{SUBMIT}\nfor n in range(scale):\n    model.size += train(n)\nsep = os.sep").out
+    assert (
+        "the job assigns `n`, `sep` and uses a copy of `model`; the notebook's own variables do not change. "
+        f"%lakeshore load {nb.names['_lakeshore']} fetches"
+    ) in out
+    assert "lakeshore load" not in nb.run(f"{SUBMIT}\nprint(scale)").out
+
+
+@pytest.mark.parametrize(
+    "loop",
+    [
+        "for x in (1, 2):\n    model.size += 1\n    train(x)",
+        "for x in (1, 2):\n    train(3)",
+        "for x in (1, 2):\n    train(train(x))",
+        "for epoch in (1, 2):\n    train(epoch, model)",
+    ],
+)
+def test_a_loop_that_is_no_sweep_gets_no_advice(nb, loop):
+    assert "a job each" not in nb.run(f"{SUBMIT}\n{loop}").out
+
+
+@pytest.mark.filterwarnings("default:.* along by value")
+def test_the_proposed_size_is_enough(nb):
+    nb("data = bytes(12 * 2**20)")
+    text = nb.refused(f"{SUBMIT}\nprint(len(data))")
+    assert "cannot ship the cell" in text
+    assert not re.search(r"cell-\d|function|'cell'", text)
+    flag = re.search(r"--max-size \d+M", text)[0]
+    assert "the cell takes 12.0 MiB" in nb.run(f"{SUBMIT} {flag}\nprint(len(data))").out
+
+
+def test_no_size_is_proposed_over_the_limit_of_a_job(nb, monkeypatch):
+    monkeypatch.setenv("LAKESHORE_MAX_PAYLOAD", "1M")
+    nb("data = bytes(2 * 2**20)")
+    text = nb.refused(f"{SUBMIT} --max-size 500M\nprint(len(data))")
+    assert "No job may be over 1.0 MiB (LAKESHORE_MAX_PAYLOAD)" in text
+
+
+def test_a_refusal_speaks_of_the_cell(nb):
+    nb("import threading\nlock = threading.Lock()")
+    text = nb.refused(f"{SUBMIT}\nprint(lock)")
+    assert "cannot ship the cell: it takes along the global 'lock'" in text
+    assert "Make it in the cell" in text
+
+
+@pytest.mark.parametrize(
+    "line", ["%time s = train(1)", "!ls", "x = !ls", "%matplotlib inline", "%%time\nx = 1"]
+)
+def test_magics_point_to_run(nb, line):
+    assert "Use %%lakeshore run" in nb.refused(f"{SUBMIT}\n{line}")
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        "a, b = result_of(sweep)\na + b",
+        "result_of(sweep[0]) + result_of(sweep[-1])",
+        "import lakeshore\nsum(x for x in lakeshore.result_of(sweep))",
+        "def total():\n    return sum(result_of(sweep))\n+total()",
+    ],
+)
+def test_result_of_in_a_whole_cell_gives_the_result(nb, code):
+    nb("from lakeshore import result_of")
+    nb(f"{SUBMIT}\nsweep = [train(1), train(2)]")
+    nb(f"{SUBMIT} -o id\n{code}")
+    assert {need.id for need in nb.plane.needs(nb.names["id"])} == set(nb.names["sweep"])
+    assert nb.result(nb.names["id"]) == 6
+    assert not [name for name in nb.names if name.startswith("__lakeshore")]
+
+
+def test_result_of_what_the_job_computes_gets_a_hint(nb):
+    nb("from lakeshore import result_of\nids = []")
+    assert (
+        "line 3: result_of(id) gives a placeholder"
+        in nb.run(f"{SUBMIT}\nfor id in ids:\n    result_of(id)").out
+    )
+
+
+def test_an_id_as_an_argument_gets_a_hint(nb):
+    nb(f"{SUBMIT}\nfinal = train(1)")
+    assert f"gets the id {nb.names['final']} as text" in nb.run(f"{SUBMIT}\ntrain(final)").out
