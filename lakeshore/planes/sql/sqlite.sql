@@ -303,10 +303,6 @@ FROM invocation WHERE ns = :ns AND queue = :queue
 -- include: offered
     AND state = 'queued' AND not_before IS NULL ORDER BY priority DESC, seq LIMIT :n OFFSET :skipped;
 
--- name: offered_newest
--- include: offered
-    AND state = 'queued' AND not_before IS NULL ORDER BY priority DESC, seq DESC LIMIT :n OFFSET :skipped;
-
 -- name: offered_lapsed
 -- include: offered
     AND state = 'running' AND lease_until <= :mono ORDER BY lease_until, seq LIMIT :n OFFSET :skipped;

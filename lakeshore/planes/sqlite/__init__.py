@@ -246,11 +246,13 @@ class Dispatch(Store):
         seconds = self._due_in(queue)
         return seconds if seconds > 0 or share_of(worker_id) is None else _PASSED_SECONDS
 
-    def _chosen(self, tx: Transaction, params: dict[str, Any], order: str, seq: int | None) -> int | None:
+    def _chosen(
+        self, tx: Transaction, params: dict[str, Any], seq: int | None, *, lapsed: bool = False
+    ) -> int | None:
         share = share_of(params["worker"])
         if share is None or seq is None or self._selector.takes(tx, share, seq):
             return seq
-        ready = () if order == "lapsed" else ("offered_newest" if order == "filo" else "offered_oldest",)
+        ready = () if lapsed else ("offered_oldest",)
         return self._selector.first(tx, share, ("offered_lapsed", *ready), params)
 
     def _takes_first(self, tx: Transaction, params: dict[str, Any], n: int) -> bool:

@@ -184,10 +184,12 @@ class Store(JournalStore, NewsStore, RuleStore, ListStore):
         """Return the seconds until a worker that has found no job looks again, unless it is notified."""
         return self._due_in(queue)
 
-    def _chosen(self, tx: Transaction, params: dict[str, Any], order: str, seq: int | None) -> int | None:
+    def _chosen(
+        self, tx: Transaction, params: dict[str, Any], seq: int | None, *, lapsed: bool = False
+    ) -> int | None:
         """Return the row `seq`, or where the worker of a claim passes over it, the next one that it takes.
 
-        `order` is the kind of the claim, or ``"lapsed"`` where only a job whose lease has lapsed will do.
+        That is the oldest of the highest priority, in any order of claims; with `lapsed`, no queued one.
         """
         return seq
 
@@ -231,7 +233,7 @@ class Store(JournalStore, NewsStore, RuleStore, ListStore):
         if newest is not None and (n == 1 or self._takes_first(tx, params, n)):
             ready = tx.claim_ready(marked, n, newest=newest)
         if drawn is not None:
-            drawn = self._chosen(tx, params, spec.kind, drawn)
+            drawn = self._chosen(tx, params, drawn)
         rows = ready or []
         if together:
             n = len(rows) or 1
@@ -240,8 +242,8 @@ class Store(JournalStore, NewsStore, RuleStore, ListStore):
                 tx,
                 params,
                 limited,
-                lambda: self._chosen(tx, params, spec.kind, self._next_row(tx, spec, params)),
-                lambda seq: self._chosen(tx, params, "lapsed", seq),
+                lambda: self._chosen(tx, params, self._next_row(tx, spec, params)),
+                lambda seq: self._chosen(tx, params, seq, lapsed=True),
                 drawn,
                 newest=bool(newest),
             )
@@ -279,7 +281,7 @@ class Store(JournalStore, NewsStore, RuleStore, ListStore):
             tx.rows("promote", params)
             if tx.update("claim", {**params, "seq": drawn}):
                 return drawn
-        seq = self._chosen(tx, params, spec.kind, self._next_row(tx, spec, params))
+        seq = self._chosen(tx, params, self._next_row(tx, spec, params))
         if seq is not None:
             tx.update("claim", {**params, "seq": seq})
         return seq
