@@ -7,6 +7,7 @@ import subprocess
 import sys
 from dataclasses import replace
 
+import postgres_server
 import psutil
 import pytest
 from integration import served
@@ -15,7 +16,7 @@ from waiting import wait_until
 
 from lakeshore import Dispatch, DispatchError, HttpDispatch, SyncQueue, thunk, wire
 from lakeshore.notebook import detached, worker
-from lakeshore.planes.default import set_default_plane
+from lakeshore.planes.default import open_postgres, set_default_plane
 from lakeshore.planes.place import environment_id
 from lakeshore.planes.workers import exists
 from lakeshore.queues.job import submission
@@ -285,3 +286,14 @@ def test_the_workers_of_a_real_kernel(plane):
         manager.shutdown_kernel()
     assert result(plane, job) == pid_of(plane)
     assert result(plane, submit(plane, "2")) == 2
+
+
+def test_a_detached_worker_of_a_postgresql_database(home, tmp_path):
+    with open_postgres(postgres_server.shared_dsn(), "detached") as store:
+        try:
+            started = worker.start(store, "q", detach=True, allow_pickled=True, root=str(tmp_path))
+            assert "postgresql" not in " ".join(psutil.Process(started.pid).cmdline()[1:])
+            assert SyncQueue("q", dispatch=store).call(thunk(lambda: 3), timeout=30) == 3
+        finally:
+            worker.stop()
+            set_default_plane(None)
