@@ -89,9 +89,9 @@ async def _finish(coroutine: Awaitable[None], namespace: dict[str, Any]) -> Any:
 def settle(value: Any) -> Any:
     """Return a cell's last value as its result; a generator or coroutine is run by the worker.
 
-    A value without an exact form on the wire, such as a fitted model, is displayed and kept as a pickle, with
-    a text for each part that has none. Where nothing is left, the result is None: hours of work must not fail
-    at the end.
+    A value without an exact form on the wire, such as a fitted model, is kept as a pickle, with a text for
+    each part that has none. Where nothing is left, the result is None: hours of work must not fail at the
+    end. The value is displayed unless the pickle's text shows as much.
     """
     if inspect.isgenerator(value) or inspect.isasyncgen(value) or inspect.isawaitable(value):
         return value
@@ -100,7 +100,10 @@ def settle(value: Any) -> Any:
         return value
     except PackError as error:
         refusal = error
-    run.display(value)
+    # The HTML of an estimator needs its style sheet, so a panel shows its text.
+    is_rich = any(name.startswith("_repr_") for name in dir(type(value))) and not hasattr(value, "get_params")
+    if is_rich or refusal.too_large:
+        run.display(value)
     if not refusal.too_large:
         from lakeshore.functions.results import pickled, storable  # few cells need it
 
@@ -108,6 +111,8 @@ def settle(value: Any) -> Any:
             return pickled(value)
         except PackError as error:
             refusal = error
+        if not is_rich:
+            run.display(value)
         with contextlib.suppress(Exception):  # what is left may not load without the part that is missing
             if type(rest := storable(value)) is not str:
                 sys.stderr.write(f"lakeshore: a part of the cell's value is kept as text: {refusal}\n")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import re
 import shlex
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
@@ -33,6 +34,7 @@ METRIC = "metric "
 """Begins the key of a metric's column, since an argument may have the same name."""
 RECORD_BYTES = 22_000
 """The largest static record; a larger one has fewer rows."""
+_DECIMAL: Final = re.compile(r"(?<![^(\[ -])\d+\.\d+(e[+-]\d+)?(?=[,)\]])")
 _URGENCY: Final = (State.FAILED, State.RUNNING, State.SUCCEEDED, State.CANCELLED, State.QUEUED)
 
 
@@ -306,6 +308,8 @@ def _cell(value: Any) -> str:
     if type(value) is float:
         return f"{value:.4g}"
     text = one_line(short_text(value))
+    if len(text) > CELL_TEXT and text.startswith(("(", "[")):  # round its numbers rather than cut them
+        text = _DECIMAL.sub(lambda match: f"{float(match[0]):.4g}", text)
     # Of long texts, such as paths, the ends tell more.
     return text if len(text) <= CELL_TEXT else f"{text[: CELL_TEXT // 2]}\u2026{text[1 - CELL_TEXT // 2 :]}"
 

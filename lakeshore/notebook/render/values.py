@@ -27,6 +27,8 @@ from lakeshore.wire.arguments import outline
 MAX_TEXT = 600
 """The longest text of one value, in characters."""
 MAX_FIELDS = 64
+SERIES_ROWS = 8
+"""The longest series whose rows are shown as a result."""
 RESULT_BYTES = 1024 * 1024
 """The largest packed result that is unpacked for a panel."""
 CALL_BYTES = 1_000_000
@@ -205,8 +207,8 @@ def bundle_figure(data: Mapping[str, Any], fallback: str = "display") -> Figure 
             return raster(mime, as_bytes(data[mime]), text)
     if "image/svg+xml" in data:
         return svg(as_bytes(data["image/svg+xml"], encoded=False), text)
-    html = data.get("text/html")
-    if not isinstance(html, str):
+    html = _html_in(data)
+    if html is None:
         return None
     if len(html) > MAX_HTML_BYTES:
         return refused(text, f"its HTML has {size(len(html))}, over the {size(MAX_HTML_BYTES)} a panel shows")
@@ -218,6 +220,13 @@ def bundle_figure(data: Mapping[str, Any], fallback: str = "display") -> Figure 
     return Figure(f'<div class="lk-html">{clean}</div>', text)
 
 
+def _html_in(data: Mapping[str, Any]) -> str | None:
+    """Return the HTML of a bundle, but not scikit-learn's, which cannot be read without its style sheet."""
+    html = data.get("text/html")
+    is_legible = isinstance(html, str) and html.find('class="sk-text-repr-fallback"', 0, MAX_HTML_BYTES) < 0
+    return html if is_legible else None
+
+
 def text_figure(data: Mapping[str, Any]) -> Figure:
     """Return the plain text of a MIME bundle as a figure."""
     text = bundle_text(data)
@@ -226,7 +235,7 @@ def text_figure(data: Mapping[str, Any]) -> Figure:
 
 def is_rich_bundle(data: Mapping[str, Any]) -> bool:
     """Whether `bundle_figure` makes a figure of a MIME bundle."""
-    return any(mime in data for mime in (*RASTER, "image/svg+xml")) or isinstance(data.get("text/html"), str)
+    return any(mime in data for mime in (*RASTER, "image/svg+xml")) or _html_in(data) is not None
 
 
 def bundle_text(data: Mapping[str, Any]) -> str:
@@ -247,6 +256,8 @@ def result_shown(data: bytes | None) -> Shown | Figure | None:
         return None  # `%lakeshore result` raises the error
     if value is None:
         return None
+    if type(value).__name__ == "Series" and len(value) <= SERIES_ROWS:
+        return Shown(clip(repr(value)))
     return (figure(value) if is_rich(value) else None) or show(value)
 
 
