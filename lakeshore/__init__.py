@@ -75,6 +75,8 @@ hooks.register("show_queue", _later("notebook.panel", "show_queue"))
 hooks.register("show_worker", _later("notebook.worker", "show_worker"))
 hooks.register("load_pickled", _later("functions.pickler", "loads"))
 hooks.register("save_notebook", _later("notebook_jobs.saved", "save_notebook"))
+hooks.register("keep_variables", _later("cells.ending", "keeping"))
+hooks.register("load_variables", _later("cells.load", "variables"))
 hooks.register("fetch_key", _later("planes.default", "fetch_key"))
 
 

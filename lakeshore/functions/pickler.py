@@ -8,7 +8,7 @@ import io
 import pickle
 import sys
 from abc import ABCMeta
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from operator import attrgetter
 from types import CellType, CodeType, FunctionType, MemberDescriptorType, ModuleType
 from typing import Any, cast
@@ -67,8 +67,8 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
 
     dispatch_table = cloudpickle.Pickler.dispatch_table.new_child(reducers.BY_TYPE)
 
-    def __init__(self, file: Any, label: str) -> None:
-        super().__init__(file, protocol=PROTOCOL)
+    def __init__(self, file: Any, label: str, buffer_callback: Callable[[Any], object] | None = None) -> None:
+        super().__init__(file, protocol=PROTOCOL, buffer_callback=buffer_callback)
         self.last: object = None
         self.risky = False
         self.by_name_only = True
@@ -242,8 +242,10 @@ class Unpickler(pickle.Unpickler):
         Make classes without their bases' `__init_subclass__` where possible.
     """
 
-    def __init__(self, file: Any, *, trial: bool = False, quiet: bool = False) -> None:
-        super().__init__(file)
+    def __init__(
+        self, file: Any, *, trial: bool = False, quiet: bool = False, buffers: Iterable[Any] | None = None
+    ) -> None:
+        super().__init__(file, buffers=buffers)
         self._trial, self._quiet = trial, quiet
         self._classes: set[type] = set()
         # None in place of the id by which cloudpickle would look up a class of this process

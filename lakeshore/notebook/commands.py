@@ -24,11 +24,14 @@ from lakeshore.text import nearest, nearest_command, parse_age, parse_duration, 
 MAX_SIZE = 10 * 1024 * 1024
 """The default of `--max-size`, in bytes."""
 
+CELL_COMMANDS = ("run", "submit")
+"""The sub-commands that take the cell below."""
+
 _RESERVED = re.compile(r"__\w+__|get_ipython|In|Out|exit|quit|_+|_i+|_[iod]h|_i?\d+")
 _NUMBER = re.compile(r"[+-]?(\d+\.?\d*|\.\d+)(e[+-]?\d+)?|[+-]?inf|nan", re.IGNORECASE)
 _QUANTITIES: Mapping[str, Callable[[str], float]] = {
     **dict.fromkeys(("-w", "--wait", "--timeout", "--delay", "--older-than"), parse_duration),
-    "--max-size": parse_size,
+    **dict.fromkeys(("--max-size", "--keep"), parse_size),
 }
 """The flags whose value may be two words, such as ``90 min`` and ``10 GB``."""
 
@@ -61,8 +64,8 @@ def parse_line(line: str, cell: str | None, evaluate: Callable[[str], Any]) -> t
     command, rest = (words[0], words[1:]) if words else ("status" if cell is None else "", [])
     if command in ("-h", "--help"):
         command = "help"
-    if command == "submit" and cell is None and ("-h" in rest or "--help" in rest):
-        command, rest = "help", ["submit"]
+    if command in CELL_COMMANDS and cell is None and ("-h" in rest or "--help" in rest):
+        command, rest = "help", [command]
     notebook = None
     if command == "submit" and cell is None and rest and rest[0].endswith(".ipynb"):
         notebook, *rest = rest
@@ -86,7 +89,12 @@ def check(command: str, cell: str | None = "") -> None:
             "submit needs a cell: write %%lakeshore submit QUEUE as its first line. Or name a notebook, in "
             "quotes if it has spaces: %lakeshore submit train.ipynb QUEUE"
         )
-    if command not in ("submit", "help") and cell is not None and cell.strip():
+    if command == "run" and cell is None:
+        raise UsageError(
+            "run needs a cell: write %%lakeshore run as its first line. To run a whole notebook as a job: "
+            "%lakeshore submit train.ipynb QUEUE"
+        )
+    if command not in (*CELL_COMMANDS, "help") and cell is not None and cell.strip():
         raise UsageError(f"{command} takes no cell: use %lakeshore {command} on a line of its own")
 
 
@@ -105,7 +113,7 @@ class Parser(argparse.ArgumentParser):
             words.append("[flags]")
         sentence = message if message.endswith((".", "?")) else f"{message}."
         # The cell magic needs a body even for its -h.
-        more = "%lakeshore help submit" if self.prog.startswith("%%") else "-h"
+        more = f"%lakeshore help {self.prog.split()[-1]}" if self.prog.startswith("%%") else "-h"
         raise UsageError(f"{sentence} Usage: {' '.join(words)} ({more} for more)")
 
     def print_help(self, file: Any = None) -> NoReturn:
@@ -182,6 +190,61 @@ def _assignment(text: str) -> tuple[str, str]:
     return name.strip(), value.strip()
 
 
+def _kept(text: str) -> int | tuple[str, ...]:
+    """Return the most bytes of variables to keep, or their names; no names for none."""
+    if text[:1].isdigit():
+        return (text.strip("0") and _type(parse_size)(text)) or ()
+    names = () if text.lower() == "none" else tuple(name.strip() for name in text.split(","))
+    if not all(name.isidentifier() for name in names):
+        raise argparse.ArgumentTypeError(
+            f"expected names with commas, a size such as 100M, or none; got {text!r}"
+        )
+    return names
+
+
+def _allow_variables(p: Parser) -> None:
+    p.add_argument(
+        "--allow-pickled",
+        action="store_true",
+        help="agree, from now on, to load variables from this plane although others can write to it",
+    )
+
+
+def _run(p: Parser) -> None:
+    add = p.add_argument
+    add("queue", nargs="?", metavar="QUEUE", help="the job's queue (default: LAKESHORE_QUEUE, or 'default')")
+    add("--fresh", action="store_true", help="start a new job, even if an earlier one has the same inputs")
+    add("--attach", metavar="JOB", help="use this earlier job of the cell, even if its inputs differ")
+    add("-n", "--name", type=_text, help="the job's name")
+    add(
+        "--tag", metavar="TAG", action="append", default=[], dest="tags", help="a tag for the job; repeatable"
+    )
+    add("-p", "--priority", type=_finite, default=0.0, help="higher runs earlier (default 0)")
+    add("--retries", type=int, default=0, metavar="N", help="attempts after an exception (default 0)")
+    add("--timeout", type=_seconds, metavar="SECONDS", help="stop an attempt that takes longer")
+    add(
+        "--env",
+        metavar="NAME",
+        action="append",
+        default=[],
+        help="store this environment variable with the job, even if it may be a credential; repeatable",
+    )
+    add(
+        "--on-interrupt",
+        choices=("detach", "cancel"),
+        default="detach",
+        help="what an interrupt does to the job",
+    )
+    _allow_variables(p)
+    add("--plane", metavar="PATH|URL", help="use this plane for this cell")
+
+
+def _load(p: Parser) -> None:
+    _one(p)
+    p.add_argument("names", nargs="*", type=_variable, metavar="NAME", help="only these variables")
+    _allow_variables(p)
+
+
 def _submit(p: Parser) -> None:
     add = p.add_argument
     add("queue", metavar="QUEUE", help="where the job waits for a worker")
@@ -230,6 +293,12 @@ def _submit(p: Parser) -> None:
     )
     add("--fn", metavar="NAME", help="submit this function; the cell runs here")
     add("--cell", action="store_true", help="submit the whole cell")
+    add(
+        "--keep",
+        type=_kept,
+        metavar="NAMES|SIZE|none",
+        help="the variables that a whole cell stores: model,losses; up to 100M; or none (default: all)",
+    )
     add("--retries", type=int, metavar="N", help="attempts after a failure (the worker's default is 1)")
     add("--timeout", type=_seconds, metavar="SECONDS", help="fail an attempt that takes longer")
     add(
@@ -381,6 +450,9 @@ def _worker(p: Parser) -> None:
     how.add_argument(
         "--process", action="store_true", help="a process beside the kernel, for bodies that hold the GIL"
     )
+    how.add_argument(
+        "--detach", action="store_true", help="a process that keeps running after the kernel ends"
+    )
     start.add_argument("--root", metavar="P", help="where jobs read and write files (default: here)")
     start.add_argument("--plane", metavar="PATH|URL", help="work the queue of this plane")
     start.add_argument(
@@ -432,6 +504,7 @@ SCHEDULE_ACTIONS: Mapping[str, str] = {
 """Action of `schedules` -> what it does."""
 
 COMMANDS: Mapping[str, tuple[Callable[[Parser], None], str]] = {
+    "run": (_run, "run the cell below as a job, wait for it, and get its variables back"),
     "submit": (_submit, "submit the cell below to a queue"),
     "status": (_no_arguments, "queues, workers, and what to do next"),
     "ls": (_ls, "list jobs, newest first"),
@@ -439,6 +512,7 @@ COMMANDS: Mapping[str, tuple[Callable[[Parser], None], str]] = {
     "logs": (_logs, "what a job printed"),
     "wait": (_wait, "hold the cell until jobs end"),
     "result": (_result, "a job's result"),
+    "load": (_load, "fetch the variables that a cell's job assigned or changed"),
     "table": (_one, "arguments and newest numbers of jobs, as a pandas table"),
     "notebook": (_notebook, "save the executed notebook of a job, as far as it is"),
     "show": (_one, "all that is known of a job"),
@@ -465,7 +539,7 @@ COMMANDS: Mapping[str, tuple[Callable[[Parser], None], str]] = {
 def parser(command: str) -> Parser:
     """Return the parser of one sub-command."""
     add_arguments, what = COMMANDS[command]
-    program = f"{'%%' if command == 'submit' else '%'}lakeshore {command}"
+    program = f"{'%%' if command in CELL_COMMANDS else '%'}lakeshore {command}"
     parser = Parser(prog=program, description=f"{what[0].upper()}{what[1:]}.", allow_abbrev=False)
     add_arguments(parser)
     return parser
@@ -527,7 +601,8 @@ def summary() -> str:
     lines = [
         "Submit a cell as a durable job, and look after jobs, queues and workers.",
         "",
-        "    %%lakeshore submit QUEUE [flags]     the cell below is the job",
+        "    %%lakeshore run [QUEUE] [flags]      run the cell below, unchanged, and wait for it",
+        "    %%lakeshore submit QUEUE [flags]     start the cell's calls, or the cell, without waiting",
         "    %lakeshore submit FILE.ipynb QUEUE [flags]   a whole notebook is the job",
         "    %lakeshore COMMAND [arguments]       alone: status",
         "",
@@ -729,10 +804,23 @@ def _is_literal(text: str) -> bool:
 _LINE = re.compile(r"^\s*(?:[\w.,\s]+=\s*)?%lakeshore(\s+.*)?$")
 _CELL = re.compile(r"^%%lakeshore(\s+.*)?$")
 _REFS = frozenset(
-    {"notebook", "tag", "stream", "logs", "wait", "result", "table", "show", "cancel", "requeue", "why"}
+    {
+        "load",
+        "notebook",
+        "tag",
+        "stream",
+        "logs",
+        "wait",
+        "result",
+        "table",
+        "show",
+        "cancel",
+        "requeue",
+        "why",
+    }
 )
-_REF_FLAGS = frozenset({"--after", "--after-any"})
-_QUEUES = frozenset({"submit", "ls", "start", "stop", "status", "workers", "pause", "resume", "limit"})
+_REF_FLAGS = frozenset({"--after", "--after-any", "--attach"})
+_QUEUES = frozenset({"run", "submit", "ls", "start", "stop", "status", "workers", "pause", "resume", "limit"})
 _IDS = 50
 _HAS_CONTEXTS = hasattr(ipython_completer, "context_matcher")  # from IPython 8.6 on; Colab has 7
 
@@ -786,7 +874,7 @@ def _complete(
 
 def _candidates(words: list[str], word: str, plane: Callable[[], Plane], *, cell: bool) -> Iterable[str]:
     if not words:
-        return ["submit"] if cell else [name for name in COMMANDS if name != "submit"]
+        return CELL_COMMANDS if cell else [name for name in COMMANDS if name not in CELL_COMMANDS]
     command = words[0]
     if command not in COMMANDS:
         return []

@@ -12,8 +12,8 @@ import shlex
 import sys
 import time
 import traceback
-from collections.abc import Callable
-from dataclasses import asdict
+from collections.abc import Callable, Iterator
+from dataclasses import asdict, dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -24,6 +24,7 @@ from lakeshore.errors import Detached, DispatchError, LakeshoreError, UnknownInv
 from lakeshore.notebook import commands, jobs
 from lakeshore.notebook.errors import show_syntax_error
 from lakeshore.notebook.planes import TAB_SECONDS, answers, impatient, named_planes, open_at, plane_at
+from lakeshore.notebook.run.session import session_of
 from lakeshore.notebook.tables import Count, Record, Table, Text, plain
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
@@ -40,7 +41,7 @@ if TYPE_CHECKING:
     from lakeshore.queues.sync import SyncQueue
 
 _STATES = tuple(str(state) for state in State)
-_NO_OPTIONS = ("params", "shown", "origin", "sweep", "fingerprint")
+_NO_OPTIONS = ("params", "shown", "origin", "sweep", "fingerprint", "process")
 """Entries of a job's `cfg` that the user did not choose."""
 FAILURES_SHOWN = 20
 """Of the jobs whose results are asked for at once."""
@@ -63,7 +64,7 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
     ) -> Any:
         __tracebackhide__ = True
         try:
-            return self._run(line, cell, local_ns)
+            value = self._run(line, cell, local_ns)
         except (LakeshoreError, ValueError) as error:
             frames = traceback.walk_tb(error.__traceback__)
             if any(frame.f_globals is self.shell.user_ns for frame, _ in frames):
@@ -73,6 +74,9 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
             text = f"{type(error).__name__}: {error}"
             error._render_traceback_ = lambda: [text]  # type: ignore[attr-defined]
             raise
+        if type(value) is _Raised:
+            raise value.error
+        return value
 
     def _run(self, line: str, cell: str | None, local_ns: dict[str, Any] | None) -> Any:
         __tracebackhide__ = True
@@ -90,6 +94,8 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
             return self._submit_notebook(options, written)
         if command == "submit":
             return self._submit(options, f"%%lakeshore {line}", "pass" if cell is None else cell, written)
+        if command == "run":
+            return self._run_cell(options, f"%%lakeshore {line}", cell or "")
         names = {**self.shell.user_ns, **(local_ns or {})}
         value = getattr(self, f"_{command}")(options, names)
         return None if self._is_silenced() else value
@@ -106,9 +112,35 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
         from lakeshore.notebook.submit import submit
 
         number = self._cell_number(body)
+        with self._showing_syntax_errors(header, body, number):
+            submit(self.shell, options, header, body, plane=_plane_of(options), number=number, text=text)
+
+    def _run_cell(self, options: argparse.Namespace, header: str, body: str) -> _Raised | None:
+        __tracebackhide__ = True
+        from lakeshore.notebook.run.command import Run
+
+        number = self._cell_number(body)
+        with self._showing_syntax_errors(header, body, number):
+            error = Run(self.shell, options, _plane_of(options)).run(header, body, number)
+        return None if error is None else _Raised(error)
+
+    def _load(self, options: argparse.Namespace, names: dict[str, Any]) -> None:
+        from lakeshore.notebook.variables import load_into, require_consent
+
+        plane, ids = _find(options.ref, names)
+        if len(ids) > 1:
+            raise UsageError(f"%lakeshore load: expected one job, and {options.ref} holds {len(ids)}")
+        require_consent(self.shell, plane, is_given=options.allow_pickled)
+        with jobs.interruptible(plane, ids):
+            jobs.outcomes_of(plane, ids, results=False)
+        lines = load_into(self.shell, plane, ids[0], options.names)
+        sys.stdout.write("".join(f"lakeshore: {line}\n" for line in lines))
+
+    @contextlib.contextmanager
+    def _showing_syntax_errors(self, header: str, body: str, number: str) -> Iterator[None]:
+        __tracebackhide__ = True
         try:
-            plane = default_plane() if options.plane is None else plane_at(options.plane)
-            submit(self.shell, options, header, body, plane=plane, number=number, text=text)
+            yield
         except SyntaxError as error:
             if str(error.filename).startswith(("<lakeshore ", "<tokenize>")):
                 show_syntax_error(self.shell, error, header=header, body=body, number=number)
@@ -118,8 +150,7 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
         __tracebackhide__ = True
         from lakeshore.notebook.submit import submit_notebook
 
-        plane = default_plane() if options.plane is None else plane_at(options.plane)
-        number = self._cell_number(text)
+        plane, number = _plane_of(options), self._cell_number(text)
         submit_notebook(self.shell, options, options.notebook, plane=plane, number=number, text=text)
 
     def _cell_number(self, body: str) -> str:
@@ -406,10 +437,9 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
         from lakeshore.notebook import worker
 
         if options.action == "start":
-            names_of_options = ("threads", "process", "root", "allow_pickled")
+            names_of_options = ("threads", "process", "detach", "root", "allow_pickled")
             wanted = {name: getattr(options, name) for name in names_of_options}
-            plane = default_plane() if options.plane is None else plane_at(options.plane)
-            started = worker.start(plane, options.queue, **wanted)
+            started = worker.start(_plane_of(options), options.queue, **wanted)
             if difference := worker.difference(started, **wanted):
                 sys.stdout.write(f"lakeshore: {difference}\n")
             return started
@@ -455,6 +485,17 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
 
 # `%lakeshore?` shows the docstring as it is, so that is the help itself.
 LakeshoreMagics.lakeshore.__doc__ = commands.overview()
+
+
+@dataclass(frozen=True, slots=True)
+class _Raised:
+    """The error of a cell that ran as a job. It is raised as it is, whereas lakeshore's own are shortened."""
+
+    error: BaseException
+
+
+def _plane_of(options: argparse.Namespace) -> Plane:
+    return default_plane() if options.plane is None else plane_at(options.plane)
 
 
 class DisplayedPanel:
@@ -627,6 +668,7 @@ def load(ipython: Any) -> None:
     magics = LakeshoreMagics(ipython)
     ipython.register_magics(magics)
     commands.matchers_of(ipython).append(magics.matcher)
+    session_of(ipython).lineage.start()
     Detached.command = "%lakeshore cancel"
 
 
@@ -647,4 +689,5 @@ def _remove(ipython: Any) -> None:
     matcher = getattr(magics, "matcher", None)
     matchers = commands.matchers_of(ipython)
     matchers[:] = [other for other in matchers if other is not matcher]
+    session_of(ipython).lineage.stop()
     Detached.command = "lakeshore cancel"

@@ -27,6 +27,9 @@ FUNCTIONS = (ast.FunctionDef, ast.AsyncFunctionDef)
 SCOPES = (*FUNCTIONS, ast.ClassDef, ast.Lambda, ast.ListComp, ast.SetComp, ast.DictComp, ast.GeneratorExp)
 """Nodes with names of their own."""
 
+FUTURES = sum({getattr(__future__, name).compiler_flag for name in __future__.all_feature_names})
+"""The compiler flags of all `__future__` features."""
+
 _ASSIGNED = "__lakeshore_assigned__"
 """The name of the value that a cell's last statement assigns to something else than names."""
 _NOT_WORD = re.compile(r"\W")

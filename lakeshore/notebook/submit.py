@@ -1,7 +1,6 @@
 """`%%lakeshore submit`: run the local part of a cell, store its calls in one transaction, show the jobs."""
 
 from __future__ import annotations
-import __future__
 
 import argparse
 import ast
@@ -50,9 +49,6 @@ from lakeshore.text import age, first_line, nearest, size, timestamp
 INTERRUPT_SECONDS = 0.2
 """The longest time that Ctrl-C takes to reach awaiting code."""
 _ULID = re.compile("[0-9A-Z]{26}")
-_FUTURES = 0
-for _feature in __future__.all_feature_names:
-    _FUTURES |= getattr(__future__, _feature).compiler_flag
 
 
 @dataclass(slots=True)
@@ -94,7 +90,7 @@ def submit(
     """
     __tracebackhide__ = True
     _check(shell, options, plane)
-    flags = shell.compile.flags & _FUTURES
+    flags = shell.compile.flags & source.FUTURES
     code = source.read(
         body,
         header=header,
@@ -222,6 +218,12 @@ def _make_calls(
         )
         setattr(function, transport.WHOLE_CELL, True)
         call = Call(function, (), {}, content=[ast.dump(code.tree), *map(namespace.get, plan.captures)])
+        if options.keep != ():
+            call.cfg["keep"] = (
+                {"bytes": options.keep}
+                if isinstance(options.keep, int)
+                else {"names": list(options.keep or ())}
+            )
         return call, [call]
     allowed = flags | ast.PyCF_ALLOW_TOP_LEVEL_AWAIT
     local = compile(shell.transform_ast(plan.local), plan.filename, "exec", allowed, dont_inherit=True)
@@ -482,7 +484,7 @@ def _variables_hint(plan: cell.Plan, id: str, options: argparse.Namespace) -> st
         [name for name in names if name not in (options.result, options.out)]
         for names in (plan.assigned, plan.copied)
     )
-    return hints.variables(assigned, copied, id, keeps=getattr(options, "keep", None) not in (0, ()))
+    return hints.variables(assigned, copied, id, keeps=options.keep != ())
 
 
 def _id_hint(plane: Plane, call: Call) -> str | None:

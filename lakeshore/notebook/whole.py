@@ -40,11 +40,11 @@ def make_function(
     """
     mentions = [ast.Expr(ast.Name(n, ast.Load(), **_at(line)), **_at(line)) for n, line in reads.items()]
     template = ast.parse(
-        "def make(start, cell):\n"
+        "def make(__start__, __cell__):\n"  # names that no notebook uses
         "    def function():\n"
-        "        if cell is None:\n"
+        "        if __cell__ is None:\n"
         "            pass\n"
-        "        return start(cell, globals())\n"
+        "        return __start__(__cell__, globals())\n"
         "    return function\n"
     )
     for node in ast.walk(template):

@@ -168,6 +168,10 @@ class Queue:
         """Save the executed notebook of a `notebook_job`; see `SyncQueue.notebook`."""
         return await _in_thread(self.sync.notebook, id, file, html=html)
 
+    async def variables(self, id: str, *names: str, allow_pickled: bool = False) -> dict[str, Any]:
+        """Return the variables of the job of a notebook's cell; see `SyncQueue.variables`."""
+        return await _in_thread(self.sync.variables, id, *names, allow_pickled=allow_pickled)
+
     async def status(self, id: str) -> dict[str, Any] | None:
         """Return a job's row as a dict, or None."""
         return await _in_thread(self.sync.status, id)

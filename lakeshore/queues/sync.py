@@ -288,6 +288,32 @@ class SyncQueue:
         path: Path = hooks.call("save_notebook", self.plane, check_id(id), file, html=html)
         return path
 
+    def variables(self, id: str, *names: str, allow_pickled: bool = False) -> dict[str, Any]:
+        """Return the variables that the job of a notebook's cell assigned or changed, by name.
+
+        Parameters
+        ----------
+        id : str
+            The job of a whole cell, which has ended in any way.
+        *names : str
+            Only these variables. Without names, a warning names each variable that is not available.
+        allow_pickled : bool
+            Load them although others can write to the plane, default False. Loading a pickle runs code.
+
+        Raises
+        ------
+        PickleRefused
+            When others can write to the plane, and there is no consent.
+        UnknownInvocation
+            When no job has this id.
+        DispatchError
+            When the job has not ended, has stored no variables, or lacks one of `names`.
+        """
+        values: dict[str, Any] = hooks.call(
+            "load_variables", self.plane, check_id(id), names, allow_pickled=allow_pickled
+        )
+        return values
+
     def stream(self, id: str, since: int = -1, timeout: float | None = 30.0) -> Stream:
         """Follow what a job yields, from the frame after `since`; see `Stream`.
 

@@ -134,7 +134,7 @@ class Reports:
         self._name = (claimed.id, claimed.fence)
         self.printing = RLock()  # a signal handler may print too
         self._asking = Lock()  # held until the parent has replied, also to a thread that the function leaves
-        self.closed = False
+        self.closed = self._is_finishing = False
 
     def send(self, kind: str, *fields: Any) -> None:
         """Send one message whole, also where a signal arrives."""
@@ -163,6 +163,26 @@ class Reports:
     def result(self, frames: list[bytes]) -> None:
         """Send a piece of a large result."""
         self.send("result", frames)
+
+    def variables(self, frames: list[bytes]) -> None:
+        """Send frames for the journal of a cell's variables."""
+        if self._is_finishing:
+            self._line.send("variables", *self._name, frames)
+        else:
+            self.send("variables", frames)
+
+    def finish(self) -> None:
+        """Let nothing interrupt from now on, and ask the parent for time to store the variables."""
+        self._cancel.close()
+        self._is_finishing = True
+        self._line.send("finishing", *self._name)
+
+    def output(self, item: dict[str, Any]) -> None:
+        """Send an item of the log, and wait until the parent has put it after what was printed."""
+        with self._cancel.shield(), self._asking:
+            if not self.closed:
+                self._line.send("output", *self._name, wire.pack(item))
+                self._reply()
 
     def checkpoint(self, frames: list[bytes], *, more: bool = False, wait: bool = False) -> bool:
         """Send a checkpoint, or with `more` a part of it. With `wait`, return whether it is stored."""
@@ -352,9 +372,11 @@ class ChildMain:
         cancel = self._cancel = SignalCancelScope(self._is_draining)
         reports = Reports(self._line, claimed, cancel, self._reply)
         try:
-            outcome = perform(
-                wire.Envelope.from_bytes(envelope, copy=False), claimed, self._rules, reports, cancel
-            )
+            job = wire.Envelope.from_bytes(envelope, copy=False)
+            if self._rules.job_folders and (folder := os_process.folder_of(job.cfg)) is not None:
+                with contextlib.suppress(OSError):  # it belongs to another user
+                    os.chdir(folder)
+            outcome = perform(job, claimed, self._rules, reports, cancel)
         finally:
             cancel.close()
             self._cancel = None

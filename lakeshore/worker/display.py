@@ -7,9 +7,11 @@ from __future__ import annotations
 
 import base64
 import io
+import json
 import re
 import reprlib
 import sys
+from collections.abc import Mapping
 from typing import Any, Final
 
 from lakeshore import wire
@@ -76,6 +78,19 @@ def bounded(data: dict[str, Any]) -> dict[str, Any]:
     if not kept:
         kept["text/plain"] = "(a display over 1 MiB was left out)"
     return kept
+
+
+def plain(data: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a whole bundle, or its metadata, as Jupyter sends it: JSON values, and images in base64."""
+
+    def convert(value: Any) -> Any:
+        if isinstance(value, bytes):
+            return base64.b64encode(value).decode()
+        return value.tolist() if hasattr(value, "tolist") else str(value)
+
+    kept = {mime: value for mime, value in data.items() if mime != _WIDGET}
+    text = json.dumps(kept, default=convert, ensure_ascii=False, skipkeys=True)
+    return dict(json.loads(text.encode("utf-8", "replace")))
 
 
 def abridged(obj: object) -> dict[str, Any]:

@@ -14,7 +14,7 @@ from contextlib import AbstractContextManager, nullcontext, suppress
 from contextvars import copy_context
 from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
 
-from lakeshore import wire
+from lakeshore import hooks, wire
 from lakeshore.context import RunContext, current, job_context, stamp_of
 from lakeshore.errors import (
     ClaimLost,
@@ -286,12 +286,21 @@ class _Run:
             return failed(exc, refused=True)
         setup = envelope.cfg.get("logging")
         with context as run, logs_as(setup) if isinstance(setup, dict) else nullcontext():
-            value = run_body(fn, args, kwargs, emit=self.emit, check=self.check, forked=os_process.end)
+            with self._keeping_variables():
+                value = run_body(fn, args, kwargs, emit=self.emit, check=self.check, forked=os_process.end)
             if self._earlier != []:
                 value = self._with_earlier_keys(value)
             if rules.remote is not None:
                 self._publish(run)
         return Done(self._packed_result(value), self.frames)
+
+    def _keeping_variables(self) -> AbstractContextManager[object]:
+        """Return a context that stores the variables of a whole cell, where the job keeps them."""
+        keep = self._envelope.cfg.get("keep")
+        if not isinstance(keep, dict) or not self._rules.allow_pickled:
+            return nullcontext()
+        context: AbstractContextManager[object] = hooks.call("keep_variables", self._names, keep, self._sink)
+        return context
 
     def _notify(self) -> Done | Failed:
         """Tell how other jobs have ended, at an address of the job only where that could run code as well."""

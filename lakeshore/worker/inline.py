@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from lakeshore.functions.body import carrying
 from lakeshore.planes.contract import Claimed, Plane
@@ -14,16 +14,21 @@ from lakeshore.worker.execute import CancelScope, perform
 from lakeshore.worker.heartbeat import RunningJob
 from lakeshore.worker.journals import Flusher, Journals
 from lakeshore.worker.options import Rules
-from lakeshore.worker.os_process import ProcessState, ProcessToken, owns_the_process, process_token
+from lakeshore.worker.os_process import ProcessState, ProcessToken, folder_of, owns_the_process, process_token
 from lakeshore.worker.outcome import Done, Outcome
 
 if TYPE_CHECKING:
     from lakeshore.wire import Envelope
     from lakeshore.worker.figures import Figures
+    from lakeshore.worker.process import ChildRunner
 
 
 class InlineRunner:
-    """Runs functions in the slot's own thread."""
+    """Runs functions in the slot's own thread.
+
+    A job that needs a process of its own gets a child process: a cell of ``%%lakeshore run``, and a job of a
+    notebook in another folder than this process, whose working directory others may depend on.
+    """
 
     def __init__(
         self, plane: Plane, rules: Rules, flusher: Flusher, *, tee: Callable[[str], object] | None = None
@@ -36,6 +41,7 @@ class InlineRunner:
         self._installed = patches.Installed()
         self._installed.__enter__()
         self._carrying: carrying | None = None
+        self._child: ChildRunner | None = None
 
     def send_ahead(self, claims: Sequence[Claimed]) -> None:
         """Do nothing: no function runs ahead in this thread."""
@@ -46,6 +52,8 @@ class InlineRunner:
 
     def run(self, job: RunningJob, envelope: Envelope) -> Outcome:
         """Run one job's function to its outcome."""
+        if envelope.cfg and self._needs_child(envelope.cfg):
+            return self._run_in_child(job, envelope)
         cancel = CancelScope()
         journals = _InlineJournals(self._plane, job, self._flusher, cancel=cancel, tee=self._tee)
         journals.process = self._process
@@ -65,14 +73,35 @@ class InlineRunner:
                     pass  # the function removed it
                 self._state.put_back()
 
+    def _needs_child(self, cfg: Mapping[str, Any]) -> bool:
+        if "process" in cfg:
+            return True
+        folder = folder_of(cfg) if self._rules.job_folders else None
+        try:
+            return folder is not None and not Path(folder).samefile(".")
+        except OSError:  # the working directory is gone
+            return True
+
+    def _run_in_child(self, job: RunningJob, envelope: Envelope) -> Outcome:
+        from lakeshore.worker.process import ChildRunner  # most workers of this kind never need it
+
+        self._stop_carrying()
+        if self._child is None:
+            self._child = ChildRunner(self._plane, self._rules, self._flusher, tee=self._tee, once=True)
+        return self._child.run(job, envelope)
+
     def warm_up(self) -> None:
         """Let threads start as before: no function runs."""
         self._stop_carrying()
+        if self._child is not None:
+            self._child.warm_up()
 
     def close(self) -> None:
         """Restore what was patched in this process."""
         self._stop_carrying()
         self._installed.__exit__()
+        if self._child is not None:
+            self._child.close()
 
     def _stop_carrying(self) -> None:
         kept, self._carrying = self._carrying, None
@@ -85,6 +114,11 @@ class _InlineJournals(Journals):
 
     process: ProcessToken
     figures: Figures | None = None
+
+    def finish(self) -> None:
+        """Raise no `JobCancelled` from now on."""
+        assert self._cancel is not None
+        self._cancel.close()
 
     def show(self, obj: object, id: str | None = None) -> None:
         """Format `obj` and write it to the log."""

@@ -25,6 +25,7 @@ from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import (
     CHECKPOINT_SUFFIX,
     RESULT_SUFFIX,
+    VARIABLES_SUFFIX,
     Claimed,
     Plane,
 )
@@ -133,6 +134,8 @@ class Journals:
         Shields a commit that the function's own thread makes; None where the function runs elsewhere.
     tee : callable, optional
         Takes a copy of what the function prints.
+    exact : bool
+        Keep every display, and the order of all output, however fast it comes: the log is a cell's output.
     """
 
     def __init__(
@@ -143,8 +146,9 @@ class Journals:
         *,
         cancel: CancelScope | None = None,
         tee: Callable[[str], object] | None = None,
+        exact: bool = False,
     ) -> None:
-        self._plane, self._job = plane, job
+        self._plane, self._job, self._exact = plane, job, exact
         self._flusher, self._cancel, self._tee = flusher, cancel, tee
         self._lock = Lock()  # what waits
         self._order = Lock()  # the order of commits
@@ -160,7 +164,7 @@ class Journals:
         self._output: _LogBuffer | None = None
         self._progress: dict[str, Any] | None = None
         self._progress_at = 0.0
-        self._closed = False
+        self._closed = self._has_lost_variables = False
 
     def values(self, frames: list[bytes]) -> None:
         """Write the frames of one yielded value; called by the body's thread.
@@ -391,6 +395,17 @@ class Journals:
         with self._cancel or nullcontext():
             self._append(frames, RESULT_SUFFIX)
 
+    def variables(self, frames: list[bytes]) -> None:
+        """Write frames to the journal of a cell's variables; where that fails, the job's log says so."""
+        if self._has_lost_variables:
+            return
+        try:
+            self._append(frames, VARIABLES_SUFFIX)
+        except DispatchError as exc:  # the cell's work is done, and its output and result still count
+            self._has_lost_variables = True
+            note = _mark(f"the cell's variables were not stored: {exc}")
+            self._print(note["stream"], note["text"])
+
     def _append(self, frames: Sequence[bytes], suffix: str = "") -> None:
         """Append `frames` to the job's own journal or to a sibling, some MiB a commit.
 
@@ -428,17 +443,21 @@ class Journals:
         if not self._job.log:
             return
         with self._lock:
-            output = self._output = self._output or _LogBuffer()
+            output = self._output = self._output or _LogBuffer(exact=self._exact)
             output.add(stream, text)
         self._flusher.at(self, max(output.next_at, time.monotonic() + LOG_GATHER))
 
     def display(self, bundle: dict[str, Any], id: str | None = None) -> None:
         """Take a display: ``{mime: data}``, at most 1 MiB. It replaces an earlier one of this `id`."""
+        self.output({"display": bundle} if id is None else {"display": bundle, "id": id})
+
+    def output(self, item: dict[str, Any]) -> None:
+        """Take a display as an item of the log."""
         if not self._job.log or self._closed:
             return
         with self._lock:
-            output = self._output = self._output or _LogBuffer()
-            output.show(bundle, id)
+            output = self._output = self._output or _LogBuffer(exact=self._exact)
+            output.show(item)
         self._flusher.at(self, max(output.next_at, time.monotonic() + LOG_GATHER))
 
     def clear(self, *, wait: bool) -> None:
@@ -446,7 +465,7 @@ class Journals:
         if not self._job.log or self._closed:
             return
         with self._lock:
-            output = self._output = self._output or _LogBuffer()
+            output = self._output = self._output or _LogBuffer(exact=self._exact)
             output.clear(wait=wait)
         self._flusher.at(self, max(output.next_at, time.monotonic() + LOG_GATHER))
 
@@ -527,6 +546,7 @@ class _LogBuffer:
         "_bytes",
         "_clears_next",
         "_displays",
+        "_exact",
         "_items",
         "_last_updates",
         "_shown_from",
@@ -538,7 +558,8 @@ class _LogBuffer:
         "undisplayed",
     )
 
-    def __init__(self) -> None:
+    def __init__(self, *, exact: bool = False) -> None:
+        self._exact = exact
         self._items: list[dict[str, Any]] = []
         self._bytes = 0
         self._tokens = float(LOG_FRAMES_A_SECOND)
@@ -590,7 +611,8 @@ class _LogBuffer:
             self._tail_bytes -= oldest
             self.dropped += oldest
 
-    def show(self, bundle: dict[str, Any], id: str | None) -> None:
+    def show(self, item: dict[str, Any]) -> None:
+        bundle, id = item["display"], item.get("id")
         if self._clears_next:
             self.clear(wait=False)
         size = sum(len(data) for data in bundle.values() if isinstance(data, (str, bytes)))
@@ -598,15 +620,17 @@ class _LogBuffer:
             if id is None:
                 self.undisplayed += 1
             else:
-                self._last_updates[id] = {"display": bundle, "id": id}
+                self._last_updates[id] = item
             return
         self._displays += size
-        item: dict[str, Any] = {"display": bundle} if id is None else {"display": bundle, "id": id}
-        earlier = next((n for n, other in enumerate(self._items) if id and other.get("id") == id), None)
+        is_new = not id or item.get("update") is False
+        earlier = (
+            None if is_new else next((n for n, old in enumerate(self._items) if old.get("id") == id), None)
+        )
         if earlier is not None:
-            self._items[earlier] = item
+            self._items[earlier] = {**self._items[earlier], "display": bundle}
             return
-        waiting = [item for item in self._items if "display" in item]
+        waiting = [] if self._exact else [other for other in self._items if "display" in other]
         if len(waiting) >= DISPLAYS_WAITING:  # the newest is what a reader wants to see
             self._items.remove(waiting[0])
             self.undisplayed += 1
@@ -619,9 +643,13 @@ class _LogBuffer:
         )
         self._shown_from = now
         items, self._items = self._items, []
-        if len(items) > self._tokens:
+        if self._exact:  # one commit takes all
+            self._tokens = len(items) + min(self._tokens, LOG_FRAMES_A_SECOND) - 1
+        elif len(items) > self._tokens:
             items = _merged(items)
-        if len(items) > self._tokens and not last:  # displays alone outrun the rate: the rest waits
+        if len(items) > self._tokens and not (
+            last or self._exact
+        ):  # displays alone outrun the rate: the rest waits
             room = max(1, int(self._tokens))
             items, self._items = items[:room], items[room:]
         self._tokens -= len(items)

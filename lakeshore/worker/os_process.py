@@ -12,9 +12,11 @@ import os
 import signal
 import sys
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from pathlib import Path
 from typing import Any, Final, NoReturn
 
+from lakeshore.planes.place import machine_id
 from lakeshore.worker.outcome import user_traceback
 
 ProcessToken = tuple[int, int]
@@ -148,6 +150,15 @@ _log = logging.getLogger("lakeshore.worker")
 def owns_the_process() -> bool:
     """Whether this is the main thread of a process that is no kernel."""
     return threading.current_thread() is threading.main_thread() and shell() is None
+
+
+def folder_of(cfg: Mapping[str, Any]) -> str | None:
+    """Return the folder of the notebook that submitted a job, where it is on this machine; else None."""
+    origin = cfg.get("origin")
+    if not isinstance(origin, dict) or origin.get("machine") != machine_id():
+        return None
+    folder = origin.get("folder")
+    return folder if isinstance(folder, str) and Path(folder).is_dir() else None
 
 
 def shell() -> Any:

@@ -36,6 +36,14 @@ class Sink(Protocol):
         """Take a piece of a large result."""
         ...
 
+    def variables(self, frames: list[bytes]) -> None:
+        """Take frames for the journal of a cell's variables, also after the job was cancelled."""
+        ...
+
+    def finish(self) -> None:
+        """Raise no `JobCancelled` from now on: the cell has ended, and its variables are being stored."""
+        ...
+
     def checkpoint(self, frames: list[bytes], *, more: bool = False, wait: bool = False) -> bool:
         """Take a checkpoint, or with `more` a part of it. With `wait`, return whether it is stored."""
         ...
@@ -66,6 +74,10 @@ class Sink(Protocol):
 
     def display(self, bundle: dict[str, Any], id: str | None = None) -> None:
         """Take a display that is formatted already."""
+        ...
+
+    def output(self, item: dict[str, Any]) -> None:
+        """Take a display of a cell as an item of the log, whole and in its place among the prints."""
         ...
 
     def clear(self, *, wait: bool) -> None:

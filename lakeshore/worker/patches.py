@@ -137,17 +137,32 @@ def install_for_good() -> None:
     _install(shared=False)
 
 
-def _install(*, shared: bool) -> None:
+def install_for_cells() -> None:
+    """Leave displays and figures to IPython, in a process that runs nothing but cells from now on."""
     global _import_hook
-    shell = os_process.shell()
-    _refuse_input(getattr(shell, "kernel", None))
-    actions: dict[str, Callable[[ModuleType], None]] = {
-        "matplotlib.pyplot": _patch_pyplot,
+    if _import_hook is not None:
+        _import_hook.stop()
+    _patches.restore()
+    _refuse_input(None)
+    _import_hook = ImportHook(_actions())
+    _import_hook.start()
+
+
+def _actions() -> dict[str, Callable[[ModuleType], None]]:
+    """Return the patches that all jobs need, by the name of their module."""
+    return {
         "tqdm.notebook": _patch_tqdm,
         _OUTPUT_MODULE: _patch_output_widget,
         "multiprocessing.reduction": lambda module: _patch_pools(module.ForkingPickler),
         "joblib.pool": lambda module: _patch_pools(module.CustomizablePickler),
     }
+
+
+def _install(*, shared: bool) -> None:
+    global _import_hook
+    shell = os_process.shell()
+    _refuse_input(getattr(shell, "kernel", None))
+    actions = {"matplotlib.pyplot": _patch_pyplot, **_actions()}
     if shell is not None:
         _patches.add(
             lambda: shell.display_pub, "publish", lambda publish: functools.partial(_publish, publish)

@@ -9,6 +9,7 @@ from __future__ import annotations
 import codecs
 import contextlib
 import fcntl
+import math
 import os
 import select
 import signal
@@ -47,6 +48,8 @@ if TYPE_CHECKING:
 
 KILL_AFTER: Final = 5.0
 """Seconds between SIGTERM and SIGKILL for a body that is to stop."""
+FINISH_SECONDS: Final = 120.0
+"""Seconds more for a cell that was cancelled or timed out, to pack its variables or send the next piece."""
 IDLE_SECONDS: Final = 60.0
 """Seconds without a job after which a child that has run some is replaced."""
 START_WAIT: Final = 60.0
@@ -57,6 +60,8 @@ _AHEAD_WAIT: Final = 20
 """Milliseconds between two looks at whether other jobs may still begin after the one that is followed."""
 _AHEAD_BYTES: Final = 64 * 1024
 """Envelopes that are sent ahead are at most so large together, so that they fit into the socket's buffer."""
+_OWN_PROCESS: Final = wire.pack("process")
+"""Is in the envelope of each job that needs a process of its own, and in few others."""
 _ENDS: Final = ("done", "failed", "stopped")
 """The messages that end a job."""
 _READ: Final = 65536
@@ -215,10 +220,13 @@ class ChildProcess:
         if not self._ahead:
             self._read_all(printed)
 
-    def read_printed(self, printed: Callable[[str, str], None]) -> None:
-        """Pass on what a job has printed; the child waits for that."""
-        self._read_all(printed)
-        self.send("reply", None)
+    def read_printed(self, printed: Callable[[str, str], None], then: Callable[[], object] = bool) -> None:
+        """Pass on what a job has printed, and call `then`; the child waits for both."""
+        try:
+            self._read_all(printed)
+            then()
+        finally:
+            self.send("reply", None)
 
     def _read_all(self, printed: Callable[[str, str], None]) -> None:
         """Pass on what is there, and no more: a process left running may print without end."""
@@ -294,7 +302,7 @@ class ChildCancelHandle:
 
     def __init__(self, child: ChildProcess) -> None:
         self._child = child
-        self._terminated_at = 0.0
+        self._terminated_at = self._finishing_at = -math.inf
         self._lock = Lock()
         self._open = True
         self._draining = False
@@ -316,8 +324,13 @@ class ChildCancelHandle:
             if self.reason is None:
                 self.reason, self._terminated_at = reason, now
                 self._child.terminate()
-            if at_once or now >= self._terminated_at + KILL_AFTER:
+            is_storing = self.reason in ("cancelled", "timeout") and now < self._finishing_at + FINISH_SECONDS
+            if at_once or (now >= self._terminated_at + KILL_AFTER and not is_storing):
                 self._child.kill()
+
+    def finishing(self) -> None:
+        """Note that the function has ended, and its process is storing the variables of a cell."""
+        self._finishing_at = time.monotonic()
 
     def close(self) -> None:
         """Stop nothing from now on: the function has ended, and a signal would reach the next one."""
@@ -364,14 +377,14 @@ class ChildRunner:
     def send_ahead(self, claims: Sequence[Claimed]) -> None:
         """Let the child begin these jobs without a pause between them; the first ones it may have already."""
         child = self._child
-        if child is None or not self._takes_ahead or self._is_stale:
+        if child is None or not self._takes_ahead or self._is_stale or self._code:
             return
         if not child.n_ahead and not child.is_idle():
             return
         size = 0
         for n, claimed in enumerate(claims):
             size += len(claimed.envelope)
-            if size > _AHEAD_BYTES:
+            if size > _AHEAD_BYTES or _OWN_PROCESS in claimed.envelope:
                 claims = claims[:n]
                 break
         if len(claims) > max(1, child.n_ahead):
@@ -385,8 +398,9 @@ class ChildRunner:
     def run(self, job: RunningJob, envelope: Envelope) -> Outcome:
         """Run one job's function in the child to its outcome."""
         code = "" if self._rules.remote is None else self._rules.remote.code_of(envelope.cfg)
+        code = str(envelope.cfg.get("process") or code)
         if self._code not in (None, code):
-            self._discard()  # modules of other code may have changed the process
+            self._discard()  # modules of other code, or the cells of another kernel, have changed the process
         child = self._child
         if child is None or not child.begin(job.claimed):
             child = self._ready_child()
@@ -394,7 +408,7 @@ class ChildRunner:
         self._code = code
         cancel = job.cancel = ChildCancelHandle(child)
         job.deadline = time.monotonic() + job.timeout  # the child's start does not count
-        journals = Journals(self._plane, job, self._flusher, tee=self._tee)
+        journals = Journals(self._plane, job, self._flusher, tee=self._tee, exact="process" in envelope.cfg)
         claimed, keep = job.claimed, False
         try:
             outcome = _Conversation(child, cancel, journals, claimed).follow()
@@ -446,6 +460,7 @@ class ChildRunner:
             "runtime_policy": rules.runtime_policy,
             "trusted": rules.trusted,
             "allow_modules": list(rules.allow_modules),
+            "job_folders": rules.job_folders,
             "max_payload": rules.max_payload,
             "remote": None if rules.remote is None else rules.remote.to_child(),
         }
@@ -470,6 +485,7 @@ class _Conversation:
         self._name = [claimed.id, claimed.fence]
         self._tail = ""
         self._frames = 0
+        self._is_finishing = False
         self._refusal: Failed | None = None  # of a piece of a large result
 
     def follow(self) -> Outcome:
@@ -517,6 +533,17 @@ class _Conversation:
             journals.hold(fields[0])
         elif kind == "result":
             self._store(fields[0])
+        elif kind == "finishing":
+            self._is_finishing = True
+            self._cancel.finishing()
+            if self._cancel.reason == "cancelled":  # its readers then wait for the variables
+                journals.variables(wire.value_frames({"storing": True}))
+        elif kind == "variables":
+            journals.variables(fields[0])
+            if self._is_finishing:
+                self._cancel.finishing()
+        elif kind == "output":
+            self._child.read_printed(self._print, lambda: journals.output(wire.unpack(fields[0])))
         elif kind == "checkpoint":
             self._save(*fields)
         elif kind == "resume":

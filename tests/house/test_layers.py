@@ -33,6 +33,7 @@ LEVELS = {
     "worker": 5,
     "executor": 5,
     "notebook_jobs": 6,
+    "cells": 6,
     "joblib": 7,
     "notebook": 7,
     "cli": 8,
@@ -42,9 +43,9 @@ LEVELS = {
 # The command line checks a worker's flags with the daemon's own parser. `context` uses the rules of `keys`.
 SAME_LEVEL = {("cli", "daemon"), ("context", "keys")}
 IMPORTED_IN = {
-    "IPython": ("lakeshore/notebook/",),
+    "IPython": ("lakeshore/notebook/", "lakeshore/cells/shell.py"),
     "ipywidgets": ("lakeshore/notebook/", "widgets/"),
-    "traitlets": ("lakeshore/notebook/", "widgets/"),
+    "traitlets": ("lakeshore/notebook/", "lakeshore/cells/shell.py", "widgets/"),
     "httpx": ("lakeshore/planes/http/connection.py",),
     "cloudpickle": ("lakeshore/functions/",),
     "joblib": ("lakeshore/joblib.py",),

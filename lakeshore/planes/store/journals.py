@@ -10,6 +10,7 @@ from lakeshore.planes import notifier
 from lakeshore.planes.contract import (
     CHECKPOINT_SUFFIX,
     SEQ_LIMIT,
+    VARIABLES_SUFFIX,
     check_bytes,
     check_held,
     check_whole,
@@ -65,12 +66,14 @@ class JournalStore(StoreBase):
         if worker_id is None and fence is None:
             return None
         claim = self._held_claim(invocation_of(journal), worker_id or "-", fence)
-        return {**claim, "any_worker": worker_id is None}
+        return {**claim, "any_worker": worker_id is None, "ends": journal.endswith(VARIABLES_SUFFIX)}
 
     def _check_claim(self, tx: Transaction, guard: dict[str, Any]) -> None:
         for state, worker, fence, _ in tx.rows("holder", guard):
             is_worker = guard["any_worker"] or worker == guard["worker"]
-            if state == State.RUNNING and is_worker and guard["fence"] in (None, fence):
+            # A cell that was cancelled partway still stores its variables.
+            is_open = state == State.RUNNING or (state == State.CANCELLED and guard.get("ends"))
+            if is_open and is_worker and guard["fence"] in (None, fence):
                 return
         raise self._lost(tx, "journal_append", guard)
 

@@ -1,0 +1,169 @@
+"""What a cell leaves behind: new variables and changes, packed in the job and applied in a notebook."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import re
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from lakeshore.cells.changes import Changes
+from lakeshore.cells.parcel import Packer, Parcel, unpack
+from lakeshore.cells.picklers import can_pickle, digest_of
+from lakeshore.cells.stored import write_ending
+from lakeshore.cells.table import ATOMS, MISSING, Table
+from lakeshore.text import first_line, size
+from lakeshore.worker.os_process import process_token
+from lakeshore.worker.output import Sink
+
+UPDATES: Final = "cell:updates"
+"""The name, in a parcel, of the changes to the cell's inputs. No variable has a colon in its name."""
+_NOT_VARIABLES: Final = re.compile(r"__\w+__|get_ipython|exit|quit")
+
+
+def variables_in(namespace: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the names of a namespace that are variables."""
+    return {
+        name: value
+        for name, value in list(namespace.items())
+        if isinstance(name, str) and ":" not in name and not _NOT_VARIABLES.fullmatch(name)
+    }
+
+
+def pack_changes(
+    table: Table, before: Mapping[str, Any], changes: Changes, more: Mapping[str, Any]
+) -> tuple[dict[str, Any], Parcel]:
+    """Return the ending and the parcel of a cell that began with the variables `before`.
+
+    `more` are other values to take along, each with a colon in its name.
+    """
+    now, packer, lost = variables_in(table.namespace), Packer(table), list(changes.lost)
+    if changes.updates and packer.add(UPDATES, changes.updates) is None:
+        fit = [can_pickle(update, table) for update in changes.updates]
+        packer.add(UPDATES, [update for update, fits in zip(changes.updates, fit, strict=True) if fits])
+        lost += [
+            table.numbers[id(each[1])] for each, fits in zip(changes.updates, fit, strict=True) if not fits
+        ]
+    for name, value in now.items():
+        may_hold_replaced = changes.replaced and type(value) not in ATOMS and id(value) not in table.numbers
+        if before.get(name, MISSING) is not value or may_hold_replaced:
+            packer.add(name, value)
+    for name, value in more.items():
+        packer.add(name, value, loose=True)
+    parcel = packer.pack(first=(UPDATES,))
+    changed = [table.numbers[id(update[1])] for update in changes.updates]
+    refused = {name: why for name, why in packer.refused.items() if ":" not in name}
+    ending = {
+        "changed": changed,
+        "replaced": changes.replaced,
+        "lost": lost + (changed if UPDATES in packer.refused else []),
+        "deleted": sorted(before.keys() - now.keys()),
+        "refused": {name: why for name, why in refused.items() if before.get(name, MISSING) is not now[name]},
+    }
+    return ending, parcel
+
+
+@contextlib.contextmanager
+def keeping(namespace: dict[str, Any], keep: Mapping[str, Any], sink: Sink) -> Iterator[None]:
+    """Store the variables that a submitted cell assigns or changes in the block, however that ends.
+
+    Parameters
+    ----------
+    keep : mapping
+        ``"names"``: only these variables. ``"bytes"``: the smallest ones, up to so many bytes together.
+    """
+    wanted: Collection[str] | None = keep.get("names")
+
+    def chosen() -> dict[str, Any]:
+        return {
+            name: value for name, value in variables_in(namespace).items() if not wanted or name in wanted
+        }
+
+    def store() -> None:
+        now = chosen()
+        changed = {
+            name: value
+            for name, value in now.items()
+            if name not in before or before[name] != (id(value), digest_of(value, namespace))
+        }
+        refused, parcel = _pack_up_to(changed, Table(namespace), keep.get("bytes") or math.inf)
+        write_ending(sink, {"deleted": sorted(before.keys() - now.keys()), "refused": refused}, parcel)
+
+    before = {name: (id(value), digest_of(value, namespace)) for name, value in chosen().items()}
+    try:
+        yield
+    finally:
+        if sink.process == process_token():  # not in a process that the cell forked
+            sink.finish()
+            store()
+
+
+def _pack_up_to(values: Mapping[str, Any], table: Table, most: float) -> tuple[dict[str, str], Parcel]:
+    packer, over = Packer(table), {}
+    for name, value in values.items():
+        packer.add(name, value, limit=most)
+    room = most
+    for name, probe in sorted(packer.probes.items(), key=lambda item: item[1].size):
+        room -= probe.size
+        if room < 0:
+            packer.drop(name)
+            over[name] = f"the variables together are larger than {size(most)}"
+    parcel = packer.pack()
+    return packer.refused | over, parcel
+
+
+@dataclass(slots=True)
+class Applied:
+    """What `apply` did.
+
+    Attributes
+    ----------
+    assigned : list of str
+        The variables that it set.
+    missing : dict
+        Why each of the other variables that the cell assigned did not arrive.
+    stale : list of int
+        The numbers of objects that the cell changed, and that are still as before here.
+    more : dict
+        The other values of the parcel.
+    """
+
+    assigned: list[str] = field(default_factory=list)
+    missing: dict[str, str] = field(default_factory=dict)
+    stale: list[int] = field(default_factory=list)
+    more: dict[str, Any] = field(default_factory=dict)
+
+
+def apply(ending: Mapping[str, Any], parcel: Parcel, table: Table, into: dict[str, Any]) -> Applied:
+    """Update the objects of a table in place, and set and delete the variables of `into`.
+
+    A variable that did not arrive is deleted too: its old value would look like the cell's.
+    """
+    applied = Applied(missing=dict(ending["refused"]), stale=list(ending.get("lost", ())))
+    for name, value, error in unpack(parcel, table):
+        if name == UPDATES:
+            applied.stale += ending["changed"] if error is not None else _update_all(value, table)
+        elif ":" in name:
+            if error is None:
+                applied.more[name] = value
+        elif error is None:
+            into[name] = value
+            applied.assigned.append(name)
+        else:
+            applied.missing[name] = first_line(f"it does not load here: {type(error).__name__}: {error}", 200)
+    for name in (*ending["deleted"], *applied.missing):
+        into.pop(name, None)
+    return applied
+
+
+def _update_all(updates: list[tuple[Any, ...]], table: Table) -> list[int]:
+    """Apply updates; return the numbers of the objects for which that failed."""
+    failed = []
+    for update, target, *arguments in updates:
+        try:
+            update(target, *arguments)
+        except Exception:  # noqa: BLE001 - it runs the `__setstate__` of the user's classes
+            failed.append(table.numbers[id(target)])
+    return failed

@@ -1,0 +1,112 @@
+"""Environment variables on their way to a job, such that no credential is stored with it.
+
+A possible credential goes into a file outside the store that only this user can read. A worker on the
+same machine reads it there, and removes the file when the job has succeeded.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import hashlib
+import json
+import os
+import re
+import stat
+import tempfile
+from collections.abc import Collection, Mapping
+from pathlib import Path
+from typing import Final
+
+from lakeshore.errors import LakeshoreError
+
+Changes = dict[str, str | None]
+"""Values by name; None for a variable that was removed."""
+
+_SECRET_NAME: Final = re.compile(
+    r"TOKEN(?!IZER)|SECRET|PASS(?:W|PHRASE|$|_)|PWD$|KEY|CREDENTIAL|AUTH|COOKIE|SESSION|PRIVATE|DSN|WEBHOOK|"
+    r"SIGNATURE|(?:^|_)(?:PAT|PIN|PW)(?:$|_)",
+    re.IGNORECASE,
+)
+_SECRET_VALUE: Final = re.compile(r"://[^/@\s]*@|(?:password|pwd|token|key|sig)\w*\W?[=:]", re.IGNORECASE)
+_LONG_WORD: Final = re.compile(r"[A-Za-z0-9+]{16}")
+_HAS_BOTH: Final = re.compile(r"(?=.*\d)(?=.*[A-Za-z])\S{20}")
+_OF_THE_PROCESS: Final = re.compile(r"LAKESHORE_|JPY_|PYDEVD_|_$|(?:OLD)?PWD$|MPLBACKEND$")
+"""Variables that describe one process, or its plane, and are not passed on."""
+_ROUNDS: Final = 100_000
+
+
+def changes(before: Mapping[str, str]) -> Changes:
+    """Return how the environment differs from `before`."""
+    now = dict(os.environ)
+    names = sorted(name for name in now.keys() | before.keys() if not _OF_THE_PROCESS.match(name))
+    return {name: now.get(name) for name in names if now.get(name) != before.get(name)}
+
+
+def apply(values: Mapping[str, str | None]) -> None:
+    """Set and remove variables."""
+    for name, value in values.items():
+        if value is None:
+            os.environ.pop(name, None)
+        else:
+            os.environ[name] = value
+
+
+def split(values: Changes, allowed: Collection[str] = ()) -> tuple[Changes, Changes]:
+    """Return the variables that may be stored, including those `allowed`, and the possible credentials."""
+    private = {
+        name: value for name, value in values.items() if name not in allowed and _is_private(name, value)
+    }
+    return {name: value for name, value in values.items() if name not in private}, private
+
+
+def _is_private(name: str, value: str | None) -> bool:
+    if not value:
+        return False
+    if _SECRET_NAME.search(name) or _SECRET_VALUE.search(value):
+        return True
+    is_path = value.startswith(("/", "~", "."))
+    return not is_path and bool(_LONG_WORD.search(value) or _HAS_BOTH.search(value))
+
+
+@functools.lru_cache(maxsize=256)
+def slow_digest(name: str, value: str) -> bytes:
+    """Return a digest that tells whether a credential has changed, and makes guessing it expensive."""
+    return hashlib.pbkdf2_hmac("sha256", os.fsencode(value), os.fsencode(name), _ROUNDS, 16)
+
+
+def _folder() -> Path:
+    # Not the temporary folder of the environment, which the worker may have another value for.
+    base = Path("/tmp") if os.name == "posix" else Path(tempfile.gettempdir())  # noqa: S108 - checked below
+    user = os.geteuid() if hasattr(os, "geteuid") else None
+    folder = base / f"lakeshore-credentials-{user}"
+    folder.mkdir(mode=0o700, exist_ok=True)
+    found = folder.lstat()
+    if user is not None and not (
+        stat.S_ISDIR(found.st_mode) and found.st_uid == user and not found.st_mode & 0o77
+    ):
+        raise LakeshoreError(
+            f"expected {folder} to be a folder that only you can read. Remove it, and try again."
+        )
+    return folder
+
+
+def hand_over(id: str, values: Changes) -> None:
+    """Leave credentials for the worker of a job."""
+    descriptor = os.open(_folder() / id, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+    with open(descriptor, "w", encoding="ascii") as file:  # noqa: PTH123 - a descriptor
+        json.dump(values, file)
+
+
+def handed_over(id: str) -> Changes:
+    """Return the credentials that were left for a job on this machine."""
+    try:
+        return dict(json.loads((_folder() / id).read_bytes()))
+    except FileNotFoundError:
+        return {}
+
+
+def discard(id: str) -> None:
+    """Remove the credentials that were left for a job."""
+    with contextlib.suppress(OSError):
+        (_folder() / id).unlink()

@@ -1,0 +1,143 @@
+"""The files that code reads and writes, from Python's audit events, and stamps that reveal changes.
+
+Libraries that open files in C raise no event. So texts of the code that name a file count as well.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import importlib.util
+import os
+import site
+import stat
+import sys
+from collections.abc import Callable, Iterable, Iterator
+from pathlib import Path
+from typing import Any, Final, Literal
+
+from blake3 import blake3
+
+from lakeshore import settings
+
+Access = Literal["read", "write", "outside"]
+"""The last is for what no stamp can describe: the network, another program, or a person's answer."""
+Stamp = list[Any]
+"""``[]`` for a missing file, else its size, its time of modification and a digest, which may be None."""
+
+_OUTSIDE: Final = frozenset({"socket.connect", "builtins.input"})
+_COMMANDS: Final = {"subprocess.Popen": 1, "os.system": 0, "os.exec": 1, "os.posix_spawn": 1}
+"""Events that start a program, with the place of its command among the event's arguments."""
+_READS: Final = frozenset({"os.listdir", "os.scandir", "sqlite3.connect"})
+_EVENTS: Final = frozenset({"open", "os.rename", *_OUTSIDE, *_COMMANDS, *_READS})
+_LONGEST_PATH: Final = 1024
+_CLUTTER: Final = (".", "__pycache__")
+"""How the names in a folder begin that editors and Python make."""
+
+_listener: Callable[[Access, str], None] | None = None
+
+
+@functools.cache
+def _install() -> None:
+    sys.addaudithook(_audit)  # it cannot be removed again
+
+
+@contextlib.contextmanager
+def watching(listener: Callable[[Access, str], None]) -> Iterator[None]:
+    """Call `listener` with each access to a file of the user's, in any thread, before that is made."""
+    global _listener
+    _install()
+    outer, _listener = _listener, listener
+    try:
+        yield
+    finally:
+        _listener = outer
+
+
+def _audit(event: str, arguments: tuple[Any, ...]) -> None:
+    if event not in _EVENTS or _listener is None:
+        return
+    frame = sys._getframe(1)
+    if frame.f_globals is globals():  # a stamp is being made
+        return
+    listener, is_import = _listener, frame.f_code.co_filename.startswith("<frozen importlib")
+    with contextlib.suppress(Exception):  # an error here would be raised by the user's call
+        for access, path in _accesses(event, arguments, is_import=is_import):
+            listener(access, path)
+
+
+def _accesses(event: str, arguments: tuple[Any, ...], *, is_import: bool) -> Iterator[tuple[Access, str]]:
+    if event in _OUTSIDE or event in _COMMANDS:
+        yield "outside", event
+        command = arguments[_COMMANDS[event]] if event in _COMMANDS else ()
+        words = [command] if isinstance(command, (str, bytes, os.PathLike)) else command
+        yield from (("read", path) for path in named_in(map(os.fsdecode, words)))
+        return
+    target = arguments[1] if event == "os.rename" else arguments[0]
+    if isinstance(target, int) or (is_import and event != "open"):
+        return
+    path = os.path.abspath(os.fsdecode("." if target is None else target))  # noqa: PTH100 - without resolving links
+    flags = arguments[2] if event == "open" else os.O_WRONLY if event == "os.rename" else os.O_RDONLY
+    if is_import:
+        if flags & (os.O_WRONLY | os.O_RDWR):
+            return
+        path = importlib.util.source_from_cache(path) if path.endswith(".pyc") else path
+    if is_users(path) and not flags & getattr(os, "O_DIRECTORY", 0):
+        if not flags & (os.O_WRONLY | os.O_TRUNC | os.O_EXCL):
+            yield "read", path
+        if flags & (os.O_WRONLY | os.O_RDWR):
+            yield "write", path
+
+
+@functools.cache
+def _not_the_users() -> tuple[str, ...]:
+    home = Path.home()
+    caches = (home / name for name in (".cache", ".config", ".ipython", ".matplotlib", "Library"))
+    libraries = (Path(os.__file__).parent, *site.getsitepackages(), site.getusersitepackages())
+    own = (Path(__file__).parents[1], settings.read().home, *filter(None, map(os.getenv, ("MPLCONFIGDIR",))))
+    system = ("/proc", "/sys", "/dev", "/etc", "/usr/share", "/usr/lib", "/System")
+    return tuple(f"{folder}".rstrip(os.sep) + os.sep for folder in (*caches, *libraries, *own, *system))
+
+
+def is_users(path: str) -> bool:
+    """Whether a file may be the user's data or code, and is no part of the system, a package or a cache."""
+    is_shared_memory = path.startswith("/dev/shm/")  # noqa: S108 - people keep data sets there
+    is_code_cache = "/site-packages/" in path or "/__pycache__" in path or "/ipykernel_" in path
+    return is_shared_memory or not (is_code_cache or (path + os.sep).startswith(_not_the_users()))
+
+
+def named_in(texts: Iterable[str]) -> set[str]:
+    """Return the existing files that texts name, as a whole or by one of their words."""
+    candidates = {
+        word.strip("'\"") for text in texts if len(text) < _LONGEST_PATH for word in (text, *text.split())
+    }
+    paths = (os.path.abspath(os.path.expanduser(word)) for word in candidates if word and "\0" not in word)  # noqa: PTH100, PTH111
+    return {path for path in paths if os.path.isfile(path) and is_users(path)}  # noqa: PTH113 - it raises no error
+
+
+def stamp(path: str, most: float) -> Stamp:
+    """Return a file's stamp, with a digest if it has at most `most` bytes. A folder's covers its names."""
+    try:
+        found = os.stat(path)  # noqa: PTH116 - as below
+        if stat.S_ISDIR(found.st_mode):
+            names = (name for name in os.listdir(path) if not name.startswith(_CLUTTER))  # noqa: PTH208
+            listing = os.fsencode("\0".join(sorted(name for name in names if not name.endswith(".ipynb"))))
+            return [0, None, blake3(listing).digest(16)]
+        digest = None
+        if stat.S_ISREG(found.st_mode) and found.st_size <= most:
+            content = blake3()
+            with open(path, "rb") as file:  # noqa: PTH123 - `_audit` knows this module by the caller's frame
+                while piece := file.read(1 << 20):
+                    content.update(piece)
+            digest = content.digest(16)
+    except OSError:
+        return []
+    return [found.st_size, found.st_mtime_ns, digest]
+
+
+def has_changed(path: str, before: Stamp) -> bool:
+    """Whether a file differs from its stamp. One that was written again with the same content does not."""
+    now = stamp(path, -1 if not before or before[2] is None else before[0])
+    if not now or not before:
+        return now != before
+    return bool(now[:2] != before[:2] if before[2] is None else now[2] != before[2])

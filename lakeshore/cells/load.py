@@ -1,0 +1,141 @@
+"""Fetches the variables that a cell's job assigned or changed, in any process and at any later time."""
+
+from __future__ import annotations
+
+import sys
+import warnings
+from collections.abc import Collection
+from typing import Any, NamedTuple
+
+from lakeshore import wire
+from lakeshore.cells import rebuild, surroundings
+from lakeshore.cells.changes import names_holding
+from lakeshore.cells.consent import has_consent
+from lakeshore.cells.ending import apply
+from lakeshore.cells.parcel import Parcel, unpack
+from lakeshore.cells.picklers import digest_of
+from lakeshore.cells.stored import FORMAT, Stored
+from lakeshore.cells.table import Table
+from lakeshore.errors import DispatchError, PickleRefused, UnknownInvocation, UnpackError
+from lakeshore.functions.transport import check_runtime
+from lakeshore.install import install_command
+from lakeshore.planes.contract import Plane
+from lakeshore.states import TERMINAL
+from lakeshore.text import nearest
+
+
+class Loaded(NamedTuple):
+    """The variables of a job.
+
+    Attributes
+    ----------
+    values : dict
+        By name.
+    missing : dict
+        Why each of the others is not available.
+    """
+
+    values: dict[str, Any]
+    missing: dict[str, str]
+
+
+def cell_of(envelope: wire.Envelope) -> dict[str, Any] | None:
+    """Return the description of the cell in a job of ``%%lakeshore run``; None for other jobs."""
+    if "process" not in envelope.cfg:
+        return None
+    cell = wire.unpack(envelope.kwargs).get("cell")
+    return cell if isinstance(cell, dict) and cell.get("format") == FORMAT else None
+
+
+def inputs_of(
+    envelope: wire.Envelope, cell: dict[str, Any], table: Table, *, prefix: str = ""
+) -> dict[str, Any]:
+    """Load copies of the variables that such a job began with, and number their objects as the job did.
+
+    With a `prefix`, load the values whose names begin with it instead; the table has the variables already.
+    """
+    parcel = Parcel.read(cell["records"], wire.unpack(envelope.args)[0].data)
+    parcel = parcel.only(
+        lambda each: each.name.startswith(prefix) if prefix else ":" not in each.name or each.slots
+    )
+    with rebuild.keeping_modules():
+        values = {
+            name.removeprefix(prefix): value for name, value, error in unpack(parcel, table) if error is None
+        }
+    return {name: value for name, value in values.items() if ":" not in name}
+
+
+def load(plane: Plane, id: str, names: Collection[str], namespace: dict[str, Any]) -> Loaded:
+    """Return the variables of a job that has ended, all or those `names`; the caller has checked for trust.
+
+    Its functions get `namespace` as their globals, which is not changed.
+    """
+    row, stored = plane.get(id), Stored(plane, id)
+    if row is None:
+        raise UnknownInvocation(f"there is no job {id!r} on this plane. Check the id and the plane.")
+    if row["state"] not in TERMINAL:
+        raise DispatchError(
+            f"job {id} is still {row['state']}, and stores its variables when it ends. Wait for it."
+        )
+    stored.read_all(row)
+    if stored.ending is None or not stored.is_complete:
+        raise DispatchError(
+            f"job {id} ({row['state']}) has stored no variables. Only a whole cell stores them, when "
+            "its code has ended; a call has a result instead."
+        )
+    if stored.ending["format"] != FORMAT:
+        raise UnpackError(
+            f"the variables of {id} have a newer format. Upgrade: {install_command(upgrade=True)}"
+        )
+    envelope = wire.Envelope.from_bytes(plane.envelope(id) or b"", copy=False)
+    check_runtime(envelope.name, envelope.fn.get("runtime"), exact=False)
+    table, cell = Table(namespace), cell_of(envelope)
+    if cell is not None:
+        surroundings.import_all(cell["imports"])
+    values = {} if cell is None else inputs_of(envelope, cell, table)
+    applied = apply(stored.ending, stored.parcel(), table, values)
+    stale = names_holding(applied.stale, values, table)
+    missing = applied.missing | dict.fromkeys(stale, "the cell changed a part of it that cannot be pickled")
+    changed = {*applied.assigned, *names_holding(stored.ending.get("changed", ()), values, table)}
+    for name in names:
+        if name not in values or name in missing:
+            known = f"It has: {', '.join(sorted(changed)) or 'none'}.{nearest(name, changed)}"
+            raise DispatchError(
+                f"job {id} has no variable {name!r}: {missing.get(name) or 'it was not kept'}. {known}"
+            )
+    chosen = {name: values[name] for name in names or sorted(changed) if name not in missing}
+    _use_own_classes(table, namespace, chosen)
+    return Loaded(chosen, {} if names else missing)
+
+
+def _use_own_classes(table: Table, namespace: dict[str, Any], chosen: dict[str, Any]) -> None:
+    """Make loaded objects instances of the namespace's own classes, where those are the same as the job's."""
+    own = {}
+    for copy in table.objects:
+        if (
+            isinstance(copy, type)
+            and copy.__name__ not in chosen
+            and isinstance(cls := namespace.get(copy.__name__), type)
+        ):
+            digest = digest_of(cls, namespace)
+            if digest is not None and digest == digest_of(copy, namespace):
+                own[id(copy)] = cls
+    for obj in table.objects if own else ():
+        if id(type(obj)) in own:
+            try:
+                object.__setattr__(obj, "__class__", own[id(type(obj))])
+            except TypeError:  # the layouts differ; it stays an instance of the copy
+                continue
+
+
+def variables(plane: Plane, id: str, names: Collection[str], *, allow_pickled: bool) -> dict[str, Any]:
+    """Return the variables of a job for `SyncQueue.variables`."""
+    if not (allow_pickled or has_consent(plane)):
+        raise PickleRefused(
+            "variables are pickles, and loading one runs code. Others can write to this plane, so pass "
+            "allow_pickled=True if you trust them."
+        )
+    loaded = load(plane, id, names, vars(sys.modules["__main__"]))
+    for name, why in loaded.missing.items():
+        warnings.warn(f"the variable {name!r} of job {id} is not available: {why}", stacklevel=5)
+    return loaded.values

@@ -1,0 +1,229 @@
+"""A parcel: named values, each in a pickle of its own, so that one that fails does not take the others along.
+
+Packing and unpacking add the objects of each value to a `Table` in the same order. Later values, and later
+parcels in either direction, refer to them by number. Large buffers lie beside the pickles, not in them.
+"""
+
+from __future__ import annotations
+
+import io
+import math
+import pickle
+import warnings
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, field
+from types import FunctionType, ModuleType
+from typing import Any, NamedTuple
+
+from blake3 import blake3
+
+from lakeshore.cells.picklers import Probe, TooLarge, VariablePickler
+from lakeshore.cells.table import MISSING, Table
+from lakeshore.functions import capture
+from lakeshore.functions.pickler import Culprit, Unpickler
+from lakeshore.text import first_line, size
+
+
+class Record(NamedTuple):
+    """One value of a parcel.
+
+    Attributes
+    ----------
+    sizes : list of int
+        The bytes of its pickle, and of each buffer after that.
+    slots : list of int
+        Where the objects that it adds to the table are in the pickle's memo.
+    shape : bytes
+        A digest of the types of those objects. Two processes number alike where all shapes are equal.
+    """
+
+    name: str
+    sizes: list[int]
+    slots: list[int]
+    shape: bytes
+
+
+@dataclass(slots=True)
+class Parcel:
+    """The records, and their bytes as consecutive buffers."""
+
+    records: list[Record] = field(default_factory=list)
+    parts: list[Any] = field(default_factory=list)
+
+    @property
+    def size(self) -> int:
+        """Its bytes."""
+        return sum(sum(record.sizes) for record in self.records)
+
+    def listed(self) -> list[list[Any]]:
+        """Return the records as plain values."""
+        return [list(record) for record in self.records]
+
+    def only(self, is_wanted: Callable[[Record], object]) -> Parcel:
+        """Return the parcel of some records; only those without slots may be left out before others."""
+        parcel, parts = Parcel(), iter(self.parts)
+        for record in self.records:
+            own = [next(parts) for _ in record.sizes]
+            if is_wanted(record):
+                parcel.records.append(record)
+                parcel.parts += own
+        return parcel
+
+    @classmethod
+    def read(cls, records: list[list[Any]], data: Any) -> Parcel:
+        """Return the parcel of what `listed` gave, and of its parts joined."""
+        parcel, view, start = cls([Record(*record) for record in records]), memoryview(data), 0
+        if parcel.size != view.nbytes:
+            raise pickle.UnpicklingError(f"expected {parcel.size} bytes of variables, got {view.nbytes}")
+        for length in (length for record in parcel.records for length in record.sizes):
+            parcel.parts.append(view[start : start + length])
+            start += length
+        return parcel
+
+
+class Packer:
+    """Collects values, and packs those that can travel.
+
+    Attributes
+    ----------
+    probes : dict
+        What is known of each value that was taken, by name.
+    refused : dict
+        Why each of the others cannot travel.
+    """
+
+    def __init__(self, table: Table) -> None:
+        self._table, self._anchors = table, table.anchors()
+        self._values: dict[str, Any] = {}
+        self._loose: set[str] = set()
+        self.probes: dict[str, Probe] = {}
+        self.refused: dict[str, str] = {}
+
+    def add(self, name: str, value: object, *, limit: float = math.inf, loose: bool = False) -> Probe | None:
+        """Take a value; returns None where it cannot travel, or has more than `limit` bytes.
+
+        A `loose` value adds nothing to the table, and comes after all others.
+        """
+        probe = Probe(self._table, self._anchors, limit)
+        try:
+            with warnings.catch_warnings(action="ignore"):
+                probe.dump(value)
+        except TooLarge:
+            self.refused[name] = f"it is larger than {size(limit)}"
+            return None
+        except Exception as error:  # noqa: BLE001 - a user's object may raise anything
+            self.refused[name] = _reason(name, value, probe.last, error)
+            return None
+        self.refused.pop(name, None)
+        self._values[name], self.probes[name] = value, probe
+        if loose:
+            self._loose.add(name)
+        return probe
+
+    def drop(self, name: str) -> None:
+        """Leave out a value that was taken."""
+        del self._values[name], self.probes[name]
+
+    def pack(self, first: tuple[str, ...] = ()) -> Parcel:
+        """Pickle the values: modules, those named `first`, definitions, and then the others by name."""
+        shared = (probe for name, probe in self.probes.items() if name not in self._loose)
+        anchors = self._anchors.extended(array for probe in shared for array in probe.arrays)
+        carriers = {id(anchor) for anchor in anchors}
+        parcel = Parcel()
+
+        def place(name: str) -> tuple[bool, bool, bool, bool, str]:
+            # Loading an object may run its methods, which may need the modules and functions of the notebook.
+            value = self._values[name]
+            is_code = isinstance(value, (type, FunctionType))
+            return (
+                name in self._loose,
+                not isinstance(value, ModuleType),
+                name not in first,
+                not is_code,
+                name,
+            )
+
+        for name in sorted(self._values, key=place):
+            value, file = self._values[name], io.BytesIO()
+            buffers: list[pickle.PickleBuffer] = []
+            is_loose = name in self._loose
+            pickler = VariablePickler(
+                file, self._table, self._anchors if is_loose else anchors, buffers.append
+            )
+            try:
+                with warnings.catch_warnings(action="ignore"):
+                    pickler.dump(value)
+                parts = [file.getbuffer(), *(buffer.raw() for buffer in buffers)]
+            except Exception as error:  # noqa: BLE001 - as above
+                self.refused[name] = _reason(name, value, pickler.last, error)
+                del self.probes[name]
+                continue
+            added = [] if is_loose else _lasting(pickler, self.probes[name], carriers)
+            for _, obj in added:
+                self._table.add(obj)
+            shape = blake3(" ".join(type(obj).__name__ for _, obj in added).encode()).digest(8)
+            sizes = [part.nbytes for part in parts]
+            parcel.records.append(Record(name, sizes, [slot for slot, _ in added], shape))
+            parcel.parts += parts
+        return parcel
+
+
+def _lasting(pickler: VariablePickler, probe: Probe, carriers: set[int]) -> list[tuple[int, Any]]:
+    """Return the objects of a pickle that belong to its value, each after its place in the memo.
+
+    The probe has met these too. All others were made for the pickle, such as what ``__getstate__`` returns.
+    """
+    lasting = [
+        (slot, obj)
+        for key, (slot, obj) in pickler.memo.copy().items()
+        if (key in probe.seen or key in carriers)
+        and (key in pickler.by_value or not issubclass(type(obj), (type, FunctionType, ModuleType)))
+    ]
+    return sorted(lasting, key=lambda entry: entry[0])
+
+
+def _reason(name: str, value: object, culprit: object, error: Exception) -> str:
+    """Return why a value cannot be pickled, with the path to the part at fault."""
+    if isinstance(error, RecursionError):
+        return "it is nested too deeply to be pickled"
+    path = None
+    if isinstance(error, (Culprit, TypeError)) and culprit is not None:
+        try:
+            path = capture.path_to(value, culprit)
+        except Exception:  # noqa: BLE001 - the search reads attributes of the user's objects
+            path = None
+    is_named = isinstance(error, Culprit) or type(culprit).__name__ in str(error)
+    if path is None or not is_named:
+        return first_line(f"{type(error).__name__}: {error}", 200)
+    return f"{name + path if path else 'it'} is a {capture.type_name(culprit)}, which cannot be pickled"
+
+
+class _Loader(Unpickler):
+    def __init__(self, data: Any, buffers: list[Any], table: Table) -> None:
+        super().__init__(io.BytesIO(data), buffers=map(bytearray, buffers))
+        self._table = table
+
+    def persistent_load(self, number: int) -> Any:
+        obj = self._table.objects[number]
+        if obj is MISSING:
+            raise pickle.UnpicklingError("it shares an object with a variable that did not load")
+        return obj
+
+
+def unpack(parcel: Parcel, table: Table) -> Iterator[tuple[str, Any, Exception | None]]:
+    """Load one value after the other; yield its name, the value, and the error where it did not load."""
+    parts = iter(parcel.parts)
+    for record in parcel.records:
+        data, *buffers = (next(parts) for _ in record.sizes)
+        loader = _Loader(data, buffers, table)
+        memo: Mapping[int, Any] = {}
+        value = failure = None
+        try:
+            with warnings.catch_warnings(action="ignore"):
+                value = loader.load()
+            memo = loader.memo.copy() if record.slots else {}
+        except Exception as error:  # noqa: BLE001 - loading runs the user's code, which may raise anything
+            failure = error
+        for slot in record.slots:
+            table.add(memo.get(slot, MISSING))
+        yield record.name, value, failure

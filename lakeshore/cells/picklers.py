@@ -1,0 +1,362 @@
+"""Pickles variables for the other process, and computes content digests that agree between processes.
+
+Unlike a by-value function, a function of the notebook takes no globals along: it is bound to the namespace of
+the process that loads it. The user's own modules are imported there, and get the values of their globals.
+"""
+
+from __future__ import annotations
+
+import _thread
+import contextlib
+import copyreg
+import dis
+import functools
+import io
+import math
+import operator
+import sys
+import threading
+import weakref
+from collections.abc import Callable
+from types import CellType, CodeType, FunctionType, ModuleType
+from typing import Any, Final
+
+from blake3 import blake3
+
+from lakeshore.cells import arrays, rebuild
+from lakeshore.cells.table import ATOMS, LONG_TEXT, Table
+from lakeshore.functions import capture
+from lakeshore.functions.pickler import Culprit, Pickler
+from lakeshore.functions.reference import is_installed, reference_of
+from lakeshore.functions.source import annotations_of, nested_codes
+
+CLASS_CACHES: Final = frozenset({"__slotnames__", "__firstlineno__", "__annotations_cache__"})
+"""Attributes of a class that say nothing about what it does."""
+_LOCKS: Final = (_thread.LockType, _thread.RLock)
+_FILES: Final = (io.TextIOWrapper, io.BufferedReader, io.BufferedWriter, io.BufferedRandom)
+_DISPLAYS: Final = ("IPython.core.display", "IPython.lib.display", "IPython.utils.")
+"""Modules of IPython whose objects are plain values, and no part of a kernel."""
+_READS: Final = frozenset({"LOAD_GLOBAL", "DELETE_GLOBAL", "LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS"})
+_LONG_TUPLE: Final = 64
+
+
+class TooLarge(Exception):
+    """A value has more bytes than the caller allows."""
+
+
+class Copy:
+    """Is pickled as a new copy of a numbered object, whose parts are still referred to by number."""
+
+    def __init__(self, original: object) -> None:
+        self.original = original
+
+
+@functools.lru_cache(maxsize=4096)
+def globals_read(code: CodeType) -> frozenset[str]:
+    """Return the global names that code, or the code within it, reads or deletes."""
+    codes = (code, *nested_codes(code))
+    return frozenset(i.argval for each in codes for i in dis.get_instructions(each) if i.opname in _READS)
+
+
+def is_own(module: ModuleType | None) -> bool:
+    """Whether this is a module of the user's that is imported from a file or a folder, and not installed."""
+    if module is None or module.__name__ == "__main__" or sys.modules.get(module.__name__) is not module:
+        return False
+    return getattr(module, "__spec__", None) is not None and not is_installed(module)
+
+
+def module_data(module: ModuleType) -> dict[str, Any]:
+    """Return the globals of a user's module that are data, which may have changed since the import."""
+
+    def is_data(value: Any) -> bool:
+        if isinstance(value, ModuleType):
+            return is_own(value)
+        if type(value) in ATOMS or type(value) in (tuple, list, dict, set) or arrays.is_array(value):
+            return True
+        # An instance without attributes may be a sentinel, which must remain the module's own.
+        is_users = is_own(sys.modules.get(type(value).__module__))
+        return is_users and not isinstance(value, type) and bool(getattr(value, "__dict__", None))
+
+    return {name: value for name, value in vars(module).items() if name[:2] != "__" and is_data(value)}
+
+
+class VariablePickler(Pickler):
+    """Pickles one value, and refers to the objects of a table by number.
+
+    Attributes
+    ----------
+    codes : set of CodeType
+        The code of the notebook's functions in the value.
+    modules : set of str
+        The user's own modules that it refers to.
+    by_value : set of int
+        The `id` of each function, class and module that it holds, and does not merely name.
+    """
+
+    def __init__(
+        self, file: Any, table: Table, anchors: arrays.Anchors, buffer_callback: Callable[[Any], object]
+    ) -> None:
+        super().__init__(file, "", buffer_callback)
+        self.table, self.anchors = table, anchors
+        self.codes: set[CodeType] = set()
+        self.modules: set[str] = set()
+        self.by_value: set[int] = set()
+        self._traveling_file = str  # type: ignore[assignment]
+        self._root: object = None
+
+    def dump(self, obj: object) -> None:
+        """Pickle a value."""
+        self._root = obj
+        super().dump(obj)
+
+    def persistent_id(self, obj: object) -> object:
+        """Return the number of an object of the table; called by the pickler for each object."""
+        kind = type(obj)
+        return None if kind is float or kind is int else self.table.numbers.get(id(obj))
+
+    def reduction(self, obj: Any) -> Any:
+        """Return what an object is pickled as, in the form of ``__reduce__``."""
+        reduced = self.reducer_override(obj)
+        if reduced is not NotImplemented:
+            return reduced
+        reduce = self.dispatch_table.get(type(obj))
+        return obj.__reduce_ex__(5) if reduce is None else reduce(obj)
+
+    def reducer_override(self, obj: Any) -> Any:
+        """Return how to pickle `obj`; called by the pickler for each object that is no plain container."""
+        kind = type(obj)
+        if kind is Copy:
+            reduced = self.reduction(obj.original)
+            # The pickler would check the class of `obj` against the first argument of ``__newobj__``.
+            return (
+                (str, (reduced,))
+                if isinstance(reduced, str)
+                else (operator.call, (reduced[0], *reduced[1]), *reduced[2:])
+            )
+        if kind is FunctionType:
+            return self._reduce_function(obj)
+        if kind is CellType:
+            try:
+                return rebuild.cell, (), [obj.cell_contents], None, None, rebuild.set_cell
+            except ValueError:  # the variable is not set
+                return rebuild.cell, ()
+        if kind in weakref.ProxyTypes:  # before `isinstance`, which asks the target
+            return rebuild.weak, (obj.__repr__.__self__, True)
+        if isinstance(obj, type):
+            return self._reduce_class(obj)
+        if isinstance(obj, ModuleType):
+            return self._reduce_named_module(obj)
+        if arrays.is_array(obj):
+            return arrays.reduce_array(obj, self.anchors)
+        if arrays.is_tensor(obj):
+            return arrays.reduce_tensor(obj)
+        return self._reduce_instance(obj, kind)
+
+    def _is_local(self, obj: Any) -> bool:
+        """Note the user's own module of a function or class, which is then pickled by name."""
+        if isinstance(name := obj.__module__, str) and is_own(sys.modules.get(name)):
+            self.modules.add(name)
+        return False
+
+    def _reduce_function(self, function: FunctionType) -> Any:
+        self._is_local(function)
+        if reference_of(function) is not None:
+            return super().reducer_override(function)
+        self.by_value.add(id(function))
+        names: Any = function.__globals__
+        if names is self.table.namespace:
+            self.codes.add(function.__code__)
+        else:
+            home = sys.modules.get(names.get("__name__"))
+            if home is None or vars(home) is not names or home.__name__ == "__main__":
+                return super().reducer_override(function)  # with a copy of the globals that it reads
+            names = home.__name__
+        made = function.__code__, names, function.__name__, function.__closure__
+        state = {name: getattr(function, name) for name in rebuild.FUNCTION_ATTRIBUTES}
+        state |= {"__annotations__": dict(annotations_of(function)), "__dict__": dict(vars(function))}
+        return rebuild.function, made, state, None, None, rebuild.set_attributes
+
+    def _reduce_class(self, cls: type) -> Any:
+        reduced = super().reducer_override(cls)
+        if isinstance(reduced, tuple) and len(reduced) > 2:
+            self.by_value.add(id(cls))
+            make, args, (attributes, *state), *rest = reduced
+            attributes = {name: value for name, value in attributes.items() if name not in CLASS_CACHES}
+            # The last but one is a random id, by which cloudpickle would look up the class.
+            return make, (*args[:-2], None, args[-1]), (attributes, *state), *rest
+        return reduced
+
+    def _reduce_named_module(self, module: ModuleType) -> Any:
+        if is_own(module):
+            self.by_value.add(id(module))
+            data = {name: value for name, value in module_data(module).items() if self._travels(value)}
+            return rebuild.module, (module.__name__,), data, None, None, rebuild.set_attributes
+        if sys.modules.get(module.__name__) is module:
+            return rebuild.module, (module.__name__,)
+        return super().reducer_override(module)
+
+    def _travels(self, value: object) -> bool:
+        """Whether a global of a module can be pickled; else the other process keeps what its import gives."""
+        if type(value) in ATOMS or isinstance(value, ModuleType) or id(value) in self.table.numbers:
+            return True
+        return can_pickle(value, self.table)
+
+    def _reduce_instance(self, obj: Any, kind: type) -> Any:
+        self.last = obj
+        home = sys.modules.get(kind.__module__)
+        is_librarys = home is not None and not self.table.is_constant(kind) and is_installed(home)
+        if home is not None and is_librarys and (name := self.table.name_in(home, obj)) is not None:
+            return rebuild.module_global, (home.__name__, name, kind)
+        if _is_optimizer(kind):
+            # Its own state leaves out hooks, what a scheduler has added, and the attributes of a subclass.
+            return copyreg.__newobj__, (kind,), dict(vars(obj))  # type: ignore[attr-defined]
+        if _is_pandas_table(obj):
+            # pandas lets tables share memory until one is written to, and a pickle cannot say so.
+            return obj.copy(deep=True).__reduce_ex__(5)
+        if kind is weakref.ref:
+            return rebuild.weak, (obj(),)
+        if kind in _FILES and obj.closed:
+            return rebuild.closed_file, (obj.name, getattr(obj, "mode", "r"), getattr(obj, "encoding", None))
+        if kind in _LOCKS:
+            # A variable that is a lock is meant for threads that stay behind. One within an object is rebuilt.
+            if obj is self._root or not _is_free(obj):
+                raise Culprit(f"a {capture.type_name(obj)} cannot leave its process")
+            return rebuild.lock, (kind is _thread.RLock,)
+        if kind is threading.local:
+            return rebuild.thread_local, (dict(vars(obj)),)
+        if kind.__module__.startswith(_DISPLAYS):
+            return NotImplemented
+        return super().reducer_override(obj)
+
+
+def _is_pandas_table(obj: object) -> bool:
+    pandas = sys.modules.get("pandas")
+    return pandas is not None and isinstance(obj, (pandas.DataFrame, pandas.Series))
+
+
+def _is_optimizer(kind: type) -> bool:
+    base = getattr(sys.modules.get("torch.optim.optimizer"), "Optimizer", None)
+    return base is not None and issubclass(kind, base) and kind.__getstate__ is base.__getstate__
+
+
+def _is_free(lock: Any) -> bool:
+    if getattr(lock, "_is_owned", bool)() or not lock.acquire(blocking=False):
+        return False
+    lock.release()
+    return True
+
+
+def _is_plain(value: object) -> bool:
+    return type(value) in ATOMS or (type(value) is tuple and all(map(_is_plain, value)))
+
+
+class _Hash:
+    """A file that hashes and counts what is written to it."""
+
+    def __init__(self, limit: float) -> None:
+        self.hash, self.size, self._limit = blake3(), 0, limit
+
+    def write(self, data: Any) -> None:
+        view = data.raw() if hasattr(data, "raw") else memoryview(data)
+        self.size += view.nbytes
+        if self.size > self._limit:
+            raise TooLarge
+        self.hash.update(view)
+
+
+class Probe(VariablePickler):
+    """Reads a value as its pickle would, and stores nothing: it finds the value's digest, size and parts.
+
+    The digest does not depend on the order of a set of plain values, on which strings are interned, or on
+    the file and the line of a function.
+
+    Parameters
+    ----------
+    limit : float
+        Raise `TooLarge` beyond so many bytes.
+
+    Attributes
+    ----------
+    seen : dict
+        The objects in the value that have an identity and no number, by `id`.
+    arrays : list
+        The arrays among them, and the memory of tensors.
+    numbered : set of int
+        The numbers of the table's objects that it holds.
+    """
+
+    def __init__(self, table: Table, anchors: arrays.Anchors, limit: float = math.inf) -> None:
+        self._hash = _Hash(limit)
+        super().__init__(self._hash, table, anchors, self._hash.write)
+        self.fast = True  # no memo: `persistent_id` finds what is met twice
+        self.seen: dict[int, tuple[int, object]] = {}
+        self.arrays: list[Any] = []
+        self.numbered: set[int] = set()
+        self._attributes: set[int] = set()
+
+    @property
+    def digest(self) -> bytes:
+        """Of all that was read."""
+        return self._hash.hash.digest(16)
+
+    @property
+    def size(self) -> int:
+        """The bytes of all that was read."""
+        return self._hash.size
+
+    def persistent_id(self, obj: Any) -> object:
+        """Return what stands for an object that is numbered, or was met before."""
+        kind = type(obj)
+        if kind in ATOMS and (kind not in (str, bytes) or len(obj) < LONG_TEXT):
+            return None
+        key = id(obj)
+        if (number := self.table.numbers.get(key)) is not None:
+            self.numbered.add(number)
+            return number
+        if (seen := self.seen.get(key)) is not None:
+            return -seen[0]
+        is_long = kind in ATOMS or (kind is tuple and len(obj) > _LONG_TUPLE)
+        if (is_long or not self.table.is_constant(kind)) and key not in self._attributes:
+            self.seen[key] = len(self.seen) + 1, obj
+        if (kind is set or kind is frozenset) and all(map(_is_plain, obj)):
+            return kind.__name__, *sorted(obj, key=repr)
+        return None
+
+    def reducer_override(self, obj: Any) -> Any:
+        """Return what the digest covers of `obj`."""
+        if type(obj) is CodeType:
+            parts = obj.co_code, obj.co_consts, obj.co_names, obj.co_varnames, obj.co_freevars
+            return rebuild.cell, (*parts, obj.co_flags, obj.co_argcount, obj.co_exceptiontable)
+        if arrays.is_array(obj):
+            self.arrays.append(obj)
+        elif type(obj).__dictoffset__ and not isinstance(obj, type):
+            # The other process copies the attributes into a dict of its own.
+            with contextlib.suppress(AttributeError, TypeError):
+                self._attributes.add(id(object.__getattribute__(obj, "__dict__")))
+        return super().reducer_override(obj)
+
+
+def probe(
+    value: object, table: Table, anchors: arrays.Anchors | None = None, limit: float = math.inf
+) -> Probe:
+    """Read a value; raises whatever pickling it would."""
+    reader = Probe(table, anchors or arrays.Anchors(), limit)
+    reader.dump(value)
+    return reader
+
+
+def can_pickle(value: object, table: Table) -> bool:
+    """Whether a value can be pickled."""
+    try:
+        probe([value], table)
+    except Exception:  # noqa: BLE001 - a user's object may raise anything
+        return False
+    return True
+
+
+def digest_of(value: object, namespace: dict[str, Any], limit: float = math.inf) -> bytes | None:
+    """Return the digest of a value; None where it cannot be pickled, or has more than `limit` bytes."""
+    try:
+        return probe(value, Table(namespace), limit=limit).digest
+    except Exception:  # noqa: BLE001 - as above
+        return None

@@ -1,0 +1,98 @@
+"""`Reads`: records the files that a cell's job depends on, so that a later run can tell if it is stale."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Iterable
+from typing import Any, Final
+
+from lakeshore.cells import files
+from lakeshore.locks import Lock
+
+MOST_FILES: Final = 200_000
+"""Files that are recorded for one job. A job that reads more is not reused unasked."""
+HASHED_BYTES: Final = 512 * 1024 * 1024
+"""Of the files of one job, so many bytes are compared by content, and the others by size and time."""
+WRITTEN: Final = "written"
+"""Stands in place of a stamp for a file that the job wrote: it only has to exist."""
+TOO_MANY: Final = ""
+"""Stands in place of a path where the job read more than `MOST_FILES`."""
+_AT_ONCE: Final = 100
+_EVERY: Final = 1.0
+
+
+class Reads:
+    """Stamps each file before the job first reads it.
+
+    Parameters
+    ----------
+    send : callable
+        Takes stamps by path while the job runs. None withdraws the stamp of a file that the job changes.
+    texts : iterable of str
+        Texts of the cell and its variables; the files that they name may be read without an audit event.
+    """
+
+    def __init__(self, send: Callable[[dict[str, Any]], None], texts: Iterable[str]) -> None:
+        self._send, self._lock = send, Lock()
+        self._room = HASHED_BYTES
+        self._read: dict[str, files.Stamp] = {}
+        self._written: set[str] = set()
+        self._unsent: dict[str, Any] = {}
+        self._timer: threading.Timer | None = None
+        self._named = {path: self._stamp(path) for path in files.named_in(texts)}
+
+    def _stamp(self, path: str) -> files.Stamp:
+        stamp = files.stamp(path, self._room)
+        self._room -= stamp[0] if stamp and stamp[2] is not None else 0
+        return stamp
+
+    def note(self, access: files.Access, path: str) -> None:
+        """Take one access; the listener of `files.watching`."""
+        if access == "outside" or path in self._written:
+            return
+        if access == "write":
+            self._written.add(path)
+            if path in self._read:
+                self._report(path, None)
+        elif path not in self._read:
+            if len(self._read) >= MOST_FILES:
+                path = TOO_MANY
+            if path not in self._read:
+                self._read[path] = self._named.get(path) or self._stamp(path)
+                self._report(path, self._read[path])
+
+    def _report(self, path: str, stamp: files.Stamp | None) -> None:
+        with self._lock:
+            self._unsent[path] = stamp
+            if len(self._read) > _AT_ONCE:
+                if self._timer is None:
+                    self._timer = threading.Timer(_EVERY, self._flush)
+                    self._timer.daemon = True
+                    self._timer.start()
+                return
+        self._flush()
+
+    def _flush(self) -> None:
+        with self._lock:
+            unsent, self._unsent, self._timer = self._unsent, {}, None
+        if unsent:
+            self._send(unsent)
+
+    def rest(self) -> dict[str, Any]:
+        """Return what was not sent yet, and what only the end of the job tells."""
+        with self._lock:
+            if self._timer is not None:
+                self._timer.cancel()
+            rest, self._unsent = self._unsent, {}
+        for path, before in self._named.items():
+            if path not in self._read and path not in self._written:
+                rest[path] = WRITTEN if files.stamp(path, -1)[:2] != before[:2] else before
+        for path in list(self._written)[:MOST_FILES]:
+            now = self._stamp(path) if path in self._read else files.stamp(path, -1)
+            if now:
+                rest[path] = now if path in self._read else WRITTEN
+        for path, before in list(self._read.items()):
+            # A folder into which the job wrote, or a file that it removed, is compared with what it left.
+            if path not in self._written and before and (before[1] is None or not files.stamp(path, -1)):
+                rest[path] = files.stamp(path, -1)
+        return rest

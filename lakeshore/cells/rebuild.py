@@ -1,0 +1,98 @@
+"""Functions that the pickles of variables call to rebuild what plain pickle cannot."""
+
+from __future__ import annotations
+
+import _thread
+import contextlib
+import importlib
+import io
+import os
+import pickle
+import threading
+import weakref
+from collections.abc import Iterator
+from contextvars import ContextVar
+from types import CellType, CodeType, FunctionType, ModuleType
+from typing import Any
+
+FUNCTION_ATTRIBUTES = ("__qualname__", "__module__", "__doc__", "__defaults__", "__kwdefaults__")
+
+_keeps_modules = ContextVar("lakeshore_keeps_modules", default=False)
+
+
+def function(code: CodeType, names: Any, name: str, closure: tuple[CellType, ...] | None) -> FunctionType:
+    """Make a function whose globals are `names`: the namespace of the cell, or the name of a module."""
+    space = vars(importlib.import_module(names)) if isinstance(names, str) else names
+    return FunctionType(code, space, name, None, closure)
+
+
+def set_attributes(obj: object, attributes: dict[str, Any]) -> None:
+    """Set attributes of a function or a module."""
+    if not (isinstance(obj, ModuleType) and _keeps_modules.get()):
+        for name, value in attributes.items():
+            setattr(obj, name, value)
+
+
+@contextlib.contextmanager
+def keeping_modules() -> Iterator[None]:
+    """Leave the globals of the user's modules as they are, whatever the block loads."""
+    token = _keeps_modules.set(True)
+    try:
+        yield
+    finally:
+        _keeps_modules.reset(token)
+
+
+def cell() -> CellType:
+    """Make an empty variable of a closure."""
+    return CellType()
+
+
+def set_cell(variable: CellType, content: list[Any]) -> None:
+    """Set a variable of a closure to the one item of `content`; without an item it is unset."""
+    variable.cell_contents = content[0] if content else None
+    if not content:
+        del variable.cell_contents
+
+
+def module(name: str) -> ModuleType:
+    """Return a module by its name."""
+    return importlib.import_module(name)
+
+
+def module_global(home: str, name: str, kind: type) -> Any:
+    """Return this process's own instance of what a library keeps once, such as ``rcParams``."""
+    value = getattr(module(home), name, None)
+    if type(value) is not kind:
+        raise pickle.UnpicklingError(f"{home}.{name} is not a {kind.__name__} in this process")
+    return value
+
+
+def lock(reentrant: bool) -> Any:
+    """Make a lock in place of one that nobody held."""
+    return _thread.RLock() if reentrant else _thread.allocate_lock()
+
+
+def thread_local(attributes: dict[str, Any]) -> Any:
+    """Make a `threading.local` with the attributes that the cell's thread saw."""
+    local = threading.local()
+    vars(local).update(attributes)
+    return local
+
+
+def weak(target: object, as_proxy: bool = False) -> Any:
+    """Make a weak reference; a dead one where there is no target."""
+    make: Any = weakref.proxy if as_proxy else weakref.ref
+    return make(set() if target is None else target)
+
+
+def closed_file(name: object, mode: str, encoding: str | None) -> Any:
+    """Make a closed file, such as the ``f`` that ``with open(...) as f`` leaves behind."""
+    raw = io.FileIO(os.devnull, "r+")
+    raw.name = name
+    file: Any = io.BufferedRandom(raw)
+    if encoding is not None:
+        file = io.TextIOWrapper(file, encoding)
+        file.mode = mode
+    file.close()
+    return file

@@ -1,0 +1,204 @@
+"""The IPython shell in which a worker's process runs cells, and the settings that it shares with a kernel."""
+
+from __future__ import annotations
+
+import contextlib
+import importlib
+import linecache
+import os
+import sys
+from collections.abc import Iterator
+from typing import Any, Final
+
+from IPython.core.compilerop import CachingCompiler
+from IPython.core.displayhook import DisplayHook
+from IPython.core.displaypub import DisplayPublisher
+from IPython.core.interactiveshell import InteractiveShell
+from traitlets.config import Config
+
+from lakeshore.worker import display, output, patches
+
+INLINE_BACKEND: Final = "module://matplotlib_inline.backend_inline"
+_TRAITS: Final = ("ast_node_interactivity", "colors", "xmode")
+_KERNEL_EXTENSIONS: Final = ("lakeshore", "autoreload", "storemagic", "google.colab", "IPython.", "ipykernel")
+_OWN_PRINTERS: Final = ("IPython.lib.pretty", "IPython.core.formatters")
+
+
+def _emit(data: dict[str, Any], metadata: dict[str, Any] | None, **more: Any) -> None:
+    if (sink := output.sink()) is not None:
+        sink.output({"display": display.plain(data), "metadata": display.plain(metadata or {}), **more})
+
+
+class _Publisher(DisplayPublisher):  # type: ignore[misc]
+    def publish(
+        self, data: Any, metadata: Any = None, *_: Any, transient: Any = None, update: bool = False, **__: Any
+    ) -> None:
+        id = (transient or {}).get("display_id")
+        _emit(data, metadata, **({} if id is None else {"id": str(id), "update": update}))
+
+    def clear_output(self, wait: bool = False) -> None:
+        if (sink := output.sink()) is not None:
+            sink.clear(wait=wait)
+
+
+class _Hook(DisplayHook):  # type: ignore[misc]
+    def quiet(self) -> bool:
+        return bool(self.shell.is_quiet)
+
+    def write_output_prompt(self) -> None:
+        pass
+
+    def write_format_data(self, format_dict: dict[str, Any], md_dict: dict[str, Any] | None = None) -> None:
+        _emit(format_dict, md_dict, result=True)
+
+    def update_user_ns(self, result: object) -> None:
+        self.shell.values = [result]
+
+    def log_output(self, format_dict: dict[str, Any]) -> None:
+        pass
+
+    def finish_displayhook(self) -> None:
+        pass
+
+
+class _Compiler(CachingCompiler):  # type: ignore[misc]
+    """Gives the cell the file name that it has in the kernel, which then knows the lines of its functions."""
+
+    next_name: str | None = None
+
+    def get_code_name(self, raw_code: str, transformed_code: str, number: int) -> str:
+        name, self.next_name = self.next_name, None
+        return name or str(super().get_code_name(raw_code, transformed_code, number))
+
+
+class JobShell(InteractiveShell):  # type: ignore[misc]
+    """Sends displays to the job's log, and keeps the last value and the traceback of a cell.
+
+    Attributes
+    ----------
+    values : list
+        The cell's last value, where it has one.
+    traceback : list of str
+        The lines of its error, as a notebook shows them.
+    """
+
+    is_quiet = False
+    values: list[Any]
+    traceback: list[str]
+
+    def enable_gui(self, gui: str | None = None) -> None:
+        """Start no event loop: a job has no windows."""
+
+    def ask_exit(self) -> None:
+        """End the cell, and not the worker's process."""
+        raise SystemExit
+
+    def _showtraceback(self, etype: type, evalue: BaseException, stb: list[str]) -> None:
+        if self.traceback:  # of an error that did not end the cell
+            sys.stderr.write("\n".join([*self.traceback, ""]))
+        self.traceback = list(stb)
+
+    def show_usage_error(self, exc: BaseException) -> None:
+        """Leave it to the kernel, which raises the error again."""
+
+    @contextlib.contextmanager
+    def fresh_names(self) -> Iterator[dict[str, Any]]:
+        """Give the block a namespace without variables, as ``__main__``; free them afterwards."""
+        before, main = dict(self.user_ns), sys.modules["__main__"]
+        sys.modules["__main__"] = self.user_module
+        self.values, self.traceback = [], []
+        try:
+            yield self.user_ns
+        finally:
+            sys.modules["__main__"] = main
+            self.user_ns.clear()
+            self.user_ns.update(before)
+            self.values, self.last_execution_result = [], None
+            for name in ("last_type", "last_value", "last_traceback", "last_exc"):
+                vars(sys).pop(name, None)
+            for formatter in (self.InteractiveTB, self.SyntaxTB):
+                formatter.tb = None
+
+    def execute(self, cell: dict[str, Any]) -> BaseException | None:
+        """Run a cell that a kernel has turned into Python; return its error, or None."""
+        register_sources(self, cell["sources"])
+        self.execution_count, self.is_quiet = cell["count"], cell["is_quiet"]
+        self.compile.next_name, self.compile.flags = cell["file"], cell["flags"]
+        result = self.run_cell(cell["code"])
+        error: BaseException | None = result.error_before_exec or result.error_in_exec
+        if error is None and self.traceback:
+            sys.stderr.write("\n".join([*self.traceback, ""]))
+        return error
+
+
+def job_shell() -> JobShell:
+    """Return the shell of this process, which runs nothing but cells from now on."""
+    if not JobShell.initialized():
+        os.environ["MPLBACKEND"] = INLINE_BACKEND
+        config = Config()
+        config.HistoryManager.enabled = False
+        main = sys.modules["__main__"]
+        kinds = {"displayhook_class": _Hook, "display_pub_class": _Publisher, "compiler_class": _Compiler}
+        patches.install_for_cells()
+        JobShell.instance(config=config, **kinds)
+        sys.modules["__main__"] = main
+    os.environ["MPLBACKEND"] = INLINE_BACKEND  # the worker restores the environment after each job
+    shell: JobShell = JobShell.instance()
+    return shell
+
+
+def register_sources(shell: Any, sources: dict[str, list[Any]]) -> None:
+    """Let tracebacks and `inspect` find the text and the number of cells that ran in another process."""
+    for file, (count, text) in sources.items():
+        linecache.cache[file] = (len(text), None, [f"{line}\n" for line in text.split("\n")], file)
+        if count is not None:
+            getattr(shell.compile, "_filename_map", {})[file] = count
+
+
+def settings_of(shell: Any) -> dict[str, Any]:
+    """Return how a shell shows values, and its extensions."""
+    formatters = shell.display_formatter.formatters
+    printers = {
+        mime: own
+        for mime, formatter in formatters.items()
+        if (own := {kind: show for kind, show in formatter.type_printers.items() if _is_added(show)})
+    }
+    loaded = shell.extension_manager.loaded
+    return {
+        "traits": {name: getattr(shell, name) for name in _TRAITS},
+        "precision": formatters["text/plain"].float_precision,
+        "inline": {
+            name: value for name, value in shell.config.get("InlineBackend", {}).items() if name != "rc"
+        },
+        "extensions": sorted(name for name in loaded if not name.startswith(_KERNEL_EXTENSIONS)),
+        "printers": printers,
+    }
+
+
+def _is_added(printer: Any) -> bool:
+    return getattr(printer, "__module__", None) not in _OWN_PRINTERS
+
+
+def configure(shell: Any, settings: dict[str, Any]) -> None:
+    """Give a shell the settings of another."""
+    for name, value in settings["traits"].items():
+        if getattr(shell, name) != value:
+            setattr(shell, name, value)
+    formatters = shell.display_formatter.formatters
+    formatters["text/plain"].float_precision = settings["precision"]
+    if settings["inline"] != settings_of(shell)["inline"]:
+        shell.config.InlineBackend.update(settings["inline"])
+        for each in shell.configurables:
+            if type(each).__name__ == "InlineBackend":
+                each.update_config(Config({"InlineBackend": settings["inline"]}))
+    for name in set(settings["extensions"]) - shell.extension_manager.loaded:
+        with contextlib.suppress(ImportError):  # its magics are then reported as unknown
+            shell.extension_manager.load_extension(name)
+    kinds = {kind for printers in settings["printers"].values() for kind in printers}
+    if any(kind.__module__ == "matplotlib.figure" for kind in kinds):
+        importlib.import_module("matplotlib_inline.backend_inline")  # later it would replace these printers
+    for mime, formatter in formatters.items():
+        for kind in kinds:
+            if _is_added(formatter.type_printers.get(kind)):
+                formatter.type_printers.pop(kind, None)
+        formatter.type_printers.update(settings["printers"].get(mime, {}))

@@ -1,0 +1,137 @@
+"""The journal of a job's variables: what the job writes there, and how a reader gets it back.
+
+While the job runs, it gets ``{"files": stamps}``. At the end it gets ``{"ending": ...}``, which lists the
+records of a parcel, and then the bytes of that parcel in pieces. A cancelled job announces its ending with
+``{"storing": True}``.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from lakeshore import wire
+from lakeshore.cells.parcel import Parcel
+from lakeshore.errors import WaitTimeout
+from lakeshore.planes.contract import VARIABLES_SUFFIX, Plane
+from lakeshore.states import State
+from lakeshore.wire.frames import plain_frame
+from lakeshore.wire.large import cut
+from lakeshore.worker.output import Sink
+from lakeshore.worker.process import FINISH_SECONDS, KILL_AFTER
+
+FORMAT: Final = 1
+"""The version of what a kernel and a cell's job exchange."""
+_PIECE_BYTES: Final = wire.CHUNK_SIZE // 2
+_PIECES_AT_ONCE: Final = 8
+_STOPPING_SECONDS: Final = KILL_AFTER + 2
+"""By then a worker has noticed a cancellation, and the cell has stopped or was killed."""
+_LOOK_SECONDS: Final = 0.05
+
+
+def write_files(sink: Sink, machine: str, stamps: dict[str, Any]) -> None:
+    """Write stamps of files on the `machine` of the job."""
+    sink.variables(_frames_of_files(machine, stamps))
+
+
+def _frames_of_files(machine: str, stamps: dict[str, Any]) -> list[bytes]:
+    listed = [[path.encode("utf-8", "surrogateescape"), stamp] for path, stamp in stamps.items()]
+    return wire.value_frames({"files": listed, "machine": machine})
+
+
+def write_ending(sink: Sink, ending: dict[str, Any], parcel: Parcel) -> None:
+    """Write what a cell leaves behind."""
+    frames = wire.value_frames({"ending": {**ending, "format": FORMAT, "records": parcel.listed()}})
+    for piece in cut(parcel.parts, _PIECE_BYTES):
+        frames.append(plain_frame(piece))
+        if len(frames) >= _PIECES_AT_ONCE:
+            sink.variables(frames)
+            frames = []
+    if frames:
+        sink.variables(frames)
+
+
+@dataclass(slots=True)
+class Stored:
+    """What has been read of the journal of the job's last attempt.
+
+    Attributes
+    ----------
+    files : dict
+        Stamps by path; see `lakeshore.cells.reads`.
+    machine : str or None
+        Where those files are.
+    ending : dict or None
+        What the job left; None until it has ended.
+    """
+
+    plane: Plane
+    id: str
+    files: dict[str, Any] = field(default_factory=dict)
+    machine: str | None = None
+    ending: dict[str, Any] | None = None
+    _data: bytearray = field(default_factory=bytearray)
+    _is_storing: bool = False
+    _cursor: int = -1
+    _assembler: wire.Assembler = field(default_factory=wire.Assembler)
+
+    def read(self, *, until_ending: bool = False) -> bool:
+        """Read what is there now; returns whether there was anything new."""
+        cursor = self._cursor
+        for event in self._events():
+            if event.kind == "attempt":
+                self.files, self.ending, self._data = {}, None, bytearray()
+            elif event.kind != "value":
+                continue
+            elif isinstance(event.value, bytes):
+                self._data += event.value
+            elif "files" in event.value:
+                self.machine = event.value["machine"]
+                self.files |= {
+                    path.decode("utf-8", "surrogateescape"): at for path, at in event.value["files"]
+                }
+            elif "storing" in event.value:
+                self._is_storing = True
+            else:
+                self.ending = event.value["ending"]
+                if until_ending:
+                    break
+        return self._cursor != cursor
+
+    def read_all(self, row: Mapping[str, Any]) -> None:
+        """Read the journal of a job that has ended; wait for the variables of one that was just cancelled."""
+        self.read()
+        if row["state"] != State.CANCELLED or not row["started_at"]:
+            return
+        waited = max(0.0, time.time() - row["finished_at"])
+        news_at = time.monotonic() - waited
+        while not self.is_complete:
+            is_storing = self._is_storing or self.ending is not None
+            if time.monotonic() - news_at > _STOPPING_SECONDS + (FINISH_SECONDS if is_storing else 0):
+                return
+            time.sleep(_LOOK_SECONDS)
+            if self.read():
+                news_at = time.monotonic()
+
+    def _events(self) -> Iterator[wire.Event]:
+        with contextlib.suppress(WaitTimeout):  # no more frames now
+            for seq, frame in self.plane.journal_read(
+                self.id + VARIABLES_SUFFIX, since=self._cursor, timeout=0
+            ):
+                self._cursor = seq
+                if (event := self._assembler.feed(frame)) is not None:
+                    yield event
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether the ending and all bytes of its parcel have been read."""
+        records = None if self.ending is None else self.ending["records"]
+        return records is not None and len(self._data) >= sum(sum(record[1]) for record in records)
+
+    def parcel(self) -> Parcel:
+        """Return the parcel of a complete ending."""
+        assert self.ending is not None
+        return Parcel.read(self.ending["records"], self._data)

@@ -1,0 +1,205 @@
+"""The state of the process that a cell depends on: generators, settings of libraries, and `sys.path`.
+
+Each setting is read from a library that is loaded already, and travels in both directions.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import importlib
+import sys
+import warnings
+from collections.abc import Callable, Mapping
+from typing import Any, Final, NamedTuple
+
+from lakeshore.cells.generators import GENERATORS, loaded
+
+PREFIX: Final = "setting:"
+"""Distinguishes a setting from the variables in a parcel."""
+
+
+class Setting(NamedTuple):
+    """How to read and write one setting; both functions take its module first.
+
+    Attributes
+    ----------
+    is_input : bool
+        Whether a job with another value is another job. Not so for what changes by merely using a library.
+    """
+
+    module: str
+    get: Callable[[Any], Any]
+    put: Callable[[Any, Any], object]
+    is_input: bool = True
+
+
+_LAZY_RC: Final = ("backend", "backend_fallback", "interactive")
+
+
+def _get_rc(matplotlib: Any) -> dict[str, Any]:
+    default = dict(dict.items(matplotlib.rcParamsDefault))  # its own methods would choose a backend
+    items = dict.items(matplotlib.rcParams)
+    return {key: value for key, value in items if key not in _LAZY_RC and value != default.get(key)}
+
+
+def _put_rc(matplotlib: Any, changed: dict[str, Any]) -> None:
+    default = dict(dict.items(matplotlib.rcParamsDefault))
+    wanted = {key: default[key] for key in _get_rc(matplotlib) if key in default} | changed
+    matplotlib.rcParams.update({key: value for key, value in wanted.items() if key in default})
+
+
+def _get_pandas(pandas: Any) -> dict[str, Any]:
+    options = {}
+    config = pandas._config.config
+    for key, option in config._registered_options.items():
+        value = config._global_config
+        for part in key.split("."):
+            value = value[part]
+        # The default of the first depends on whether there is a kernel.
+        if key == "display.max_columns" or (value is not option.defval and value != option.defval):
+            options[key] = value
+    return options
+
+
+def _put_pandas(pandas: Any, options: dict[str, Any]) -> None:
+    for key in _get_pandas(pandas).keys() - options.keys():
+        pandas.reset_option(key)
+    for key, value in options.items():
+        pandas.set_option(key, value)
+
+
+def _get_numpy(numpy: Any) -> tuple[dict[str, Any], dict[str, str]]:
+    return numpy.get_printoptions(), numpy.geterr()
+
+
+def _put_numpy(numpy: Any, value: tuple[dict[str, Any], dict[str, str]]) -> None:
+    numpy.set_printoptions(**value[0])
+    numpy.seterr(**value[1])
+
+
+def _get_torch(torch: Any) -> dict[str, Any]:
+    return {
+        "dtype": torch.get_default_dtype(),
+        "device": str(torch.get_default_device()) if hasattr(torch, "get_default_device") else "cpu",
+        "grad": torch.is_grad_enabled(),
+        "deterministic": torch.are_deterministic_algorithms_enabled(),
+        "warn_only": torch.is_deterministic_algorithms_warn_only_enabled(),
+        "cudnn": (torch.backends.cudnn.deterministic, torch.backends.cudnn.benchmark),
+        "matmul": torch.get_float32_matmul_precision(),
+        "print": dict(vars(torch._tensor_str.PRINT_OPTS)),
+    }
+
+
+def _put_torch(torch: Any, value: dict[str, Any]) -> None:
+    now = _get_torch(torch)
+    torch.set_default_dtype(value["dtype"])
+    torch.set_grad_enabled(value["grad"])
+    # These have side effects even where the value stays the same.
+    if value["device"] != now["device"]:
+        torch.set_default_device(value["device"])
+    if (value["deterministic"], value["warn_only"]) != (now["deterministic"], now["warn_only"]):
+        torch.use_deterministic_algorithms(value["deterministic"], warn_only=value["warn_only"])
+    if value["matmul"] != now["matmul"]:
+        torch.set_float32_matmul_precision(value["matmul"])
+    torch.backends.cudnn.deterministic, torch.backends.cudnn.benchmark = value["cudnn"]
+    vars(torch._tensor_str.PRINT_OPTS).update(value["print"])
+
+
+def _get_filters(module: Any) -> list[tuple[Any, ...]]:
+    """Return the warning filters with their categories by name, since loading one would import a library."""
+    return [
+        (action, message, (category.__module__, category.__qualname__), home, line)
+        for action, message, category, home, line in module.filters
+    ]
+
+
+def _put_filters(module: Any, filters: list[tuple[Any, ...]]) -> None:
+    own = list(module.filters)
+    given = [
+        (action, message, category, home, line)
+        for action, message, (owner, name), home, line in filters
+        if isinstance(category := getattr(sys.modules.get(owner), name, None), type)
+    ]
+    module.resetwarnings()
+    # Those for a library's own categories that the other process lacks are still needed here.
+    module.filters[:] = [
+        *given,
+        *(each for each in own if each not in given and each[2].__module__ != "builtins"),
+    ]
+
+
+def _put_dict(target: dict[str, Any], value: dict[str, Any]) -> None:
+    target.clear()
+    target.update(value)
+
+
+def _get_decimal(decimal: Any) -> tuple[int, str]:
+    return decimal.getcontext().prec, decimal.getcontext().rounding
+
+
+def _put_decimal(decimal: Any, value: tuple[int, str]) -> None:
+    decimal.getcontext().prec, decimal.getcontext().rounding = value
+
+
+SETTINGS: Final[Mapping[str, Setting]] = {
+    **{f"{name} generator": Setting(name, each.get, each.put, False) for name, each in GENERATORS.items()},
+    "NumPy settings": Setting("numpy", _get_numpy, _put_numpy),
+    "pandas options": Setting("pandas", _get_pandas, _put_pandas),
+    "matplotlib rcParams": Setting("matplotlib", _get_rc, _put_rc),
+    "PyTorch settings": Setting("torch", _get_torch, _put_torch),
+    "scikit-learn settings": Setting("sklearn", lambda m: m.get_config(), lambda m, v: m.set_config(**v)),
+    "SymPy printing": Setting(
+        "sympy.printing.printer",
+        lambda m: dict(m.Printer._global_settings),
+        lambda m, value: _put_dict(m.Printer._global_settings, value),
+    ),
+    "mpmath precision": Setting("mpmath", lambda m: m.mp.prec, lambda m, v: setattr(m.mp, "prec", v)),
+    "decimal context": Setting("decimal", _get_decimal, _put_decimal),
+    "warning filters": Setting("warnings", _get_filters, _put_filters, False),
+    "recursion limit": Setting(
+        "sys", lambda m: m.getrecursionlimit(), lambda m, v: m.setrecursionlimit(v), False
+    ),
+}
+"""By the name that messages show."""
+
+
+def read() -> dict[str, Any]:
+    """Return the settings of the libraries that are loaded."""
+    values = {}
+    for name, setting in SETTINGS.items():
+        if module := loaded(setting.module):
+            # Another version of a library may keep it elsewhere; then the other process has its default.
+            with contextlib.suppress(AttributeError, KeyError, RuntimeError):
+                values[name] = setting.get(module)
+    return values
+
+
+def write(values: Mapping[str, Any]) -> list[str]:
+    """Apply the settings of the libraries that are installed; return a note on each failure."""
+    problems = []
+    for name, value in values.items():
+        setting = SETTINGS[name]
+        try:
+            module = importlib.import_module(setting.module)
+            quiet = (
+                contextlib.nullcontext() if module is warnings else warnings.catch_warnings(action="ignore")
+            )
+            with quiet:
+                setting.put(module, value)
+        except ImportError:
+            continue
+        except Exception as error:  # noqa: BLE001 - another version of the library may raise anything
+            problems.append(f"the {name} could not be applied ({type(error).__name__}: {error})")
+    return problems
+
+
+def import_all(names: list[str]) -> None:
+    """Import modules for their side effects, and leave out those that this process cannot import."""
+    for name in names:
+        if name not in sys.modules:
+            # The import was shown where it first ran.
+            with (
+                contextlib.suppress(Exception),
+                contextlib.redirect_stdout(None),
+            ):
+                importlib.import_module(name)

@@ -1,0 +1,85 @@
+"""`Table`: the objects that the kernel and the job both have, to which a pickle can refer by number."""
+
+from __future__ import annotations
+
+import datetime
+import decimal
+import enum
+import fractions
+import pathlib
+import pickle
+import re
+import sys
+import types
+import weakref
+from typing import Any, Final
+
+from lakeshore.cells import arrays
+
+ATOMS: Final = frozenset((type(None), bool, int, float, complex, str, bytes))
+"""Types whose values have no parts and never change."""
+LONG_TEXT: Final = 64 * 1024
+"""A text or bytes of this length is numbered too, so that it travels once."""
+MISSING: Final = object()
+"""Stands in the table for an object whose variable did not load."""
+
+_CONSTANT: Final = (
+    tuple, frozenset, range, slice, datetime.date, datetime.time, datetime.timedelta, datetime.tzinfo,
+    decimal.Decimal, fractions.Fraction, pathlib.PurePath, re.Pattern, enum.Enum, types.CodeType,
+    types.MethodType, types.BuiltinFunctionType, types.MappingProxyType, pickle.PickleBuffer, weakref.ref,
+    staticmethod, classmethod, property,
+)  # fmt: skip
+
+
+class Table:
+    """Numbered objects; number 0 is the namespace of the cell.
+
+    Attributes
+    ----------
+    objects : list
+        By number.
+    numbers : dict
+        The number of each, by its `id`.
+    """
+
+    def __init__(self, namespace: dict[str, Any]) -> None:
+        self.namespace = namespace
+        self.objects: list[Any] = []
+        self.numbers: dict[int, int] = {}
+        self._constant: dict[type, bool] = {}
+        self._globals: dict[str, dict[int, str]] = {}
+        self.add(namespace)
+
+    def add(self, obj: object) -> None:
+        """Give an object the next number."""
+        if obj is not MISSING:
+            self.numbers.setdefault(id(obj), len(self.objects))
+        self.objects.append(obj)
+
+    def truncate(self, length: int) -> None:
+        """Forget the objects that were added since the table had this length."""
+        del self.objects[length:]
+        self.numbers = {key: number for key, number in self.numbers.items() if number < length}
+
+    def anchors(self) -> arrays.Anchors:
+        """Return the numbered arrays of which others may be views."""
+        numbered = (self.objects[number] for number in self.numbers.values())
+        return arrays.Anchors(filter(arrays.is_array, numbered))
+
+    def is_constant(self, kind: type) -> bool:
+        """Whether instances of a type never change, so that nothing depends on their identity."""
+        known = self._constant.get(kind)
+        if known is None:
+            numpy = sys.modules.get("numpy")
+            scalars = () if numpy is None else (numpy.generic, numpy.dtype)
+            known = self._constant[kind] = kind in ATOMS or issubclass(kind, (*_CONSTANT, *scalars))
+        return known
+
+    def name_in(self, module: types.ModuleType, obj: object) -> str | None:
+        """Return the name of the module's global that is this object, or None."""
+        names = self._globals.get(module.__name__)
+        if names is None:
+            names = {id(value): name for name, value in reversed(list(vars(module).items()))}
+            self._globals[module.__name__] = names
+        name = names.get(id(obj))
+        return name if name is not None and vars(module).get(name) is obj else None

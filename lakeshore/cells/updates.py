@@ -1,0 +1,151 @@
+"""Changes an object in place so that it has the content which its counterpart in another process has.
+
+An update is ``(function, target, *arguments)``. `lakeshore.cells.changes` decides which one an object needs.
+"""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import sys
+from types import MemberDescriptorType
+from typing import Any
+
+from lakeshore.cells.picklers import can_pickle
+from lakeshore.cells.table import ATOMS, Table
+
+CONTAINERS = (collections.OrderedDict, dict, list, set, collections.deque, bytearray)
+"""The built-in types that hold items, the most specific first."""
+
+
+def set_items(target: Any, items: Any) -> None:
+    """Replace the items of a container, without the methods of a subclass."""
+    base: Any = next(kind for kind in CONTAINERS if isinstance(target, kind))
+    if base is bytearray:
+        target[:] = items  # it cannot be cleared while there is a view of it
+        return
+    base.clear(target)
+    if isinstance(target, dict):
+        for key, value in items:
+            base.__setitem__(target, key, value)
+    else:
+        (base.update if base is set else base.extend)(target, items)
+
+
+def set_array(target: Any, new: Any) -> None:
+    """Write an array's content into the memory of `target`, which all of its views show."""
+    numpy = sys.modules["numpy"]
+    if target.shape != new.shape:
+        target.shape = new.shape
+    plain, content = numpy.asarray(target), numpy.asarray(new)
+    if plain.__array_interface__["data"][0] != content.__array_interface__["data"][0]:
+        numpy.copyto(plain, content, casting="equiv")
+    if not new.flags.writeable:
+        target.flags.writeable = False
+    if isinstance(target, numpy.ma.MaskedArray):
+        target.mask = new.mask
+    elif hasattr(target, "__dict__") and not isinstance(target, numpy.memmap):
+        vars(target).update(vars(new))
+
+
+def set_tensor(target: Any, new: Any) -> None:
+    """Give a tensor the memory, the gradient and the attributes of another."""
+    form, new_form = (
+        (tensor.shape, tensor.stride(), tensor.dtype, tensor.device) for tensor in (target, new)
+    )
+    if target.is_leaf:
+        target.grad = None
+        target.requires_grad_(False)
+    if form == new_form and target.device.type != "cpu":
+        target.data.copy_(new.data)  # on the CPU its anchor has an update of its own
+    elif form != new_form or target.data_ptr() != new.data_ptr():
+        target.data = new.data
+    if target.is_leaf:
+        target.requires_grad_(new.requires_grad)
+        target.grad = new.grad if new.is_leaf else None
+    set_vars(target, vars(new))
+
+
+def set_vars(target: object, attributes: dict[str, Any]) -> None:
+    """Replace the ``__dict__`` of an object by these attributes."""
+    attributes = dict(attributes)
+    vars(target).clear()
+    vars(target).update(attributes)
+
+
+def set_names(target: object, changed: dict[str, Any], deleted: list[str]) -> None:
+    """Set and delete attributes of a class or a module."""
+    for name, value in changed.items():
+        setattr(target, name, value)
+    for name in deleted:
+        if name in vars(target):
+            delattr(target, name)
+
+
+def set_state(target: Any, state: Any, items: list[Any] | None, is_blank: bool) -> None:
+    """Give an object the state and the items of a pickle.
+
+    Parameters
+    ----------
+    is_blank : bool
+        Whether its pickle starts from an object without attributes. Those that the state leaves out are then
+        removed, since they may be caches of the old state, unless they could not have travelled.
+    """
+    restore = getattr(type(target), "__setstate__", None)
+    before = dict(getattr(target, "__dict__", ()))
+    state = dict(state) if type(state) is dict else state
+    if before and (is_blank or restore is None):
+        vars(target).clear()
+    try:
+        if items is not None:
+            set_items(target, items)
+        if restore is None:
+            _set_plain_state(target, state)
+        elif state is not None:
+            restore(target, state)
+    except BaseException:
+        if before:
+            set_vars(target, before)
+        raise
+    if restore is not None or any("__getstate__" in vars(each) for each in type(target).__mro__[:-1]):
+        for name, value in before.items():
+            if vars(target).get(name) is None and type(value) not in ATOMS and _stayed_here(value):
+                vars(target)[name] = value
+
+
+def _stayed_here(value: object) -> bool:
+    return hasattr(value, "__wrapped__") or not can_pickle(value, Table({})) or hasattr(value, "acquire")
+
+
+def _set_plain_state(target: object, state: Any) -> None:
+    attributes, slots = state if type(state) is tuple else (state, None)
+    if attributes:
+        vars(target).update(attributes)
+    for slot in slots_of(type(target)):
+        with contextlib.suppress(AttributeError):  # it was not set
+            slot.__delete__(target)
+    for name, value in (slots or {}).items():
+        object.__setattr__(target, name, value)
+
+
+def slots_of(kind: type) -> list[MemberDescriptorType]:
+    """Return the descriptors of the ``__slots__`` of a class and its bases."""
+    owners = (owner for owner in kind.__mro__ if "__slots__" in vars(owner))
+    return [each for owner in owners for each in vars(owner).values() if type(each) is MemberDescriptorType]
+
+
+def swap(target: Any, new: Any) -> None:
+    """Move all content of `new` into `target`. `new` gets the old attributes, and releases what they hold."""
+    if isinstance(target, CONTAINERS):
+        set_items(target, list(new.items() if isinstance(new, dict) else new))
+        if isinstance(target, collections.defaultdict):
+            target.default_factory = new.default_factory
+    if type(target) is not type(new):
+        target.__class__ = type(new)
+    if hasattr(target, "__dict__"):
+        before = dict(vars(target))
+        set_vars(target, vars(new))
+        set_vars(new, before)
+    for slot in slots_of(type(new)):
+        with contextlib.suppress(AttributeError):  # it is not set
+            slot.__set__(target, slot.__get__(new))

@@ -1,0 +1,285 @@
+"""`%%lakeshore run`: submit the cell or attach to its earlier job, show its output, take its variables."""
+
+from __future__ import annotations
+
+import argparse
+import ast
+import sys
+import time
+from pathlib import Path
+from typing import Any, Final
+
+from blake3 import blake3
+from IPython.core.error import UsageError
+
+from lakeshore import settings, wire
+from lakeshore.cells import environment
+from lakeshore.cells.ending import Applied
+from lakeshore.cells.job import ERROR, VALUE, run_cell
+from lakeshore.cells.shell import register_sources
+from lakeshore.cells.stored import Stored
+from lakeshore.errors import CaptureTooLarge, Detached, InvocationCancelled, InvocationFailed, LakeshoreError
+from lakeshore.functions.thunk import thunk
+from lakeshore.ids import new_id
+from lakeshore.notebook import jobs
+from lakeshore.notebook.origin import origin
+from lakeshore.notebook.run import code as cell_code
+from lakeshore.notebook.run import earlier as earlier_jobs
+from lakeshore.notebook.run import results
+from lakeshore.notebook.run.earlier import Earlier
+from lakeshore.notebook.run.inputs import Inputs, collect
+from lakeshore.notebook.run.outputs import Follower
+from lakeshore.notebook.run.session import session_of
+from lakeshore.notebook.run.status import Status
+from lakeshore.notebook.source import FUTURES
+from lakeshore.notebook.surface import can_ask
+from lakeshore.notebook.variables import require_consent
+from lakeshore.notebook.written import recorded
+from lakeshore.planes.base import capabilities
+from lakeshore.planes.contract import MAX_BYTES, Plane, Submission, check_name, check_tags
+from lakeshore.planes.place import environment_id
+from lakeshore.states import TERMINAL, State
+from lakeshore.text import age, size
+
+WORTH_ASKING_SECONDS: Final = 10.0
+"""The user is asked about an earlier job only where that still runs, or has run for so long."""
+_ROOM_BYTES: Final = 16 * 1024 * 1024
+"""What a job needs beside its variables, at most."""
+
+
+class Run:
+    """One execution of a cell under ``%%lakeshore run``."""
+
+    def __init__(self, shell: Any, options: argparse.Namespace, plane: Plane) -> None:
+        self._shell, self._session, self._options, self._plane = shell, session_of(shell), options, plane
+        self._queue = check_name(options.queue or settings.read().queue or "default", "queue")
+        self._notes: list[str] = []
+
+    def run(self, header: str, body: str, number: str) -> BaseException | None:
+        """Run the cell; return the error that it has raised, or None."""
+        __tracebackhide__ = True
+        shell, options, plane = self._shell, self._options, self._plane
+        flags, count = shell.compile.flags & FUTURES, int(number.partition(".")[0])
+        code = cell_code.read(shell, body, filename=f"<lakeshore cell {number}>", flags=flags)
+        if not code.tree.body:
+            return None
+        require_consent(shell, plane, is_given=options.allow_pickled)
+        file = shell.compile.cache(code.text, count)
+        found = capabilities(plane)
+        is_local = found.path is not None or found.in_memory
+        inputs = collect(
+            shell, self._session.lineage, code, file=file, allowed=options.env, is_local=is_local
+        )
+        inputs.cell |= {"code": code.text, "file": file, "count": count, "flags": shell.compile.flags}
+        inputs.cell |= {"is_quiet": code.is_quiet, "own_imports": code.imports}
+        same = f"{ast.dump(code.tree)} {code.is_quiet} {Path.cwd()} {environment_id()}"
+        tag = f"cell:{blake3(same.encode('utf-8', 'backslashreplace')).hexdigest(10)}"
+        place = tag, _cell_id(shell)
+        earlier = self._earlier(inputs, tag, is_repeated=place in self._session.finished)
+        if earlier is None:
+            id = self._submit(
+                inputs, tag, origin(shell, number=number, source=recorded(f"{header}\n{body}", 1))
+            )
+        else:
+            id = earlier.row["id"]
+        inputs.parcel.parts.clear()
+        shell.user_ns["_lakeshore"] = id
+        status = Status(shell, id, self._queue if earlier is None else earlier.row["queue"])
+        status.notes, status.is_attached = self._notes, earlier is not None
+        row, stored = self._follow(id, status, earlier)
+        self._session.finished.add(place)
+        self._session.jobs.add(id)
+        environment.discard(id)
+        applied = Applied()
+        try:
+            if stored.is_complete:
+                with results.uninterrupted():
+                    applied = self._take(stored, inputs, earlier)
+            elif row["started_at"] and row["state"] != State.SUCCEEDED:
+                self._notes.append("the job stored no variables, so the notebook's are as before")
+        finally:
+            status.show(row, last=True)
+        if row["state"] != State.SUCCEEDED or not stored.is_complete:
+            return _error(row, stored, applied, inputs, shell.user_ns)
+        return None
+
+    def _earlier(self, inputs: Inputs, tag: str, *, is_repeated: bool) -> Earlier | None:
+        """Return the job to attach to, or None; note why an earlier one is not used."""
+        options, plane = self._options, self._plane
+        if options.attach is not None:
+            return self._named(inputs)
+        if options.fresh or is_repeated:
+            return None
+        earlier = earlier_jobs.find(plane, self._queue, tag, inputs.cell, self._session.jobs)
+        if earlier is None:
+            return None
+        row = earlier.row
+        job = f"job {row['id']} ({row['state']}, submitted {age(row['submitted_at'])})"
+        if not (
+            earlier.changed
+            or earlier.redrawn
+            or earlier.unsure
+            or earlier_jobs.has_same_shape(earlier.cell, inputs.cell)
+        ):
+            earlier.unsure.append("which variables share objects")
+        cancel = (
+            "" if row["state"] in TERMINAL else f". That job goes on; %lakeshore cancel {row['id']} ends it"
+        )
+        if earlier.changed:
+            self._notes.append(
+                f"this is a new job: {results.listed(earlier.changed, '{}')} changed since {job}{cancel}"
+            )
+        elif not earlier.is_usable:
+            self._notes.append(
+                f"this is a new job. The variables of {job} are kept: %lakeshore load {row['id']}"
+            )
+        elif earlier.unsure:
+            problem = f"{job} ran the same code, but these differ: {results.listed(earlier.unsure, '{}')}"
+            if self._wants_earlier(row, problem):
+                return earlier
+            self._notes.append(
+                f"this is a new job: {problem}. To use that one, add --attach {row['id']}{cancel}"
+            )
+        else:
+            if earlier.unchecked:
+                self._notes.append("the job read files on another machine. If they have changed, add --fresh")
+            return earlier
+        return None
+
+    def _named(self, inputs: Inputs) -> Earlier:
+        ref = self._options.attach
+        if self._options.fresh:
+            raise UsageError("--fresh starts a new job, and --attach uses an earlier one. Give one of them.")
+        id = jobs.resolve(self._plane, ref, self._shell.user_ns, newest=True)[0]
+        earlier = earlier_jobs.compared(self._plane, self._plane.get(id) or {"id": id}, inputs.cell)
+        if earlier is None:
+            raise UsageError(
+                f"--attach {ref}: expected a job of %%lakeshore run. For others, use %lakeshore load."
+            )
+        if earlier.cell["code"] != inputs.cell["code"]:
+            self._notes.append("the job ran other code than this cell has now")
+        return earlier
+
+    def _wants_earlier(self, row: dict[str, Any], problem: str) -> bool:
+        seconds = (row["finished_at"] or time.time()) - (row["started_at"] or 0.0)
+        if not can_ask(self._shell) or (row["state"] in TERMINAL and seconds < WORTH_ASKING_SECONDS):
+            return False
+        answer = input(f"lakeshore: {problem}. Use that job instead of running the cell again? [y/N] ")
+        return answer.strip().lower() in ("y", "yes")
+
+    def _submit(self, inputs: Inputs, tag: str, place: dict[str, Any]) -> str:
+        options, parcel, id = self._options, inputs.parcel, new_id()
+        limit = min(settings.payload_limit() or MAX_BYTES, MAX_BYTES - _ROOM_BYTES)
+        if parcel.size > limit:
+            largest = sorted(parcel.records, key=lambda record: -sum(record.sizes))[:3]
+            named = ", ".join(
+                f"`{each.name}` ({size(sum(each.sizes))})" for each in largest if ":" not in each.name
+            )
+            raise CaptureTooLarge(
+                f"the cell's variables take {size(parcel.size)}, and the limit is {size(limit)}. Largest: "
+                f"{named}. Load the data from a file in this cell."
+            )
+        # Libraries read the environment when they are imported, so another environment needs a new process.
+        process = blake3(self._session.token + repr((inputs.cell["environment"], inputs.private)).encode())
+        call = thunk(
+            run_cell, wire.Pickled("variables", "", b"".join(parcel.parts)), cell=inputs.cell
+        ).with_options(
+            name=options.name or f"cell-{place['cell']}",
+            retries=options.retries,
+            timeout=options.timeout,
+            log=True,
+            transport="pickle",  # so that a worker applies its rules for pickles to the variables
+        )
+        call = call.with_cfg(
+            origin=place, process=process.hexdigest(8), shown=[wire.pack([]), wire.pack({})], params=[]
+        )
+        envelope = call.__envelope__(id=id, plane=self._plane).to_bytes()
+        item = Submission(
+            envelope=envelope, id=id, priority=options.priority, tags=check_tags([tag, *options.tags])
+        )
+        if inputs.private:
+            environment.hand_over(id, inputs.private)
+        try:
+            self._plane.submit_many(self._queue, [item])
+        except LakeshoreError:
+            environment.discard(id)
+            raise
+        return id
+
+    def _follow(self, id: str, status: Status, earlier: Earlier | None) -> tuple[dict[str, Any], Stored]:
+        """Show the job until it has ended and its variables are read; an interrupt detaches or cancels."""
+        plane = self._plane
+        follower = Follower(
+            self._shell, plane, id, self._queue if earlier is None else earlier.row["queue"], status
+        )
+        stored = Stored(plane, id)
+        try:
+            try:
+                if earlier is None or earlier.row["state"] not in TERMINAL:
+                    follower.ensure_worker()
+                status.show(None if earlier is None else earlier.row)
+                row = follower.follow()
+            except KeyboardInterrupt:
+                if self._options.on_interrupt != "cancel":
+                    raise
+                plane.cancel(id)
+                row = plane.get(id) or {}
+            stored.read_all(row)
+        except KeyboardInterrupt:
+            status.detached(plane)
+            raise Detached.of(id) from None
+        return row, stored
+
+    def _take(self, stored: Stored, inputs: Inputs, earlier: Earlier | None) -> Applied:
+        shell, lineage, table, cell = self._shell, self._session.lineage, inputs.table, inputs.cell
+        if earlier is not None:
+            cell = earlier.cell
+            register_sources(shell, cell["sources"])
+            table, notes = results.restore_inputs(earlier, inputs, lineage)
+            self._notes += notes
+        applied, notes = results.take(shell, stored, table, cell["own_imports"])
+        self._notes += notes
+        lineage.imports |= dict.fromkeys(name for name in cell["own_imports"] if name in sys.modules)
+        lineage.note_job(stored.id, applied.assigned, inputs.names)
+        assert stored.ending is not None
+        if stored.ending["has_value"]:
+            value = applied.more.get(VALUE, _LeftBehind())
+            shell.displayhook.update_user_ns(value)
+            shell.displayhook.fill_exec_result(value)
+        return applied
+
+
+class _LeftBehind:
+    """Stands in ``_`` and ``Out`` for a last value that cannot be pickled."""
+
+    def __repr__(self) -> str:
+        return "<the value of the cell could not leave the worker>"
+
+
+def _cell_id(shell: Any) -> object:
+    """Return the id that the front end gives the running cell; None where it gives none."""
+    running = getattr(shell.displayhook, "exec_result", None)
+    return getattr(getattr(running, "info", None), "cell_id", None)
+
+
+def _error(
+    row: dict[str, Any], stored: Stored, applied: Applied, inputs: Inputs, namespace: dict[str, Any]
+) -> BaseException:
+    """Return the error that a cell has raised; raise one of lakeshore's where the job ended otherwise."""
+    if row["state"] == State.CANCELLED:
+        raise InvocationCancelled(f"job {row['id']} was cancelled.")
+    if row["state"] == State.SUCCEEDED:
+        raise LakeshoreError(
+            f"job {row['id']} has succeeded, but its variables were not stored. Its output says why."
+        )
+    error, lines = applied.more.get(ERROR), list((stored.ending or {}).get("traceback", ()))
+    if not isinstance(error, BaseException):
+        error = InvocationFailed.from_row(row)
+        if not lines or error.type == "TimeoutError":
+            raise error
+    if isinstance(error, NameError) and (name := str(error).partition("'")[2].partition("'")[0]) in namespace:
+        why = inputs.left.get(name, "the cell does not name it. Mention it in the cell")
+        lines.append(f"lakeshore: `{name}` was not sent to the worker: {why}.")
+    if lines:
+        vars(error)["_render_traceback_"] = lambda: lines
+    return error

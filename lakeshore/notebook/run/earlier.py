@@ -1,0 +1,154 @@
+"""Finds the job of the same cell with the same inputs, from an earlier kernel or an interrupted run."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, Final
+
+from lakeshore import wire
+from lakeshore.cells import files, reads, surroundings
+from lakeshore.cells.load import cell_of
+from lakeshore.cells.stored import Stored
+from lakeshore.errors import UnpackError
+from lakeshore.planes.contract import Plane
+from lakeshore.planes.place import machine_id
+from lakeshore.states import State
+
+MOST_JOBS: Final = 20
+"""Of the same code, so many of the newest jobs are compared."""
+
+
+@dataclass(slots=True)
+class Earlier:
+    """An earlier job of the same code, and how its inputs differ.
+
+    Attributes
+    ----------
+    changed : list of str
+        Inputs that are surely others now.
+    unsure : list of str
+        Inputs that differ although the same code has made them, for no reason that is on record.
+    redrawn : list of str
+        Variables that differ by unseeded random numbers alone.
+    unchecked : bool
+        Whether it read files on another machine.
+    """
+
+    row: dict[str, Any]
+    envelope: wire.Envelope
+    cell: dict[str, Any]
+    changed: list[str] = field(default_factory=list)
+    unsure: list[str] = field(default_factory=list)
+    redrawn: list[str] = field(default_factory=list)
+    unchecked: bool = False
+
+    @property
+    def is_usable(self) -> bool:
+        """Whether it has succeeded, or still may."""
+        return self.row["state"] not in (State.FAILED, State.CANCELLED)
+
+
+def find(plane: Plane, queue: str, tag: str, cell: dict[str, Any], used: set[str]) -> Earlier | None:
+    """Return the earlier job that fits best, but none of those `used`; the newest among equals."""
+    best = None
+    for row in plane.invocations(queue, tags=[tag], limit=MOST_JOBS):
+        earlier = None if row["id"] in used else compared(plane, row, cell)
+        if earlier is not None and (best is None or _rank(earlier) < _rank(best)):
+            best = earlier
+            if not any(_rank(best)):
+                break
+    return best
+
+
+def _rank(earlier: Earlier) -> tuple[bool, bool, bool]:
+    return bool(earlier.changed), not earlier.is_usable, bool(earlier.unsure)
+
+
+def compared(plane: Plane, row: dict[str, Any], cell: dict[str, Any]) -> Earlier | None:
+    """Compare a job with a cell as it is now; None where it is no job of ``%%lakeshore run``."""
+    try:
+        envelope = wire.Envelope.from_bytes(plane.envelope(row["id"]) or b"", copy=False)
+    except UnpackError:  # it was pruned meanwhile
+        return None
+    if (theirs := cell_of(envelope)) is None:
+        return None
+    earlier = Earlier(row, envelope, theirs)
+    old, new = theirs["identity"], cell["identity"]
+    _compare_variables(earlier, old, new)
+    earlier.changed += [
+        f"${name}" for name in _differing(old["environment"], new["environment"], absent=True)
+    ]
+    earlier.changed += [f"the module {name}" for name in _differing(old["modules"], new["modules"])]
+    earlier.changed += [f"the version of {name}" for name in _differing(old["versions"], new["versions"])]
+    earlier.unsure += [f"the {name}" for name in _differing(old["settings"], new["settings"])]
+    if not earlier.changed:
+        stored = Stored(plane, row["id"])
+        stored.read(until_ending=True)
+        if row["state"] == State.SUCCEEDED and stored.ending is None:
+            earlier.changed.append("what it stored")
+        earlier.unsure += _differing_generators(old["generators"], new["generators"], stored)
+        _compare_files(earlier, stored)
+    return earlier
+
+
+def _differing(old: dict[str, Any], new: dict[str, Any], *, absent: bool = False) -> list[str]:
+    """Return the names whose values differ; with `absent`, also those that only one side has."""
+    names = old.keys() | new.keys() if absent else old.keys() & new.keys()
+    return sorted(name for name in names if old.get(name, old) != new.get(name, new))
+
+
+def _compare_variables(earlier: Earlier, old: dict[str, Any], new: dict[str, Any]) -> None:
+    for name in sorted(old["variables"].keys() | new["variables"].keys()):
+        was, now = old["variables"].get(name), new["variables"].get(name)
+        shown = f"`{name.rpartition(':')[2]}`"
+        if was is None or now is None:
+            earlier.changed.append(shown)
+        elif was["content"] == now["content"]:
+            continue
+        elif "origin" in was and "origin" in now and was["origin"] != now["origin"]:
+            earlier.changed.append(shown)
+        elif was.get("drawn") and now.get("drawn") and was["history"] == now["history"]:
+            earlier.redrawn.append(name)
+        else:
+            earlier.unsure.append(shown)
+    if earlier.redrawn or earlier.unsure:
+        sources = (f"`{name}`" for name in _differing(old["sources"], new["sources"]))
+        earlier.unsure += [name for name in sources if name not in earlier.unsure]
+
+
+def has_same_shape(old: dict[str, Any], new: dict[str, Any]) -> bool:
+    """Whether two cells number the objects of their variables alike."""
+    was, now = ([(name, shape) for name, _, slots, shape in cell["records"] if slots] for cell in (old, new))
+    return was == now
+
+
+def _differing_generators(old: dict[str, Any], new: dict[str, Any], stored: Stored) -> Iterator[str]:
+    """Yield the seeded generators whose state differs, unless the job has ended without using them."""
+    for name in sorted(old.keys() | new.keys()):
+        (was, was_seeded), (now, is_seeded) = (side.get(name, (None, False)) for side in (old, new))
+        if was != now and (was_seeded or is_seeded):
+            record = f"{surroundings.PREFIX}{name} generator"
+            if stored.ending is None or any(each[0] == record for each in stored.ending["records"]):
+                yield f"the state of the {name} generator"
+
+
+def _compare_files(earlier: Earlier, stored: Stored) -> None:
+    if stored.machine not in (None, machine_id()):
+        earlier.unchecked = any(isinstance(stamp, list) for stamp in stored.files.values())
+        return
+    for path, stamp in stored.files.items():
+        if path == reads.TOO_MANY:
+            earlier.unsure.append(f"files beyond the first {reads.MOST_FILES:,}")
+        elif stamp is None:
+            continue
+        elif not Path(path).exists() if stamp == reads.WRITTEN else files.has_changed(path, stamp):
+            is_folder = isinstance(stamp, list) and bool(stamp) and stamp[1] is None
+            # A job that still runs may have added those files itself.
+            found = earlier.unsure if is_folder and stored.ending is None else earlier.changed
+            found.append(
+                str(Path(path).relative_to(Path.cwd())) if Path.cwd() in Path(path).parents else path
+            )
+            if earlier.changed:
+                return

@@ -1,0 +1,298 @@
+"""Collects what a cell needs on the worker, and describes it so that a later kernel can recognise the job."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import importlib
+import linecache
+import math
+import os
+import site
+import sys
+from dataclasses import dataclass
+from pathlib import Path, PurePath
+from types import CodeType, ModuleType
+from typing import Any, Final
+
+from blake3 import blake3
+
+from lakeshore.cells import environment, generators, own_modules, surroundings
+from lakeshore.cells.ending import variables_in
+from lakeshore.cells.job import BESIDE, SHELL, read_settings
+from lakeshore.cells.parcel import Packer, Parcel
+from lakeshore.cells.picklers import digest_of, globals_read, is_own
+from lakeshore.cells.stored import FORMAT
+from lakeshore.cells.table import Table
+from lakeshore.errors import CaptureError
+from lakeshore.functions.source import nested_codes
+from lakeshore.notebook.run.code import ANY_NAME, Code
+from lakeshore.notebook.run.lineage import WORD, Lineage
+from lakeshore.planes.place import machine_id
+
+GUESSED_BYTES: Final = 32 * 1024 * 1024
+"""The largest variable that travels although the cell does not name it, such as for `eval`."""
+BESIDE_BYTES: Final = 16 * 1024 * 1024
+"""Of all variables that are stored with a job because they were drawn together with its inputs."""
+_SOURCE_BYTES: Final = 256 * 1024 * 1024
+"""The largest variable whose content is compared because a random input was made from it."""
+_MODULE: Final = "module:"
+_OF_IPYTHON: Final = frozenset({"open", "In", "Out", "_ih", "_oh", "_dh"})
+_SET_BY_THE_KERNEL: Final = ("TERM", "CLICOLOR", "CLICOLOR_FORCE", "FORCE_COLOR", "PAGER", "GIT_PAGER")
+
+
+@dataclass(slots=True)
+class Inputs:
+    """What a cell takes to the worker.
+
+    Attributes
+    ----------
+    table : Table
+        The notebook's objects that travel, by the numbers that the job knows them by.
+    names : list of str
+        The variables that travel.
+    left : dict
+        Why each other variable that the cell may read stays here.
+    cell : dict
+        What `lakeshore.cells.job.run_cell` takes.
+    private : dict
+        The environment variables that are not stored.
+    """
+
+    table: Table
+    parcel: Parcel
+    names: list[str]
+    left: dict[str, str]
+    cell: dict[str, Any]
+    private: environment.Changes
+
+
+def collect(
+    shell: Any, lineage: Lineage, code: Code, *, file: str, allowed: list[str], is_local: bool
+) -> Inputs:
+    """Pack the variables that a cell reads, also through the notebook's functions, and its surroundings.
+
+    Parameters
+    ----------
+    file : str
+        The name under which the shell knows the cell's text.
+    allowed : list of str
+        Environment variables to store with the job in any case.
+    is_local : bool
+        Whether all workers are on this machine.
+
+    Raises
+    ------
+    CaptureError
+        When the cell itself reads a variable that cannot be pickled.
+    """
+    table = Table(shell.user_ns)
+    collector = _Collector(shell, table)
+    collector.collect(code)
+    packer = collector.packer
+    names = [name for name in packer.probes if ":" not in name]
+    stored, private = environment.split(_environment(allowed), allowed)
+    imports = _imports(shell, lineage)
+    identity = _identity(lineage, packer, table.namespace, imports, stored, private)
+    room = BESIDE_BYTES
+    for name in drawn_with(names, lineage, table.namespace):
+        if (probe := packer.add(BESIDE + name, table.namespace[name], limit=room, loose=True)) is not None:
+            room -= probe.size
+            identity["beside"][name] = lineage.entries[name].origin
+    parcel = packer.pack()
+    left = {name: why for name, why in packer.refused.items() if ":" not in name}
+    for name in sorted(left.keys() & code.reads.keys(), key=code.reads.__getitem__):
+        raise CaptureError(
+            f"line {code.reads[name]} uses `{name}`, which cannot be sent to the worker: {left[name]}. "
+            "Create it in this cell, or run the cell without %%lakeshore."
+        )
+    values = (table.namespace[name] for name in names)
+    texts = [
+        *code.texts,
+        *collector.texts,
+        *(str(each) for each in values if isinstance(each, (str, PurePath))),
+    ]
+    cell = {
+        "format": FORMAT,
+        "records": parcel.listed(),
+        "required": [name for name in names if name in code.reads],
+        "deletes": sorted(code.deletes & table.namespace.keys()),
+        "sources": _sources(shell, {file, *(each.co_filename for each in collector.codes)}),
+        "texts": sorted({text for text in texts if len(text) < 1024 and text.isprintable()}),
+        "imports": imports,
+        "modules": {} if is_local else own_modules.texts(),
+        "environment": stored,
+        "private": sorted(private),
+        "machine": machine_id(),
+        "folder": str(Path.cwd()),
+        "path": [entry for entry in map(os.fspath, sys.path) if isinstance(entry, str)],
+        "python": sys.prefix,
+        "prefixes": [*site.getsitepackages(), site.getusersitepackages(), sys.base_prefix + os.sep + "lib"],
+        "identity": identity,
+    }
+    return Inputs(table, parcel, [name for name in names if name not in left], left, cell, private)
+
+
+class _Collector:
+    """Follows the names of a cell through the functions of the notebook.
+
+    Attributes
+    ----------
+    codes : set of CodeType
+        The code of those functions.
+    texts : set of str
+        Their string literals.
+    """
+
+    def __init__(self, shell: Any, table: Table) -> None:
+        self.packer = Packer(table)
+        self.codes: set[CodeType] = set()
+        self.texts: set[str] = set()
+        self._shell = shell
+        self._variables = variables_in(table.namespace)
+        if self._variables.get("open") is shell.user_ns_hidden.get("open"):
+            self._variables.pop("open", None)
+        self._limits: dict[str, float] = {}
+        self._reads_any = False
+
+    def collect(self, code: Code) -> None:
+        for name, value in read_settings(self._shell).items():
+            self._add(name, value, loose=True)
+        for name in code.reads:
+            self._want(name)
+        for name in code.imports:
+            self._want_module(name)
+        for name in code.mentions:
+            self._want(name, GUESSED_BYTES)
+        if code.reads_any or self._reads_any:
+            for name in {word for text in (*code.texts, *self.texts) for word in WORD.findall(text)}:
+                self._want(name)
+            hidden = self._shell.user_ns_hidden
+            for name, value in self._variables.items():
+                is_history = name in _OF_IPYTHON or (name.startswith("_") and hidden.get(name, self) is value)
+                if not is_history and name != "_lakeshore":
+                    self._want(name, GUESSED_BYTES)
+
+    def _want(self, name: str, limit: float = math.inf) -> None:
+        if name in self._variables and name not in self.packer.probes and limit > self._limits.get(name, 0):
+            self._limits[name] = limit
+            self._add(name, self._variables[name], limit=limit)
+
+    def _want_module(self, name: str) -> None:
+        if _MODULE + name not in self._limits and is_own(module := sys.modules.get(name)):
+            self._limits[_MODULE + name] = math.inf
+            self._add(_MODULE + name, module)
+
+    def _add(self, name: str, value: object, *, limit: float = math.inf, loose: bool = False) -> None:
+        probe = self.packer.add(name, value, limit=limit, loose=loose)
+        if probe is None:
+            return
+        for module in sorted(probe.modules):
+            self._want_module(module)
+        for code in probe.codes - self.codes:
+            self.codes.add(code)
+            constants = (const for each in (code, *nested_codes(code)) for const in each.co_consts)
+            self.texts.update(const for const in constants if type(const) is str)
+            names = globals_read(code)
+            self._reads_any = self._reads_any or not names.isdisjoint(ANY_NAME & {"eval", "exec", "globals"})
+            for each in names:
+                self._want(each, limit)
+
+
+@functools.cache
+def _environment_at_start() -> dict[str, str]:
+    try:
+        return dict(importlib.import_module("psutil").Process().environ())  # ipykernel depends on psutil
+    except Exception:  # noqa: BLE001 - a system that does not tell; its errors have no common base
+        return dict(os.environ)
+
+
+def _environment(allowed: list[str]) -> environment.Changes:
+    """Return the environment variables that were set since the kernel started, and those `allowed`."""
+    changes = environment.changes(_environment_at_start())
+    return changes | {name: os.environ.get(name) for name in allowed}
+
+
+def _imports(shell: Any, lineage: Lineage) -> list[str]:
+    """Return the modules that the notebook has imported; an import may have side effects that cells need."""
+    modules = (value for value in variables_in(shell.user_ns).values() if issubclass(type(value), ModuleType))
+    names = dict.fromkeys([*lineage.imports, *(module.__name__ for module in modules)])
+    return [name for name in names if name in sys.modules and not name.startswith(("google.colab", "__"))]
+
+
+def _sources(shell: Any, files: set[str]) -> dict[str, list[Any]]:
+    numbers = getattr(shell.compile, "_filename_map", {})
+    texts = {file: "".join(linecache.getlines(file)).removesuffix("\n") for file in files}
+    return {file: [numbers.get(file), text] for file, text in texts.items() if text}
+
+
+def drawn_with(names: list[str], lineage: Lineage, namespace: dict[str, Any]) -> list[str]:
+    """Return the other variables that depend on the same unseeded random numbers, such as a test set."""
+    entries = lineage.entries
+    draws = frozenset[bytes]().union(*(entries[name].draws for name in names if name in entries))
+    related = (name for name, entry in entries.items() if not entry.draws.isdisjoint(draws))
+    return [name for name in related if name in namespace and name not in names and not name.startswith("_")]
+
+
+def _identity(
+    lineage: Lineage,
+    packer: Packer,
+    namespace: dict[str, Any],
+    imports: list[str],
+    stored: environment.Changes,
+    private: environment.Changes,
+) -> dict[str, Any]:
+    """Return what `lakeshore.notebook.run.earlier` compares."""
+    variables: dict[str, dict[str, Any]] = {}
+    sources = {}
+    for name, probe in packer.probes.items():
+        entry = lineage.entries.get(name)
+        if entry is None:
+            if name != SHELL and not name.startswith(surroundings.PREFIX):
+                variables[name] = {"content": probe.digest}
+            continue
+        is_drawn = bool(entry.draws) and not entry.is_opaque
+        variables[name] = {
+            "content": probe.digest,
+            "origin": entry.origin,
+            "history": entry.history,
+            "drawn": is_drawn,
+        }
+        for other, source in entry.sources.items():
+            if source.content is None and lineage.entries.get(other) is source and other in namespace:
+                source.content = digest_of(namespace[other], namespace, _SOURCE_BYTES) or b""
+            if source.content:
+                sources[other] = source.content
+    digests = {name.removeprefix(surroundings.PREFIX): probe.digest for name, probe in packer.probes.items()}
+    values = {
+        **stored,
+        **{name: environment.slow_digest(name, value or "") for name, value in private.items()},
+    }
+    tops = {name.partition(".")[0] for name in imports}
+    versions = {name: vars(sys.modules[name]).get("__version__") for name in tops if name in sys.modules}
+    return {
+        "variables": variables,
+        "sources": sources,
+        "environment": {name: value for name, value in values.items() if name not in _SET_BY_THE_KERNEL},
+        "modules": _module_digests(),
+        "versions": {name: str(version) for name, version in versions.items() if isinstance(version, str)},
+        "settings": {
+            name: digests[name]
+            for name, each in surroundings.SETTINGS.items()
+            if each.is_input and name in digests
+        },
+        "generators": {
+            name: [digests[f"{name} generator"], lineage.is_seeded(name)]
+            for name in generators.GENERATORS
+            if f"{name} generator" in digests
+        },
+        "beside": {},
+    }
+
+
+def _module_digests() -> dict[str, bytes]:
+    digests = {}
+    for name in own_modules.loaded():
+        with contextlib.suppress(OSError, TypeError):  # it has no file
+            digests[name] = blake3(Path(vars(sys.modules[name]).get("__file__")).read_bytes()).digest(16)  # type: ignore[arg-type]
+    return digests

@@ -1,0 +1,325 @@
+"""Records how each variable of a notebook came to be, statement by statement.
+
+After a restart, ``model = Net()`` has other weights than before. The record tells this harmless difference,
+which an unseeded generator explains, from one that changed code or data has caused. It is consulted only for
+values whose content differs.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import dis
+import functools
+import random
+import re
+import sys
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field, replace
+from pathlib import PurePath
+from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
+from typing import Any, Final, NamedTuple
+
+from blake3 import blake3
+
+from lakeshore.cells import files, generators
+from lakeshore.cells.files import Access, Stamp
+
+_SMALL_FILE: Final = 1 << 20
+"""A file up to this size is compared by content, and a larger one by size and time."""
+_MOST_FILES: Final = 1000
+"""A statement that reads more files counts as one whose inputs are unknown."""
+_PLAIN: Final = (type(None), bool, int, float, complex, str, bytes, PurePath)
+_CODE: Final = (ModuleType, FunctionType, BuiltinFunctionType, type)
+_LOADS: Final = frozenset({"LOAD_NAME", "LOAD_GLOBAL", "LOAD_FROM_DICT_OR_GLOBALS"})
+_SEEDS: Final = re.compile("seed|set_?state", re.IGNORECASE)
+WORD: Final = re.compile(r"[^\W\d]\w*")
+
+
+def _digest(*parts: object) -> bytes:
+    return blake3(repr(parts).encode("utf-8", "backslashreplace")).digest(16)
+
+
+@dataclass(slots=True)
+class _Group:
+    """Variables that may share objects, and a digest of all statements that have used one of them."""
+
+    history: bytes
+    merged: _Group | None = None
+
+    def newest(self) -> _Group:
+        group = self
+        while group.merged is not None:
+            group = group.merged
+        self.merged = None if group is self else group
+        return group
+
+
+@dataclass(slots=True)
+class Entry:
+    """How one variable came to be.
+
+    Attributes
+    ----------
+    origin : bytes
+        A digest of the statement that assigned it, and of the variables and files which that statement read.
+    draws : frozenset of bytes
+        The origins of the statements with unseeded random numbers that it depends on.
+    is_opaque : bool
+        Whether it depends on the network, on another program or on a person's answer.
+    sources : dict
+        The entries of the variables without random numbers that those statements read, by name.
+    reads, texts, seeds
+        What calling it may do: the globals that it reads, the texts in its code, and whether it seeds.
+    content : bytes or None
+        The digest of its value, once that was needed as a source.
+    """
+
+    origin: bytes
+    group: _Group
+    draws: frozenset[bytes] = frozenset()
+    is_opaque: bool = False
+    sources: dict[str, Entry] = field(default_factory=dict)
+    reads: frozenset[str] = frozenset()
+    texts: frozenset[str] = frozenset()
+    seeds: bool = False
+    content: bytes | None = None
+
+    @property
+    def history(self) -> bytes:
+        """A digest of all statements that may have changed it in place."""
+        return self.group.newest().history
+
+
+class _Statement(NamedTuple):
+    """What the code of a statement tells."""
+
+    digest: bytes
+    loads: frozenset[str]
+    stores: frozenset[str]
+    later: frozenset[str]  # the globals of the functions that it defines
+    texts: frozenset[str]
+    imports: tuple[str, ...]
+    seeds: bool
+    only_assigns: bool
+
+
+def _codes(code: CodeType) -> Iterator[CodeType]:
+    yield code
+    for const in code.co_consts:
+        if isinstance(const, CodeType):
+            yield from _codes(const)
+
+
+def _constant(const: object) -> object:
+    if isinstance(const, frozenset):
+        return sorted(map(repr, const))
+    return hex(const) if type(const) is int else None if isinstance(const, CodeType) else const
+
+
+def _read(code: CodeType) -> _Statement:
+    codes = list(_codes(code))
+    own, *inner = ([(i.opname, i.argval) for i in dis.get_instructions(each)] for each in codes)
+    later = {name for each in inner for op, name in each if op in _LOADS or op == "STORE_GLOBAL"}
+    loads = {name for op, name in own if op in _LOADS}
+    texts = frozenset(const for each in codes for const in each.co_consts if type(const) is str)
+    words = [name for each in codes for name in each.co_names]
+    is_magic = "get_ipython" in loads
+    if is_magic:  # its Python code is in texts
+        words += [word for text in texts for word in WORD.findall(text)]
+        loads |= set(words)
+    ops = {op for op, _ in own}
+    stores = frozenset(name for op, name in own if op in ("STORE_NAME", "STORE_GLOBAL"))
+    return _Statement(
+        _digest([(each.co_code, each.co_names, list(map(_constant, each.co_consts))) for each in codes]),
+        frozenset(loads),
+        stores,
+        frozenset(later),
+        texts,
+        tuple(name for op, name in own if op == "IMPORT_NAME" and name),
+        any(map(_SEEDS.search, words)),
+        bool(stores) and ops.isdisjoint(("FOR_ITER", "POP_TOP", "STORE_SUBSCR", "STORE_ATTR")),
+    )
+
+
+@dataclass(slots=True)
+class _Seen:
+    """What a statement did while it ran."""
+
+    files: dict[str, Stamp] = field(default_factory=dict)
+    is_opaque: bool = False
+    has_entropy: bool = False
+    job: tuple[str, list[str], list[str]] | None = None
+
+    def note(self, access: Access, path: str) -> None:
+        if access == "write" or path in self.files or _is_importing():
+            return
+        if access == "outside" or len(self.files) >= _MOST_FILES:
+            self.is_opaque = True
+        else:
+            self.files[path] = _stamp(path)
+
+
+def _stamp(path: str) -> files.Stamp:
+    stamp = files.stamp(path, _SMALL_FILE)
+    return stamp[2:] if stamp and stamp[2] is not None else stamp
+
+
+def _is_importing() -> bool:
+    frame = sys._getframe().f_back
+    while frame is not None and not frame.f_code.co_filename.startswith("<frozen importlib"):
+        frame = frame.f_back
+    return frame is not None
+
+
+class Lineage:
+    """The record of one shell, kept from `start` to `stop`.
+
+    Attributes
+    ----------
+    entries : dict
+        By the variable's name.
+    imports : dict
+        The modules that the notebook has imported, in order, as keys.
+    seeded : set of str
+        The global generators that were given a seed.
+    """
+
+    def __init__(self, shell: Any) -> None:
+        self._shell = shell
+        self.entries: dict[str, Entry] = {}
+        self.imports: dict[str, None] = {}
+        self.seeded: set[str] = set()
+        self._seen: _Seen | None = None
+        self._stack = contextlib.ExitStack()
+
+    def start(self) -> None:
+        """Record each statement that the shell runs from now on."""
+        shell, run_code, urandom = self._shell, self._shell.run_code, random._urandom  # type: ignore[attr-defined]
+
+        @functools.wraps(run_code)
+        async def recorded(code: CodeType, *args: Any, **kwargs: Any) -> Any:
+            if self._seen is not None:  # within another statement, such as `%%capture`
+                return await run_code(code, *args, **kwargs)
+            with self._recording(code):
+                return await run_code(code, *args, **kwargs)
+
+        def entropy(n_bytes: int) -> Any:
+            """Note that a generator seeds itself, as ``numpy.random.default_rng()`` does."""
+            if self._seen is not None and not _is_importing():
+                self._seen.has_entropy = True
+            return urandom(n_bytes)
+
+        shell.run_code, random._urandom = recorded, entropy  # type: ignore[attr-defined]
+        self._stack.callback(setattr, random, "_urandom", urandom)
+        self._stack.callback(setattr, shell, "run_code", run_code)
+
+    def stop(self) -> None:
+        """Record nothing more."""
+        self._stack.close()
+
+    def is_seeded(self, name: str) -> bool:
+        """Whether the generator of a library that is loaded was given a seed."""
+        return name in self.seeded or generators.GENERATORS[name].is_seeded(sys.modules[name])
+
+    def note_job(self, id: str, assigned: Iterable[str], given: Iterable[str]) -> None:
+        """Let the running statement count as this job, which assigned some variables and was given others."""
+        if self._seen is not None:
+            self._seen.job = id, list(assigned), list(given)
+
+    @contextlib.contextmanager
+    def _recording(self, code: CodeType) -> Iterator[None]:
+        statement = _read(code)
+        names, texts, seeds = self._reach(statement)
+        values = self._shell.user_ns
+        plain = {name: str(values[name])[:1000] for name in names if _is_plain(values.get(name, self))}
+        read = {name: self.entries.get(name) for name in sorted(names) if name in values}
+        before, seen = generators.states(), _Seen()
+        self._seen = seen
+        try:
+            with files.watching(seen.note):
+                yield
+        finally:
+            self._seen = None
+        if seen.job is not None:  # the job stands for all that was read, and for what lakeshore itself did
+            id, assigned, given = seen.job
+            read = {name: self.entries.get(name) for name in sorted(given) if name in values}
+            statement = statement._replace(stores=frozenset(assigned), only_assigns=False, digest=id.encode())
+            seen, plain, texts = _Seen(), {}, frozenset()
+        changed = {name: state for name, state in generators.states().items() if state != before.get(name)}
+        if statement.imports:  # a generator that was just loaded has drawn nothing
+            changed = {name: state for name, state in changed.items() if name in before}
+        self.seeded |= {
+            name for name, state in changed.items() if seeds or generators.was_just_seeded(name, state)
+        }
+        self.imports |= dict.fromkeys(statement.imports)
+        for path in files.named_in([*texts, *plain.values()]) - seen.files.keys():
+            seen.files[path] = _stamp(path)
+        inputs = [
+            (name, plain[name] if name in plain and not (entry and entry.draws) else entry and entry.origin)
+            for name, entry in read.items()
+        ]
+        seeded = [(name, state) for name, state in changed.items() if self.is_seeded(name)]
+        origin = _digest(statement.digest, inputs, sorted(seen.files.items()), seeded)
+        has_drawn = seen.has_entropy or len(seeded) < len(changed)
+        self._add(statement, origin, read, has_drawn=has_drawn, is_opaque=seen.is_opaque)
+
+    def _reach(self, statement: _Statement) -> tuple[set[str], frozenset[str], bool]:
+        """Return the names and texts that a statement reaches through functions, and whether it seeds."""
+        names, todo = set[str](), [*statement.loads, *statement.later]
+        texts, seeds = statement.texts, statement.seeds
+        while todo:
+            if (name := todo.pop()) not in names:
+                names.add(name)
+                if (entry := self.entries.get(name)) is not None:
+                    todo += entry.reads
+                    texts, seeds = texts | entry.texts, seeds or entry.seeds
+        return names, texts, seeds
+
+    def _add(
+        self,
+        statement: _Statement,
+        origin: bytes,
+        read: dict[str, Entry | None],
+        *,
+        has_drawn: bool,
+        is_opaque: bool,
+    ) -> None:
+        """Record what a statement has assigned, and that it may have changed what it read."""
+        values = self._shell.user_ns
+        known = {name: entry for name, entry in read.items() if entry is not None}
+        data = {name: entry for name, entry in known.items() if not issubclass(type(values.get(name)), _CODE)}
+        mutable = {
+            name: entry for name, entry in data.items() if not issubclass(type(values.get(name)), _PLAIN)
+        }
+        groups = {id(entry.group.newest()): entry.group.newest() for entry in mutable.values()}
+        group = _Group(_digest(origin, sorted(each.history for each in groups.values())))
+        for each in groups.values():
+            each.merged = group
+        draws = frozenset([origin] if has_drawn else ()).union(*(entry.draws for entry in data.values()))
+        is_opaque = is_opaque or any(entry.is_opaque for entry in data.values())
+        sources = {name: source for entry in data.values() for name, source in entry.sources.items()}
+        if draws and statement.only_assigns:
+            sources |= {name: entry for name, entry in mutable.items() if not entry.draws}
+        if not statement.only_assigns:
+            for name, entry in mutable.items():
+                self.entries[name] = replace(
+                    entry, draws=draws, is_opaque=is_opaque, sources=sources, content=None
+                )
+        reads = statement.later.union(*(entry.reads for entry in known.values()))
+        for name in statement.stores & values.keys():
+            is_code = bool(statement.later) and issubclass(type(values[name]), _CODE)
+            self.entries[name] = Entry(
+                origin,
+                group,
+                draws,
+                is_opaque,
+                sources,
+                reads,
+                statement.texts if is_code else frozenset(),
+                is_code and statement.seeds,
+            )
+
+
+def _is_plain(value: object) -> bool:
+    kind = type(value)
+    return issubclass(kind, _PLAIN) and kind is not bytes and (kind is not int or value.bit_length() < 1000)  # type: ignore[attr-defined]

@@ -1,0 +1,100 @@
+"""Shows the log of a cell's job as the cell's own outputs, from the first line until the job has ended."""
+
+from __future__ import annotations
+
+import sys
+import time
+from typing import Any, Final
+
+from lakeshore.errors import PlaneUnavailable, UnknownInvocation, WaitTimeout
+from lakeshore.notebook import detached, jobs
+from lakeshore.notebook.run.status import Status
+from lakeshore.planes.contract import Plane
+from lakeshore.planes.workers import absence
+from lakeshore.queues.stream import Stream
+from lakeshore.states import TERMINAL, State
+
+LOOK_SECONDS: Final = 0.2
+"""Between two reads of the log: the longest that an interrupt takes."""
+STATUS_SECONDS: Final = 1.0
+_STARTING_SECONDS: Final = 10.0
+"""For so long, a job that has no worker is said to wait for the one that was started."""
+
+
+class Follower:
+    """Follows one job; `follow` can be called again after an interrupt."""
+
+    def __init__(self, shell: Any, plane: Plane, id: str, queue: str, status: Status) -> None:
+        self._shell, self._plane, self._id, self._queue, self._status = shell, plane, id, queue, status
+        self._log = Stream(plane, id, timeout=LOOK_SECONDS, journal=f"{id}.log", raises=False)
+        self._run: int | None = None
+        self._worker_started_at = -_STARTING_SECONDS
+
+    def ensure_worker(self) -> None:
+        """Start a worker where the plane is local and has none for the job."""
+        if detached.ensure(self._plane, self._queue):
+            self._worker_started_at = time.monotonic()
+
+    def follow(self) -> dict[str, Any]:
+        """Show outputs as they come, and return the job's row once it has ended."""
+        status_at = time.monotonic() + LOOK_SECONDS
+        while True:
+            try:
+                if time.monotonic() >= status_at:
+                    status_at = time.monotonic() + STATUS_SECONDS
+                    self._update_status()
+                item = next(self._log, None)
+                if item is not None:
+                    self._show(item)
+                elif (row := self._row())["state"] in TERMINAL:
+                    return row
+                else:  # it was queued again just now
+                    self._log = Stream(
+                        self._plane, self._id, timeout=LOOK_SECONDS, journal=f"{self._id}.log", raises=False
+                    )
+            except WaitTimeout:
+                continue
+            except PlaneUnavailable as error:
+                self._status.note_outage(error)
+                time.sleep(STATUS_SECONDS)
+
+    def _row(self) -> dict[str, Any]:
+        row = self._plane.get(self._id)
+        if row is None:
+            raise UnknownInvocation(
+                f"job {self._id} was deleted while the cell waited for it. Run the cell again."
+            )
+        return row
+
+    def _update_status(self) -> None:
+        row, detail = self._row(), ""
+        if row["state"] == State.QUEUED or absence(row, time.time()):
+            self.ensure_worker()
+            why = jobs.why(self._plane, row)
+            is_starting = time.monotonic() - self._worker_started_at < _STARTING_SECONDS
+            detail = (
+                "starting a worker"
+                if is_starting and why.cause in ("no_worker", "lost", "turn")
+                else str(why)
+            )
+        self._status.show(row, detail)
+
+    def _show(self, item: dict[str, Any]) -> None:
+        publisher = self._shell.display_pub
+        if item.get("clear") or self._run not in (None, self._log.run):  # a new attempt replaces the output
+            publisher.clear_output(wait=True)
+            self._status.cleared()
+        self._run = self._log.run
+        if "text" in item:
+            (sys.stderr if item["stream"] == "stderr" else sys.stdout).write(item["text"])
+        elif item.get("result"):
+            hook = self._shell.displayhook
+            hook.start_displayhook()
+            hook.write_output_prompt()
+            hook.write_format_data(item["display"], item["metadata"])
+            hook.finish_displayhook()
+        elif item["display"]:
+            transient = {"display_id": item["id"]} if "id" in item else {}
+            publisher.publish(
+                item["display"], item.get("metadata"), transient=transient, update=bool(item.get("update"))
+            )

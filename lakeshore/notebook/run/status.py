@@ -1,0 +1,113 @@
+"""The one line above a cell's output that says where its job is, with the notes on it."""
+
+from __future__ import annotations
+
+import html
+import sys
+import time
+from collections.abc import Mapping
+from typing import Any, Final
+
+from lakeshore.errors import LakeshoreError
+from lakeshore.notebook.surface import Display, WidgetSurface, surface
+from lakeshore.planes.contract import Plane
+from lakeshore.states import TERMINAL, State
+from lakeshore.text import duration, timestamp
+
+_LINE: Final = (
+    "font:12px/1.5 var(--jp-ui-font-family,system-ui,sans-serif);"
+    "color:var(--jp-ui-font-color2,var(--vscode-descriptionForeground,#666))"
+)
+_NOTE: Final = "color:var(--jp-warn-color0,#b45309)"
+_COLOURS: Final = {State.SUCCEEDED: "#2e8b57", State.FAILED: "#d32f2f", State.RUNNING: "#3b74d8"}
+
+
+class Status:
+    """The status line of one job.
+
+    Attributes
+    ----------
+    notes : list of str
+        Sentences below the line.
+    is_attached : bool
+        Whether the job was submitted before this run of the cell.
+    """
+
+    def __init__(self, shell: Any, id: str, queue: str) -> None:
+        self._id, self._queue = id, queue
+        self._is_live = getattr(shell, "kernel", None) is not None
+        self._display: Display | None = None
+        self._shown: dict[str, str] = {}
+        self._row: Mapping[str, Any] = {"state": State.QUEUED}
+        self._detail = ""
+        self.notes: list[str] = []
+        self.is_attached = False
+
+    def show(self, row: Mapping[str, Any] | None = None, detail: str = "", *, last: bool = False) -> None:
+        """Show the state of a row, or the last one again; without a kernel, print only the `last` line."""
+        if row is not None:
+            self._row, self._detail = row, detail
+        bundle = self._bundle()
+        if not self._is_live:
+            if last or (self._detail and bundle != self._shown):
+                sys.stdout.write(f"{bundle['text/plain']}\n")
+        elif self._display is None:
+            self._display = Display()
+            self._display.show(bundle)
+        elif bundle != self._shown:
+            self._display.replace(bundle, last=last)
+        self._shown = bundle
+
+    def note_outage(self, error: Exception) -> None:
+        """Say that the cell waits for its plane."""
+        self.show(self._row, f"waiting for the plane: {error}")
+
+    def cleared(self) -> None:
+        """Appear again, after the cell has cleared its output."""
+        self._display = None
+        self.show()
+
+    def _bundle(self) -> dict[str, str]:
+        row, state = self._row, self._row["state"]
+        line = f"{state} on {self._queue}"
+        if (started := row.get("started_at")) and state != State.QUEUED:
+            seconds = (row.get("finished_at") or time.time()) - started
+            line += (
+                f" in {duration(seconds)}" if state in TERMINAL else f" for {duration(int(max(0, seconds)))}"
+            )
+        job = f"job {self._id}"
+        if self.is_attached:
+            job = f"attached to {job} from {timestamp(row['submitted_at'])}"
+        line = " · ".join(filter(None, (line, job, self._detail)))
+        dot = f'<span style="color:{_COLOURS.get(state, "inherit")}">●</span>'
+        notes = "".join(f'<div style="{_NOTE}">{html.escape(note)}</div>' for note in self.notes)
+        return {
+            "text/html": f'<div class="lakeshore-run" role="status" style="{_LINE}">'
+            f"{dot} {html.escape(line)}{notes}</div>",
+            "text/plain": "\n".join(f"lakeshore: {each}" for each in (line, *self.notes)),
+        }
+
+    def detached(self, plane: Plane) -> None:
+        """Say that the job goes on, and offer to cancel it."""
+        command = f"%lakeshore cancel {self._id}"
+        self.show(self._row, f"detached: run the cell again to attach. Cancel: {command}", last=True)
+        if isinstance(surface(), WidgetSurface):
+            self._offer_cancel(plane)
+
+    def _offer_cancel(self, plane: Plane) -> None:
+        import ipywidgets  # only after an interrupt
+        from IPython.display import display
+
+        def cancel(button: Any) -> None:
+            try:
+                plane.cancel(self._id)
+                row = plane.get(self._id)
+            except LakeshoreError as error:
+                self.show(self._row, f"it could not be cancelled: {error}", last=True)
+                return
+            button.disabled, button.layout.display = True, "none"
+            self.show(row, f"%lakeshore load {self._id} fetches its variables", last=True)
+
+        button = ipywidgets.Button(description="Cancel", tooltip="Cancel the job", layout={"width": "auto"})
+        button.on_click(cancel)
+        display(button)

@@ -1,0 +1,46 @@
+"""`%lakeshore load`: brings the variables of a cell's job into this notebook, with the user's consent."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Any
+
+from lakeshore.cells.consent import consent_file, give_consent, has_consent
+from lakeshore.cells.load import load
+from lakeshore.errors import PickleRefused
+from lakeshore.notebook.run.results import listed, old_holders
+from lakeshore.notebook.surface import can_ask
+from lakeshore.planes.contract import Plane
+
+
+def require_consent(shell: Any, plane: Plane, *, is_given: bool) -> None:
+    """Return where variables of a plane may be loaded; ask the user once where others can write to it.
+
+    Raises
+    ------
+    PickleRefused
+        When the user does not agree, or cannot be asked.
+    """
+    if has_consent(plane):
+        return
+    risk = f"others can write to {plane!r}, and loading variables from it can run their code in this kernel"
+    if not is_given and can_ask(shell):
+        is_given = input(f"lakeshore: {risk}. Allow this from now on? [y/N] ").strip().lower() in ("y", "yes")
+    if not is_given:
+        raise PickleRefused(
+            f"{risk}. If you trust them, add --allow-pickled once; {consent_file()} records it."
+        )
+    give_consent(plane)
+
+
+def load_into(shell: Any, plane: Plane, id: str, names: Collection[str] = ()) -> list[str]:
+    """Assign the variables of a job in the notebook, all or those `names`; return the lines to print."""
+    namespace = shell.user_ns
+    loaded = load(plane, id, names, namespace)
+    replaced = [
+        namespace[name] for name, value in loaded.values.items() if namespace.get(name, value) is not value
+    ]
+    namespace.update(loaded.values)
+    lines = [f"loaded {listed(loaded.values) or 'no variables'} from job {id}"]
+    lines += [f"`{name}` is not available: {why}" for name, why in loaded.missing.items()]
+    return [*lines, *filter(None, [old_holders(replaced, namespace)])]
