@@ -206,7 +206,7 @@ class VariablePickler(Pickler):
         home = sys.modules.get(kind.__module__)
         is_librarys = home is not None and not self.table.is_constant(kind) and is_installed(home)
         if home is not None and is_librarys and (name := self.table.name_in(home, obj)) is not None:
-            return rebuild.module_global, (home.__name__, name, kind)
+            return rebuild.module_global, (home.__name__, name, kind.__name__)
         if _is_optimizer(kind):
             # Its own state leaves out hooks, what a scheduler has added, and the attributes of a subclass.
             return copyreg.__newobj__, (kind,), dict(vars(obj))  # type: ignore[attr-defined]
@@ -218,7 +218,7 @@ class VariablePickler(Pickler):
         if kind in _FILES and obj.closed:
             return rebuild.closed_file, (obj.name, getattr(obj, "mode", "r"), getattr(obj, "encoding", None))
         if kind in _LOCKS:
-            # A variable that is a lock is meant for threads that stay behind. One within an object is rebuilt.
+            # A lock in a variable is meant for threads that stay behind. One within an object is rebuilt.
             if obj is self._root or not _is_free(obj):
                 raise Culprit(f"a {capture.type_name(obj)} cannot leave its process")
             return rebuild.lock, (kind is _thread.RLock,)

@@ -60,11 +60,11 @@ def module(name: str) -> ModuleType:
     return importlib.import_module(name)
 
 
-def module_global(home: str, name: str, kind: type) -> Any:
+def module_global(home: str, name: str, kind: str) -> Any:
     """Return this process's own instance of what a library keeps once, such as ``rcParams``."""
     value = getattr(module(home), name, None)
-    if type(value) is not kind:
-        raise pickle.UnpicklingError(f"{home}.{name} is not a {kind.__name__} in this process")
+    if type(value).__name__ != kind:
+        raise pickle.UnpicklingError(f"{home}.{name} is not a {kind} in this process")
     return value
 
 

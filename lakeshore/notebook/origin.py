@@ -19,7 +19,15 @@ def notebook_path(shell: Any) -> str | None:
         or names.get("__session__")  # ipykernel 6.22 and later
         or os.environ.get("JPY_SESSION_NAME")  # Jupyter Server 2
     )
-    return path if isinstance(path, str) and path.endswith(".ipynb") else None
+    return path if isinstance(path, str) and path.isprintable() and path.endswith(".ipynb") else None
+
+
+def _folder() -> str | None:
+    """Return the working directory; None where it is gone, or its name is no valid text."""
+    try:
+        return str(Path.cwd()).encode().decode()
+    except (OSError, UnicodeError):
+        return None
 
 
 def origin(shell: Any, *, number: str, source: str) -> dict[str, Any]:
@@ -36,7 +44,7 @@ def origin(shell: Any, *, number: str, source: str) -> dict[str, Any]:
         "notebook": notebook_path(shell),
         "cell": number,
         "source": source,
-        "folder": str(Path.cwd()),
+        "folder": _folder(),
         "machine": machine_id(),
         "environment": environment_id(),
     }

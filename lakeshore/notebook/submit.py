@@ -23,10 +23,10 @@ from typing import Any
 from IPython.core.error import UsageError
 
 from lakeshore import settings, wire
+from lakeshore.cells.picklers import digest_of
 from lakeshore.errors import CaptureTooLarge
 from lakeshore.functions import transport
 from lakeshore.functions.capture import LargeCaptureWarning, UndefinedNameWarning
-from lakeshore.functions.fingerprint import fingerprint
 from lakeshore.functions.source import signature_of
 from lakeshore.functions.thunk import Thunk, thunk
 from lakeshore.notebook import cell, earlier, hints, jobs, source, whole
@@ -375,13 +375,13 @@ def _submissions(
 
 def _record_fingerprints(calls: list[Call]) -> None:
     """Give each call the mark by which a later submit knows it; a function is hashed once."""
-    functions: dict[int, str | None] = {}
+    functions: dict[int, bytes | None] = {}
     for call in calls:
         if id(call.fn) not in functions:
-            functions[id(call.fn)] = fingerprint(call.fn if call.content is None else call.content)
+            functions[id(call.fn)] = digest_of(call.fn if call.content is None else call.content, {})
         function = functions[id(call.fn)]
-        if function and (mark := fingerprint([function, call.args, sorted(call.kwargs.items())])):
-            call.cfg["fingerprint"] = mark
+        if function and (mark := digest_of([function, call.args, sorted(call.kwargs.items())], {})):
+            call.cfg["fingerprint"] = mark.hex()
 
 
 @contextlib.contextmanager

@@ -12,6 +12,7 @@ import threading
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import AbstractContextManager, nullcontext, suppress
 from contextvars import copy_context
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
 
 from lakeshore import hooks, wire
@@ -267,10 +268,11 @@ class _Run:
             return failed(exc, refused=True)
         finally:
             wire.fetch_result.reset(fetching)
+        folder = os_process.folder_of(envelope.cfg) if rules.job_roots else None
         try:
             context = job_context(
                 prefix=envelope.prefix,
-                root=rules.root,
+                root=rules.root if folder is None else Path(folder),
                 invocation_id=self._claimed.id,
                 attempt=self._claimed.attempt,
                 fence=self._claimed.fence,

@@ -647,9 +647,7 @@ class _LogBuffer:
             self._tokens = len(items) + min(self._tokens, LOG_FRAMES_A_SECOND) - 1
         elif len(items) > self._tokens:
             items = _merged(items)
-        if len(items) > self._tokens and not (
-            last or self._exact
-        ):  # displays alone outrun the rate: the rest waits
+        if len(items) > self._tokens and not (last or self._exact):  # displays alone outrun the rate
             room = max(1, int(self._tokens))
             items, self._items = items[:room], items[room:]
         self._tokens -= len(items)

@@ -143,6 +143,7 @@ def install_for_cells() -> None:
     if _import_hook is not None:
         _import_hook.stop()
     _patches.restore()
+    _Display.is_off = True  # IPython's own modules have imported it by name
     _refuse_input(None)
     _import_hook = ImportHook(_actions())
     _import_hook.start()
@@ -536,12 +537,13 @@ class _Display:
     """
 
     __wrapped__: Callable[..., Any]
+    is_off = False
 
     def __init__(self, original: Callable[..., Any]) -> None:
         functools.update_wrapper(self, original)
 
     def __call__(self, *objs: Any, **kwargs: Any) -> Any:
-        sink = output.sink()
+        sink = None if self.is_off else output.sink()
         return self.__wrapped__(*objs, **kwargs) if sink is None else _display_in_job(sink, *objs, **kwargs)
 
     def __reduce__(self) -> Any:

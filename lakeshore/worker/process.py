@@ -461,6 +461,7 @@ class ChildRunner:
             "trusted": rules.trusted,
             "allow_modules": list(rules.allow_modules),
             "job_folders": rules.job_folders,
+            "job_roots": rules.job_roots,
             "max_payload": rules.max_payload,
             "remote": None if rules.remote is None else rules.remote.to_child(),
         }

@@ -153,10 +153,11 @@ def take(shell: Any, stored: Stored, table: Table, imports: list[str]) -> tuple[
     had = set(namespace)
     applied = apply(ending, stored.parcel(), table, namespace)
     notes = [*ending["notes"], *apply_settings(shell, applied.more)]
-    for name, why in applied.missing.items():
-        notes.append(
-            f"`{name}` did not come back{', and its old value was deleted' if name in had else ''}: {why}"
-        )
+    for why in dict.fromkeys(applied.missing.values()):
+        names = [name for name, reason in applied.missing.items() if reason == why]
+        old = [name for name in names if name in had]
+        deleted = f". The old value of {listed(old)} was deleted" if old else ""
+        notes.append(f"{listed(names)} did not come back: {why}{deleted}")
     if applied.stale:
         stale = names_holding(applied.stale, _numbered(namespace, table), table)
         notes.append(f"the cell's changes to {listed(stale) or 'an object'} could not be brought back")

@@ -154,6 +154,7 @@ NUMPY = {
         "a = np.zeros((2, 2), order='F'); v = a[0]",
         "a.fill(1), v, a.flags.f_contiguous",
     ),
+    "functions of a library": ("", "from numpy import *", "shape is np.shape, mgrid is np.mgrid, add is np.add"),
     "a copy stays one": ("a = np.zeros(2)", "b = a.copy()", "a.fill(1), b"),
     "kinds": (
         "",
