@@ -9,13 +9,14 @@ from __future__ import annotations
 import re
 import time
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
-from functools import partial
+from functools import cached_property, partial
 from typing import Any
 
 from lakeshore import wire
-from lakeshore.errors import UnknownInvocation
+from lakeshore.cells.stored import Stored
+from lakeshore.errors import UnknownInvocation, WireError
 from lakeshore.notebook.planes import impatient, start_worker
 from lakeshore.notebook.reader import BatchReader, Cursor, WaitNotes, reader_of
 from lakeshore.notebook.render import panel as job_panel
@@ -41,6 +42,7 @@ from lakeshore.notebook.render.values import (
 )
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
+from lakeshore.planes.default import listed_envelope
 from lakeshore.planes.health import is_present, limits_of, limits_text, origin_of
 from lakeshore.planes.limits import Limits
 from lakeshore.planes.workers import absence, is_gone
@@ -50,6 +52,7 @@ from lakeshore.queues.sweep import Sweep
 from lakeshore.states import TERMINAL, State
 from lakeshore.text import timestamp
 from lakeshore.worker import checkpoints
+from lakeshore.worker.process import FINISH_SECONDS, KILL_AFTER
 
 POLL_SECONDS = 0.05
 """The longest time that one poll spends on frames."""
@@ -63,10 +66,40 @@ DISPLAYS_SHOWN, DISPLAY_BYTES = 8, 2 * 1024 * 1024
 """A panel shows the newest displays: at most so many, and so many bytes unless it is one."""
 RECENT = 10
 """Jobs on the page of a queue."""
+STOPPING_SECONDS = KILL_AFTER + 2
+"""By then a cancelled cell has begun to store its variables, or its worker has killed it."""
 
 _PLAIN_TYPES = frozenset({str, int, float, bool, type(None), dict, list, tuple, bytes})
 _SLOT = re.compile(r"\.\d+$")
 """Ends the id of a worker that is one of several in its process."""
+
+
+class KeptVariables:
+    """Finds out whether a submitted cell that has ended has stored variables, without reading them."""
+
+    def __init__(self, plane: Plane, id: str) -> None:
+        self._stored = Stored(impatient(plane), id)
+        self._has_begun = False
+
+    @cached_property
+    def _are_kept(self) -> bool:
+        envelope = listed_envelope(self._stored.plane, self._stored.id)
+        return envelope is not None and "keep" in envelope.cfg
+
+    def exist(self, row: Mapping[str, Any], now: float) -> bool | None:
+        """Return whether there is at least one; None while a cancelled cell may still store them."""
+        stored = self._stored
+        try:
+            if stored.ending is None:
+                self._has_begun |= stored.read(until_ending=True)
+        except WireError:
+            return False
+        if stored.ending is not None:
+            return bool(stored.ending["records"]) and self._are_kept
+        if row["state"] != State.CANCELLED or not row["started_at"]:
+            return False
+        seconds = STOPPING_SECONDS + (FINISH_SECONDS if self._has_begun else 0)
+        return None if now - row["finished_at"] < seconds and self._are_kept else False
 
 
 class JobFeed:
@@ -80,9 +113,17 @@ class JobFeed:
         Show only values after this cursor; -1 is all of the current attempt.
     clock : callable
         Returns Unix seconds by the plane's clock.
+    offers_load : bool
+        Whether the panel can have the button that loads variables. If so, the feed of a cancelled cell ends
+        only when that has stored them.
+
+    Attributes
+    ----------
+    has_variables : bool
+        Whether the job has ended, and the button has something to load.
     """
 
-    gestures = ("cancel", "requeue", "detach", "freeze")
+    gestures = ("cancel", "requeue", "detach", "freeze", "load")
     view = "StreamView"
     """The class of `lakeshore_widgets` that shows it."""
     pause = 4.0
@@ -96,11 +137,14 @@ class JobFeed:
         name: str | None = None,
         since: int = -1,
         clock: Callable[[], float] = time.time,
+        offers_load: bool = False,
     ) -> None:
         self.plane, self._clock = plane, clock
         self._reader = reader_of(plane)
         self.panel = PanelState(id, name)
-        self.ended = False
+        self.ended = self.has_variables = False
+        self._offers_load = offers_load
+        self._variables: KeptVariables | None = None
         self._since = since
         self._values = Cursor(self._reader, id, since)
         self._log = Cursor(self._reader, f"{id}.log")
@@ -134,8 +178,8 @@ class JobFeed:
 
     @property
     def stays(self) -> bool:
-        """Whether the live view is of use after the end: a failed job can run again."""
-        return self.state == State.FAILED
+        """Whether the live view is of use after the end: a failed job can run again, variables be loaded."""
+        return self.state == State.FAILED or self.has_variables
 
     @property
     def backlog(self) -> bool:
@@ -165,6 +209,10 @@ class JobFeed:
             finished = finished and self._log.finished and self._progress.finished
             finished = row is None or (finished and row["state"] in TERMINAL)
             notes = ["its row is gone from the plane (pruned)"] if row is None else []
+        if not finished or row is None:
+            self._variables, self.has_variables = None, False
+        elif self._offers_load and not self._take_variables(row):
+            finished, notes = False, ["waiting for the cell to stop and store its variables"]
         self.ended = finished
         changed |= self._take_figure()
         self._take_rate()
@@ -178,6 +226,13 @@ class JobFeed:
             notes.append(_absent_note(row["worker_id"], fault, self._worker_present()))
         self.panel.notes = notes
         return changed or self.ended or before != self._summary()
+
+    def _take_variables(self, row: Mapping[str, Any]) -> bool:
+        """Look for the variables of a job that has ended; return whether it is known if there are any."""
+        self._variables = self._variables or KeptVariables(self.plane, self.id)
+        exist = self._variables.exist(row, self._clock())
+        self.has_variables = bool(exist)
+        return exist is not None
 
     def _summary(self) -> tuple[Any, ...]:
         return self.panel.state, self.panel.attempt, tuple(self.panel.notes), self.panel.gap
@@ -202,6 +257,7 @@ class JobFeed:
         self.plane.requeue(origin_of(self.plane, self.id))
         self._forget_row()
         self.ended, self.panel.following = False, "live"
+        self._variables, self.has_variables = None, False
 
     def _forget_row(self) -> None:
         if isinstance(self._reader, BatchReader):
@@ -457,6 +513,7 @@ class GroupFeed:
     view = "SweepView"
     pause = 50.0
     stays = True  # its table can be sorted
+    has_variables = False
 
     def __init__(
         self,

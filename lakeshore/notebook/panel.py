@@ -16,6 +16,9 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Any, Literal
 
+from IPython.core.getipython import get_ipython
+
+from lakeshore.cells.consent import has_consent
 from lakeshore.errors import Detached, PlaneUnavailable, WaitTimeout
 from lakeshore.locks import Lock
 from lakeshore.notebook.feed import Feed, GroupFeed, JobFeed, queue_state
@@ -25,6 +28,7 @@ from lakeshore.notebook.surface import (
     UI_THREAD,
     ReplacedSurface,
     Surface,
+    WidgetSurface,
     cell_header,
     is_colab,
     publish,
@@ -70,6 +74,8 @@ class Panel:
         """Buttons and methods that the UI thread has to carry out."""
         self._commands: deque[str] = deque()
         """What to do with the job before the next poll: "cancel" or "requeue"."""
+        self._reports: deque[list[str]] = deque()
+        """What "Load variables" has to say, for the UI thread to show."""
         self._settled = threading.Event()
         """The record is shown, and the panel changes no more."""
         self._thread = thread_of(feed.plane)
@@ -103,7 +109,8 @@ class Panel:
     @property
     def over(self) -> bool:
         """Whether the UI thread has nothing more to do for it."""
-        return self._settled.is_set() and not self._gestures and time.monotonic() >= self._repeat_until
+        has_work = self._gestures or self._reports
+        return self._settled.is_set() and not has_work and time.monotonic() >= self._repeat_until
 
     def is_late(self, since: float) -> bool:
         """Return whether it may show less than the plane held at `since`; if so, the next tick reads it."""
@@ -201,6 +208,9 @@ class Panel:
 
     def _on_gesture(self, gesture: str) -> None:
         """Let the UI thread carry out what a button or a method asks for; callable from any thread."""
+        if gesture == "load":
+            self._load()
+            return
         if self._settled.is_set():
             if gesture in ("cancel", "detach", "freeze"):
                 return
@@ -216,9 +226,35 @@ class Panel:
         elif gesture in ("freeze", "detach"):
             self._settled.set()
 
+    def _load(self) -> None:
+        """Load the job's variables in the thread of the click: the UI thread would do it while cells run."""
+        from lakeshore.notebook.variables import load_into  # few panels need it
+
+        plane = self._feed.plane
+        try:
+            if has_consent(plane):
+                self._report("loading\u2026")
+                self._report(*load_into(get_ipython(), plane, self.id))
+            else:
+                self._report(
+                    "not loaded: others can write to this plane, and loading variables from it can run their "
+                    f"code in this kernel. If you trust them, run `%lakeshore load {self.id} --allow-pickled`"
+                )
+        except KeyboardInterrupt:
+            self._report("loading was interrupted")
+        except Exception as error:  # noqa: BLE001 - no cell shows the error of a click
+            self._report(f"not loaded: {type(error).__name__}: {error}")
+
+    def _report(self, *lines: str) -> None:
+        self._reports.append(list(lines))
+        UI_THREAD.add(self)
+
     def tick(self, now: float) -> int:
         """Update the panel; return the number of messages. Called by the UI thread alone."""
         try:
+            if self._reports:
+                self._surface.report(self._reports.popleft())
+                return 1
             if self._settled.is_set():
                 return self._repeat() + self._rearrange()
             self._carry_out(now)
@@ -242,6 +278,7 @@ class Panel:
         """Freeze without reading the plane; called by the UI thread when the kernel ends."""
         if not self._settled.is_set():
             self._settle("frozen")
+        self._reports.clear()
         self._repeat_until = 0.0
 
     def _carry_out(self, now: float) -> None:
@@ -398,10 +435,13 @@ def show_jobs(
             hint = "Colab shows no updates from the background; this cell draws the panel while it waits"
             place = ReplacedSurface(text=text)
         sys.stdout.write(f"lakeshore: {hint}\n")
-    one = len(ids) == 1
-    feed = JobFeed(plane, ids[0], name=name, since=since) if one else GroupFeed(plane, ids, name=name)
     place = place or surface(text=text)
     place.waits = waits
+    if len(ids) == 1:
+        has_buttons = isinstance(place, WidgetSurface)
+        feed: Feed = JobFeed(plane, ids[0], name=name, since=since, offers_load=has_buttons)
+    else:
+        feed = GroupFeed(plane, ids, name=name)
     return Panel(feed, place, notify=notify).show()
 
 

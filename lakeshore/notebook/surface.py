@@ -14,14 +14,14 @@ import threading
 import time
 import uuid
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, Protocol
 
 from IPython.core.getipython import get_ipython
 
 from lakeshore.locks import Lock
 from lakeshore.notebook.feed import Feed
-from lakeshore.notebook.render.panel import BLANK, STYLE, hiding, stand_in_html
+from lakeshore.notebook.render.panel import BLANK, STYLE, hiding, report_html, stand_in_html
 from lakeshore.states import State
 from lakeshore.worker import output
 
@@ -223,6 +223,9 @@ class Surface:
     def label(self, gesture: str, text: str) -> None:
         """Change the text of a button, ``""`` for its own."""
 
+    def report(self, lines: Sequence[str]) -> None:
+        """Show what a button has done, in place of the last report; the record does not keep it."""
+
     def notify(self, text: str) -> None:
         """Show a notice of the browser, or with an empty text only ask the user to allow notices."""
 
@@ -281,7 +284,7 @@ class WidgetSurface(Surface):
 
     The widget stays open at the end and shows the record, too: after a reload the page has lost the display
     ids, and the reader sees the widget. That of a failed job stays in its place, for its button "Run again",
-    and that of a sweep, which can be sorted.
+    as do that of a cell with variables to load, and that of a sweep, which can be sorted.
     """
 
     live = True
@@ -349,6 +352,10 @@ class WidgetSurface(Surface):
         """Change the text of a button, ``""`` for its own."""
         self._view.label(gesture, text)
 
+    def report(self, lines: Sequence[str]) -> None:
+        """Show the lines below the buttons."""
+        self._view.report(report_html(lines))
+
     def notify(self, text: str) -> None:
         """Let the view do it."""
         self._view.notify(text, refused=NO_NOTICES)
@@ -357,6 +364,8 @@ class WidgetSurface(Surface):
         """Replace the display by the record, or leave the view in its place where it is still of use."""
         self._due.clear()
         self._send(feed.ended_parts())
+        if feed.has_variables:
+            self._view.offer_load()
         # Before the display is replaced, which may show the view anew, and with it the notice.
         if feed.state == State.FAILED:
             self._view.offer_again()

@@ -1,4 +1,4 @@
-"""One job's live panel as a widget: HTML, the newest figure, and four buttons.
+"""One job's live panel as a widget: HTML, the newest figure, and its buttons.
 
 It uses plain ipywidgets 7 or 8, without JavaScript of its own. The view has its full height from the start,
 so that the buttons stay in their place. The box around the HTML has the flow ``column-reverse``, so that the
@@ -18,6 +18,7 @@ _LABELS = {
     "requeue": ("Run again", "Queue the job again from the start"),
     "detach": ("Detach", "Stop following; the job goes on"),
     "freeze": ("Freeze", "Keep the panel as it is; the job goes on"),
+    "load": ("Load variables", "Assign the variables that the job stored in this notebook"),
 }
 GESTURES = tuple(_LABELS)
 """The names of the buttons."""
@@ -46,7 +47,7 @@ class StreamView(View):
     css : str
         A stylesheet for `html` and `figure`, sent once.
     gestures : sequence of str
-        Which buttons to show, of `GESTURES`.
+        Which buttons to show, of `GESTURES`; ``"load"`` is hidden until `offer_load`.
     max_height : str
         CSS height of the content, which is reserved from the start; longer content scrolls.
 
@@ -70,6 +71,7 @@ class StreamView(View):
         body.add_class("lakeshore-content")
         labels = {gesture: _LABELS[gesture] for gesture in _LABELS if gesture in gestures}
         super().__init__([body], css=_CSS + css, labels=labels)
+        self._report: ipywidgets.HTML | None = None
 
     @property
     def html(self) -> str:
@@ -88,3 +90,21 @@ class StreamView(View):
     @figure.setter
     def figure(self, value: str) -> None:
         self._figure.value = value
+
+    def offer_load(self) -> None:
+        """Show the button "Load variables", also after `retire`."""
+        self.add_class("lakeshore-kept")
+
+    def report(self, html: str) -> None:
+        """Show what a button has done below the buttons. It must be safe: nothing here escapes it."""
+        if self._report is None:
+            self._report = ipywidgets.HTML(layout=ipywidgets.Layout(margin="4px 0 0"))
+            self.children = (*self.children, self._report)
+        self._report.value = html
+
+    def resume(self) -> None:
+        """Be as before `retire`, `offer_again`, `offer_load` or `report`."""
+        self.remove_class("lakeshore-kept")
+        if self._report is not None:
+            self._report.value = ""
+        super().resume()

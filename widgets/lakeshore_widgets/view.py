@@ -16,8 +16,10 @@ _CSS = (
     # As wide as the record that replaces it.
     ".jp-OutputArea-output .lakeshore-view{margin-right:20px!important}"
     ".lakeshore-ended:has(.lk-record){border:0;padding:0}"
-    ".lakeshore-ended:not(.lakeshore-again) .lakeshore-buttons,"
-    ".lakeshore-again .lakeshore-buttons button:not(.lakeshore-requeue){display:none}"
+    ".lakeshore-ended:not(.lakeshore-again):not(.lakeshore-kept) .lakeshore-buttons,"
+    ".lakeshore-ended .lakeshore-buttons button:not(.lakeshore-requeue):not(.lakeshore-load),"
+    ".lakeshore-ended:not(.lakeshore-again) button.lakeshore-requeue,"
+    ".lakeshore-view:not(.lakeshore-kept) button.lakeshore-load{display:none}"
     # After a kernel restart nothing answers: no icons of broken links, no buttons, and the record instead.
     ".lakeshore-view.jupyter-widgets-disconnected::before,"
     ".lakeshore-view .jupyter-widgets-disconnected::before,"
@@ -97,7 +99,7 @@ class View(ipywidgets.VBox):  # type: ignore[misc]  # ipywidgets has no types
         self.add_class("lakeshore-ended")
 
     def offer_again(self) -> None:
-        """Show the whole content, with "Run again" as the only button."""
+        """Show the whole content, and keep the button "Run again"."""
         self.add_class("lakeshore-again")
         self.retire()
 

@@ -191,8 +191,14 @@ def notes_html(notes: Iterable[str]) -> str:
     return "".join(f'<div style="{style}">{_code_spans(note)}</div>' for note in notes)
 
 
-def _code_spans(note: str) -> str:
-    parts = escape(clip(note, 300)).split("`")
+def report_html(lines: Iterable[str]) -> str:
+    """Return the lines that say what a button has done; text in back-ticks becomes code."""
+    shown = "".join(f"<div>{_code_spans(line, 1000)}</div>" for line in lines)
+    return f'<div class="{PANEL} lk-report" role="status">{shown}</div>'
+
+
+def _code_spans(note: str, most: int = 300) -> str:
+    parts = escape(clip(note, most)).split("`")
     return "".join(f"<code>{part}</code>" if i % 2 else part for i, part in enumerate(parts))
 
 
