@@ -1,0 +1,234 @@
+"""`%%lakeshore run` and the button "Load variables" in JupyterLab, with real workers."""
+
+from __future__ import annotations
+
+import os
+import re
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from importlib.util import find_spec
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from tests.browser.conftest import KERNEL_READY, under_load
+
+if TYPE_CHECKING:
+    from conftest import Front
+
+pytestmark = [pytest.mark.browser, pytest.mark.slow]
+
+STATUS = ".lakeshore-run"
+RECORD = ".lk-record:visible"
+JOB = re.compile(r"job (\w{26})")
+WORKER = "%lakeshore worker start gpu --detach"
+KERNEL = "window.jupyterapp.shell.currentWidget.sessionContext.session.kernel"
+
+SETUP = """\
+import os, time
+os.environ["LAKESHORE_HOME"] = {home!r}
+%load_ext lakeshore
+
+def pause():
+    os.mkdir({folder!r} + "/halfway")
+    while not os.path.exists({folder!r} + "/go"):
+        time.sleep(0.02)
+"""
+DATA = """\
+import torch
+from torch import nn
+from torch.utils.data import DataLoader, TensorDataset
+
+X = torch.cartesian_prod(torch.linspace(-1, 1, 16), torch.linspace(-1, 1, 16))
+y = (X[:, 0] > 0).long()
+loader = DataLoader(TensorDataset(X, y), batch_size=32, shuffle=True)
+"""
+MODEL = """\
+model = nn.Sequential(nn.Linear(2, 16), nn.ReLU(), nn.Linear(16, 2))
+optimizer = torch.optim.Adam(model.parameters(), lr=0.05)
+"""
+TRAINING = """\
+%%lakeshore run gpu
+for epoch in range(6):
+    if epoch == 3:
+        pause()
+    for inputs, labels in loader:
+        optimizer.zero_grad()
+        loss = nn.functional.cross_entropy(model(inputs), labels)
+        loss.backward()
+        optimizer.step()
+    print(f"epoch {epoch}: loss {loss.item():.4f}")
+"""
+EVALUATION = """\
+accuracy = (model(X).argmax(1) == y).float().mean().item()
+steps = int(optimizer.state[model[0].weight]["step"])
+print(f"trained: {accuracy > 0.95}, steps: {steps}")
+"""
+
+
+class Project:
+    """A notebook with a store of its own, and the files by which its `pause()` waits for the test."""
+
+    def __init__(self, front: Front, folder: Path, home: Path) -> None:
+        self.front, self._folder, self._home = front, folder, home
+
+    def open(self, *cells: str) -> None:
+        """Open a notebook of the set-up and these cells."""
+        name = f"{self._folder.name}.ipynb"
+        self.front.write(name, SETUP.format(home=str(self._home), folder=str(self._folder)), *cells)
+        self.front.open(name)
+
+    def await_pause(self) -> None:
+        """Wait until a job is in `pause()`; a second call of that fails."""
+        deadline = time.monotonic() + under_load(60_000) / 1000
+        while not (self._folder / "halfway").exists():
+            assert time.monotonic() < deadline, self.front.page.locator(".jp-Notebook").inner_text()
+            self.front.page.wait_for_timeout(50)  # another process: there is no event to wait for
+
+    def go(self) -> None:
+        """Let `pause()` return."""
+        (self._folder / "go").touch()
+
+    def kill_kernel(self, pid: int) -> None:
+        """Kill the kernel, and confirm the dialog that says so."""
+        os.kill(pid, signal.SIGKILL)
+        self.front.page.locator(".jp-Dialog", has_text="Kernel Restarting").get_by_role("button").click()
+        self.front.page.wait_for_function(KERNEL_READY)
+
+    def restart_and_run_all(self) -> None:
+        """Do what the menu item does, without waiting for the cells."""
+        page = self.front.page
+        page.evaluate("() => { window.jupyterapp.commands.execute('notebook:restart-run-all') }")
+        page.locator(".jp-Dialog .jp-mod-accept").click()
+
+    def states(self) -> list[str]:
+        """Return the states of all jobs."""
+        return self.front.execute(
+            """
+            from lakeshore import SyncQueue
+            print(*(row["state"] for row in SyncQueue("gpu").invocations()))
+            """
+        ).split()
+
+
+@pytest.fixture
+def project(lab: Front, tmp_path: Path, home: Path) -> Iterator[Project]:
+    lab.page.set_default_timeout(under_load(60_000))
+    try:
+        yield Project(lab, tmp_path, home)
+        lab.page.evaluate("() => window.jupyterapp.shell.currentWidget.sessionContext.shutdown()")
+    finally:
+        stop = [sys.executable, "-m", "lakeshore.cli", "worker", "stop", "--now"]
+        subprocess.run(stop, check=True, capture_output=True, timeout=60)
+
+
+def job_in(output: Any) -> str:
+    found = JOB.search(output.locator(STATUS).inner_text())
+    assert found is not None
+    return found[1]
+
+
+def buttons(output: Any) -> list[str]:
+    return list(output.get_by_role("button").all_inner_texts())
+
+
+@pytest.mark.skipif(find_spec("torch") is None, reason="PyTorch is not installed")
+def test_a_training_survives_its_kernel_and_runs_once(project: Project) -> None:
+    lab = project.front
+    project.open(DATA, MODEL, TRAINING, EVALUATION)
+    training, evaluation = lab.output(3), lab.output(4)
+    pid = int(lab.execute("import os; print(os.getpid())"))
+    lab.run_all()
+    project.await_pause()
+    training.get_by_text("epoch 2: loss").wait_for()
+    training.locator(STATUS, has_text="running on gpu").wait_for()
+    job, before = job_in(training), re.findall(r"epoch.*", training.inner_text())
+
+    project.kill_kernel(pid)
+    project.restart_and_run_all()
+    training.locator(STATUS, has_text=f"attached to job {job} from").wait_for()
+    training.get_by_text("epoch 2: loss").wait_for()
+    project.go()
+
+    evaluation.get_by_text("trained:").wait_for()
+    assert evaluation.inner_text().strip() == "trained: True, steps: 48"
+    lines = re.findall(r"epoch.*", training.inner_text())
+    assert lines[:3] == before and [line[:7] for line in lines] == [f"epoch {n}" for n in range(6)]
+    assert "succeeded on gpu" in training.locator(STATUS).inner_text()
+    assert project.states() == ["succeeded"]
+    saved = lab.save()["cells"][3]["outputs"]
+    assert [output["output_type"] for output in saved] == ["display_data", "stream"]
+
+
+def test_an_interrupt_detaches_and_the_button_cancels(project: Project) -> None:
+    lab = project.front
+    project.open("%%lakeshore run gpu\nprint('begun')\npause()")
+    output = lab.output(1)
+    lab.run_all()
+    project.await_pause()
+    output.get_by_text("begun").wait_for()
+    lab.command("notebook:interrupt-kernel")
+    output.locator(STATUS, has_text="detached: run the cell again to attach").wait_for()
+    lab.wait_idle()
+    assert project.states() == ["running"]
+
+    output.get_by_role("button", name="Cancel").click()
+    output.locator(STATUS, has_text="cancelled on gpu").wait_for()
+    output.get_by_role("button").wait_for(state="hidden")
+    assert project.states() == ["cancelled"]
+
+
+def test_the_panel_of_a_cell_loads_its_variables_also_in_a_later_kernel(project: Project) -> None:
+    lab = project.front
+    project.open(WORKER, "%%lakeshore submit gpu -n cell\nx = 41\npause()\nx += 1")
+    output = lab.output(2)
+    lab.run_all()
+    project.await_pause()
+    output.get_by_role("button", name="Freeze").wait_for()
+    assert buttons(output) == ["Cancel", "Run again", "Detach", "Freeze"]
+    project.go()
+    output.get_by_role("button", name="Load variables").click()
+    output.get_by_text("loaded x from job").wait_for()
+    assert buttons(output) == ["Load variables"] and output.locator(RECORD).count() == 1
+    assert lab.execute("print(x)") == "42\n"
+
+    saved = lab.save()["cells"][2]["outputs"]
+    record = next(out["data"] for out in saved if "text/html" in out.get("data", {}))
+    assert "succeeded" in "".join(record["text/plain"]) and "lk-record" in "".join(record["text/html"])
+    lab.page.evaluate(f"() => {KERNEL}.restart()")
+    lab.open(lab.name)
+    output.locator(f"{RECORD}[data-state=succeeded]").wait_for()
+    output.get_by_text(re.compile("not found|Loading widget")).wait_for(state="hidden")
+    assert buttons(output) == []
+
+    lab.run(0)
+    later = lab.cell("%lakeshore stream cell")
+    later.get_by_role("button", name="Load variables").click()
+    later.get_by_text("loaded x from job").wait_for()
+    assert lab.execute("print(x)") == "42\n"
+
+
+def test_a_cancelled_and_a_failed_cell_offer_their_variables(project: Project) -> None:
+    lab = project.front
+    project.open(WORKER, "%%lakeshore submit gpu --cell\nx = 1\npause()\nx = 2")
+    cancelled = lab.output(2)
+    lab.run_all()
+    project.await_pause()
+    cancelled.get_by_role("button", name="Cancel").click()
+    cancelled.get_by_role("button", name="Load variables").click()
+    cancelled.get_by_text("loaded x from job").wait_for()
+    assert buttons(cancelled) == ["Load variables"] and lab.execute("print(x)") == "1\n"
+
+    failed = lab.cell("%%lakeshore submit gpu --cell --retries 0\nx = 3\n1 / 0")
+    failed.get_by_role("button", name="Load variables").click()
+    failed.get_by_text("loaded x from job").wait_for()
+    assert buttons(failed) == ["Run again", "Load variables"] and lab.execute("print(x)") == "3\n"
+    lab.execute("%lakeshore worker stop")
+    failed.get_by_role("button", name="Run again").click()
+    failed.get_by_role("button", name="Freeze").wait_for()
+    failed.get_by_text("loaded x from job").wait_for(state="hidden")
+    assert "Load variables" not in buttons(failed)
