@@ -27,6 +27,7 @@ GUIDE = [
     "09_topics",
     "10_notebook_as_a_job",
     "11_grid_search",
+    "12_run_any_cell",
 ]
 _THIS_MACHINE = re.compile(r"/(?:tmp|home|root|Users|private|var/folders|workspace)/\w|\blsk_\w")
 _LINK = re.compile(r"\]\(([^)#:]+)\)")
