@@ -36,10 +36,10 @@ _OF_THE_PROCESS: Final = re.compile(r"LAKESHORE_|JPY_|PYDEVD_|_$|(?:OLD)?PWD$|MP
 _ROUNDS: Final = 100_000
 
 
-def changes(before: Mapping[str, str]) -> Changes:
-    """Return how the environment differs from `before`."""
+def changes(before: Mapping[str, str], ignored: Collection[str]) -> Changes:
+    """Return how the environment differs from `before`, apart from the `ignored` variables."""
     now = dict(os.environ)
-    names = sorted(name for name in now.keys() | before.keys() if not _OF_THE_PROCESS.match(name))
+    names = sorted(name for name in {*now, *before}.difference(ignored) if not _OF_THE_PROCESS.match(name))
     return {name: now.get(name) for name in names if now.get(name) != before.get(name)}
 
 

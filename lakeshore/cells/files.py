@@ -20,8 +20,9 @@ from blake3 import blake3
 
 from lakeshore import settings
 
-Access = Literal["read", "write", "outside"]
-"""The last is for what no stamp can describe: the network, another program, or a person's answer."""
+Access = Literal["read", "write", "outside", "setting", "import's setting"]
+"""``outside`` is what no stamp can describe: the network, another program, or a person's answer. The last
+two are for an environment variable that the code itself sets, or a module while it is imported."""
 Stamp = list[Any]
 """``[]`` for a missing file, else its size, its time of modification and a digest, which may be None."""
 
@@ -29,7 +30,7 @@ _OUTSIDE: Final = frozenset({"socket.connect", "builtins.input"})
 _COMMANDS: Final = {"subprocess.Popen": 1, "os.system": 0, "os.exec": 1, "os.posix_spawn": 1}
 """Events that start a program, with the place of its command among the event's arguments."""
 _READS: Final = frozenset({"os.listdir", "os.scandir", "sqlite3.connect"})
-_EVENTS: Final = frozenset({"open", "os.rename", *_OUTSIDE, *_COMMANDS, *_READS})
+_EVENTS: Final = frozenset({"open", "os.rename", "os.putenv", *_OUTSIDE, *_COMMANDS, *_READS})
 _LONGEST_PATH: Final = 1024
 _CLUTTER: Final = (".", "__pycache__")
 """How the names in a folder begin that editors and Python make."""
@@ -40,6 +41,8 @@ _listener: Callable[[Access, str], None] | None = None
 @functools.cache
 def _install() -> None:
     sys.addaudithook(_audit)  # it cannot be removed again
+    if hasattr(os, "register_at_fork"):
+        os.register_at_fork(after_in_child=lambda: globals().update(_listener=None))
 
 
 @contextlib.contextmanager
@@ -67,6 +70,9 @@ def _audit(event: str, arguments: tuple[Any, ...]) -> None:
 
 
 def _accesses(event: str, arguments: tuple[Any, ...], *, is_import: bool) -> Iterator[tuple[Access, str]]:
+    if event == "os.putenv":
+        yield "import's setting" if is_importing() else "setting", os.fsdecode(arguments[0])
+        return
     if event in _OUTSIDE or event in _COMMANDS:
         yield "outside", event
         command = arguments[_COMMANDS[event]] if event in _COMMANDS else ()
@@ -87,6 +93,14 @@ def _accesses(event: str, arguments: tuple[Any, ...], *, is_import: bool) -> Ite
             yield "read", path
         if flags & (os.O_WRONLY | os.O_RDWR):
             yield "write", path
+
+
+def is_importing() -> bool:
+    """Whether this thread is importing a module."""
+    frame = sys._getframe().f_back
+    while frame is not None and not frame.f_code.co_filename.startswith("<frozen importlib"):
+        frame = frame.f_back
+    return frame is not None
 
 
 @functools.cache

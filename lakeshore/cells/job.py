@@ -158,7 +158,9 @@ def _execute(
     if error is not None and not isinstance(error, JobCancelled):
         more[ERROR] = error
     ending, parcel = pack_changes(table, before, watch.changes(), more)
-    stored, private = environment.split(environment.changes(environ), cell["environment"])
+    stored, private = environment.split(
+        environment.changes(environ, reads.set_by_imports), cell["environment"]
+    )
     if private:
         notes.append(
             f"{', '.join(private)} may hold credentials, so the cell's values were not stored or set here"

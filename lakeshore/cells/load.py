@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import sys
 import warnings
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from typing import Any, NamedTuple
 
 from lakeshore import wire
 from lakeshore.cells import rebuild, surroundings
 from lakeshore.cells.changes import names_holding
 from lakeshore.cells.consent import has_consent
-from lakeshore.cells.ending import apply
-from lakeshore.cells.parcel import Parcel, unpack
+from lakeshore.cells.ending import apply, variables_in
+from lakeshore.cells.parcel import Parcel, Record, unpack
 from lakeshore.cells.picklers import digest_of
 from lakeshore.cells.stored import FORMAT, Stored
 from lakeshore.cells.table import Table
@@ -48,21 +48,22 @@ def cell_of(envelope: wire.Envelope) -> dict[str, Any] | None:
 
 
 def inputs_of(
-    envelope: wire.Envelope, cell: dict[str, Any], table: Table, *, prefix: str = ""
+    envelope: wire.Envelope, cell: dict[str, Any], table: Table, is_wanted: Callable[[Record], object]
 ) -> dict[str, Any]:
-    """Load copies of the variables that such a job began with, and number their objects as the job did.
+    """Load copies of the values that such a job began with, and number their objects as the job did.
 
-    With a `prefix`, load the values whose names begin with it instead; the table has the variables already.
+    The table must have the objects of the records before those that are wanted.
     """
-    parcel = Parcel.read(cell["records"], wire.unpack(envelope.args)[0].data)
-    parcel = parcel.only(
-        lambda each: each.name.startswith(prefix) if prefix else ":" not in each.name or each.slots
-    )
+    if not any(is_wanted(Record(*record)) for record in cell["records"]):
+        return {}
+    parcel = Parcel.read(cell["records"], wire.unpack(envelope.args)[0].data).only(is_wanted)
     with rebuild.keeping_modules():
-        values = {
-            name.removeprefix(prefix): value for name, value, error in unpack(parcel, table) if error is None
-        }
-    return {name: value for name, value in values.items() if ":" not in name}
+        return {name: value for name, value, error in unpack(parcel, table) if error is None}
+
+
+def is_input(record: Record) -> bool:
+    """Whether a record is a variable, or has objects that variables may refer to."""
+    return ":" not in record.name or bool(record.slots)
 
 
 def load(plane: Plane, id: str, names: Collection[str], namespace: dict[str, Any]) -> Loaded:
@@ -92,7 +93,7 @@ def load(plane: Plane, id: str, names: Collection[str], namespace: dict[str, Any
     table, cell = Table(namespace), cell_of(envelope)
     if cell is not None:
         surroundings.import_all(cell["imports"])
-    values = {} if cell is None else inputs_of(envelope, cell, table)
+    values = {} if cell is None else variables_in(inputs_of(envelope, cell, table, is_input))
     applied = apply(stored.ending, stored.parcel(), table, values)
     stale = names_holding(applied.stale, values, table)
     missing = applied.missing | dict.fromkeys(stale, "the cell changed a part of it that cannot be pickled")

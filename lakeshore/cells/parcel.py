@@ -10,7 +10,7 @@ import io
 import math
 import pickle
 import warnings
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from types import FunctionType, ModuleType
 from typing import Any, NamedTuple
@@ -124,19 +124,20 @@ class Packer:
         """Leave out a value that was taken."""
         del self._values[name], self.probes[name]
 
-    def pack(self, first: tuple[str, ...] = ()) -> Parcel:
-        """Pickle the values: modules, those named `first`, definitions, and then the others by name."""
+    def pack(self, first: Collection[str] = (), last: Collection[str] = ()) -> Parcel:
+        """Pickle the values: modules, those named `first`, definitions, others, and those named `last`."""
         shared = (probe for name, probe in self.probes.items() if name not in self._loose)
         anchors = self._anchors.extended(array for probe in shared for array in probe.arrays)
         carriers = {id(anchor) for anchor in anchors}
         parcel = Parcel()
 
-        def place(name: str) -> tuple[bool, bool, bool, bool, str]:
+        def place(name: str) -> tuple[bool | str, ...]:
             # Loading an object may run its methods, which may need the modules and functions of the notebook.
             value = self._values[name]
             is_code = isinstance(value, (type, FunctionType))
             return (
                 name in self._loose,
+                name in last,
                 not isinstance(value, ModuleType),
                 name not in first,
                 not is_code,

@@ -30,10 +30,16 @@ class Reads:
         Takes stamps by path while the job runs. None withdraws the stamp of a file that the job changes.
     texts : iterable of str
         Texts of the cell and its variables; the files that they name may be read without an audit event.
+
+    Attributes
+    ----------
+    set_by_imports : set of str
+        The environment variables that modules have set while they were imported.
     """
 
     def __init__(self, send: Callable[[dict[str, Any]], None], texts: Iterable[str]) -> None:
         self._send, self._lock = send, Lock()
+        self.set_by_imports: set[str] = set()
         self._room = HASHED_BYTES
         self._read: dict[str, files.Stamp] = {}
         self._written: set[str] = set()
@@ -48,7 +54,11 @@ class Reads:
 
     def note(self, access: files.Access, path: str) -> None:
         """Take one access; the listener of `files.watching`."""
-        if access == "outside" or path in self._written:
+        if access == "import's setting":
+            self.set_by_imports.add(path)
+        elif access == "setting":
+            self.set_by_imports.discard(path)
+        if access not in ("read", "write") or path in self._written:
             return
         if access == "write":
             self._written.add(path)

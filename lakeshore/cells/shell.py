@@ -16,9 +16,9 @@ from IPython.core.displaypub import DisplayPublisher
 from IPython.core.interactiveshell import InteractiveShell
 from traitlets.config import Config
 
+from lakeshore.cells.surroundings import INLINE_BACKEND
 from lakeshore.worker import display, output, patches
 
-INLINE_BACKEND: Final = "module://matplotlib_inline.backend_inline"
 _TRAITS: Final = ("ast_node_interactivity", "colors", "xmode")
 _KERNEL_EXTENSIONS: Final = ("lakeshore", "autoreload", "storemagic", "google.colab", "IPython.", "ipykernel")
 _OWN_PRINTERS: Final = ("IPython.lib.pretty", "IPython.core.formatters")
@@ -134,7 +134,6 @@ class JobShell(InteractiveShell):  # type: ignore[misc]
 def job_shell() -> JobShell:
     """Return the shell of this process, which runs nothing but cells from now on."""
     if not JobShell.initialized():
-        os.environ["MPLBACKEND"] = INLINE_BACKEND
         config = Config()
         config.HistoryManager.enabled = False
         main = sys.modules["__main__"]

@@ -78,9 +78,8 @@ class Stored:
     _cursor: int = -1
     _assembler: wire.Assembler = field(default_factory=wire.Assembler)
 
-    def read(self, *, until_ending: bool = False) -> bool:
-        """Read what is there now; returns whether there was anything new."""
-        cursor = self._cursor
+    def read(self, *, until_ending: bool = False) -> None:
+        """Read what is there now."""
         for event in self._events():
             if event.kind == "attempt":
                 self.files, self.ending, self._data = {}, None, bytearray()
@@ -99,22 +98,20 @@ class Stored:
                 self.ending = event.value["ending"]
                 if until_ending:
                     break
-        return self._cursor != cursor
 
     def read_all(self, row: Mapping[str, Any]) -> None:
         """Read the journal of a job that has ended; wait for the variables of one that was just cancelled."""
         self.read()
-        if row["state"] != State.CANCELLED or not row["started_at"]:
-            return
-        waited = max(0.0, time.time() - row["finished_at"])
-        news_at = time.monotonic() - waited
-        while not self.is_complete:
-            is_storing = self._is_storing or self.ending is not None
-            if time.monotonic() - news_at > _STOPPING_SECONDS + (FINISH_SECONDS if is_storing else 0):
-                return
+        while not self.is_complete and self.may_come(row, time.time()):
             time.sleep(_LOOK_SECONDS)
-            if self.read():
-                news_at = time.monotonic()
+            self.read()
+
+    def may_come(self, row: Mapping[str, Any], now: float) -> bool:
+        """Whether a job that has ended may still be storing its variables, as a cancelled one does."""
+        if row["state"] != State.CANCELLED or not row["started_at"]:
+            return False
+        is_storing = self._is_storing or self.ending is not None
+        return bool(now - row["finished_at"] < _STOPPING_SECONDS + (FINISH_SECONDS if is_storing else 0))
 
     def _events(self) -> Iterator[wire.Event]:
         with contextlib.suppress(WaitTimeout):  # no more frames now

@@ -16,6 +16,7 @@ from lakeshore.cells.generators import GENERATORS, loaded
 
 PREFIX: Final = "setting:"
 """Distinguishes a setting from the variables in a parcel."""
+INLINE_BACKEND: Final = "module://matplotlib_inline.backend_inline"
 
 
 class Setting(NamedTuple):
@@ -34,18 +35,28 @@ class Setting(NamedTuple):
 
 
 _LAZY_RC: Final = ("backend", "backend_fallback", "interactive")
+"""These change when the first figure is made."""
+_FILE_BACKENDS: Final = ("agg", "cairo", "pdf", "pgf", "ps", "svg")
+"""Backends that show nothing. With any other, a job shows its figures inline."""
 
 
 def _get_rc(matplotlib: Any) -> dict[str, Any]:
     default = dict(dict.items(matplotlib.rcParamsDefault))  # its own methods would choose a backend
     items = dict.items(matplotlib.rcParams)
-    return {key: value for key, value in items if key not in _LAZY_RC and value != default.get(key)}
+    changed = {key: value for key, value in items if key not in _LAZY_RC and value != default.get(key)}
+    backend = str(dict.get(matplotlib.rcParams, "backend")).lower()
+    return changed | ({"backend": backend} if backend in _FILE_BACKENDS else {})
 
 
 def _put_rc(matplotlib: Any, changed: dict[str, Any]) -> None:
     default = dict(dict.items(matplotlib.rcParamsDefault))
-    wanted = {key: default[key] for key in _get_rc(matplotlib) if key in default} | changed
-    matplotlib.rcParams.update({key: value for key, value in wanted.items() if key in default})
+    before = _get_rc(matplotlib)
+    if before.get("backend") != changed.get("backend"):
+        matplotlib.use(changed.get("backend", INLINE_BACKEND))
+    wanted = {key: default[key] for key in before if key in default} | changed
+    matplotlib.rcParams.update(
+        {key: value for key, value in wanted.items() if key in default and key not in _LAZY_RC}
+    )
 
 
 def _get_pandas(pandas: Any) -> dict[str, Any]:

@@ -52,7 +52,6 @@ from lakeshore.queues.sweep import Sweep
 from lakeshore.states import TERMINAL, State
 from lakeshore.text import timestamp
 from lakeshore.worker import checkpoints
-from lakeshore.worker.process import FINISH_SECONDS, KILL_AFTER
 
 POLL_SECONDS = 0.05
 """The longest time that one poll spends on frames."""
@@ -66,8 +65,6 @@ DISPLAYS_SHOWN, DISPLAY_BYTES = 8, 2 * 1024 * 1024
 """A panel shows the newest displays: at most so many, and so many bytes unless it is one."""
 RECENT = 10
 """Jobs on the page of a queue."""
-STOPPING_SECONDS = KILL_AFTER + 2
-"""By then a cancelled cell has begun to store its variables, or its worker has killed it."""
 
 _PLAIN_TYPES = frozenset({str, int, float, bool, type(None), dict, list, tuple, bytes})
 _SLOT = re.compile(r"\.\d+$")
@@ -79,7 +76,6 @@ class KeptVariables:
 
     def __init__(self, plane: Plane, id: str) -> None:
         self._stored = Stored(impatient(plane), id)
-        self._has_begun = False
 
     @cached_property
     def _are_kept(self) -> bool:
@@ -91,15 +87,12 @@ class KeptVariables:
         stored = self._stored
         try:
             if stored.ending is None:
-                self._has_begun |= stored.read(until_ending=True)
+                stored.read(until_ending=True)
         except WireError:
             return False
         if stored.ending is not None:
             return bool(stored.ending["records"]) and self._are_kept
-        if row["state"] != State.CANCELLED or not row["started_at"]:
-            return False
-        seconds = STOPPING_SECONDS + (FINISH_SECONDS if self._has_begun else 0)
-        return None if now - row["finished_at"] < seconds and self._are_kept else False
+        return None if stored.may_come(row, now) and self._are_kept else False
 
 
 class JobFeed:

@@ -199,7 +199,7 @@ class ImportHook(MetaPathFinder):
         sys.meta_path.insert(0, self)
         for name in self._actions:
             if name in sys.modules:
-                self.loaded(sys.modules[name])
+                self.loaded(importlib.import_module(name))  # it waits for a thread that is importing it
 
     def stop(self) -> None:
         """Call nothing from now on."""

@@ -172,7 +172,7 @@ def test_an_interrupt_detaches_and_the_button_cancels(project: Project) -> None:
     project.await_pause()
     output.get_by_text("begun").wait_for()
     lab.command("notebook:interrupt-kernel")
-    output.locator(STATUS, has_text="detached: run the cell again to attach").wait_for()
+    output.locator(STATUS, has_text="run the cell again to attach").wait_for()
     lab.wait_idle()
     assert project.states() == ["running"]
 

@@ -57,6 +57,10 @@ def kernel(tmp_path, home):
     finally:
         client.stop_channels()
         manager.shutdown_kernel(now=True)
+        if any(home.glob("*-workers")):  # a page has started a worker that outlives the kernel
+            subprocess.run(
+                [sys.executable, "-m", "lakeshore.cli", "worker", "stop", "--now"], capture_output=True
+            )
 
 
 def with_cells():

@@ -14,7 +14,7 @@ from typing import Any, Final
 from IPython.core.error import UsageError
 
 from lakeshore.notebook.run.lineage import WORD
-from lakeshore.notebook.source import free_names, loads
+from lakeshore.notebook.source import bindings, free_names, loads, required_names
 
 ANY_NAME: Final = frozenset({"eval", "exec", "globals", "vars", "locals", "dir"})
 """With these, code can read variables that it does not name."""
@@ -60,6 +60,8 @@ class Code:
         Names that it only deletes.
     reads_any : bool
         Whether it can read variables that it does not name.
+    own : set of str
+        Names that it assigns, and can do without. An earlier run of the cell may have left them behind.
     """
 
     text: str
@@ -68,6 +70,7 @@ class Code:
     mentions: set[str]
     deletes: set[str]
     reads_any: bool
+    own: set[str]
 
     @property
     def texts(self) -> list[str]:
@@ -137,7 +140,10 @@ def read(shell: Any, body: str, *, filename: str, flags: int) -> Code:
         node.id for node in ast.walk(tree) if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Del)
     } - loaded
     reads = {name: line for name, line in reads.items() if name not in deletes}
-    return Code(text, tree, reads, mentions, deletes, reads_any)
+    own = set().union(*map(bindings, trees)) - required_names(tree, flags=flags).keys()
+    if reads_any or "NameError" in loaded:  # it may ask whether they exist
+        own = set()
+    return Code(text, tree, reads, mentions, deletes, reads_any, own)
 
 
 def _parse(text: str, filename: str, flags: int) -> ast.Module:

@@ -30,7 +30,7 @@ from lakeshore.notebook.run.earlier import Earlier
 from lakeshore.notebook.run.inputs import Inputs, collect
 from lakeshore.notebook.run.outputs import Follower
 from lakeshore.notebook.run.session import session_of
-from lakeshore.notebook.run.status import Status
+from lakeshore.notebook.run.status import Remark, Status
 from lakeshore.notebook.source import FUTURES
 from lakeshore.notebook.surface import can_ask
 from lakeshore.notebook.variables import require_consent
@@ -89,6 +89,7 @@ class Run:
         row, stored = self._follow(id, status, earlier)
         self._session.finished.add(place)
         self._session.jobs.add(id)
+        self._session.detached.discard(id)
         environment.discard(id)
         applied = Applied()
         try:
@@ -108,37 +109,39 @@ class Run:
         options, plane = self._options, self._plane
         if options.attach is not None:
             return self._named(inputs)
-        if options.fresh or is_repeated:
+        waiting, used = self._session.detached, self._session.jobs
+        if options.fresh or (is_repeated and not waiting):
             return None
-        earlier = earlier_jobs.find(plane, self._queue, tag, inputs.cell, self._session.jobs)
+        earlier = earlier_jobs.find(
+            plane,
+            self._queue,
+            tag,
+            inputs.cell,
+            lambda job: job in waiting if is_repeated else job not in used,
+        )
         if earlier is None:
             return None
         row = earlier.row
         job = f"job {row['id']} ({row['state']}, submitted {age(row['submitted_at'])})"
-        if not (
-            earlier.changed
-            or earlier.redrawn
-            or earlier.unsure
-            or earlier_jobs.has_same_shape(earlier.cell, inputs.cell)
-        ):
-            earlier.unsure.append("which variables share objects")
         cancel = (
             "" if row["state"] in TERMINAL else f". That job goes on; %lakeshore cancel {row['id']} ends it"
         )
         if earlier.changed:
             self._notes.append(
-                f"this is a new job: {results.listed(earlier.changed, '{}')} changed since {job}{cancel}"
+                Remark(
+                    f"this is a new job: {results.listed(earlier.changed, '{}')} changed since {job}{cancel}"
+                )
             )
         elif not earlier.is_usable:
             self._notes.append(
-                f"this is a new job. The variables of {job} are kept: %lakeshore load {row['id']}"
+                Remark(f"this is a new job. The variables of {job} are kept: %lakeshore load {row['id']}")
             )
         elif earlier.unsure:
             problem = f"{job} ran the same code, but these differ: {results.listed(earlier.unsure, '{}')}"
             if self._wants_earlier(row, problem):
                 return earlier
             self._notes.append(
-                f"this is a new job: {problem}. To use that one, add --attach {row['id']}{cancel}"
+                Remark(f"this is a new job: {problem}. To use that one, add --attach {row['id']}{cancel}")
             )
         else:
             if earlier.unchecked:
@@ -226,8 +229,9 @@ class Run:
                 row = plane.get(id) or {}
             stored.read_all(row)
         except KeyboardInterrupt:
+            self._session.detached.add(id)
             status.detached(plane)
-            raise Detached.of(id) from None
+            raise Detached("detached: the cell no longer waits for its job") from None
         return row, stored
 
     def _take(self, stored: Stored, inputs: Inputs, earlier: Earlier | None) -> Applied:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
@@ -50,11 +50,13 @@ class Earlier:
         return self.row["state"] not in (State.FAILED, State.CANCELLED)
 
 
-def find(plane: Plane, queue: str, tag: str, cell: dict[str, Any], used: set[str]) -> Earlier | None:
-    """Return the earlier job that fits best, but none of those `used`; the newest among equals."""
+def find(
+    plane: Plane, queue: str, tag: str, cell: dict[str, Any], may_use: Callable[[str], bool]
+) -> Earlier | None:
+    """Return the earlier job that fits best of those whose id `may_use` accepts; the newest among equals."""
     best = None
     for row in plane.invocations(queue, tags=[tag], limit=MOST_JOBS):
-        earlier = None if row["id"] in used else compared(plane, row, cell)
+        earlier = compared(plane, row, cell) if may_use(row["id"]) else None
         if earlier is not None and (best is None or _rank(earlier) < _rank(best)):
             best = earlier
             if not any(_rank(best)):
@@ -76,7 +78,9 @@ def compared(plane: Plane, row: dict[str, Any], cell: dict[str, Any]) -> Earlier
         return None
     earlier = Earlier(row, envelope, theirs)
     old, new = theirs["identity"], cell["identity"]
-    _compare_variables(earlier, old, new)
+    _compare_variables(earlier, old, new, {*theirs["firm"], *cell["firm"]})
+    if not (earlier.changed or earlier.unsure or earlier.redrawn) and _shapes(theirs) != _shapes(cell):
+        earlier.unsure.append("which variables share objects")
     earlier.changed += [
         f"${name}" for name in _differing(old["environment"], new["environment"], absent=True)
     ]
@@ -99,16 +103,17 @@ def _differing(old: dict[str, Any], new: dict[str, Any], *, absent: bool = False
     return sorted(name for name in names if old.get(name, old) != new.get(name, new))
 
 
-def _compare_variables(earlier: Earlier, old: dict[str, Any], new: dict[str, Any]) -> None:
+def _compare_variables(earlier: Earlier, old: dict[str, Any], new: dict[str, Any], firm: set[str]) -> None:
     for name in sorted(old["variables"].keys() | new["variables"].keys()):
         was, now = old["variables"].get(name), new["variables"].get(name)
         shown = f"`{name.rpartition(':')[2]}`"
+        is_firm = name in firm
         if was is None or now is None:
-            earlier.changed.append(shown)
+            earlier.changed += [shown] if is_firm else []
         elif was["content"] == now["content"]:
             continue
         elif "origin" in was and "origin" in now and was["origin"] != now["origin"]:
-            earlier.changed.append(shown)
+            (earlier.changed if is_firm else earlier.unsure).append(shown)
         elif was.get("drawn") and now.get("drawn") and was["history"] == now["history"]:
             earlier.redrawn.append(name)
         else:
@@ -118,10 +123,8 @@ def _compare_variables(earlier: Earlier, old: dict[str, Any], new: dict[str, Any
         earlier.unsure += [name for name in sources if name not in earlier.unsure]
 
 
-def has_same_shape(old: dict[str, Any], new: dict[str, Any]) -> bool:
-    """Whether two cells number the objects of their variables alike."""
-    was, now = ([(name, shape) for name, _, slots, shape in cell["records"] if slots] for cell in (old, new))
-    return was == now
+def _shapes(cell: dict[str, Any]) -> list[tuple[str, bytes]]:
+    return [(name, shape) for name, _, slots, shape in cell["records"] if slots and name in cell["firm"]]
 
 
 def _differing_generators(old: dict[str, Any], new: dict[str, Any], stored: Stored) -> Iterator[str]:

@@ -91,17 +91,18 @@ def collect(
     collector.collect(code)
     packer = collector.packer
     names = [name for name in packer.probes if ":" not in name]
-    stored, private = environment.split(_environment(allowed), allowed)
+    stored, private = environment.split(_environment(lineage, allowed), allowed)
     imports = _imports(shell, lineage)
     identity = _identity(lineage, packer, table.namespace, imports, stored, private)
     room = BESIDE_BYTES
-    for name in drawn_with(names, lineage, table.namespace):
+    for name in drawn_with(names, lineage):
         if (probe := packer.add(BESIDE + name, table.namespace[name], limit=room, loose=True)) is not None:
             room -= probe.size
             identity["beside"][name] = lineage.entries[name].origin
-    parcel = packer.pack()
+    # The variables that a new kernel may lack come last, so that it numbers the objects of the others alike.
+    parcel = packer.pack(last=packer.probes.keys() - collector.firm)
     left = {name: why for name, why in packer.refused.items() if ":" not in name}
-    for name in sorted(left.keys() & code.reads.keys(), key=code.reads.__getitem__):
+    for name in sorted(left.keys() & code.reads.keys() & collector.firm, key=code.reads.__getitem__):
         raise CaptureError(
             f"line {code.reads[name]} uses `{name}`, which cannot be sent to the worker: {left[name]}. "
             "Create it in this cell, or run the cell without %%lakeshore."
@@ -115,7 +116,8 @@ def collect(
     cell = {
         "format": FORMAT,
         "records": parcel.listed(),
-        "required": [name for name in names if name in code.reads],
+        "required": [name for name in names if name in code.reads and name in collector.firm],
+        "firm": sorted(packer.probes.keys() if code.reads_any else collector.firm),
         "deletes": sorted(code.deletes & table.namespace.keys()),
         "sources": _sources(shell, {file, *(each.co_filename for each in collector.codes)}),
         "texts": sorted({text for text in texts if len(text) < 1024 and text.isprintable()}),
@@ -142,6 +144,9 @@ class _Collector:
         The code of those functions.
     texts : set of str
         Their string literals.
+    firm : set of str
+        The variables that the cell needs. The others are reached only through names that it assigns itself,
+        or that it may evaluate.
     """
 
     def __init__(self, shell: Any, table: Table) -> None:
@@ -154,14 +159,21 @@ class _Collector:
             self._variables.pop("open", None)
         self._limits: dict[str, float] = {}
         self._reads_any = False
+        self._own: set[str] = set()
+        self._postponed: set[str] = set()
+        self.firm: set[str] = set()
 
     def collect(self, code: Code) -> None:
         for name, value in read_settings(self._shell).items():
             self._add(name, value, loose=True)
+        self._own = code.own
         for name in code.reads:
             self._want(name)
         for name in code.imports:
             self._want_module(name)
+        self.firm, self._own = {*self.packer.probes, *self.packer.refused}, set()
+        for name in sorted(self._postponed):
+            self._want(name)
         for name in code.mentions:
             self._want(name, GUESSED_BYTES)
         if code.reads_any or self._reads_any:
@@ -174,7 +186,9 @@ class _Collector:
                     self._want(name, GUESSED_BYTES)
 
     def _want(self, name: str, limit: float = math.inf) -> None:
-        if name in self._variables and name not in self.packer.probes and limit > self._limits.get(name, 0):
+        if name in self._own:
+            self._postponed.add(name)
+        elif name in self._variables and name not in self.packer.probes and limit > self._limits.get(name, 0):
             self._limits[name] = limit
             self._add(name, self._variables[name], limit=limit)
 
@@ -207,9 +221,9 @@ def _environment_at_start() -> dict[str, str]:
         return dict(os.environ)
 
 
-def _environment(allowed: list[str]) -> environment.Changes:
-    """Return the environment variables that were set since the kernel started, and those `allowed`."""
-    changes = environment.changes(_environment_at_start())
+def _environment(lineage: Lineage, allowed: list[str]) -> environment.Changes:
+    """Return the environment variables that the notebook has set, and those `allowed`."""
+    changes = environment.changes(_environment_at_start(), lineage.set_by_imports)
     return changes | {name: os.environ.get(name) for name in allowed}
 
 
@@ -226,12 +240,12 @@ def _sources(shell: Any, files: set[str]) -> dict[str, list[Any]]:
     return {file: [numbers.get(file), text] for file, text in texts.items() if text}
 
 
-def drawn_with(names: list[str], lineage: Lineage, namespace: dict[str, Any]) -> list[str]:
+def drawn_with(names: list[str], lineage: Lineage) -> list[str]:
     """Return the other variables that depend on the same unseeded random numbers, such as a test set."""
-    entries = lineage.entries
+    entries = {name: entry for name in lineage.entries if (entry := lineage.entry(name)) is not None}
     draws = frozenset[bytes]().union(*(entries[name].draws for name in names if name in entries))
     related = (name for name, entry in entries.items() if not entry.draws.isdisjoint(draws))
-    return [name for name in related if name in namespace and name not in names and not name.startswith("_")]
+    return [name for name in related if name not in names and not name.startswith("_")]
 
 
 def _identity(
@@ -246,7 +260,7 @@ def _identity(
     variables: dict[str, dict[str, Any]] = {}
     sources = {}
     for name, probe in packer.probes.items():
-        entry = lineage.entries.get(name)
+        entry = lineage.entry(name)
         if entry is None:
             if name != SHELL and not name.startswith(surroundings.PREFIX):
                 variables[name] = {"content": probe.digest}
@@ -259,7 +273,7 @@ def _identity(
             "drawn": is_drawn,
         }
         for other, source in entry.sources.items():
-            if source.content is None and lineage.entries.get(other) is source and other in namespace:
+            if source.content is None and (now := lineage.entry(other)) and now.origin == source.origin:
                 source.content = digest_of(namespace[other], namespace, _SOURCE_BYTES) or b""
             if source.content:
                 sources[other] = source.content

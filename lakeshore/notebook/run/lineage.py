@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import dis
 import functools
+import inspect
 import random
 import re
 import sys
@@ -28,9 +29,25 @@ _SMALL_FILE: Final = 1 << 20
 """A file up to this size is compared by content, and a larger one by size and time."""
 _MOST_FILES: Final = 1000
 """A statement that reads more files counts as one whose inputs are unknown."""
+_LONGEST_PLAIN: Final = 1000
 _PLAIN: Final = (type(None), bool, int, float, complex, str, bytes, PurePath)
 _CODE: Final = (ModuleType, FunctionType, BuiltinFunctionType, type)
 _LOADS: Final = frozenset({"LOAD_NAME", "LOAD_GLOBAL", "LOAD_FROM_DICT_OR_GLOBALS"})
+_CHANGING: Final = frozenset(
+    {
+        "STORE_ATTR",
+        "STORE_SUBSCR",
+        "STORE_SLICE",
+        "DELETE_ATTR",
+        "DELETE_SUBSCR",
+        "GET_ITER",
+        "UNPACK_SEQUENCE",
+    }
+    | {"UNPACK_EX", "LIST_EXTEND", "CONTAINS_OP", "BEFORE_WITH", "LOAD_SPECIAL", "GET_AWAITABLE"}
+)
+"""Operations that change an object, or may advance an iterator."""
+_LOOKING: Final = frozenset({"print", "display", "repr", "str", "len", "type", "id", "float", "int", "round"})
+"""Builtins that leave their arguments as they are."""
 _SEEDS: Final = re.compile("seed|set_?state", re.IGNORECASE)
 WORD: Final = re.compile(r"[^\W\d]\w*")
 
@@ -62,10 +79,12 @@ class Entry:
     ----------
     origin : bytes
         A digest of the statement that assigned it, and of the variables and files which that statement read.
+    value_id : int
+        The `id` of the value that the statement assigned.
     draws : frozenset of bytes
         The origins of the statements with unseeded random numbers that it depends on.
     is_opaque : bool
-        Whether it depends on the network, on another program or on a person's answer.
+        Whether it depends on the network, another program, a person's answer, or data without a record.
     sources : dict
         The entries of the variables without random numbers that those statements read, by name.
     reads, texts, seeds
@@ -75,6 +94,7 @@ class Entry:
     """
 
     origin: bytes
+    value_id: int
     group: _Group
     draws: frozenset[bytes] = frozenset()
     is_opaque: bool = False
@@ -101,6 +121,7 @@ class _Statement(NamedTuple):
     imports: tuple[str, ...]
     seeds: bool
     only_assigns: bool
+    only_looks: bool  # it changes no object
 
 
 def _codes(code: CodeType) -> Iterator[CodeType]:
@@ -128,6 +149,10 @@ def _read(code: CodeType) -> _Statement:
         words += [word for text in texts for word in WORD.findall(text)]
         loads |= set(words)
     ops = {op for op, _ in own}
+    n_calls = sum(op in ("CALL", "CALL_KW", "CALL_FUNCTION_EX") for op, _ in own)
+    is_changing = not ops.isdisjoint(_CHANGING) or any(
+        i.opname == "BINARY_OP" and i.argrepr.endswith("=") for i in dis.get_instructions(code)
+    )
     stores = frozenset(name for op, name in own if op in ("STORE_NAME", "STORE_GLOBAL"))
     return _Statement(
         _digest([(each.co_code, each.co_names, list(map(_constant, each.co_consts))) for each in codes]),
@@ -138,20 +163,39 @@ def _read(code: CodeType) -> _Statement:
         tuple(name for op, name in own if op == "IMPORT_NAME" and name),
         any(map(_SEEDS.search, words)),
         bool(stores) and ops.isdisjoint(("FOR_ITER", "POP_TOP", "STORE_SUBSCR", "STORE_ATTR")),
+        not inner
+        and not is_changing
+        and n_calls == sum(op in _LOADS and name in _LOOKING for op, name in own),
     )
+
+
+class _Start(NamedTuple):
+    """The state before a statement: what it may read, and the generators."""
+
+    statement: _Statement
+    read: dict[str, Entry | None]
+    plain: dict[str, str]
+    texts: frozenset[str]
+    seeds: bool
+    generators: dict[str, Any]
 
 
 @dataclass(slots=True)
 class _Seen:
     """What a statement did while it ran."""
 
+    set_by_imports: set[str]
     files: dict[str, Stamp] = field(default_factory=dict)
     is_opaque: bool = False
     has_entropy: bool = False
     job: tuple[str, list[str], list[str]] | None = None
 
     def note(self, access: Access, path: str) -> None:
-        if access == "write" or path in self.files or _is_importing():
+        if access == "import's setting":
+            self.set_by_imports.add(path)
+        elif access == "setting":
+            self.set_by_imports.discard(path)
+        if access not in ("read", "outside") or path in self.files or files.is_importing():
             return
         if access == "outside" or len(self.files) >= _MOST_FILES:
             self.is_opaque = True
@@ -162,13 +206,6 @@ class _Seen:
 def _stamp(path: str) -> files.Stamp:
     stamp = files.stamp(path, _SMALL_FILE)
     return stamp[2:] if stamp and stamp[2] is not None else stamp
-
-
-def _is_importing() -> bool:
-    frame = sys._getframe().f_back
-    while frame is not None and not frame.f_code.co_filename.startswith("<frozen importlib"):
-        frame = frame.f_back
-    return frame is not None
 
 
 class Lineage:
@@ -182,6 +219,8 @@ class Lineage:
         The modules that the notebook has imported, in order, as keys.
     seeded : set of str
         The global generators that were given a seed.
+    set_by_imports : set of str
+        The environment variables that modules have set. A worker gets them by importing those modules.
     """
 
     def __init__(self, shell: Any) -> None:
@@ -189,6 +228,7 @@ class Lineage:
         self.entries: dict[str, Entry] = {}
         self.imports: dict[str, None] = {}
         self.seeded: set[str] = set()
+        self.set_by_imports: set[str] = set()
         self._seen: _Seen | None = None
         self._stack = contextlib.ExitStack()
 
@@ -205,7 +245,7 @@ class Lineage:
 
         def entropy(n_bytes: int) -> Any:
             """Note that a generator seeds itself, as ``numpy.random.default_rng()`` does."""
-            if self._seen is not None and not _is_importing():
+            if self._seen is not None and not files.is_importing():
                 self._seen.has_entropy = True
             return urandom(n_bytes)
 
@@ -216,6 +256,11 @@ class Lineage:
     def stop(self) -> None:
         """Record nothing more."""
         self._stack.close()
+
+    def entry(self, name: str) -> Entry | None:
+        """Return the record of a variable; None where something that is not on record has assigned it."""
+        entry, values = self.entries.get(name), self._shell.user_ns
+        return entry if entry is not None and name in values and id(values[name]) == entry.value_id else None
 
     def is_seeded(self, name: str) -> bool:
         """Whether the generator of a library that is loaded was given a seed."""
@@ -228,23 +273,45 @@ class Lineage:
 
     @contextlib.contextmanager
     def _recording(self, code: CodeType) -> Iterator[None]:
-        statement = _read(code)
-        names, texts, seeds = self._reach(statement)
-        values = self._shell.user_ns
-        plain = {name: str(values[name])[:1000] for name in names if _is_plain(values.get(name, self))}
-        read = {name: self.entries.get(name) for name in sorted(names) if name in values}
-        before, seen = generators.states(), _Seen()
-        self._seen = seen
+        seen = self._seen = _Seen(self.set_by_imports)
+        start = None
+        with self._never_failing():
+            start = self._start(_read(code))
         try:
             with files.watching(seen.note):
                 yield
         finally:
             self._seen = None
+        if start is not None:
+            with self._never_failing():
+                self._end(start, seen)
+
+    @contextlib.contextmanager
+    def _never_failing(self) -> Iterator[None]:
+        """Forget all variables if the block fails: a plain cell must run whatever happens to its record."""
+        try:
+            yield
+        except Exception:  # noqa: BLE001 - such as a working directory that is gone
+            self.entries.clear()
+
+    def _start(self, statement: _Statement) -> _Start:
+        names, texts, seeds = self._reach(statement)
+        values = self._shell.user_ns
+        plain = {name: str(values[name]) for name in names if _is_plain(values.get(name, self))}
+        read = {name: self.entry(name) for name in sorted(names) if name in values}
+        only_looks = statement.only_looks and _LOOKING.isdisjoint(read)
+        return _Start(
+            statement._replace(only_looks=only_looks), read, plain, texts, seeds, generators.states()
+        )
+
+    def _end(self, start: _Start, seen: _Seen) -> None:
+        statement, read, plain, texts, seeds, before = start
+        values = self._shell.user_ns
         if seen.job is not None:  # the job stands for all that was read, and for what lakeshore itself did
-            id, assigned, given = seen.job
-            read = {name: self.entries.get(name) for name in sorted(given) if name in values}
-            statement = statement._replace(stores=frozenset(assigned), only_assigns=False, digest=id.encode())
-            seen, plain, texts = _Seen(), {}, frozenset()
+            job, assigned, given = seen.job
+            read = {name: self.entry(name) for name in sorted(given) if name in values}
+            statement = statement._replace(stores=frozenset(assigned), digest=job.encode())
+            seen, plain, texts = _Seen(set()), {}, frozenset()
         changed = {name: state for name, state in generators.states().items() if state != before.get(name)}
         if statement.imports:  # a generator that was just loaded has drawn nothing
             changed = {name: state for name, state in changed.items() if name in before}
@@ -292,14 +359,26 @@ class Lineage:
             name: entry for name, entry in data.items() if not issubclass(type(values.get(name)), _PLAIN)
         }
         groups = {id(entry.group.newest()): entry.group.newest() for entry in mutable.values()}
-        group = _Group(_digest(origin, sorted(each.history for each in groups.values())))
+        if statement.only_looks and not statement.stores:
+            return
+        histories = sorted(each.history for each in groups.values())
+        group = _Group(
+            histories[0] if statement.only_looks and len(groups) == 1 else _digest(origin, histories)
+        )
         for each in groups.values():
             each.merged = group
         draws = frozenset([origin] if has_drawn else ()).union(*(entry.draws for entry in data.values()))
-        is_opaque = is_opaque or any(entry.is_opaque for entry in data.values())
+        unknown = (values.get(name) for name in read.keys() - known.keys())
+        is_opaque = (
+            is_opaque or any(entry.is_opaque for entry in data.values()) or any(map(_is_data, unknown))
+        )
         sources = {name: source for entry in data.values() for name, source in entry.sources.items()}
         if draws and statement.only_assigns:
-            sources |= {name: entry for name, entry in mutable.items() if not entry.draws}
+            sources |= {
+                name: entry
+                for name, entry in data.items()
+                if not (entry.draws or _is_plain(values.get(name)))
+            }
         if not statement.only_assigns:
             for name, entry in mutable.items():
                 self.entries[name] = replace(
@@ -310,6 +389,7 @@ class Lineage:
             is_code = bool(statement.later) and issubclass(type(values[name]), _CODE)
             self.entries[name] = Entry(
                 origin,
+                id(values[name]),
                 group,
                 draws,
                 is_opaque,
@@ -320,6 +400,14 @@ class Lineage:
             )
 
 
-def _is_plain(value: object) -> bool:
+def _is_data(value: object) -> bool:
+    """Whether a value is data, unlike a module or a function, and its text cannot stand for it."""
+    return not (_is_plain(value) or inspect.getattr_static(value, "__name__", None) is not None)
+
+
+def _is_plain(value: Any) -> bool:
+    """Whether a value is constant, and so short that its text can stand for it."""
     kind = type(value)
-    return issubclass(kind, _PLAIN) and kind is not bytes and (kind is not int or value.bit_length() < 1000)  # type: ignore[attr-defined]
+    if not issubclass(kind, _PLAIN) or kind is bytes:
+        return False
+    return bool((len(value) if kind is str else value.bit_length() if kind is int else 0) < _LONGEST_PLAIN)

@@ -9,6 +9,7 @@ import signal
 import sys
 import threading
 from collections.abc import Collection, Iterator
+from itertools import takewhile
 from types import FunctionType, ModuleType
 from typing import Any, Final
 
@@ -16,13 +17,14 @@ from lakeshore.cells import environment, surroundings
 from lakeshore.cells.changes import Watch, names_holding
 from lakeshore.cells.ending import Applied, apply, pack_changes, variables_in
 from lakeshore.cells.job import BESIDE, apply_settings
-from lakeshore.cells.load import inputs_of
+from lakeshore.cells.load import inputs_of, is_input
 from lakeshore.cells.parcel import Parcel
 from lakeshore.cells.stored import Stored
-from lakeshore.cells.table import ATOMS, Table
-from lakeshore.notebook.run.earlier import Earlier, has_same_shape
+from lakeshore.cells.table import ATOMS, MISSING, Table
+from lakeshore.notebook.run.earlier import Earlier
 from lakeshore.notebook.run.inputs import Inputs, drawn_with
 from lakeshore.notebook.run.lineage import Lineage
+from lakeshore.notebook.run.status import Remark
 
 _MOST_SEARCHED: Final = 100_000
 """Objects of one variable that are searched for an old object."""
@@ -88,30 +90,37 @@ def restore_inputs(earlier: Earlier, inputs: Inputs, lineage: Lineage) -> tuple[
     table, notes
         The notebook's objects by the numbers of that job, and sentences for the user.
     """
-    namespace, table = inputs.table.namespace, inputs.table
-    old, new = (cell["identity"]["variables"] for cell in (earlier.cell, inputs.cell))
+    namespace, table, envelope, cell = inputs.table.namespace, inputs.table, earlier.envelope, earlier.cell
+    old, new = (each["identity"]["variables"] for each in (cell, inputs.cell))
     differing = [
-        name for name in old if ":" not in name and old[name]["content"] != new.get(name, {}).get("content")
+        name for name in inputs.names if name in old and old[name]["content"] != new[name]["content"]
     ]
-    is_alike = has_same_shape(earlier.cell, inputs.cell)
-    if is_alike and not differing:
-        return table, []
-    related = [name for name in drawn_with(differing, lineage, namespace) if name not in inputs.names]
+    related = [name for name in drawn_with(differing, lineage) if name not in inputs.names]
     related = [name for name in related if id(namespace[name]) not in table.numbers]
-    notes: list[str | None] = []
-    if not (is_alike and _restore_in_place(earlier, table, differing)):
-        replaced = [namespace[name] for name in old if name in namespace]
-        table = Table(namespace)
-        namespace.update(inputs_of(earlier.envelope, earlier.cell, table))
-        notes.append(old_holders(replaced, namespace))
-    stored = earlier.cell["identity"]["beside"]
-    beside = inputs_of(earlier.envelope, earlier.cell, table, prefix=BESIDE)
-    restored = [name for name in related if name in beside and stored[name] == lineage.entries[name].origin]
-    namespace.update({name: beside[name] for name in restored})
+    alike = _numbered_alike(cell, inputs.cell)
+    table.truncate(1 + sum(alike.values()))
+    if differing and not _restore_in_place(earlier, table, alike, differing):
+        alike = {}
+        table.truncate(1)
+    has_copies = differing or any(slots and name not in alike for name, _, slots, _ in cell["records"])
+    copies = inputs_of(
+        envelope, cell, table, lambda each: has_copies and is_input(each) and each.name not in alike
+    )
+    kept = {name for name, _, slots, _ in cell["records"] if not slots and name not in differing}
+    copies = {name: value for name, value in copies.items() if name not in kept or id(value) in table.numbers}
+    copies = {name: value for name, value in copies.items() if name in inputs.names}
+    replaced = [namespace[name] for name, value in copies.items() if namespace[name] is not value]
+    namespace.update(copies)
+    notes = [old_holders(replaced, namespace)]
+    stored = cell["identity"]["beside"]
+    wanted = {BESIDE + name for name in related if stored.get(name) == lineage.entries[name].origin}
+    beside = inputs_of(envelope, cell, table, lambda each: each.name in wanted)
+    restored = [name.removeprefix(BESIDE) for name in beside]
+    namespace.update(zip(restored, beside.values(), strict=True))
     if differing:
         cause = "unseeded random values" if set(differing) <= set(earlier.redrawn) else "other values"
         notes.insert(
-            0, f"{listed([*differing, *restored])} had {cause} in this kernel; the job's replace them"
+            0, Remark(f"restored from the job in place of {cause}: {listed([*differing, *restored])}")
         )
     if rest := [name for name in related if name not in restored]:
         notes.append(
@@ -121,20 +130,38 @@ def restore_inputs(earlier: Earlier, inputs: Inputs, lineage: Lineage) -> tuple[
     return table, [note for note in notes if note]
 
 
-def _restore_in_place(earlier: Earlier, table: Table, differing: list[str]) -> bool:
+def _numbered_alike(old: dict[str, Any], new: dict[str, Any]) -> dict[str, int]:
+    """Return the first records whose objects two cells number alike, with the number of objects of each."""
+    was, now = ([record for record in cell["records"] if record[2]] for cell in (old, new))
+    pairs = takewhile(
+        lambda pair: pair[0][::3] == pair[1][::3], zip(was, now, strict=False)
+    )  # name and shape
+    return {record[0]: len(record[2]) for record, _ in pairs}
+
+
+def _restore_in_place(earlier: Earlier, table: Table, alike: Collection[str], differing: list[str]) -> bool:
     """Update the objects of a table to those that the job began with; False where some cannot be."""
     theirs = Table({})
-    theirs.namespace.update(inputs_of(earlier.envelope, earlier.cell, theirs))
+    # Loading an object may need the notebook's modules and functions, which are no records with objects.
+    theirs.namespace.update(
+        {name: value for name, value in variables_in(table.namespace).items() if name not in alike}
+    )
+    theirs.namespace.update(
+        variables_in(inputs_of(earlier.envelope, earlier.cell, theirs, lambda each: each.name in alike))
+    )
+    if any(obj is MISSING for obj in theirs.objects):
+        return False
     changes = Watch(table, portable=True).changes(theirs)
-    if changes.replaced or changes.lost or not theirs.namespace.keys() >= set(differing):
+    if changes.replaced or changes.lost:
         return False
     same = {
-        n: value for n, value in theirs.namespace.items() if n not in differing or id(value) in theirs.numbers
+        name: value
+        for name, value in theirs.namespace.items()
+        if name not in differing or name not in alike or id(value) in theirs.numbers
     }
     ending, parcel = pack_changes(theirs, same, changes, {})
     n_objects = len(table.objects)
-    data = b"".join(parcel.parts)
-    applied = apply(ending, Parcel.read(parcel.listed(), data), table, table.namespace)
+    applied = apply(ending, Parcel.read(parcel.listed(), b"".join(parcel.parts)), table, table.namespace)
     table.truncate(n_objects)
     return not (applied.stale or applied.missing)
 

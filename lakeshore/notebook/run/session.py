@@ -21,12 +21,15 @@ class Session:
         The cells whose job has ended here, by their tag and the id that the front end gives them.
     jobs : set of str
         Those jobs.
+    detached : set of str
+        The jobs whose cells were interrupted here.
     """
 
     lineage: Lineage
     token: bytes = field(default_factory=lambda: os.urandom(16))
     finished: set[tuple[str, object]] = field(default_factory=set)
     jobs: set[str] = field(default_factory=set)
+    detached: set[str] = field(default_factory=set)
 
 
 def session_of(shell: Any) -> Session:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import html
+import re
 import sys
 import time
 from collections.abc import Mapping
@@ -20,6 +21,16 @@ _LINE: Final = (
 )
 _NOTE: Final = "color:var(--jp-warn-color0,#b45309)"
 _COLOURS: Final = {State.SUCCEEDED: "#2e8b57", State.FAILED: "#d32f2f", State.RUNNING: "#3b74d8"}
+
+
+class Remark(str):
+    """A note that informs, where others warn."""
+
+    __slots__ = ()
+
+
+def _html(note: str) -> str:
+    return re.sub(r"`([^`]+)`", r"<code>\1</code>", html.escape(note))
 
 
 class Status:
@@ -41,7 +52,7 @@ class Status:
         self._row: Mapping[str, Any] = {"state": State.QUEUED}
         self._detail = ""
         self.notes: list[str] = []
-        self.is_attached = False
+        self.is_attached = self._is_detached = False
 
     def show(self, row: Mapping[str, Any] | None = None, detail: str = "", *, last: bool = False) -> None:
         """Show the state of a row, or the last one again; without a kernel, print only the `last` line."""
@@ -70,7 +81,9 @@ class Status:
     def _bundle(self) -> dict[str, str]:
         row, state = self._row, self._row["state"]
         line = f"{state} on {self._queue}"
-        if (started := row.get("started_at")) and state != State.QUEUED:
+        if self._is_detached and state not in TERMINAL:
+            line = f"detached on {self._queue}"
+        elif (started := row.get("started_at")) and state != State.QUEUED:
             seconds = (row.get("finished_at") or time.time()) - started
             line += (
                 f" in {duration(seconds)}" if state in TERMINAL else f" for {duration(int(max(0, seconds)))}"
@@ -80,7 +93,10 @@ class Status:
             job = f"attached to {job} from {timestamp(row['submitted_at'])}"
         line = " · ".join(filter(None, (line, job, self._detail)))
         dot = f'<span style="color:{_COLOURS.get(state, "inherit")}">●</span>'
-        notes = "".join(f'<div style="{_NOTE}">{html.escape(note)}</div>' for note in self.notes)
+        notes = "".join(
+            f'<div style="{"" if isinstance(note, Remark) else _NOTE}">{_html(note)}</div>'
+            for note in self.notes
+        )
         return {
             "text/html": f'<div class="lakeshore-run" role="status" style="{_LINE}">'
             f"{dot} {html.escape(line)}{notes}</div>",
@@ -89,8 +105,10 @@ class Status:
 
     def detached(self, plane: Plane) -> None:
         """Say that the job goes on, and offer to cancel it."""
-        command = f"%lakeshore cancel {self._id}"
-        self.show(self._row, f"detached: run the cell again to attach. Cancel: {command}", last=True)
+        self._is_detached = True
+        self.show(
+            self._row, f"run the cell again to attach; %lakeshore cancel {self._id} cancels it", last=True
+        )
         if isinstance(surface(), WidgetSurface):
             self._offer_cancel(plane)
 
