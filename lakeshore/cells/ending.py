@@ -14,6 +14,7 @@ from lakeshore.cells.parcel import Packer, Parcel, unpack
 from lakeshore.cells.picklers import can_pickle, digest_of
 from lakeshore.cells.stored import write_ending
 from lakeshore.cells.table import ATOMS, MISSING, Table
+from lakeshore.cells.updates import swap
 from lakeshore.text import first_line, size
 from lakeshore.worker.os_process import process_token
 from lakeshore.worker.output import Sink
@@ -126,6 +127,8 @@ class Applied:
         Why each of the other variables that the cell assigned did not arrive.
     stale : list of int
         The numbers of objects that the cell changed, and that are still as before here.
+    displaced : list
+        The former attributes of objects that could only be updated as a whole, such as a Keras model.
     more : dict
         The other values of the parcel.
     """
@@ -133,6 +136,7 @@ class Applied:
     assigned: list[str] = field(default_factory=list)
     missing: dict[str, str] = field(default_factory=dict)
     stale: list[int] = field(default_factory=list)
+    displaced: list[Any] = field(default_factory=list)
     more: dict[str, Any] = field(default_factory=dict)
 
 
@@ -145,6 +149,8 @@ def apply(ending: Mapping[str, Any], parcel: Parcel, table: Table, into: dict[st
     for name, value, error in unpack(parcel, table):
         if name == UPDATES:
             applied.stale += ending["changed"] if error is not None else _update_all(value, table)
+            swapped = (each[2] for each in value or () if each[0] is swap and hasattr(each[2], "__dict__"))
+            applied.displaced = [vars(each) for each in swapped]
         elif ":" in name:
             if error is None:
                 applied.more[name] = value

@@ -207,6 +207,8 @@ class VariablePickler(Pickler):
         is_librarys = home is not None and not self.table.is_constant(kind) and is_installed(home)
         if home is not None and is_librarys and (name := self.table.name_in(home, obj)) is not None:
             return rebuild.module_global, (home.__name__, name, kind.__name__)
+        if (name := self.table.shared_attributes(obj)) is not None:
+            return rebuild.sharing_instance, (kind, name), dict(vars(obj))
         if _is_optimizer(kind):
             # Its own state leaves out hooks, what a scheduler has added, and the attributes of a subclass.
             return copyreg.__newobj__, (kind,), dict(vars(obj))  # type: ignore[attr-defined]

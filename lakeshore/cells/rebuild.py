@@ -68,6 +68,13 @@ def module_global(home: str, name: str, kind: str) -> Any:
     return value
 
 
+def sharing_instance(kind: Any, name: str) -> Any:
+    """Make an instance whose attributes are those in the dict `name` of its class."""
+    obj = object.__new__(kind)
+    obj.__dict__ = getattr(kind, name)
+    return obj
+
+
 def lock(reentrant: bool) -> Any:
     """Make a lock in place of one that nobody held."""
     return _thread.RLock() if reentrant else _thread.allocate_lock()

@@ -83,6 +83,7 @@ class JobShell(InteractiveShell):  # type: ignore[misc]
     """
 
     is_quiet = False
+    kernel = None  # by this attribute, pandas chooses the defaults of a notebook
     values: list[Any]
     traceback: list[str]
 

@@ -27,7 +27,7 @@ FORMAT: Final = 1
 """The version of what a kernel and a cell's job exchange."""
 _PIECE_BYTES: Final = wire.CHUNK_SIZE // 2
 _PIECES_AT_ONCE: Final = 8
-_STOPPING_SECONDS: Final = KILL_AFTER + 2
+STOPPING_SECONDS: Final = KILL_AFTER + 2
 """By then a worker has noticed a cancellation, and the cell has stopped or was killed."""
 _LOOK_SECONDS: Final = 0.05
 
@@ -111,7 +111,7 @@ class Stored:
         if row["state"] != State.CANCELLED or not row["started_at"]:
             return False
         is_storing = self._is_storing or self.ending is not None
-        return bool(now - row["finished_at"] < _STOPPING_SECONDS + (FINISH_SECONDS if is_storing else 0))
+        return bool(now - row["finished_at"] < STOPPING_SECONDS + (FINISH_SECONDS if is_storing else 0))
 
     def _events(self) -> Iterator[wire.Event]:
         with contextlib.suppress(WaitTimeout):  # no more frames now

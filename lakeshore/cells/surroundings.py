@@ -10,9 +10,11 @@ import importlib
 import sys
 import warnings
 from collections.abc import Callable, Mapping
+from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from lakeshore.cells.generators import GENERATORS, loaded
+from lakeshore.functions.logs import KERNEL_LOGGERS
 
 PREFIX: Final = "setting:"
 """Distinguishes a setting from the variables in a parcel."""
@@ -139,6 +141,51 @@ def _put_filters(module: Any, filters: list[tuple[Any, ...]]) -> None:
     ]
 
 
+def _get_logging(logging: Any) -> dict[str, tuple[int, bool, list[tuple[Any, ...]]]]:
+    """Return the level of each logger that was set up, whether it propagates, and its standard handlers."""
+    loggers = {"": logging.root, **logging.root.manager.loggerDict}
+    return {
+        name: (each.level, each.propagate, [form for form in map(_handler_form, each.handlers) if form])
+        for name, each in loggers.items()
+        if isinstance(each, logging.Logger) and (each.level or each.handlers) and name not in KERNEL_LOGGERS
+    }
+
+
+def _handler_form(handler: Any) -> tuple[Any, ...] | None:
+    logging = sys.modules["logging"]
+    if type(handler) is logging.FileHandler:
+        target = handler.baseFilename
+    elif type(handler) is logging.StreamHandler:
+        target = "stdout" if handler.stream is sys.stdout else "stderr"
+    else:
+        return None
+    formatter = handler.formatter or logging.Formatter()
+    styles = {logging.StrFormatStyle: "{", logging.StringTemplateStyle: "$"}
+    return target, handler.level, formatter._fmt, formatter.datefmt, styles.get(type(formatter._style), "%")
+
+
+def _put_logging(logging: Any, loggers: dict[str, tuple[int, bool, list[tuple[Any, ...]]]]) -> None:
+    for name, (level, propagates, forms) in loggers.items():
+        logger = logging.getLogger(name)
+        if logger.level != level:
+            logger.setLevel(level)
+        logger.propagate = propagates
+        own = {form[0]: each for each in logger.handlers if (form := _handler_form(each))}
+        for target in own.keys() - {form[0] for form in forms}:
+            logger.removeHandler(own[target])
+        for target, least, *format in forms:
+            handler = own.get(target)
+            if handler is None and target in ("stdout", "stderr"):
+                handler = logging.StreamHandler(getattr(sys, target))
+            elif handler is None and Path(target).parent.is_dir():
+                handler = logging.FileHandler(target, delay=True)
+            if handler is not None and _handler_form(handler) != (target, least, *format):
+                handler.setLevel(least)
+                handler.setFormatter(logging.Formatter(*format))
+            if handler is not None:
+                logger.addHandler(handler)
+
+
 def _put_dict(target: dict[str, Any], value: dict[str, Any]) -> None:
     target.clear()
     target.update(value)
@@ -166,6 +213,7 @@ SETTINGS: Final[Mapping[str, Setting]] = {
     ),
     "mpmath precision": Setting("mpmath", lambda m: m.mp.prec, lambda m, v: setattr(m.mp, "prec", v)),
     "decimal context": Setting("decimal", _get_decimal, _put_decimal),
+    "logging set-up": Setting("logging", _get_logging, _put_logging, False),
     "warning filters": Setting("warnings", _get_filters, _put_filters, False),
     "recursion limit": Setting(
         "sys", lambda m: m.getrecursionlimit(), lambda m, v: m.setrecursionlimit(v), False

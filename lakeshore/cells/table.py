@@ -47,6 +47,7 @@ class Table:
         self.objects: list[Any] = []
         self.numbers: dict[int, int] = {}
         self._constant: dict[type, bool] = {}
+        self._dicts: dict[type, dict[int, str]] = {}
         self._globals: dict[str, dict[int, str]] = {}
         self.add(namespace)
 
@@ -74,6 +75,17 @@ class Table:
             scalars = () if numpy is None else (numpy.generic, numpy.dtype)
             known = self._constant[kind] = kind in ATOMS or issubclass(kind, (*_CONSTANT, *scalars))
         return known
+
+    def shared_attributes(self, obj: object) -> str | None:
+        """Return the attribute of an object's class that is also the object's ``__dict__``, or None.
+
+        All instances of such a class have one state, as those of Accelerate do.
+        """
+        kind = type(obj)
+        if kind not in self._dicts:
+            members = (item for owner in kind.__mro__ for item in vars(owner).items())
+            self._dicts[kind] = {id(value): name for name, value in members if type(value) is dict}
+        return self._dicts[kind].get(id(vars(obj))) if self._dicts[kind] and kind.__dictoffset__ else None
 
     def name_in(self, module: types.ModuleType, obj: object) -> str | None:
         """Return the name of the module's global that is this object, or None."""

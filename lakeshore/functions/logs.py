@@ -9,7 +9,7 @@ from itertools import islice
 from typing import Any, Final
 
 _MOST_LEVELS: Final = 100
-_KERNEL: Final = frozenset({"IPKernelApp", "lark", "tornado", "traitlets"})
+KERNEL_LOGGERS: Final = frozenset({"IPKernelApp", "lark", "tornado", "traitlets"})
 """Loggers that Jupyter's packages set up for themselves."""
 
 
@@ -18,7 +18,9 @@ def logging_setup() -> dict[str, Any] | None:
     named = [
         (name, logger)
         for name, logger in logging.root.manager.loggerDict.items()
-        if isinstance(logger, logging.Logger) and (logger.level or logger.handlers) and name not in _KERNEL
+        if isinstance(logger, logging.Logger)
+        and (logger.level or logger.handlers)
+        and name not in KERNEL_LOGGERS
     ]
     loggers = {name: [*form, logger.propagate] for name, logger in named if (form := _form_of(logger))}
     root = _form_of(logging.root)

@@ -61,6 +61,12 @@ def test_imports_functions_and_classes_come_back(k):
     assert "scale * m.floor" in k.ok("import inspect; inspect.getsource(area)")
 
 
+def test_names_of_a_star_import_come_back(k):
+    pytest.importorskip("numpy")
+    k.ok(RUN + "from numpy import *")
+    assert k.ok(RUN + "shape(zeros(2))") == "(2,)"
+
+
 def test_globals_of_functions_and_deleted_names(k):
     k.ok("n, gone, unused = 1, 2, (x for x in '')\ndef up():\n    global n, new\n    n += 1; new = n")
     k.ok(RUN + "up()\ndel gone, unused")
@@ -142,6 +148,29 @@ def test_the_holders_of_an_object_that_was_replaced_are_named(k):
     k.ok("import array; a = array.array('i'); keeper = [a]")
     assert "`keeper`" in k.run(RUN + "a.append(1)").text
     assert k.ok("list(a)") == "[1]"
+
+
+def test_a_part_of_an_object_that_pickles_as_a_whole_is_named(k):
+    k.ok(
+        "class Net:\n    def __init__(s, w): s.layer = [w]\n    def __reduce__(s): return Net, (s.layer[0],)"
+    )
+    k.ok("net = held = Net(1); layer = net.layer")
+    assert "`layer` still holds" in k.run(RUN + "net.layer[0] = 2").text
+    assert k.ok("held.layer") == "[2]"
+
+
+def test_logging_writes_where_the_notebook_has_said_and_only_once(k):
+    k.ok("import logging; log = logging.getLogger('mine'); log.setLevel('INFO')")
+    k.ok("log.addHandler(logging.FileHandler('log')); log.addHandler(logging.StreamHandler())")
+    for _ in range(2):
+        assert k.run(RUN + "log.info('epoch %d', 1)").text.count("epoch 1") == 1
+    assert (k.folder / "log").read_text() == "epoch 1\n" * 2
+
+
+def test_pandas_that_the_cell_imports_has_the_defaults_of_a_notebook(tmp_path):
+    pytest.importorskip("pandas")
+    with project(tmp_path) as start:
+        assert start().ok(RUN + "import pandas\npandas.options.display.max_columns") == "20"
 
 
 def test_seeds_folder_and_environment_are_the_notebooks(k):

@@ -90,6 +90,7 @@ def test_what_counts_as_a_changed_input(start):
         "after a draw": ("d = [random.random(), 1]", "d = [random.random(), 1]\nd[1] = 2", "d", False),
         "assigned unseen": ("z = [random.random()]", "z = [random.random()]\nexec('z' + '=[9]')", "z", False),
         "only looked at": ("y = [random.random()]\nprint(y[0])", "y = [random.random()]", "y", True),
+        "random name": ("n = __import__('uuid').uuid4().hex",) * 2 + ("n", True),
         "clock": ("t = time.time()",) * 2 + ("t", False),
         "clock before a draw": ("u = [time.time()]\nv = random.sample(u, 1)",) * 2 + ("v", False),
         "file before a draw": ("e = [open('in').read(), random.random()]",) * 2 + ("e", False),

@@ -194,7 +194,11 @@ class Run:
             transport="pickle",  # so that a worker applies its rules for pickles to the variables
         )
         call = call.with_cfg(
-            origin=place, process=process.hexdigest(8), shown=[wire.pack([]), wire.pack({})], params=[]
+            origin=place,
+            process=process.hexdigest(8),
+            shown=[wire.pack([]), wire.pack({})],
+            params=[],
+            logging=None,
         )
         envelope = call.__envelope__(id=id, plane=self._plane).to_bytes()
         item = Submission(

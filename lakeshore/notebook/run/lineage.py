@@ -11,10 +11,13 @@ import contextlib
 import dis
 import functools
 import inspect
+import os
+import pkgutil
 import random
 import re
 import sys
-from collections.abc import Iterable, Iterator
+import threading
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field, replace
 from pathlib import PurePath
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
@@ -188,6 +191,7 @@ class _Seen:
     files: dict[str, Stamp] = field(default_factory=dict)
     is_opaque: bool = False
     has_entropy: bool = False
+    thread: int = field(default_factory=threading.get_ident)
     job: tuple[str, list[str], list[str]] | None = None
 
     def note(self, access: Access, path: str) -> None:
@@ -206,6 +210,21 @@ class _Seen:
 def _stamp(path: str) -> files.Stamp:
     stamp = files.stamp(path, _SMALL_FILE)
     return stamp[2:] if stamp and stamp[2] is not None else stamp
+
+
+class _Entropy:
+    """Stands for `os.urandom`, and reports each call."""
+
+    def __init__(self, urandom: Callable[[int], bytes], report: Callable[[], None]) -> None:
+        functools.update_wrapper(self, urandom)
+        self._urandom, self._report = urandom, report
+
+    def __call__(self, size: int, /) -> bytes:
+        self._report()
+        return self._urandom(size)
+
+    def __reduce__(self) -> Any:
+        return pkgutil.resolve_name, ("os:urandom",)
 
 
 class Lineage:
@@ -234,7 +253,7 @@ class Lineage:
 
     def start(self) -> None:
         """Record each statement that the shell runs from now on."""
-        shell, run_code, urandom = self._shell, self._shell.run_code, random._urandom  # type: ignore[attr-defined]
+        shell, run_code = self._shell, self._shell.run_code
 
         @functools.wraps(run_code)
         async def recorded(code: CodeType, *args: Any, **kwargs: Any) -> Any:
@@ -243,15 +262,17 @@ class Lineage:
             with self._recording(code):
                 return await run_code(code, *args, **kwargs)
 
-        def entropy(n_bytes: int) -> Any:
-            """Note that a generator seeds itself, as ``numpy.random.default_rng()`` does."""
-            if self._seen is not None and not files.is_importing():
-                self._seen.has_entropy = True
-            return urandom(n_bytes)
-
-        shell.run_code, random._urandom = recorded, entropy  # type: ignore[attr-defined]
-        self._stack.callback(setattr, random, "_urandom", urandom)
+        shell.run_code = recorded
         self._stack.callback(setattr, shell, "run_code", run_code)
+        # `numpy.random.default_rng()` takes its seed through the first, `uuid.uuid4()` through the second.
+        for owner, name in ((random, "_urandom"), (os, "urandom")):
+            self._stack.callback(setattr, owner, name, getattr(owner, name))
+            setattr(owner, name, _Entropy(getattr(owner, name), self._note_entropy))
+
+    def _note_entropy(self) -> None:
+        seen = self._seen
+        if seen is not None and seen.thread == threading.get_ident() and not files.is_importing():
+            seen.has_entropy = True
 
     def stop(self) -> None:
         """Record nothing more."""

@@ -52,7 +52,7 @@ def uninterrupted() -> Iterator[None]:
 
 def old_holders(objects: list[Any], namespace: dict[str, Any]) -> str | None:
     """Return a note on the variables that hold one of these objects, which have been replaced by copies."""
-    wanted = {id(obj) for obj in objects if type(obj) not in ATOMS and not isinstance(obj, ModuleType)}
+    wanted = set(map(id, objects))
     names = [
         name for name, value in variables_in(namespace).items() if wanted and _holds(name, value, wanted)
     ]
@@ -63,23 +63,35 @@ def old_holders(objects: list[Any], namespace: dict[str, Any]) -> str | None:
 
 
 def _holds(name: str, value: object, wanted: set[int]) -> bool:
-    if name.startswith("_") or name in ("In", "Out"):
-        return False
-    seen, todo = set[int](), [value]
+    is_history = name.startswith("_") or name in ("In", "Out")
+    return not is_history and any(id(obj) in wanted for obj in _parts([value]))
+
+
+def _parts(values: list[Any]) -> Iterator[Any]:
+    """Yield values and the objects in them, but no code and no modules."""
+    seen, todo = set[int](), list(values)
     while todo and len(seen) < _MOST_SEARCHED:
         obj = todo.pop()
-        if id(obj) in wanted:
-            return True
+        kind = type(obj)
         if (
             id(obj) not in seen
-            and type(obj) not in ATOMS
-            and not issubclass(type(obj), (ModuleType, type, FunctionType))
+            and kind not in ATOMS
+            and not issubclass(kind, (ModuleType, type, FunctionType))
         ):
             seen.add(id(obj))
+            yield obj
             todo += gc.get_referents(obj)
-            if type(obj).__module__ == "numpy":  # a view, whose base the garbage collector does not know
+            if kind.__module__ == "numpy":  # a view, whose base the garbage collector does not know
                 todo.append(getattr(obj, "base", None))
-    return False
+
+
+def _displaced_variables(applied: Applied, table: Table, swapped: list[Any]) -> list[Any]:
+    """Return the values of variables that were parts of objects which now have new parts."""
+    if not applied.displaced:
+        return []
+    former = {id(obj) for obj in _parts(applied.displaced)} - {id(obj) for obj in _parts(swapped)}
+    values = variables_in(table.namespace).values()
+    return [value for value in values if id(value) in former and not table.is_constant(type(value))]
 
 
 def restore_inputs(earlier: Earlier, inputs: Inputs, lineage: Lineage) -> tuple[Table, list[str]]:
@@ -188,7 +200,9 @@ def take(shell: Any, stored: Stored, table: Table, imports: list[str]) -> tuple[
     if applied.stale:
         stale = names_holding(applied.stale, _numbered(namespace, table), table)
         notes.append(f"the cell's changes to {listed(stale) or 'an object'} could not be brought back")
-    if note := old_holders([table.objects[n] for n in ending["replaced"]], namespace):
+    old = [table.objects[n] for n in ending["replaced"]]
+    old += _displaced_variables(applied, table, [table.objects[n] for n in ending["changed"]])
+    if note := old_holders(old, namespace):
         notes.append(note)
     return applied, notes
 

@@ -132,6 +132,11 @@ PYTHON = {
         "b.r().x = 1; c = [weakref.proxy(a)]",
         "a.x, c[0].x",
     ),
+    "state that all instances share": (
+        "class B:\n    state = {}\n    def __init__(self): self.__dict__ = B.state\nb = B(); b.x = 1",
+        "B().x += 1; seen = b.x",
+        "seen, b.x, B().x",
+    ),
     "closed file": ("import os", "with open(os.devnull) as f: pass", "f.closed, f.name, f.mode"),
 }
 
@@ -154,7 +159,11 @@ NUMPY = {
         "a = np.zeros((2, 2), order='F'); v = a[0]",
         "a.fill(1), v, a.flags.f_contiguous",
     ),
-    "functions of a library": ("", "from numpy import *", "shape is np.shape, mgrid is np.mgrid, add is np.add"),
+    "functions of a library": (
+        "",
+        "from numpy import *",
+        "shape is np.shape, mgrid is np.mgrid, add is np.add",
+    ),
     "a copy stays one": ("a = np.zeros(2)", "b = a.copy()", "a.fill(1), b"),
     "kinds": (
         "",

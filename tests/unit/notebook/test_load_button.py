@@ -13,7 +13,8 @@ import pytest
 
 from lakeshore import SyncQueue, wire
 from lakeshore.cells.consent import give_consent
-from lakeshore.notebook.feed import STOPPING_SECONDS, Feed, JobFeed
+from lakeshore.cells.stored import STOPPING_SECONDS
+from lakeshore.notebook.feed import Feed, JobFeed
 from lakeshore.notebook.panel import Panel
 from lakeshore.notebook.render.panel import report_html
 from lakeshore.notebook.surface import Surface, shutdown
