@@ -141,20 +141,24 @@ class Watch:
             items = list(obj)
         elif kind is dict or (kind is collections.OrderedDict and not vars(obj)):
             items = [*obj, *obj.values()]
+        elif kind in self._table.ordinary:
+            attributes = vars(obj)
+            return [kind, *attributes, *attributes.values()] if self._are_known(attributes.values()) else None
         elif isinstance(obj, (type, ModuleType)):
             return list(chain.from_iterable(_names(obj).items()))
         else:
             return None
+        return items if self._are_known(items) else None
+
+    def _are_known(self, items: Collection[Any]) -> bool:
         numbers = self._table.numbers
-        if set(map(type, items)) <= ATOMS or all(
-            type(item) in ATOMS or id(item) in numbers for item in items
-        ):
-            return items
-        return None
+        return ATOMS.issuperset(map(type, items)) or all(
+            type(each) in ATOMS or id(each) in numbers for each in items
+        )
 
     def _state(self, obj: Any) -> _State:
         if not self._portable and (items := self._known_items(obj)) is not None:
-            return _State(items)
+            return _State(items, type(obj) if type(obj) in self._table.ordinary else None)
         try:
             return _State(probe(_content(obj), self._table, self._anchors).digest, self._form(obj))
         except Exception:  # noqa: BLE001 - a user's object may raise anything when pickled
@@ -183,6 +187,8 @@ class Watch:
         kind = type(obj)
         if kind in _PLAIN or kind is bytearray:
             return updates.set_items, obj, _content(obj)
+        if kind in self._table.ordinary and before.form is kind:
+            return updates.set_vars, obj, dict(vars(obj))
         if isinstance(obj, (type, ModuleType)):
             return self._update_names(obj, before)
         if arrays.is_tensor(obj):
@@ -200,7 +206,7 @@ class Watch:
         if kind is CellType:
             return rebuild.set_cell, obj, state or []
         if now.form != before.form:
-            return (updates.swap, obj, Copy(obj)) if _is_python_object(kind) else None
+            return (updates.take_over, obj, Copy(obj)) if _is_python_object(kind) else None
         if setter is not None:
             return (setter, obj, state) if kind is FunctionType else None
         items = pairs if items is None else items
@@ -258,9 +264,7 @@ def _is_same(before: list[Any] | bytes | None, now: list[Any] | bytes | None) ->
 def _content(obj: Any) -> Any:
     """Return a new object with the content of a numbered one."""
     kind = type(obj)
-    if kind is dict:
-        return list(obj.items())
-    if kind is list or kind is set or kind is bytearray:
+    if kind in (list, dict, set, bytearray):
         return kind(obj)
     return _names(obj) if isinstance(obj, (type, ModuleType)) else Copy(obj)
 

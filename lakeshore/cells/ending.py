@@ -14,7 +14,6 @@ from lakeshore.cells.parcel import Packer, Parcel, unpack
 from lakeshore.cells.picklers import can_pickle, digest_of
 from lakeshore.cells.stored import write_ending
 from lakeshore.cells.table import ATOMS, MISSING, Table
-from lakeshore.cells.updates import swap
 from lakeshore.text import first_line, size
 from lakeshore.worker.os_process import process_token
 from lakeshore.worker.output import Sink
@@ -147,10 +146,10 @@ def apply(ending: Mapping[str, Any], parcel: Parcel, table: Table, into: dict[st
     """
     applied = Applied(missing=dict(ending["refused"]), stale=list(ending.get("lost", ())))
     for name, value, error in unpack(parcel, table):
-        if name == UPDATES:
-            applied.stale += ending["changed"] if error is not None else _update_all(value, table)
-            swapped = (each[2] for each in value or () if each[0] is swap and hasattr(each[2], "__dict__"))
-            applied.displaced = [vars(each) for each in swapped]
+        if name == UPDATES and error is not None:
+            applied.stale += ending["changed"]
+        elif name == UPDATES:
+            _update_all(value, table, applied)
         elif ":" in name:
             if error is None:
                 applied.more[name] = value
@@ -164,12 +163,10 @@ def apply(ending: Mapping[str, Any], parcel: Parcel, table: Table, into: dict[st
     return applied
 
 
-def _update_all(updates: list[tuple[Any, ...]], table: Table) -> list[int]:
-    """Apply updates; return the numbers of the objects for which that failed."""
-    failed = []
+def _update_all(updates: list[tuple[Any, ...]], table: Table, applied: Applied) -> None:
     for update, target, *arguments in updates:
         try:
-            update(target, *arguments)
+            if (displaced := update(target, *arguments)) is not None:
+                applied.displaced.append(displaced)
         except Exception:  # noqa: BLE001 - it runs the `__setstate__` of the user's classes
-            failed.append(table.numbers[id(target)])
-    return failed
+            applied.stale.append(table.numbers[id(target)])

@@ -31,6 +31,8 @@ _COMMANDS: Final = {"subprocess.Popen": 1, "os.system": 0, "os.exec": 1, "os.pos
 """Events that start a program, with the place of its command among the event's arguments."""
 _READS: Final = frozenset({"os.listdir", "os.scandir", "sqlite3.connect"})
 _EVENTS: Final = frozenset({"open", "os.rename", "os.putenv", *_OUTSIDE, *_COMMANDS, *_READS})
+_IMPORTERS: Final = ("importlib", "_frozen_importlib", "pkgutil", "pkg_resources")
+"""These list the folders of `sys.path` to find modules and packages, which says nothing about data."""
 _LONGEST_PATH: Final = 1024
 _CLUTTER: Final = (".", "__pycache__")
 """How the names in a folder begin that editors and Python make."""
@@ -63,7 +65,7 @@ def _audit(event: str, arguments: tuple[Any, ...]) -> None:
     frame = sys._getframe(1)
     if frame.f_globals is globals():  # a stamp is being made
         return
-    listener, is_import = _listener, frame.f_code.co_filename.startswith("<frozen importlib")
+    listener, is_import = _listener, str(frame.f_globals.get("__name__")).startswith(_IMPORTERS)
     with contextlib.suppress(Exception):  # an error here would be raised by the user's call
         for access, path in _accesses(event, arguments, is_import=is_import):
             listener(access, path)

@@ -22,7 +22,7 @@ from lakeshore.cells.picklers import digest_of
 from lakeshore.cells.reads import Reads
 from lakeshore.cells.shell import JobShell, configure, job_shell, register_sources, settings_of
 from lakeshore.cells.stored import FORMAT, write_ending, write_files
-from lakeshore.cells.table import Table
+from lakeshore.cells.table import Table, without_collections
 from lakeshore.context import run
 from lakeshore.errors import JobCancelled, NotImportable, TransportError
 from lakeshore.install import install_command
@@ -88,6 +88,7 @@ def _surroundings(cell: dict[str, Any]) -> Iterator[list[str]]:
         environment.discard(id)
 
 
+@without_collections()
 def _load(shell: JobShell, cell: dict[str, Any], parcel: Parcel, table: Table) -> list[str]:
     """Repeat the notebook's imports, and load its variables and settings; return a note on each problem."""
     surroundings.import_all(cell["imports"])
@@ -132,7 +133,8 @@ def _execute(
 ) -> BaseException | None:
     """Run the cell, and store what it leaves behind; return its error."""
     namespace = table.namespace
-    before, watch = variables_in(namespace), Watch(table)
+    with without_collections():
+        before, watch = variables_in(namespace), Watch(table)
     settings = read_settings(shell)
     digests = {name: digest_of(value, namespace) for name, value in settings.items() if name == SHELL}
     environ, path, folder = dict(os.environ), list(sys.path), os.getcwd()  # noqa: PTH109 - it travels as text
@@ -157,7 +159,8 @@ def _execute(
         more[VALUE] = shell.values[0]
     if error is not None and not isinstance(error, JobCancelled):
         more[ERROR] = error
-    ending, parcel = pack_changes(table, before, watch.changes(), more)
+    with without_collections():
+        ending, parcel = pack_changes(table, before, watch.changes(), more)
     stored, private = environment.split(
         environment.changes(environ, reads.set_by_imports), cell["environment"]
     )

@@ -7,7 +7,6 @@ the process that loads it. The user's own modules are imported there, and get th
 from __future__ import annotations
 
 import _thread
-import contextlib
 import copyreg
 import dis
 import functools
@@ -27,7 +26,7 @@ from lakeshore.cells import arrays, rebuild
 from lakeshore.cells.table import ATOMS, LONG_TEXT, Table
 from lakeshore.functions import capture
 from lakeshore.functions.pickler import Culprit, Pickler
-from lakeshore.functions.reference import is_installed, reference_of
+from lakeshore.functions.reference import is_among_packages, is_installed, reference_of
 from lakeshore.functions.source import annotations_of, nested_codes
 
 CLASS_CACHES: Final = frozenset({"__slotnames__", "__firstlineno__", "__annotations_cache__"})
@@ -38,6 +37,8 @@ _DISPLAYS: Final = ("IPython.core.display", "IPython.lib.display", "IPython.util
 """Modules of IPython whose objects are plain values, and no part of a kernel."""
 _READS: Final = frozenset({"LOAD_GLOBAL", "DELETE_GLOBAL", "LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS"})
 _LONG_TUPLE: Final = 64
+_HEAP_TYPE: Final = 1 << 9
+_STATE_HOOKS: Final = frozenset({"__reduce__", "__reduce_ex__", "__getstate__", "__setstate__", "__slots__"})
 
 
 class TooLarge(Exception):
@@ -62,7 +63,13 @@ def is_own(module: ModuleType | None) -> bool:
     """Whether this is a module of the user's that is imported from a file or a folder, and not installed."""
     if module is None or module.__name__ == "__main__" or sys.modules.get(module.__name__) is not module:
         return False
-    return getattr(module, "__spec__", None) is not None and not is_installed(module)
+    names = vars(module)
+    if names.get("__spec__") is None or is_installed(module):
+        return False
+    place = names.get("__file__") or next(iter(names.get("__path__", ())), None)
+    return isinstance(place, str) and not is_among_packages(
+        place
+    )  # as the modules that a package vendors are
 
 
 def module_data(module: ModuleType) -> dict[str, Any]:
@@ -125,6 +132,8 @@ class VariablePickler(Pickler):
     def reducer_override(self, obj: Any) -> Any:
         """Return how to pickle `obj`; called by the pickler for each object that is no plain container."""
         kind = type(obj)
+        if kind in self.table.ordinary:
+            return obj.__reduce_ex__(5)
         if kind is Copy:
             reduced = self.reduction(obj.original)
             # The pickler would check the class of `obj` against the first argument of ``__newobj__``.
@@ -228,7 +237,22 @@ class VariablePickler(Pickler):
             return rebuild.thread_local, (dict(vars(obj)),)
         if kind.__module__.startswith(_DISPLAYS):
             return NotImplemented
-        return super().reducer_override(obj)
+        reduced = super().reducer_override(obj)
+        if (
+            reduced is NotImplemented
+            and not is_librarys
+            and _has_plain_state(kind)
+            and kind not in self.dispatch_table
+        ):
+            self.table.ordinary.add(kind)
+        return reduced
+
+
+def _has_plain_state(kind: type) -> bool:
+    """Whether all content of an instance is in its ``__dict__``, and its pickle is nothing but that."""
+    own = {name for owner in kind.__mro__[:-1] for name in vars(owner)}
+    is_python = all(owner.__flags__ & _HEAP_TYPE for owner in kind.__mro__[:-1])
+    return is_python and "__dict__" in own and own.isdisjoint(_STATE_HOOKS) and kind.__new__ is object.__new__
 
 
 def _is_pandas_table(obj: object) -> bool:
@@ -329,12 +353,14 @@ class Probe(VariablePickler):
         if type(obj) is CodeType:
             parts = obj.co_code, obj.co_consts, obj.co_names, obj.co_varnames, obj.co_freevars
             return rebuild.cell, (*parts, obj.co_flags, obj.co_argcount, obj.co_exceptiontable)
-        if arrays.is_array(obj):
+        if type(obj) not in self.table.ordinary and arrays.is_array(obj):
             self.arrays.append(obj)
         elif type(obj).__dictoffset__ and not isinstance(obj, type):
             # The other process copies the attributes into a dict of its own.
-            with contextlib.suppress(AttributeError, TypeError):
+            try:  # noqa: SIM105 - for each object, and `suppress` costs more than the call
                 self._attributes.add(id(object.__getattribute__(obj, "__dict__")))
+            except (AttributeError, TypeError):
+                pass
         return super().reducer_override(obj)
 
 

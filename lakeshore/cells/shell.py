@@ -7,6 +7,7 @@ import importlib
 import linecache
 import os
 import sys
+import warnings
 from collections.abc import Iterator
 from typing import Any, Final
 
@@ -95,6 +96,8 @@ class JobShell(InteractiveShell):  # type: ignore[misc]
         raise SystemExit
 
     def _showtraceback(self, etype: type, evalue: BaseException, stb: list[str]) -> None:
+        if issubclass(etype, SystemExit):  # the kernel gives IPython's advice when it raises the error again
+            warnings.filterwarnings("ignore", "To exit: use")
         if self.traceback:  # of an error that did not end the cell
             sys.stderr.write("\n".join([*self.traceback, ""]))
         self.traceback = list(stb)

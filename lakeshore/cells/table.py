@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import contextlib
 import datetime
 import decimal
 import enum
 import fractions
+import gc
 import pathlib
 import pickle
 import re
 import sys
 import types
 import weakref
+from collections.abc import Iterator
 from typing import Any, Final
 
 from lakeshore.cells import arrays
@@ -31,6 +34,18 @@ _CONSTANT: Final = (
 )  # fmt: skip
 
 
+@contextlib.contextmanager
+def without_collections() -> Iterator[None]:
+    """Pause the garbage collector, which would visit all objects of large variables again and again."""
+    was_on = gc.isenabled()
+    gc.disable()
+    try:
+        yield
+    finally:
+        if was_on:
+            gc.enable()
+
+
 class Table:
     """Numbered objects; number 0 is the namespace of the cell.
 
@@ -40,12 +55,15 @@ class Table:
         By number.
     numbers : dict
         The number of each, by its `id`.
+    ordinary : set of type
+        The user's classes whose instances are nothing but their ``__dict__``, which allows short cuts.
     """
 
     def __init__(self, namespace: dict[str, Any]) -> None:
         self.namespace = namespace
         self.objects: list[Any] = []
         self.numbers: dict[int, int] = {}
+        self.ordinary: set[type] = set()
         self._constant: dict[type, bool] = {}
         self._dicts: dict[type, dict[int, str]] = {}
         self._globals: dict[str, dict[int, str]] = {}

@@ -20,6 +20,10 @@ CONTAINERS = (collections.OrderedDict, dict, list, set, collections.deque, bytea
 
 def set_items(target: Any, items: Any) -> None:
     """Replace the items of a container, without the methods of a subclass."""
+    if type(target) is dict:
+        target.clear()
+        target.update(items)
+        return
     base: Any = next(kind for kind in CONTAINERS if isinstance(target, kind))
     if base is bytearray:
         target[:] = items  # it cannot be cleared while there is a view of it
@@ -134,8 +138,9 @@ def slots_of(kind: type) -> list[MemberDescriptorType]:
     return [each for owner in owners for each in vars(owner).values() if type(each) is MemberDescriptorType]
 
 
-def swap(target: Any, new: Any) -> None:
-    """Move all content of `new` into `target`. `new` gets the old attributes, and releases what they hold."""
+def take_over(target: Any, new: Any) -> dict[str, Any]:
+    """Move all content of `new` into `target`; return the attributes that `target` had."""
+    before = dict(getattr(target, "__dict__", ()))
     if isinstance(target, CONTAINERS):
         set_items(target, list(new.items() if isinstance(new, dict) else new))
         if isinstance(target, collections.defaultdict):
@@ -143,9 +148,12 @@ def swap(target: Any, new: Any) -> None:
     if type(target) is not type(new):
         target.__class__ = type(new)
     if hasattr(target, "__dict__"):
-        before = dict(vars(target))
         set_vars(target, vars(new))
-        set_vars(new, before)
+        if hasattr(type(new), "__del__"):  # it then releases what the old attributes hold
+            set_vars(new, before)
+        else:  # its parts may hold its bound methods, which must see the same state
+            object.__setattr__(new, "__dict__", vars(target))
     for slot in slots_of(type(new)):
         with contextlib.suppress(AttributeError):  # it is not set
             slot.__set__(target, slot.__get__(new))
+    return before

@@ -68,7 +68,8 @@ def _roots() -> tuple[str, ...]:
     return (*_installed_roots(), *added)
 
 
-def _under_installed(file: str) -> bool:
+def is_among_packages(file: str) -> bool:
+    """Whether a file or folder lies where packages are installed."""
     return os.path.realpath(file).startswith(_roots())
 
 
@@ -100,7 +101,7 @@ def _find_installed(module: ModuleType, name: str, file: str | None) -> bool:
     if top == _OURS:  # every worker has lakeshore, even where it runs from a checkout
         return True
     if top in sys.stdlib_module_names or name in sys.builtin_module_names:
-        return file is None or _under_installed(file)
+        return file is None or is_among_packages(file)
     if _by_editable_finder(top):
         return True
     package_file = getattr(sys.modules.get(top), "__file__", None)
@@ -109,7 +110,7 @@ def _find_installed(module: ModuleType, name: str, file: str | None) -> bool:
         return _importable_as(top, package_file)
     if file is not None:
         return _importable_as(name, file)
-    return any(_under_installed(path) for path in list(getattr(module, "__path__", ())))
+    return any(is_among_packages(path) for path in list(getattr(module, "__path__", ())))
 
 
 def _importable_as(name: str, file: str) -> bool:
@@ -225,7 +226,7 @@ def _check_before_import(module: str, qualname: str) -> None:
         )
     spec = importlib.machinery.PathFinder.find_spec(top)
     places = [] if spec is None else [spec.origin or "", *(spec.submodule_search_locations or ())]
-    if not any(_under_installed(place) for place in places if place) and not _by_editable_finder(top):
+    if not any(is_among_packages(place) for place in places if place) and not _by_editable_finder(top):
         raise NotImportable(f"{name!r} is not of a package installed on this worker. Install it, or {permit}")
     if sys.modules.get(module) is None and qualname not in _udfs_of(module):
         raise NotImportable(

@@ -91,6 +91,7 @@ def test_what_counts_as_a_changed_input(start):
         "assigned unseen": ("z = [random.random()]", "z = [random.random()]\nexec('z' + '=[9]')", "z", False),
         "only looked at": ("y = [random.random()]\nprint(y[0])", "y = [random.random()]", "y", True),
         "random name": ("n = __import__('uuid').uuid4().hex",) * 2 + ("n", True),
+        "version of a package": ("import importlib.metadata as md",) * 2 + ("md.version('numpy')", True),
         "clock": ("t = time.time()",) * 2 + ("t", False),
         "clock before a draw": ("u = [time.time()]\nv = random.sample(u, 1)",) * 2 + ("v", False),
         "file before a draw": ("e = [open('in').read(), random.random()]",) * 2 + ("e", False),

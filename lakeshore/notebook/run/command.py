@@ -200,9 +200,17 @@ class Run:
             params=[],
             logging=None,
         )
-        envelope = call.__envelope__(id=id, plane=self._plane).to_bytes()
+        envelope = call.__envelope__(id=id, plane=self._plane)
+        envelope.fn = {
+            **envelope.fn,
+            "source": None,
+            "where": f"cell {place['cell']}",
+        }  # for those who show it
         item = Submission(
-            envelope=envelope, id=id, priority=options.priority, tags=check_tags([tag, *options.tags])
+            envelope=envelope.to_bytes(),
+            id=id,
+            priority=options.priority,
+            tags=check_tags([tag, *options.tags]),
         )
         if inputs.private:
             environment.hand_over(id, inputs.private)

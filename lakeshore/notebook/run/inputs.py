@@ -23,7 +23,7 @@ from lakeshore.cells.job import BESIDE, SHELL, read_settings
 from lakeshore.cells.parcel import Packer, Parcel
 from lakeshore.cells.picklers import digest_of, globals_read, is_own
 from lakeshore.cells.stored import FORMAT
-from lakeshore.cells.table import Table
+from lakeshore.cells.table import Table, without_collections
 from lakeshore.errors import CaptureError
 from lakeshore.functions.source import nested_codes
 from lakeshore.notebook.run.code import ANY_NAME, Code
@@ -67,6 +67,7 @@ class Inputs:
     private: environment.Changes
 
 
+@without_collections()
 def collect(
     shell: Any, lineage: Lineage, code: Code, *, file: str, allowed: list[str], is_local: bool
 ) -> Inputs:

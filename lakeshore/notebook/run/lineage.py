@@ -189,6 +189,7 @@ class _Seen:
 
     set_by_imports: set[str]
     files: dict[str, Stamp] = field(default_factory=dict)
+    written: set[str] = field(default_factory=set)
     is_opaque: bool = False
     has_entropy: bool = False
     thread: int = field(default_factory=threading.get_ident)
@@ -199,7 +200,14 @@ class _Seen:
             self.set_by_imports.add(path)
         elif access == "setting":
             self.set_by_imports.discard(path)
-        if access not in ("read", "outside") or path in self.files or files.is_importing():
+        elif access == "write":
+            self.written.add(path)
+        if (
+            access not in ("read", "outside")
+            or path in self.files
+            or path in self.written
+            or files.is_importing()
+        ):
             return
         if access == "outside" or len(self.files) >= _MOST_FILES:
             self.is_opaque = True
@@ -340,7 +348,7 @@ class Lineage:
             name for name, state in changed.items() if seeds or generators.was_just_seeded(name, state)
         }
         self.imports |= dict.fromkeys(statement.imports)
-        for path in files.named_in([*texts, *plain.values()]) - seen.files.keys():
+        for path in files.named_in([*texts, *plain.values()]) - seen.files.keys() - seen.written:
             seen.files[path] = _stamp(path)
         inputs = [
             (name, plain[name] if name in plain and not (entry and entry.draws) else entry and entry.origin)

@@ -20,7 +20,7 @@ from lakeshore.cells.job import BESIDE, apply_settings
 from lakeshore.cells.load import inputs_of, is_input
 from lakeshore.cells.parcel import Parcel
 from lakeshore.cells.stored import Stored
-from lakeshore.cells.table import ATOMS, MISSING, Table
+from lakeshore.cells.table import ATOMS, MISSING, Table, without_collections
 from lakeshore.notebook.run.earlier import Earlier
 from lakeshore.notebook.run.inputs import Inputs, drawn_with
 from lakeshore.notebook.run.lineage import Lineage
@@ -85,11 +85,11 @@ def _parts(values: list[Any]) -> Iterator[Any]:
                 todo.append(getattr(obj, "base", None))
 
 
-def _displaced_variables(applied: Applied, table: Table, swapped: list[Any]) -> list[Any]:
+def _displaced_variables(applied: Applied, table: Table, changed: list[Any]) -> list[Any]:
     """Return the values of variables that were parts of objects which now have new parts."""
     if not applied.displaced:
         return []
-    former = {id(obj) for obj in _parts(applied.displaced)} - {id(obj) for obj in _parts(swapped)}
+    former = {id(obj) for obj in _parts(applied.displaced)} - {id(obj) for obj in _parts(changed)}
     values = variables_in(table.namespace).values()
     return [value for value in values if id(value) in former and not table.is_constant(type(value))]
 
@@ -178,6 +178,7 @@ def _restore_in_place(earlier: Earlier, table: Table, alike: Collection[str], di
     return not (applied.stale or applied.missing)
 
 
+@without_collections()
 def take(shell: Any, stored: Stored, table: Table, imports: list[str]) -> tuple[Applied, list[str]]:
     """Apply all that a job has left to the notebook; return what was done, and sentences for the user."""
     ending, namespace = stored.ending, table.namespace
