@@ -20,8 +20,8 @@ from lakeshore.planes.contract import VARIABLES_SUFFIX, Plane
 from lakeshore.states import State
 from lakeshore.wire.frames import plain_frame
 from lakeshore.wire.large import cut
+from lakeshore.worker.outcome import FINISH_SECONDS, KILL_AFTER
 from lakeshore.worker.output import Sink
-from lakeshore.worker.process import FINISH_SECONDS, KILL_AFTER
 
 FORMAT: Final = 1
 """The version of what a kernel and a cell's job exchange."""
@@ -95,7 +95,7 @@ class Stored:
             elif "storing" in event.value:
                 self._is_storing = True
             else:
-                self.ending = event.value["ending"]
+                self.ending, self._data = event.value["ending"], bytearray()  # a resumed job has one more
                 if until_ending:
                     break
 

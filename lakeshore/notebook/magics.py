@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any
 from IPython.core.error import UsageError
 from IPython.core.magic import Magics, line_cell_magic, magics_class, needs_local_scope, no_var_expand
 
+from lakeshore import settings
 from lakeshore.errors import Detached, DispatchError, LakeshoreError, UnknownInvocation
 from lakeshore.notebook import commands, jobs
 from lakeshore.notebook.errors import show_syntax_error
@@ -41,7 +42,7 @@ if TYPE_CHECKING:
     from lakeshore.queues.sync import SyncQueue
 
 _STATES = tuple(str(state) for state in State)
-_NO_OPTIONS = ("params", "shown", "origin", "sweep", "fingerprint", "process")
+_NO_OPTIONS = ("params", "shown", "origin", "sweep", "fingerprint", "process", "keep")
 """Entries of a job's `cfg` that the user did not choose."""
 FAILURES_SHOWN = 20
 """Of the jobs whose results are asked for at once."""
@@ -119,6 +120,12 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
         __tracebackhide__ = True
         from lakeshore.notebook.run.command import Run
 
+        if settings.running_notebook() is not None:
+            # The whole notebook is a job already, and the cell would wait for the worker that runs it.
+            result = self.shell.run_cell(body)
+            if (error := result.error_before_exec or result.error_in_exec) is not None:
+                vars(error)["_render_traceback_"] = list  # it has been shown
+            return None if error is None else _Raised(error)
         number = self._cell_number(body)
         with self._showing_syntax_errors(header, body, number):
             error = Run(self.shell, options, _plane_of(options)).run(header, body, number)

@@ -22,6 +22,10 @@ from lakeshore.worker import checkpoints
 
 TRACEBACK_LIMIT: Final = 64 * 1024
 MESSAGE_LIMIT: Final = 16 * 1024
+KILL_AFTER: Final = 5.0
+"""Seconds between SIGTERM and SIGKILL for a body that is to stop."""
+FINISH_SECONDS: Final = 120.0
+"""Seconds more for a cell that was cancelled or timed out, to pack its variables or send the next piece."""
 
 PACKAGE: Final = str(Path(version.__file__).parent) + os.sep
 """The folder of this package's own files."""

@@ -31,6 +31,8 @@ from lakeshore.worker.heartbeat import RunningJob
 from lakeshore.worker.journals import Flusher, Journals
 from lakeshore.worker.options import Rules
 from lakeshore.worker.outcome import (
+    FINISH_SECONDS,
+    KILL_AFTER,
     PACKAGE,
     CannotRun,
     Done,
@@ -46,10 +48,6 @@ from lakeshore.worker.pipe import Spawned
 if TYPE_CHECKING:
     from lakeshore.wire import Envelope
 
-KILL_AFTER: Final = 5.0
-"""Seconds between SIGTERM and SIGKILL for a body that is to stop."""
-FINISH_SECONDS: Final = 120.0
-"""Seconds more for a cell that was cancelled or timed out, to pack its variables or send the next piece."""
 IDLE_SECONDS: Final = 60.0
 """Seconds without a job after which a child that has run some is replaced."""
 START_WAIT: Final = 60.0

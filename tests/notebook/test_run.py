@@ -173,6 +173,18 @@ def test_pandas_that_the_cell_imports_has_the_defaults_of_a_notebook(tmp_path):
         assert start().ok(RUN + "import pandas\npandas.options.display.max_columns") == "20"
 
 
+def test_in_a_notebook_that_is_a_job_the_cell_runs_in_that_job(k):
+    k.ok("import os; os.environ['LAKESHORE_NOTEBOOK'] = 'train.ipynb'")
+    value, failed = k.ok(RUN + "pid = os.getpid()\n6 * 7"), k.run(RUN + "{}[1]")
+    assert k.ok("del os.environ['LAKESHORE_NOTEBOOK']; pid == os.getpid()") == "True"
+    assert (value, failed.error) == ("42", "KeyError")
+
+
+def test_a_retry_that_resumes_gives_the_variables_of_its_last_attempt(k):
+    cell = "from lakeshore import run\nn = run.resume(0) + 1\nrun.checkpoint(n)\nassert n > 1"
+    assert k.ok("%%lakeshore run q --retries 1\n" + cell, "n") == "2"
+
+
 def test_seeds_folder_and_environment_are_the_notebooks(k):
     (k.folder / "data.csv").write_text("7")
     k.ok("import os, random; os.environ['BACKEND'] = 'torch'")

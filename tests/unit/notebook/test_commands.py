@@ -50,7 +50,14 @@ def test_submit_flags() -> None:
     )
     text = {"queue": "gpu", "out": "a", "result": "b", "name": "name", "key": "key", "fn": "f", "plane": "p"}
     numbers = {"priority": -1.5, "delay": 120.0, "retries": 3, "timeout": 3600.0, "max_size": 5 * 2**20}
-    switches = {"cell": False, "wait": math.inf, "on_interrupt": "cancel", "quiet": True, "text": True}
+    switches = {
+        "keep": None,
+        "cell": False,
+        "wait": math.inf,
+        "on_interrupt": "cancel",
+        "quiet": True,
+        "text": True,
+    }
     more = {"arg": [("x", "1"), ("y", "'z w'")], "dry_run": True, "notify": False}
     more |= {
         "after": ["a", "b"],

@@ -178,10 +178,10 @@ def test_traceback_shows_the_cells_lines(capsys: pytest.CaptureFixture[str]) -> 
     )
 
 
-def test_what_cannot_be_packed_is_shown_and_kept_as_a_pickle(capsys: pytest.CaptureFixture[str]) -> None:
+def test_what_cannot_be_packed_is_kept_as_a_pickle_with_its_text(capsys: pytest.CaptureFixture[str]) -> None:
     result, _ = run("class Figure:\n    def __repr__(self): return 'a figure'\nFigure()")
     assert result.text == "a figure"
-    assert "a figure" in capsys.readouterr().out
+    assert capsys.readouterr().out == ""  # the panel shows that text, so the log does not repeat it
 
 
 def test_what_cannot_be_pickled_either_is_shown(capsys: pytest.CaptureFixture[str]) -> None:
