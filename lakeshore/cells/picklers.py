@@ -213,8 +213,12 @@ class VariablePickler(Pickler):
     def _reduce_instance(self, obj: Any, kind: type) -> Any:
         self.last = obj
         home = sys.modules.get(kind.__module__)
-        is_librarys = home is not None and not self.table.is_constant(kind) and is_installed(home)
-        if home is not None and is_librarys and (name := self.table.name_in(home, obj)) is not None:
+        is_users = home is None or not is_installed(home)
+        if (
+            not (is_users or self.table.is_constant(kind))
+            and home
+            and (name := self.table.name_in(home, obj))
+        ):
             return rebuild.module_global, (home.__name__, name, kind.__name__)
         if (name := self.table.shared_attributes(obj)) is not None:
             return rebuild.sharing_instance, (kind, name), dict(vars(obj))
@@ -240,7 +244,7 @@ class VariablePickler(Pickler):
         reduced = super().reducer_override(obj)
         if (
             reduced is NotImplemented
-            and not is_librarys
+            and is_users
             and _has_plain_state(kind)
             and kind not in self.dispatch_table
         ):
