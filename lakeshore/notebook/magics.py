@@ -22,7 +22,7 @@ from IPython.core.magic import Magics, line_cell_magic, magics_class, needs_loca
 
 from lakeshore import settings
 from lakeshore.errors import Detached, DispatchError, LakeshoreError, UnknownInvocation
-from lakeshore.notebook import commands, jobs
+from lakeshore.notebook import commands, completion, jobs
 from lakeshore.notebook.errors import show_syntax_error
 from lakeshore.notebook.planes import TAB_SECONDS, answers, impatient, named_planes, open_at, plane_at
 from lakeshore.notebook.run.session import session_of
@@ -54,7 +54,7 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
 
     def __init__(self, shell: Any) -> None:
         super().__init__(shell)
-        self.matcher = commands.matcher(shell, lambda: impatient(default_plane(), TAB_SECONDS))
+        self.matcher = completion.matcher(shell, lambda: impatient(default_plane(), TAB_SECONDS))
         self._bodies: dict[int, list[int]] = {}
 
     @no_var_expand  # type: ignore[untyped-decorator]
@@ -674,7 +674,7 @@ def load(ipython: Any) -> None:
     _remove(ipython)
     magics = LakeshoreMagics(ipython)
     ipython.register_magics(magics)
-    commands.matchers_of(ipython).append(magics.matcher)
+    completion.matchers_of(ipython).append(magics.matcher)
     session_of(ipython).lineage.start()
     Detached.command = "%lakeshore cancel"
 
@@ -694,7 +694,7 @@ def _remove(ipython: Any) -> None:
     for kind in ("line", "cell"):
         manager.magics[kind].pop("lakeshore", None)
     matcher = getattr(magics, "matcher", None)
-    matchers = commands.matchers_of(ipython)
+    matchers = completion.matchers_of(ipython)
     matchers[:] = [other for other in matchers if other is not matcher]
     session_of(ipython).lineage.stop()
     Detached.command = "lakeshore cancel"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from pathlib import Path
 from typing import NamedTuple, Protocol
@@ -172,4 +173,4 @@ def listed_envelope(plane: HasEnvelopes, id: str) -> wire.Envelope | None:
 
 def shown_tags(tags: Iterable[str] | None) -> list[str]:
     """Return a job's tags without the one by which `%%lakeshore run` finds its job again."""
-    return [tag for tag in tags or () if not tag.startswith("cell:")]
+    return [tag for tag in tags or () if not re.fullmatch("cell:[0-9a-f]{20}", tag)]

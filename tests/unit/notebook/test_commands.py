@@ -9,10 +9,11 @@ import pytest
 from IPython.core.error import UsageError
 
 from lakeshore.notebook import commands
+from lakeshore.notebook.words import split
 
 
 def submit(line: str) -> Any:
-    return commands.parse("submit", commands.split(line))
+    return commands.parse("submit", split(line))
 
 
 @pytest.mark.parametrize(
@@ -118,17 +119,17 @@ def test_overview_holds_every_command_and_flag() -> None:
 
 @pytest.mark.parametrize("age", ["90 min", "1 h 30 min", "1h30", "'2 days'", "1.5 h"])
 def test_durations_of_two_words(age: str) -> None:
-    parsed = commands.parse("prune", commands.split(f"--older-than {age} --dry-run"))
+    parsed = commands.parse("prune", split(f"--older-than {age} --dry-run"))
     assert parsed.dry_run and parsed.older_than in (5400, 172_800)
 
 
 @pytest.mark.parametrize("flags", ["--state Failed,cancelled", "--state failed --state CANCELED"])
 @pytest.mark.parametrize("command", ["ls", "prune"])
 def test_states_are_taken_as_in_a_terminal(command: str, flags: str) -> None:
-    assert commands.parse(command, commands.split(flags)).state == ["failed", "cancelled"]
+    assert commands.parse(command, split(flags)).state == ["failed", "cancelled"]
 
 
 def test_sizes_of_two_words_and_names_that_are_units() -> None:
     assert submit("--max-size 10 GB gpu").max_size == 10 * 2**30
     assert submit("--timeout 5 h").queue == "h"
-    assert commands.parse("wait", commands.split("--timeout 5 h")).refs == ["h"]
+    assert commands.parse("wait", split("--timeout 5 h")).refs == ["h"]

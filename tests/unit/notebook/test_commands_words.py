@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from IPython.core.error import UsageError
 
-from lakeshore.notebook import commands
+from lakeshore.notebook.words import expand, expand_all, split
 
 NAMES = {"q": "gpu", "lr": 0.25, "cfg": type("C", (), {"queue": "cpu"})(), "xs": [1, 2], "n": 3}
 
@@ -21,7 +21,7 @@ def evaluate(text: str) -> Any:
 
 
 def expanded(line: str) -> list[str]:
-    return commands.expand_all(commands.split(line), evaluate)
+    return expand_all(split(line), evaluate)
 
 
 @pytest.mark.parametrize(
@@ -47,12 +47,12 @@ def expanded(line: str) -> list[str]:
     ],
 )
 def test_split(line: str, out: list[str]) -> None:
-    assert commands.split(line) == out
+    assert split(line) == out
 
 
 def test_an_open_quote() -> None:
     with pytest.raises(UsageError, match="not closed"):
-        commands.split("gpu -n 'half")
+        split("gpu -n 'half")
 
 
 @pytest.mark.parametrize(
@@ -99,7 +99,7 @@ def test_what_cannot_be_expanded_is_an_error(line: str) -> None:
 )
 def test_json_braces_reach_us_intact(value: Any) -> None:
     text = json.dumps({"v": value})
-    assert commands.expand(text.replace("$", "$$"), evaluate).replace("$$", "$") in (
+    assert expand(text.replace("$", "$$"), evaluate).replace("$$", "$") in (
         text,
         text.replace("$$", "$"),
     )
@@ -107,7 +107,7 @@ def test_json_braces_reach_us_intact(value: Any) -> None:
 
 @given(st.lists(st.text(st.characters(exclude_categories=["Cs", "Cc"]))))
 def test_what_a_shell_quotes_comes_back(texts: list[str]) -> None:
-    assert commands.split(" ".join(map(shlex.quote, texts))) == texts
+    assert split(" ".join(map(shlex.quote, texts))) == texts
 
 
 @given(st.text())

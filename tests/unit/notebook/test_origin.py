@@ -55,7 +55,7 @@ def test_addresses_in_the_line_of_the_magic_are_not_recorded():
 
 def test_lists_and_show_have_the_notebook_and_the_cell(nb):
     nb(DEFINE)
-    cell = "%%lakeshore submit gpu -q --tag cell:abc --tag mine\nimport os\n\ny = '<b>' + os.sep\nprint(y)"
+    cell = "%%lakeshore submit gpu -q --tag cell:0123456789abcdef0123 --tag mine\nimport os\n\ny = '<b>' + os.sep\nprint(y)"
     nb(cell)
     nb("%%lakeshore submit gpu -q\nf(2)")
     rows = nb("%lakeshore ls")
@@ -63,7 +63,7 @@ def test_lists_and_show_have_the_notebook_and_the_cell(nb):
     assert [row["name"] for row in rows] == ["f", "cell-2"]
     assert "mnist.ipynb" in repr(rows)
     assert "mine" in repr(rows)
-    assert "cell:abc" not in repr(rows)
+    assert "cell:0123456789abcdef0123" not in repr(rows)
     assert "<b>" not in rows._repr_html_()
     record = nb("%lakeshore show cell-2")
     assert (record["notebook"], record["cell"]) == ("/home/ada/mnist.ipynb", cell)

@@ -264,12 +264,16 @@ def test_a_job_is_looked_at_without_its_result(served: Served, monkeypatch: pyte
 
 def test_a_job_shows_its_notebook_and_its_cell_as_text(served: Served) -> None:
     origin = {"notebook": "/work/<i>.ipynb", "cell": "3", "source": f"%%lakeshore run\nx = '{EVIL}'\nlast()"}
-    call = thunk(dict).with_options(name="cell-3", tags=["cell:abc", "mine"]).with_cfg(origin=origin)
+    call = (
+        thunk(dict)
+        .with_options(name="cell-3", tags=["cell:0123456789abcdef0123", "mine"])
+        .with_cfg(origin=origin)
+    )
     id = SyncQueue("gpu", dispatch=served.plane).submit(call)
     listed, own = view(served, "jobs=1").text, view(served, f"job={id}").text
     for text in (listed, own):
         assert "cell-3: x = &#39;&lt;script&gt;" in text
         assert "&lt;i&gt;.ipynb" in text
         assert "mine" in text
-        assert not [part for part in ("<script>", "\u202e", "cell:abc") if part in text]
+        assert not [part for part in ("<script>", "\u202e", "cell:0123456789abcdef0123") if part in text]
     assert "last()" in own

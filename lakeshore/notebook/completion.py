@@ -1,0 +1,111 @@
+"""Tab completion in the line of a magic: sub-commands, flags, queues and jobs."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable
+from typing import Any
+
+from IPython.core import completer as ipython_completer
+
+from lakeshore.errors import LakeshoreError
+from lakeshore.notebook.commands import CELL_COMMANDS, COMMANDS, SCHEDULE_ACTIONS, flags
+from lakeshore.planes.base import capabilities
+from lakeshore.planes.contract import Plane
+
+_LINE = re.compile(r"^\s*(?:[\w.,\s]+=\s*)?%lakeshore(\s+.*)?$")
+_CELL = re.compile(r"^%%lakeshore(\s+.*)?$")
+_REFS = frozenset(
+    {
+        "load",
+        "notebook",
+        "tag",
+        "stream",
+        "logs",
+        "wait",
+        "result",
+        "table",
+        "show",
+        "cancel",
+        "requeue",
+        "why",
+    }
+)
+_REF_FLAGS = frozenset({"--after", "--after-any", "--attach"})
+_QUEUES = frozenset({"run", "submit", "ls", "start", "stop", "status", "workers", "pause", "resume", "limit"})
+_IDS = 50
+_HAS_CONTEXTS = hasattr(ipython_completer, "context_matcher")  # from IPython 8.6 on; Colab has 7
+
+
+def matcher(shell: Any, plane: Callable[[], Plane]) -> Any:
+    """Return what completes a magic's line, to be added to `matchers_of(shell)`.
+
+    It offers sub-commands, flags, queue names and job ids. `plane` returns the plane in use.
+    """
+    if not _HAS_CONTEXTS:
+
+        def match_line(line: str) -> list[str]:
+            word, texts = _complete(shell.Completer.text_until_cursor, plane)
+            # IPython 7 replaces less than the word where it holds a character such as `:`.
+            n_kept = len(word) - len(shell.Completer.splitter.split_line(word))
+            return sorted(text[n_kept:] for text in texts or [])
+
+        return match_line
+
+    @ipython_completer.context_matcher()  # type: ignore[untyped-decorator]
+    def match_context(context: Any) -> dict[str, Any]:
+        word, texts = _complete(context.text_until_cursor, plane, is_first_line=context.cursor_line == 0)
+        if texts is None:
+            return {"completions": []}
+        completions = [ipython_completer.SimpleCompletion(text=text, type="lakeshore") for text in texts]
+        return {"completions": completions, "matched_fragment": word, "suppress": True}
+
+    return match_context
+
+
+def matchers_of(shell: Any) -> list[Any]:
+    """Return the shell's list for `matcher`: those that can suppress all others."""
+    completer = shell.Completer
+    matchers: list[Any] = completer.custom_matchers if _HAS_CONTEXTS else completer.magic_arg_matchers
+    return matchers
+
+
+def _complete(
+    before: str, plane: Callable[[], Plane], *, is_first_line: bool = True
+) -> tuple[str, list[str] | None]:
+    """Return the word before the cursor and what may replace it; None where no magic of ours stands."""
+    pattern = _CELL if is_first_line and before.startswith("%%") else _LINE
+    match = pattern.match(before)
+    if match is None or match[1] is None:
+        return "", None
+    words = match[1].split()
+    word = "" if match[1][-1].isspace() else words.pop()
+    candidates = _candidates(words, word, plane, cell=pattern is _CELL)
+    return word, [text for text in candidates if text.startswith(word)]
+
+
+def _candidates(words: list[str], word: str, plane: Callable[[], Plane], *, cell: bool) -> Iterable[str]:
+    if not words:
+        return CELL_COMMANDS if cell else [name for name in COMMANDS if name not in CELL_COMMANDS]
+    command = words[0]
+    if command not in COMMANDS:
+        return []
+    if word.startswith("-"):
+        return flags(command)
+    if command == "help":
+        return list(COMMANDS)
+    if command == "worker" and len(words) == 1:
+        return ["start", "stop", "status"]
+    if command == "schedules" and len(words) == 1:
+        return list(SCHEDULE_ACTIONS)
+    last = words[1] if command == "worker" else command
+    try:
+        if command == "schedules":
+            return [schedule.name for schedule in capabilities(plane()).schedules()]
+        if words[-1] == "--queue" or (last in _QUEUES and words[-1] not in _REF_FLAGS):
+            return sorted(plane().queues())
+        if last in _REFS or words[-1] in _REF_FLAGS:
+            return [row["id"] for row in plane().invocations(limit=_IDS)]
+    except LakeshoreError:  # the plane is not available, and Tab must not raise
+        pass
+    return []
