@@ -148,6 +148,33 @@ def make_view(
     return view
 
 
+def is_mapped(obj: Any) -> bool:
+    """Whether this is a `numpy.memmap` that shows a named file as it is."""
+    is_memmap = type(obj) is getattr(sys.modules.get("numpy"), "memmap", None)
+    return is_memmap and obj.filename is not None and obj.mode != "c" and obj.size > 0
+
+
+def reduce_mapped(array: Any) -> tuple[Any, ...]:
+    """Return how to pickle a memory map: as the same part of the same file."""
+    whole = array
+    while hasattr(whole.base, "base"):
+        whole = whole.base
+    (low, high), first = bounds(array), array.__array_interface__["data"][0]
+    place = str(array.filename), whole.offset + low - bounds(whole)[0], high - low
+    return make_mapped, (*place, first - low, array.shape, array.strides, array.dtype, array.flags.writeable)
+
+
+def make_mapped(
+    file: str, start: int, length: int, offset: int, shape: Any, strides: Any, dtype: Any, writable: bool
+) -> Any:
+    """Map a part of a file again."""
+    numpy = importlib.import_module("numpy")
+    span = numpy.memmap(file, "u1", "r+" if writable else "r", start, length)
+    view = numpy.ndarray.__new__(numpy.memmap, shape, dtype, span, offset, strides)
+    vars(view).update(vars(span))
+    return view
+
+
 def reduce_tensor(tensor: Any) -> tuple[Any, ...]:
     """Return how to pickle a tensor: its memory as an array of bytes, its gradient and its attributes."""
     plain = tensor.detach().resolve_conj().resolve_neg().cpu()
@@ -159,7 +186,7 @@ def reduce_tensor(tensor: Any) -> tuple[Any, ...]:
     form = plain.dtype, tuple(plain.shape), plain.stride(), str(tensor.device)
     step = None if tensor.grad_fn is None else type(tensor.grad_fn).__name__
     is_parameter = type(tensor) is not type(plain)
-    state = tensor.grad if tensor.is_leaf else None, dict(vars(tensor))
+    state = tensor.grad if tensor.is_leaf else None, dict(vars(tensor)), hooks_of(tensor)
     return (
         make_tensor,
         (data, *form, is_parameter, tensor.requires_grad, step),
@@ -168,6 +195,12 @@ def reduce_tensor(tensor: Any) -> tuple[Any, ...]:
         None,
         fill_tensor,
     )
+
+
+def hooks_of(tensor: Any) -> dict[str, Any]:
+    """Return the hooks on a tensor's gradient, by the attribute that holds them."""
+    names = ("_backward_hooks", "_post_accumulate_grad_hooks") if tensor.is_leaf else ()
+    return {name: hooks for name in names if (hooks := getattr(tensor, name, None)) is not None}
 
 
 def make_tensor(
@@ -199,9 +232,11 @@ def make_tensor(
         return _lost_graph(step).apply(torch.empty(0, requires_grad=True), [tensor])
 
 
-def fill_tensor(tensor: Any, state: tuple[Any, dict[str, Any]]) -> None:
-    """Set the gradient and the attributes of a rebuilt tensor."""
-    grad, attributes = state
+def fill_tensor(tensor: Any, state: tuple[Any, dict[str, Any], dict[str, Any]]) -> None:
+    """Set the gradient, the attributes and the hooks of a rebuilt tensor."""
+    grad, attributes, hooks = state
+    for name, functions in hooks.items():
+        setattr(tensor, name, functions)
     if grad is not None:
         tensor.grad = grad
     vars(tensor).update(attributes)

@@ -1,7 +1,7 @@
 """Environment variables on their way to a job, such that no credential is stored with it.
 
-A possible credential goes into a file outside the store that only this user can read. A worker on the
-same machine reads it there, and removes the file when the job has succeeded.
+Possible credentials, and the environment that the kernel started with, go into a file outside the store that
+only this user can read. A worker on the same machine reads them there, and removes the file after the job.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ import os
 import re
 import stat
 import tempfile
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from pathlib import Path
 from typing import Final
 
@@ -91,22 +91,31 @@ def _folder() -> Path:
     return folder
 
 
-def hand_over(id: str, values: Changes) -> None:
-    """Leave credentials for the worker of a job."""
+def hand_over(id: str, private: Changes, *, with_all: bool) -> None:
+    """Leave credentials for the worker of a job; `with_all` adds the whole environment of this process."""
     descriptor = os.open(_folder() / id, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     with open(descriptor, "w", encoding="ascii") as file:  # noqa: PTH123 - a descriptor
-        json.dump(values, file)
+        json.dump({"private": private, "all": changes({}, ()) if with_all else None}, file)
 
 
-def handed_over(id: str) -> Changes:
-    """Return the credentials that were left for a job on this machine."""
+def take_over(id: str, *, take_all: bool) -> None:
+    """Set the credentials that were left here for a job; with `take_all`, the whole environment."""
     try:
-        return dict(json.loads((_folder() / id).read_bytes()))
+        left = json.loads((_folder() / id).read_bytes())
     except FileNotFoundError:
-        return {}
+        return
+    if take_all and left["all"] is not None:
+        apply(dict.fromkeys(changes({}, left["all"])) | left["all"])
+    apply(left["private"])
+
+
+def named_in(texts: Iterable[str]) -> Changes:
+    """Return the variables whose names are among these texts, as in ``os.environ["DATASET"]``."""
+    names = set(texts).intersection(os.environ)
+    return {name: os.environ[name] for name in sorted(names) if not _OF_THE_PROCESS.match(name)}
 
 
 def discard(id: str) -> None:
     """Remove the credentials that were left for a job."""
-    with contextlib.suppress(OSError):
+    with contextlib.suppress(OSError, LakeshoreError):
         (_folder() / id).unlink()

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import genericpath
 import importlib.util
 import os
 import site
@@ -20,8 +21,10 @@ from blake3 import blake3
 
 from lakeshore import settings
 
-Access = Literal["read", "write", "outside", "setting", "import's setting"]
-"""``outside`` is what no stamp can describe: the network, another program, or a person's answer. The last
+Access = Literal["read", "write", "append", "look", "outside", "setting", "import's setting"]
+"""``look`` asks whether a file exists.
+
+``outside`` is what no stamp can describe: the network, another program, or a person's answer. The last
 two are for an environment variable that the code itself sets, or a module while it is imported."""
 Stamp = list[Any]
 """``[]`` for a missing file, else its size, its time of modification and a digest, which may be None."""
@@ -79,7 +82,10 @@ def _accesses(event: str, arguments: tuple[Any, ...], *, is_import: bool) -> Ite
         yield "outside", event
         command = arguments[_COMMANDS[event]] if event in _COMMANDS else ()
         words = [command] if isinstance(command, (str, bytes, os.PathLike)) else command
-        yield from (("read", path) for path in named_in(map(os.fsdecode, words)))
+        texts = list(map(os.fsdecode, words))
+        patterns = (Path(word.strip("'\"")) for text in texts for word in text.split() if "*" in word)
+        folders = (str(each.parent.absolute()) for each in patterns if each.parent.is_dir())
+        yield from (("read", path) for path in (*named_in(texts), *filter(is_users, folders)))
         return
     target = arguments[1] if event == "os.rename" else arguments[0]
     if isinstance(target, int) or (is_import and event != "open"):
@@ -94,7 +100,31 @@ def _accesses(event: str, arguments: tuple[Any, ...], *, is_import: bool) -> Ite
         if not flags & (os.O_WRONLY | os.O_TRUNC | os.O_EXCL):
             yield "read", path
         if flags & (os.O_WRONLY | os.O_RDWR):
-            yield "write", path
+            yield "append" if flags & os.O_APPEND else "write", path
+
+
+@functools.cache
+def report_looks() -> None:
+    """Also report the calls that ask about a file, which raise no event; for a process that runs cells."""
+
+    def reporting(ask: Callable[..., Any], access: Access) -> Callable[..., Any]:
+        @functools.wraps(ask)
+        def replacement(*args: Any, **kwargs: Any) -> Any:
+            if _listener is not None and args and sys._getframe(1).f_globals is not globals():
+                with contextlib.suppress(Exception):  # the call itself reports what is wrong with its path
+                    if is_users(path := os.path.abspath(os.fsdecode(args[0]))) and not is_importing():  # noqa: PTH100
+                        _listener(access, path)
+            return ask(*args, **kwargs)
+
+        return replacement
+
+    asks: dict[str, Access] = {"exists": "look", "isfile": "look", "isdir": "look", "getsize": "read"}
+    for name, access in asks.items():
+        replacement = reporting(getattr(os.path, name), access)
+        for owner in (os.path, genericpath):  # the second is where a pickle finds it
+            setattr(owner, name, replacement)
+    for name in ("exists", "is_file", "is_dir"):
+        setattr(Path, name, reporting(getattr(Path, name), "look"))
 
 
 def is_importing() -> bool:

@@ -9,6 +9,7 @@ import contextlib
 import functools
 import os
 import sys
+import weakref
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
@@ -54,24 +55,28 @@ def run_cell(data: wire.Pickled, *, cell: dict[str, Any]) -> None:
             f"this worker cannot run cells of format {cell.get('format')}. "
             f"Upgrade it: {install_command(upgrade=True)}"
         )
-    with _surroundings(cell) as notes:
+    with _surroundings(cell, sink) as notes:
+        files.report_looks()
         shell = job_shell()
         with shell.fresh_names() as namespace:
-            table = Table(namespace)
+            table = Table(namespace, shares_files=cell["machine"] == machine_id())
             notes += _load(shell, cell, Parcel.read(cell["records"], data.data), table)
             error = _execute(shell, cell, table, sink, notes)
+    if error is None or not (cell["may_retry"] or isinstance(error, JobCancelled)):
+        environment.discard(run.invocation_id or "")
     if error is not None:
         raise error.with_traceback(error.__traceback__ and error.__traceback__.tb_next)  # from the cell on
 
 
 @contextlib.contextmanager
-def _surroundings(cell: dict[str, Any]) -> Iterator[list[str]]:
+def _surroundings(cell: dict[str, Any], sink: Sink) -> Iterator[list[str]]:
     """Set the environment and the import path, which libraries read when they are imported."""
     id, is_here = run.invocation_id or "", cell["machine"] == machine_id()
-    private = environment.handed_over(id) if cell["private"] else {}
-    environment.apply(cell["environment"] | private)
+    if is_here:
+        environment.take_over(id, take_all=sink.is_automatic)
+    environment.apply(cell["environment"])
     notes = []
-    if withheld := [name for name in cell["private"] if name not in private and name not in os.environ]:
+    if withheld := [name for name in cell["private"] if name not in os.environ]:
         flags = " ".join(f"--env {name}" for name in withheld)
         sys.stderr.write(
             f"lakeshore: {', '.join(withheld)} may hold credentials, so the job did not get them. "
@@ -84,8 +89,6 @@ def _surroundings(cell: dict[str, Any]) -> Iterator[list[str]]:
         path = [entry for entry in path if not entry.startswith(tuple(cell["prefixes"]))]
     with own_modules.importing(path, {} if is_here else cell["modules"]):
         yield notes
-    if private:
-        environment.discard(id)
 
 
 @without_collections()
@@ -182,6 +185,9 @@ def _execute(
     if stamps := reads.rest():
         write_files(sink, machine_id(), stamps)
     write_ending(sink, ending, parcel)
+    for obj in table.objects:
+        if type(obj) is weakref.finalize:  # such as that of a temporary folder, which the notebook now has
+            obj.detach()
     return error
 
 

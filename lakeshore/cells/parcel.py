@@ -6,6 +6,8 @@ parcels in either direction, refer to them by number. Large buffers lie beside t
 
 from __future__ import annotations
 
+import contextlib
+import functools
 import io
 import math
 import pickle
@@ -22,6 +24,8 @@ from lakeshore.cells.table import MISSING, Table
 from lakeshore.functions import capture
 from lakeshore.functions.pickler import Culprit, Unpickler
 from lakeshore.text import first_line, size
+
+_CODE = (type, FunctionType, ModuleType)
 
 
 class Record(NamedTuple):
@@ -81,6 +85,16 @@ class Parcel:
         return parcel
 
 
+class _Attributes:
+    """Is pickled as ``vars(owner)``, so that ``config = vars(args)`` stays the ``__dict__`` of ``args``."""
+
+    def __init__(self, owner: object) -> None:
+        self._owner = owner
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return vars, (self._owner,)
+
+
 class Packer:
     """Collects values, and packs those that can travel.
 
@@ -99,11 +113,26 @@ class Packer:
         self.probes: dict[str, Probe] = {}
         self.refused: dict[str, str] = {}
 
+    @functools.cached_property
+    def _owners(self) -> dict[int, object]:
+        """The values of variables, by the `id` of their ``__dict__``."""
+        values = list(self._table.namespace.values())
+        instances = (
+            each for each in values if type(each).__dictoffset__ and not issubclass(type(each), _CODE)
+        )
+        owners = {}
+        for each in instances:
+            with contextlib.suppress(AttributeError, TypeError):
+                owners[id(object.__getattribute__(each, "__dict__"))] = each
+        return owners
+
     def add(self, name: str, value: object, *, limit: float = math.inf, loose: bool = False) -> Probe | None:
         """Take a value; returns None where it cannot travel, or has more than `limit` bytes.
 
         A `loose` value adds nothing to the table, and comes after all others.
         """
+        if type(value) is dict and not loose and id(value) in self._owners:
+            value = _Attributes(self._owners[id(value)])
         probe = Probe(self._table, self._anchors, limit)
         try:
             with warnings.catch_warnings(action="ignore"):
@@ -178,7 +207,7 @@ def _lasting(pickler: VariablePickler, probe: Probe, carriers: set[int]) -> list
         (slot, obj)
         for key, (slot, obj) in pickler.memo.copy().items()
         if (key in probe.seen or key in carriers)
-        and (key in pickler.by_value or not issubclass(type(obj), (type, FunctionType, ModuleType)))
+        and (key in pickler.by_value or not issubclass(type(obj), (*_CODE, _Attributes)))
     ]
     return sorted(lasting, key=lambda entry: entry[0])
 
@@ -203,6 +232,9 @@ class _Loader(Unpickler):
     def __init__(self, data: Any, buffers: list[Any], table: Table) -> None:
         super().__init__(io.BytesIO(data), buffers=map(bytearray, buffers))
         self._table = table
+
+    def _is_by_value(self, cls: type) -> bool:
+        return super()._is_by_value(cls) or id(cls) in self._table.numbers
 
     def persistent_load(self, number: int) -> Any:
         obj = self._table.objects[number]

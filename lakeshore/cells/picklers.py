@@ -10,6 +10,7 @@ import _thread
 import copyreg
 import dis
 import functools
+import gc
 import io
 import math
 import operator
@@ -36,9 +37,12 @@ _FILES: Final = (io.TextIOWrapper, io.BufferedReader, io.BufferedWriter, io.Buff
 _DISPLAYS: Final = ("IPython.core.display", "IPython.lib.display", "IPython.utils.")
 """Modules of IPython whose objects are plain values, and no part of a kernel."""
 _READS: Final = frozenset({"LOAD_GLOBAL", "DELETE_GLOBAL", "LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS"})
+_VIEWS: Final[tuple[type, ...]] = (type({}.keys()), type({}.values()), type({}.items()))
 _LONG_TUPLE: Final = 64
 _HEAP_TYPE: Final = 1 << 9
-_STATE_HOOKS: Final = frozenset({"__reduce__", "__reduce_ex__", "__getstate__", "__setstate__", "__slots__"})
+_STATE_HOOKS: Final = frozenset(
+    {"__reduce__", "__reduce_ex__", "__getstate__", "__setstate__", "__slots__", "__new__"}
+)
 
 
 class TooLarge(Exception):
@@ -96,6 +100,8 @@ class VariablePickler(Pickler):
         The code of the notebook's functions in the value.
     modules : set of str
         The user's own modules that it refers to.
+    files : set of str
+        The files that it maps into memory.
     by_value : set of int
         The `id` of each function, class and module that it holds, and does not merely name.
     """
@@ -107,6 +113,7 @@ class VariablePickler(Pickler):
         self.table, self.anchors = table, anchors
         self.codes: set[CodeType] = set()
         self.modules: set[str] = set()
+        self.files: set[str] = set()
         self.by_value: set[int] = set()
         self._traveling_file = str  # type: ignore[assignment]
         self._root: object = None
@@ -157,6 +164,11 @@ class VariablePickler(Pickler):
             return self._reduce_named_module(obj)
         if arrays.is_array(obj):
             return arrays.reduce_array(obj, self.anchors)
+        if self.table.shares_files and arrays.is_mapped(obj):
+            self.files.add(str(obj.filename))
+            return arrays.reduce_mapped(obj)
+        if kind in _VIEWS:
+            return operator.methodcaller(kind.__name__.removeprefix("dict_")), tuple(gc.get_referents(obj))
         if arrays.is_tensor(obj):
             return arrays.reduce_tensor(obj)
         return self._reduce_instance(obj, kind)
@@ -256,7 +268,7 @@ def _has_plain_state(kind: type) -> bool:
     """Whether all content of an instance is in its ``__dict__``, and its pickle is nothing but that."""
     own = {name for owner in kind.__mro__[:-1] for name in vars(owner)}
     is_python = all(owner.__flags__ & _HEAP_TYPE for owner in kind.__mro__[:-1])
-    return is_python and "__dict__" in own and own.isdisjoint(_STATE_HOOKS) and kind.__new__ is object.__new__
+    return is_python and "__dict__" in own and own.isdisjoint(_STATE_HOOKS)
 
 
 def _is_pandas_table(obj: object) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import threading
 from collections.abc import Callable, Iterable
 from typing import Any, Final
@@ -13,8 +14,10 @@ MOST_FILES: Final = 200_000
 """Files that are recorded for one job. A job that reads more is not reused unasked."""
 HASHED_BYTES: Final = 512 * 1024 * 1024
 """Of the files of one job, so many bytes are compared by content, and the others by size and time."""
-WRITTEN: Final = "written"
-"""Stands in place of a stamp for a file that the job wrote: it only has to exist."""
+EXISTS: Final = "exists"
+"""Stands in place of a stamp for a file that only has to exist: the job asked for that, or appended to it."""
+OUTPUT: Final = "output"
+"""The stamp of a file that the job wrote is in a dict, under this key."""
 TOO_MANY: Final = ""
 """Stands in place of a path where the job read more than `MOST_FILES`."""
 _AT_ONCE: Final = 100
@@ -42,7 +45,8 @@ class Reads:
         self.set_by_imports: set[str] = set()
         self._room = HASHED_BYTES
         self._read: dict[str, files.Stamp] = {}
-        self._written: set[str] = set()
+        self._written: dict[str, files.Access] = {}
+        self._looked_at: set[str] = set()
         self._unsent: dict[str, Any] = {}
         self._timer: threading.Timer | None = None
         self._named = {path: self._stamp(path) for path in files.named_in(texts)}
@@ -58,10 +62,12 @@ class Reads:
             self.set_by_imports.add(path)
         elif access == "setting":
             self.set_by_imports.discard(path)
-        if access not in ("read", "write") or path in self._written:
+        elif access == "look" and len(self._looked_at) < MOST_FILES:
+            self._looked_at.add(path)
+        if access not in ("read", "write", "append") or path in self._written:
             return
-        if access == "write":
-            self._written.add(path)
+        if access != "read":
+            self._written[path] = access
             if path in self._read:
                 self._report(path, None)
         elif path not in self._read:
@@ -94,13 +100,17 @@ class Reads:
             if self._timer is not None:
                 self._timer.cancel()
             rest, self._unsent = self._unsent, {}
+        for path in self._looked_at.difference(self._read, self._written):
+            rest[path] = EXISTS if os.path.lexists(path) else []
         for path, before in self._named.items():
             if path not in self._read and path not in self._written:
-                rest[path] = WRITTEN if files.stamp(path, -1)[:2] != before[:2] else before
-        for path in list(self._written)[:MOST_FILES]:
-            now = self._stamp(path) if path in self._read else files.stamp(path, -1)
-            if now:
-                rest[path] = now if path in self._read else WRITTEN
+                is_same = files.stamp(path, -1)[:2] == before[:2]
+                rest[path] = before if is_same else (now := self._stamp(path)) and {OUTPUT: now}
+        for path, access in list(self._written.items())[:MOST_FILES]:
+            if access == "append" and os.path.lexists(path):
+                rest[path] = EXISTS
+            elif now := self._stamp(path):
+                rest[path] = now if path in self._read else {OUTPUT: now}
         for path, before in list(self._read.items()):
             # A folder into which the job wrote, or a file that it removed, is compared with what it left.
             if path not in self._written and before and (before[1] is None or not files.stamp(path, -1)):

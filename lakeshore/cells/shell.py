@@ -8,7 +8,8 @@ import linecache
 import os
 import sys
 import warnings
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
+from types import FunctionType, MappingProxyType, ModuleType
 from typing import Any, Final
 
 from IPython.core.compilerop import CachingCompiler
@@ -85,6 +86,7 @@ class JobShell(InteractiveShell):  # type: ignore[misc]
 
     is_quiet = False
     kernel = None  # by this attribute, pandas chooses the defaults of a notebook
+    _names: Mapping[str, Any] = MappingProxyType({})  # those of IPython itself
     values: list[Any]
     traceback: list[str]
 
@@ -108,15 +110,20 @@ class JobShell(InteractiveShell):  # type: ignore[misc]
     @contextlib.contextmanager
     def fresh_names(self) -> Iterator[dict[str, Any]]:
         """Give the block a namespace without variables, as ``__main__``; free them afterwards."""
-        before, main = dict(self.user_ns), sys.modules["__main__"]
+        self._names = self._names or dict(self.user_ns)
+        self.user_ns.clear()
+        self.user_ns.update(self._names)
+        main = sys.modules["__main__"]
         sys.modules["__main__"] = self.user_module
         self.values, self.traceback = [], []
         try:
             yield self.user_ns
         finally:
             sys.modules["__main__"] = main
-            self.user_ns.clear()
-            self.user_ns.update(before)
+            for name, value in list(self.user_ns.items()):
+                # Modules and code stay until the next cell, since the `__del__` of a variable may need them.
+                if name not in self._names and not issubclass(type(value), (ModuleType, type, FunctionType)):
+                    del self.user_ns[name]
             self.values, self.last_execution_result = [], None
             for name in ("last_type", "last_value", "last_traceback", "last_exc"):
                 vars(sys).pop(name, None)

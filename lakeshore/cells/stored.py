@@ -2,7 +2,7 @@
 
 While the job runs, it gets ``{"files": stamps}``. At the end it gets ``{"ending": ...}``, which lists the
 records of a parcel, and then the bytes of that parcel in pieces. A cancelled job announces its ending with
-``{"storing": True}``.
+``{"storing": True}``, and writes its last output as ``{"output": items}``.
 """
 
 from __future__ import annotations
@@ -66,6 +66,8 @@ class Stored:
         Where those files are.
     ending : dict or None
         What the job left; None until it has ended.
+    output : list
+        The items of its log that came after it was cancelled.
     """
 
     plane: Plane
@@ -73,6 +75,7 @@ class Stored:
     files: dict[str, Any] = field(default_factory=dict)
     machine: str | None = None
     ending: dict[str, Any] | None = None
+    output: list[dict[str, Any]] = field(default_factory=list)
     _data: bytearray = field(default_factory=bytearray)
     _is_storing: bool = False
     _cursor: int = -1
@@ -92,6 +95,8 @@ class Stored:
                 self.files |= {
                     path.decode("utf-8", "surrogateescape"): at for path, at in event.value["files"]
                 }
+            elif "output" in event.value:
+                self.output += event.value["output"]
             elif "storing" in event.value:
                 self._is_storing = True
             else:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import importlib
+import os
 import sys
 import warnings
 from collections.abc import Callable, Mapping
@@ -186,6 +187,16 @@ def _put_logging(logging: Any, loggers: dict[str, tuple[int, bool, list[tuple[An
                 logger.addHandler(handler)
 
 
+def follow_log_files() -> None:
+    """Move the handlers of `logging` to the ends of their files, to which a job has appended."""
+    logging = importlib.import_module("logging")
+    for logger in (logging.root, *logging.root.manager.loggerDict.values()):
+        for handler in getattr(logger, "handlers", ()):
+            if type(handler) is logging.FileHandler and handler.stream is not None:
+                with contextlib.suppress(OSError, ValueError):  # it is closed, or no regular file
+                    handler.stream.seek(0, os.SEEK_END)
+
+
 def _put_dict(target: dict[str, Any], value: dict[str, Any]) -> None:
     target.clear()
     target.update(value)
@@ -205,6 +216,12 @@ SETTINGS: Final[Mapping[str, Setting]] = {
     "pandas options": Setting("pandas", _get_pandas, _put_pandas),
     "matplotlib rcParams": Setting("matplotlib", _get_rc, _put_rc),
     "PyTorch settings": Setting("torch", _get_torch, _put_torch),
+    "number of PyTorch's next hook": Setting(
+        "torch.utils.hooks",
+        lambda m: m.RemovableHandle.next_id,
+        lambda m, number: setattr(m.RemovableHandle, "next_id", max(number, m.RemovableHandle.next_id)),
+        False,
+    ),
     "scikit-learn settings": Setting("sklearn", lambda m: m.get_config(), lambda m, v: m.set_config(**v)),
     "SymPy printing": Setting(
         "sympy.printing.printer",

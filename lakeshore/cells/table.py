@@ -55,12 +55,14 @@ class Table:
         By number.
     numbers : dict
         The number of each, by its `id`.
+    shares_files : bool
+        Whether the other process is on this machine, so that a memory map travels as the name of its file.
     ordinary : set of type
         The user's classes whose instances are nothing but their ``__dict__``, which allows short cuts.
     """
 
-    def __init__(self, namespace: dict[str, Any]) -> None:
-        self.namespace = namespace
+    def __init__(self, namespace: dict[str, Any], *, shares_files: bool = True) -> None:
+        self.namespace, self.shares_files = namespace, shares_files
         self.objects: list[Any] = []
         self.numbers: dict[int, int] = {}
         self.ordinary: set[type] = set()

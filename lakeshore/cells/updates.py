@@ -11,6 +11,7 @@ import sys
 from types import MemberDescriptorType
 from typing import Any
 
+from lakeshore.cells.arrays import hooks_of
 from lakeshore.cells.picklers import can_pickle
 from lakeshore.cells.table import ATOMS, Table
 
@@ -67,6 +68,9 @@ def set_tensor(target: Any, new: Any) -> None:
     if target.is_leaf:
         target.requires_grad_(new.requires_grad)
         target.grad = new.grad if new.is_leaf else None
+        for name, hooks in hooks_of(new).items():
+            if getattr(target, name) is not hooks:
+                setattr(target, name, hooks)
     set_vars(target, vars(new))
 
 

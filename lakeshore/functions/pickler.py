@@ -265,6 +265,10 @@ class Unpickler(pickle.Unpickler):
                 raise Unportable(f"{name!r} would be looked for in {module!r}, which only this process has")
         return super().find_class(module, name)
 
+    def _is_by_value(self, cls: type) -> bool:
+        """Whether a class has come by value, together with whatever its hooks have done."""
+        return cls in self._classes
+
     def _make_class(
         self, meta: Any, name: str, bases: tuple[Any, ...], kwargs: dict[str, Any], _id: object, extra: object
     ) -> Any:
@@ -279,7 +283,7 @@ class Unpickler(pickle.Unpickler):
         owner = reducers.hook_owner(bases)
         if owner is not None:
             makers.append(lambda: reducers.make_without_hook(meta, name, bases, kwargs))
-            if meta in (type, ABCMeta) and (self._quiet or owner in self._classes):
+            if meta in (type, ABCMeta) and (self._quiet or self._is_by_value(owner)):
                 makers.reverse()
         error: Exception | None = None
         for make in makers:

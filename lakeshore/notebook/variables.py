@@ -43,4 +43,4 @@ def load_into(shell: Any, plane: Plane, id: str, names: Collection[str] = ()) ->
     namespace.update(loaded.values)
     lines = [f"loaded {listed(loaded.values) or 'no variables'} from job {id}"]
     lines += [f"`{name}` is not available: {why}" for name, why in loaded.missing.items()]
-    return [*lines, *filter(None, [old_holders(replaced, namespace)])]
+    return [*lines, *filter(None, [old_holders(replaced, namespace, "a loaded one has replaced")])]

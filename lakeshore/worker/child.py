@@ -134,7 +134,7 @@ class Reports:
         self._name = (claimed.id, claimed.fence)
         self.printing = RLock()  # a signal handler may print too
         self._asking = Lock()  # held until the parent has replied, also to a thread that the function leaves
-        self.closed = self._is_finishing = False
+        self.closed = self.is_automatic = self._is_finishing = False
 
     def send(self, kind: str, *fields: Any) -> None:
         """Send one message whole, also where a signal arrives."""
@@ -371,6 +371,7 @@ class ChildMain:
         claimed = Claimed(id, envelope, attempt, queue, fence)
         cancel = self._cancel = SignalCancelScope(self._is_draining)
         reports = Reports(self._line, claimed, cancel, self._reply)
+        reports.is_automatic = self._rules.is_automatic
         try:
             job = wire.Envelope.from_bytes(envelope, copy=False)
             if self._rules.job_folders and (folder := os_process.folder_of(job.cfg)) is not None:

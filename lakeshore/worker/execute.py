@@ -15,7 +15,7 @@ from contextvars import copy_context
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
 
-from lakeshore import hooks, wire
+from lakeshore import hooks, settings, wire
 from lakeshore.context import RunContext, current, job_context, stamp_of
 from lakeshore.errors import (
     ClaimLost,
@@ -268,7 +268,9 @@ class _Run:
             return failed(exc, refused=True)
         finally:
             wire.fetch_result.reset(fetching)
-        folder = os_process.folder_of(envelope.cfg) if rules.job_roots else None
+        folder = (
+            os_process.folder_of(envelope.cfg) if rules.is_automatic and not settings.read().root else None
+        )
         try:
             context = job_context(
                 prefix=envelope.prefix,

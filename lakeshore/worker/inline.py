@@ -114,6 +114,7 @@ class _InlineJournals(Journals):
 
     process: ProcessToken
     figures: Figures | None = None
+    is_automatic = False
 
     def finish(self) -> None:
         """Raise no `JobCancelled` from now on."""

@@ -499,11 +499,26 @@ class Journals:
                     items = output.take(now, last=last)
                 frames = [frame for item in items for frame in wire.value_frames(item)]
                 if frames:
-                    self._append(frames, ".log")
+                    self._append_to_log(frames, items)
         if self._progress is not None:
             self._flusher.at(self, self._progress_at + PROGRESS_EVERY)
         if output is not None and output.waits:
             self._flusher.at(self, output.next_at)
+
+    def _append_to_log(self, frames: list[bytes], items: list[dict[str, Any]]) -> None:
+        try:
+            self._append(frames, ".log")
+        except ClaimLost:
+            if not self._exact:
+                raise
+            # The log of a cancelled job is closed, and the notebook still shows what its cell printed last.
+            self._append(wire.value_frames({"output": items}), VARIABLES_SUFFIX)
+
+    def flush_output(self) -> None:
+        """Commit the output that waits."""
+        if self._output is not None:
+            self._output.next_at = 0.0
+            self._flush_side(time.monotonic(), last=False)
 
     def close(self, *, has_result: bool = False) -> None:
         """Commit all that waits; called once the body has ended, before its ending.

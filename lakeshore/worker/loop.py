@@ -210,7 +210,7 @@ class Worker:
             allow_modules=options.allow_modules,
             max_payload=settings.payload_limit(),
             job_folders=options.job_folders,
-            job_roots=share is not None and share.environment is not None and settings.read().root is None,
+            is_automatic=share is not None and share.environment is not None,
             remote=None if remote is None else _remote_files(remote, code_mounts=options.code_mounts),
         )
         self.spec = ClaimSpec(q.name, q.kind, q.temperature, options.lease)

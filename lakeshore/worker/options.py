@@ -28,8 +28,9 @@ class Rules:
         The gates, as `run_worker` takes them (`allow_pickled` settled).
     max_payload : int or None
         Bytes that a result or a yielded value may have; None for no limit.
-    job_roots : bool
-        Whether the folder of a job's notebook is its root too: an automatic worker has no folder of its own.
+    is_automatic : bool
+        Whether the worker was started for `%%lakeshore run`. It has no root and no environment of its own:
+        a job gets those of its notebook.
     job_folders : bool
         Whether the job of a notebook cell runs in its notebook's folder.
     known : dict
@@ -45,7 +46,7 @@ class Rules:
     trusted: bool = False
     allow_modules: tuple[str, ...] = ()
     max_payload: int | None = None
-    job_roots: bool = False
+    is_automatic: bool = False
     job_folders: bool = True
     known: dict[tuple[str, str, str], tuple[ModuleType, Callable[..., Any]]] = field(default_factory=dict)
     remote: RemoteFiles | None = None

@@ -23,10 +23,13 @@ class Sink(Protocol):
         The process in which the function runs; what that forks has no part in the job.
     figures : Figures or None
         The matplotlib figures that it has open.
+    is_automatic : bool
+        Whether an automatic worker runs it.
     """
 
     process: ProcessToken
     figures: Any
+    is_automatic: bool
 
     def values(self, frames: list[bytes]) -> None:
         """Take the frames of one yielded value."""

@@ -459,7 +459,7 @@ class ChildRunner:
             "trusted": rules.trusted,
             "allow_modules": list(rules.allow_modules),
             "job_folders": rules.job_folders,
-            "job_roots": rules.job_roots,
+            "is_automatic": rules.is_automatic,
             "max_payload": rules.max_payload,
             "remote": None if rules.remote is None else rules.remote.to_child(),
         }
@@ -537,6 +537,8 @@ class _Conversation:
             self._cancel.finishing()
             if self._cancel.reason == "cancelled":  # its readers then wait for the variables
                 journals.variables(wire.value_frames({"storing": True}))
+                self._child.drain(self._print)
+                journals.flush_output()
         elif kind == "variables":
             journals.variables(fields[0])
             if self._is_finishing:

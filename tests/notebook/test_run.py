@@ -3,6 +3,7 @@
 # ruff: noqa: E501 - the cases are cells as people write them
 
 import re
+import textwrap
 import warnings
 
 import pytest
@@ -161,10 +162,11 @@ def test_a_part_of_an_object_that_pickles_as_a_whole_is_named(k):
 
 def test_logging_writes_where_the_notebook_has_said_and_only_once(k):
     k.ok("import logging; log = logging.getLogger('mine'); log.setLevel('INFO')")
-    k.ok("log.addHandler(logging.FileHandler('log')); log.addHandler(logging.StreamHandler())")
+    k.ok("log.addHandler(logging.FileHandler('log', 'w')); log.addHandler(logging.StreamHandler())")
     for _ in range(2):
         assert k.run(RUN + "log.info('epoch %d', 1)").text.count("epoch 1") == 1
-    assert (k.folder / "log").read_text() == "epoch 1\n" * 2
+    k.ok("log.info('done')")
+    assert (k.folder / "log").read_text() == "epoch 1\n" * 2 + "done\n"
 
 
 def test_pandas_that_the_cell_imports_has_the_defaults_of_a_notebook(tmp_path):
@@ -183,6 +185,19 @@ def test_in_a_notebook_that_is_a_job_the_cell_runs_in_that_job(k):
 def test_a_retry_that_resumes_gives_the_variables_of_its_last_attempt(k):
     cell = "from lakeshore import run\nn = run.resume(0) + 1\nrun.checkpoint(n)\nassert n > 1"
     assert k.ok("%%lakeshore run q --retries 1\n" + cell, "n") == "2"
+
+
+def test_a_temporary_folder_of_the_cell_lives_on_in_the_notebook(k):
+    k.ok(RUN + "import os, tempfile\nfolder = tempfile.TemporaryDirectory()", RUN + "import gc; gc.collect()")
+    assert (
+        k.ok("os.path.isdir(folder.name), folder.cleanup(), os.path.isdir(folder.name)")
+        == "(True, None, False)"
+    )
+
+
+def test_a_script_that_runs_among_the_variables_has_them(k):
+    (k.folder / "script.py").write_text("double = 2 * given")
+    assert k.ok("given = 4", RUN + "%run -i script.py", "double") == "8"
 
 
 def test_seeds_folder_and_environment_are_the_notebooks(k):
@@ -270,9 +285,11 @@ def test_an_interrupt_detaches_and_the_cell_attaches_again(k):
 @pytest.mark.parametrize("by_interrupt", [False, True])
 def test_a_cancelled_cell_gives_its_variables(k, by_interrupt):
     k.ok("losses = []")
-    cell = "%%lakeshore run q --on-interrupt cancel\nlosses.append(1); epoch = 1\n" + HOLD
+    cell = "%%lakeshore run q --on-interrupt cancel\nlosses.append(1); epoch = 1\n"
+    cell += "try:\n" + textwrap.indent(HOLD, "    ") + "finally:\n    print('last words')"
     seen = k.run(cell, then=k.manager.interrupt_kernel if by_interrupt else lambda: cancel_running(k))
     assert (seen.error, k.ok("losses, epoch")) == ("InvocationCancelled", "([1], 1)")
+    assert "last words" in seen.text
 
 
 def test_a_cell_that_times_out_gives_its_variables(k):

@@ -92,6 +92,23 @@ def test_what_counts_as_a_changed_input(start):
         "only looked at": ("y = [random.random()]\nprint(y[0])", "y = [random.random()]", "y", True),
         "random name": ("n = __import__('uuid').uuid4().hex",) * 2 + ("n", True),
         "version of a package": ("import importlib.metadata as md",) * 2 + ("md.version('numpy')", True),
+        "clock beside a draw": ("s = [time.time(), random.random()]",) * 2 + ("s", False),
+        "variable of the kernel": ("", "", "os.environ['SIDE']", False),
+        "variable before a draw": ("r = np.random.rand(int(os.environ['SIDE']))",) * 2 + ("r", False),
+        "file that appeared": ("", "open('best', 'w').close()", "os.path.exists('be' + str('st'))", False),
+        "pattern of a command": (
+            "os.mkdir('d')",
+            "open('d/a.txt', 'w').close()",
+            "found = !ls d/*.txt",
+            False,
+        ),
+        "output overwritten": (
+            "",
+            "open('model', 'w').write('b')",
+            "with open('model', 'w') as o: o.write('a')",
+            False,
+        ),
+        "own checkpoint": ("", "", "os.path.exists('ckpt') or open('ckpt', 'w').close()", True),
         "clock": ("t = time.time()",) * 2 + ("t", False),
         "clock before a draw": ("u = [time.time()]\nv = random.sample(u, 1)",) * 2 + ("v", False),
         "file before a draw": ("e = [open('in').read(), random.random()]",) * 2 + ("e", False),
@@ -106,7 +123,7 @@ def test_what_counts_as_a_changed_input(start):
         "environment": ("os.environ['MODE'] = 'a'", "os.environ['MODE'] = 'b'", "os.getenv('MODE')", False),
     }
     for side in (0, 1):
-        k = start()
+        k = start(SIDE=str(side))
         (k.folder / "in").write_text(str(side))
         k.ok(draw)
         for name, case in cases.items():
@@ -115,6 +132,12 @@ def test_what_counts_as_a_changed_input(start):
         k.close()
     reused = {name: (k.folder / f"{name}.runs").read_text() == "x" for name in cases}
     assert reused == {name: case[3] for name, case in cases.items()}
+
+
+def test_kernels_that_share_a_worker_keep_their_own_environments(start):
+    cell = RUN + "import os\n[os.getenv('ONLY_' + name) for name in 'AB']"
+    assert start(ONLY_A="a").ok(cell) == "['a', None]"
+    assert start(ONLY_B="b").ok(cell + "[:]") == "[None, 'b']"
 
 
 def test_where_it_cannot_tell_the_user_chooses(start):

@@ -125,11 +125,17 @@ def read(shell: Any, body: str, *, filename: str, flags: int) -> Code:
                 reads = dict.fromkeys(node.names, node.lineno) | reads
             elif isinstance(node, ast.Call) and (magic := _magic_of(node)) is not None:
                 _check(*magic, line=node.lineno)
-                reads_any = reads_any or magic[0] in _LISTING_MAGICS
+                reads_any = (
+                    reads_any
+                    or magic[0] in _LISTING_MAGICS
+                    or (magic[0] == "run" and "-i" in magic[1].split())
+                )
                 inner = list(_python_in(shell, *magic, flags=flags))
                 trees += inner
                 if magic[0] and not (inner and magic[0] in _CODE_MAGICS):
                     mentions.update(WORD.findall(f"{magic[1]} {magic[2]}"))
+            elif getattr(node, "attr", None) == "user_ns" or getattr(node, "name", None) == "__main__":
+                reads_any = True
             elif isinstance(node, ast.Call):
                 reads_any = reads_any or _reads_any(node)
                 mentions.update(_evaluated_names(node))

@@ -71,7 +71,11 @@ class Run:
             shell, self._session.lineage, code, file=file, allowed=options.env, is_local=is_local
         )
         inputs.cell |= {"code": code.text, "file": file, "count": count, "flags": shell.compile.flags}
-        inputs.cell |= {"is_quiet": code.is_quiet, "own_imports": code.imports}
+        inputs.cell |= {
+            "is_quiet": code.is_quiet,
+            "own_imports": code.imports,
+            "may_retry": options.retries > 0,
+        }
         same = f"{ast.dump(code.tree)} {code.is_quiet} {Path.cwd()} {environment_id()}"
         tag = f"cell:{blake3(same.encode('utf-8', 'backslashreplace')).hexdigest(10)}"
         place = tag, _cell_id(shell)
@@ -212,8 +216,9 @@ class Run:
             priority=options.priority,
             tags=check_tags([tag, *options.tags]),
         )
-        if inputs.private:
-            environment.hand_over(id, inputs.private)
+        is_file = capabilities(self._plane).path is not None  # so the worker may be an automatic one
+        if inputs.private or is_file:
+            environment.hand_over(id, inputs.private, with_all=is_file)
         try:
             self._plane.submit_many(self._queue, [item])
         except LakeshoreError:
@@ -238,8 +243,10 @@ class Run:
                 if self._options.on_interrupt != "cancel":
                     raise
                 plane.cancel(id)
-                row = plane.get(id) or {}
+                row = follower.follow()
             stored.read_all(row)
+            for item in stored.output:
+                follower.show(item)
         except KeyboardInterrupt:
             self._session.detached.add(id)
             status.detached(plane)

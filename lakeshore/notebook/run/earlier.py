@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -139,19 +140,20 @@ def _differing_generators(old: dict[str, Any], new: dict[str, Any], stored: Stor
 
 def _compare_files(earlier: Earlier, stored: Stored) -> None:
     if stored.machine not in (None, machine_id()):
-        earlier.unchecked = any(isinstance(stamp, list) for stamp in stored.files.values())
+        earlier.unchecked = any(stamp and isinstance(stamp, list) for stamp in stored.files.values())
         return
     for path, stamp in stored.files.items():
+        shown = str(Path(path).relative_to(Path.cwd())) if Path.cwd() in Path(path).parents else path
         if path == reads.TOO_MANY:
             earlier.unsure.append(f"files beyond the first {reads.MOST_FILES:,}")
-        elif stamp is None:
-            continue
-        elif not Path(path).exists() if stamp == reads.WRITTEN else files.has_changed(path, stamp):
-            is_folder = isinstance(stamp, list) and bool(stamp) and stamp[1] is None
-            # A job that still runs may have added those files itself.
-            found = earlier.unsure if is_folder and stored.ending is None else earlier.changed
-            found.append(
-                str(Path(path).relative_to(Path.cwd())) if Path.cwd() in Path(path).parents else path
-            )
-            if earlier.changed:
-                return
+        elif isinstance(stamp, list):
+            # A job that still runs may have added the files of a folder itself.
+            may_be_own = bool(stamp) and stamp[1] is None and stored.ending is None
+            if files.has_changed(path, stamp):
+                (earlier.unsure if may_be_own else earlier.changed).append(shown)
+        elif stamp is not None and not os.path.lexists(path):
+            earlier.changed.append(shown)
+        elif isinstance(stamp, dict) and files.has_changed(path, stamp[reads.OUTPUT]):
+            earlier.unsure.append(f"{shown}, which it wrote")
+        if earlier.changed:
+            return

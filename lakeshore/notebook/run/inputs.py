@@ -87,14 +87,15 @@ def collect(
     CaptureError
         When the cell itself reads a variable that cannot be pickled.
     """
-    table = Table(shell.user_ns)
+    table = Table(shell.user_ns, shares_files=is_local)
     collector = _Collector(shell, table)
     collector.collect(code)
     packer = collector.packer
     names = [name for name in packer.probes if ":" not in name]
     stored, private = environment.split(_environment(lineage, allowed), allowed)
     imports = _imports(shell, lineage)
-    identity = _identity(lineage, packer, table.namespace, imports, stored, private)
+    named = environment.named_in([*code.texts, *collector.texts])
+    identity = _identity(lineage, packer, table.namespace, imports, named | stored | private)
     room = BESIDE_BYTES
     for name in drawn_with(names, lineage):
         if (probe := packer.add(BESIDE + name, table.namespace[name], limit=room, loose=True)) is not None:
@@ -202,6 +203,7 @@ class _Collector:
         probe = self.packer.add(name, value, limit=limit, loose=loose)
         if probe is None:
             return
+        self.texts |= probe.files
         for module in sorted(probe.modules):
             self._want_module(module)
         for code in probe.codes - self.codes:
@@ -254,8 +256,7 @@ def _identity(
     packer: Packer,
     namespace: dict[str, Any],
     imports: list[str],
-    stored: environment.Changes,
-    private: environment.Changes,
+    environ: environment.Changes,
 ) -> dict[str, Any]:
     """Return what `lakeshore.notebook.run.earlier` compares."""
     variables: dict[str, dict[str, Any]] = {}
@@ -279,6 +280,7 @@ def _identity(
             if source.content:
                 sources[other] = source.content
     digests = {name.removeprefix(surroundings.PREFIX): probe.digest for name, probe in packer.probes.items()}
+    stored, private = environment.split(environ)
     values = {
         **stored,
         **{name: environment.slow_digest(name, value or "") for name, value in private.items()},

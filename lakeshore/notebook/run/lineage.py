@@ -25,7 +25,7 @@ from typing import Any, Final, NamedTuple
 
 from blake3 import blake3
 
-from lakeshore.cells import files, generators
+from lakeshore.cells import environment, files, generators
 from lakeshore.cells.files import Access, Stamp
 
 _SMALL_FILE: Final = 1 << 20
@@ -51,7 +51,11 @@ _CHANGING: Final = frozenset(
 """Operations that change an object, or may advance an iterator."""
 _LOOKING: Final = frozenset({"print", "display", "repr", "str", "len", "type", "id", "float", "int", "round"})
 """Builtins that leave their arguments as they are."""
-_SEEDS: Final = re.compile("seed|set_?state", re.IGNORECASE)
+_TRAITS: Final = {
+    "seeds": re.compile("seed|set_?state", re.IGNORECASE),
+    "reads the clock": re.compile(r"^(time(_ns)?|(utc)?now|today|strftime|localtime|gmtime|ctime|getpid)$"),
+}
+"""What code with such a name may do without an event. A wrong match only keeps a job from being reused."""
 WORD: Final = re.compile(r"[^\W\d]\w*")
 
 
@@ -90,8 +94,8 @@ class Entry:
         Whether it depends on the network, another program, a person's answer, or data without a record.
     sources : dict
         The entries of the variables without random numbers that those statements read, by name.
-    reads, texts, seeds
-        What calling it may do: the globals that it reads, the texts in its code, and whether it seeds.
+    reads, texts, traits
+        What calling it may do: the globals that it reads, the texts in its code, and its `_TRAITS`.
     content : bytes or None
         The digest of its value, once that was needed as a source.
     """
@@ -104,7 +108,7 @@ class Entry:
     sources: dict[str, Entry] = field(default_factory=dict)
     reads: frozenset[str] = frozenset()
     texts: frozenset[str] = frozenset()
-    seeds: bool = False
+    traits: frozenset[str] = frozenset()
     content: bytes | None = None
 
     @property
@@ -122,7 +126,7 @@ class _Statement(NamedTuple):
     later: frozenset[str]  # the globals of the functions that it defines
     texts: frozenset[str]
     imports: tuple[str, ...]
-    seeds: bool
+    traits: frozenset[str]
     only_assigns: bool
     only_looks: bool  # it changes no object
 
@@ -164,7 +168,7 @@ def _read(code: CodeType) -> _Statement:
         frozenset(later),
         texts,
         tuple(name for op, name in own if op == "IMPORT_NAME" and name),
-        any(map(_SEEDS.search, words)),
+        frozenset(trait for trait, pattern in _TRAITS.items() if any(map(pattern.search, words))),
         bool(stores) and ops.isdisjoint(("FOR_ITER", "POP_TOP", "STORE_SUBSCR", "STORE_ATTR")),
         not inner
         and not is_changing
@@ -179,7 +183,7 @@ class _Start(NamedTuple):
     read: dict[str, Entry | None]
     plain: dict[str, str]
     texts: frozenset[str]
-    seeds: bool
+    traits: frozenset[str]
     generators: dict[str, Any]
 
 
@@ -200,7 +204,7 @@ class _Seen:
             self.set_by_imports.add(path)
         elif access == "setting":
             self.set_by_imports.discard(path)
-        elif access == "write":
+        elif access in ("write", "append"):
             self.written.add(path)
         if (
             access not in ("read", "outside")
@@ -324,28 +328,30 @@ class Lineage:
             self.entries.clear()
 
     def _start(self, statement: _Statement) -> _Start:
-        names, texts, seeds = self._reach(statement)
+        names, texts, traits = self._reach(statement)
         values = self._shell.user_ns
         plain = {name: str(values[name]) for name in names if _is_plain(values.get(name, self))}
         read = {name: self.entry(name) for name in sorted(names) if name in values}
         only_looks = statement.only_looks and _LOOKING.isdisjoint(read)
         return _Start(
-            statement._replace(only_looks=only_looks), read, plain, texts, seeds, generators.states()
+            statement._replace(only_looks=only_looks), read, plain, texts, traits, generators.states()
         )
 
     def _end(self, start: _Start, seen: _Seen) -> None:
-        statement, read, plain, texts, seeds, before = start
+        statement, read, plain, texts, traits, before = start
         values = self._shell.user_ns
         if seen.job is not None:  # the job stands for all that was read, and for what lakeshore itself did
             job, assigned, given = seen.job
             read = {name: self.entry(name) for name in sorted(given) if name in values}
             statement = statement._replace(stores=frozenset(assigned), digest=job.encode())
-            seen, plain, texts = _Seen(set()), {}, frozenset()
+            seen, plain, texts, traits = _Seen(set()), {}, frozenset(), traits & {"seeds"}
         changed = {name: state for name, state in generators.states().items() if state != before.get(name)}
         if statement.imports:  # a generator that was just loaded has drawn nothing
             changed = {name: state for name, state in changed.items() if name in before}
         self.seeded |= {
-            name for name, state in changed.items() if seeds or generators.was_just_seeded(name, state)
+            name
+            for name, state in changed.items()
+            if "seeds" in traits or generators.was_just_seeded(name, state)
         }
         self.imports |= dict.fromkeys(statement.imports)
         for path in files.named_in([*texts, *plain.values()]) - seen.files.keys() - seen.written:
@@ -355,21 +361,28 @@ class Lineage:
             for name, entry in read.items()
         ]
         seeded = [(name, state) for name, state in changed.items() if self.is_seeded(name)]
-        origin = _digest(statement.digest, inputs, sorted(seen.files.items()), seeded)
+        environ = environment.named_in([*texts, *plain.values()])
+        origin = _digest(statement.digest, inputs, sorted(seen.files.items()), seeded, environ)
         has_drawn = seen.has_entropy or len(seeded) < len(changed)
-        self._add(statement, origin, read, has_drawn=has_drawn, is_opaque=seen.is_opaque)
+        self._add(
+            statement,
+            origin,
+            read,
+            has_drawn=has_drawn,
+            is_opaque=seen.is_opaque or "reads the clock" in traits,
+        )
 
-    def _reach(self, statement: _Statement) -> tuple[set[str], frozenset[str], bool]:
-        """Return the names and texts that a statement reaches through functions, and whether it seeds."""
+    def _reach(self, statement: _Statement) -> tuple[set[str], frozenset[str], frozenset[str]]:
+        """Return the names, texts and traits that a statement reaches, also through functions."""
         names, todo = set[str](), [*statement.loads, *statement.later]
-        texts, seeds = statement.texts, statement.seeds
+        texts, traits = statement.texts, statement.traits
         while todo:
             if (name := todo.pop()) not in names:
                 names.add(name)
                 if (entry := self.entries.get(name)) is not None:
                     todo += entry.reads
-                    texts, seeds = texts | entry.texts, seeds or entry.seeds
-        return names, texts, seeds
+                    texts, traits = texts | entry.texts, traits | entry.traits
+        return names, texts, traits
 
     def _add(
         self,
@@ -425,7 +438,7 @@ class Lineage:
                 sources,
                 reads,
                 statement.texts if is_code else frozenset(),
-                is_code and statement.seeds,
+                statement.traits if is_code else frozenset(),
             )
 
 

@@ -45,7 +45,7 @@ class Follower:
                     self._update_status()
                 item = next(self._log, None)
                 if item is not None:
-                    self._show(item)
+                    self.show(item)
                 elif (row := self._row())["state"] in TERMINAL:
                     return row
                 else:  # it was queued again just now
@@ -79,7 +79,8 @@ class Follower:
             )
         self._status.show(row, detail)
 
-    def _show(self, item: dict[str, Any]) -> None:
+    def show(self, item: dict[str, Any]) -> None:
+        """Show one item of the log."""
         publisher = self._shell.display_pub
         if item.get("clear") or self._run not in (None, self._log.run):  # a new attempt replaces the output
             publisher.clear_output(wait=True)

@@ -50,7 +50,9 @@ def uninterrupted() -> Iterator[None]:
         signal.signal(signal.SIGINT, handler)
 
 
-def old_holders(objects: list[Any], namespace: dict[str, Any]) -> str | None:
+def old_holders(
+    objects: list[Any], namespace: dict[str, Any], why: str = "could not be updated in place"
+) -> str | None:
     """Return a note on the variables that hold one of these objects, which have been replaced by copies."""
     wanted = set(map(id, objects))
     names = [
@@ -59,7 +61,7 @@ def old_holders(objects: list[Any], namespace: dict[str, Any]) -> str | None:
     if not names:
         return None
     verb = "holds" if len(names) == 1 else "hold"
-    return f"{listed(names)} still {verb} the old object, which could not be updated in place"
+    return f"{listed(names)} still {verb} the old object, which {why}"
 
 
 def _holds(name: str, value: object, wanted: set[int]) -> bool:
@@ -190,6 +192,7 @@ def take(shell: Any, stored: Stored, table: Table, imports: list[str]) -> tuple[
         with contextlib.suppress(OSError):  # it has been removed since
             os.chdir(ending["folder"])
     surroundings.import_all([name for name in imports if name in ending["imported"]])
+    surroundings.follow_log_files()
     had = set(namespace)
     applied = apply(ending, stored.parcel(), table, namespace)
     notes = [*ending["notes"], *apply_settings(shell, applied.more)]

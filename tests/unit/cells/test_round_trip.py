@@ -137,6 +137,21 @@ PYTHON = {
         "B().x += 1; seen = b.x",
         "seen, b.x, B().x",
     ),
+    "vars of an object": (
+        "import argparse\nargs = argparse.Namespace(lr=1); cfg = vars(args)",
+        "cfg['lr'] = 2; seen = args.lr; again = vars(args)",
+        "seen, args.lr, again is cfg is vars(args)",
+    ),
+    "views of a dict": (
+        "d = {1: 1}; keys = d.keys()",
+        "d[2] = 2; seen = list(keys); items = d.items()",
+        "seen, d.pop(1), items",
+    ),
+    "registry of subclasses": (
+        "REG = []\nclass B:\n    def __init_subclass__(cls): REG.append(cls.__name__)\nclass C(B): pass",
+        "class D(B): pass",
+        "REG",
+    ),
     "closed file": ("import os", "with open(os.devnull) as f: pass", "f.closed, f.name, f.mode"),
 }
 
@@ -228,6 +243,11 @@ TORCH = {
         "a = [torch.ones(2, dtype=d) for d in (torch.bfloat16, torch.bool, torch.cfloat)] + [torch.empty(0, 2), torch.tensor(1), torch.eye(2).to_sparse()]",
         "a",
     ),
+    "hooks": (
+        "w = torch.ones(1, requires_grad=True); v = torch.ones(1, requires_grad=True); w.register_hook(lambda g: g * 0)",
+        "w.backward(); v.register_hook(lambda g: g * 3)",
+        "w.grad, v.backward(), v.grad",
+    ),
     "frozen": ("m = torch.nn.Linear(1, 1); w_ = m.weight", "m.requires_grad_(False)", "w_.requires_grad"),
 }
 
@@ -261,6 +281,16 @@ def test_a_fitted_pipeline_updates_its_steps():
         X, y = [[0], [1], [2], [3]], [0, 0, 1, 1]
     """
     same_as_plain(setup, "steps.fit(X, y)", "forest_.predict([[-1], [1]]), steps[-1] is forest_")
+
+
+def test_a_memory_map_stays_one_of_its_file(tmp_path):
+    numpy = pytest.importorskip("numpy")
+    setup = (
+        f"import numpy as np; a = np.memmap({str(tmp_path / 'a')!r}, 'i8', 'w+', 8, (2, 3)); v = a[:, ::-2]"
+    )
+    names = Trip(setup, "v += 1; row = np.memmap(a.filename, 'i8', 'r+')[4:]").names
+    names["row"][1] = 7
+    assert numpy.fromfile(tmp_path / "a", "i8").tolist() == [0, 1, 0, 1, 1, 7, 1]
 
 
 def test_unchanged_data_is_not_sent_back():

@@ -55,7 +55,8 @@ def test_addresses_in_the_line_of_the_magic_are_not_recorded():
 
 def test_lists_and_show_have_the_notebook_and_the_cell(nb):
     nb(DEFINE)
-    cell = "%%lakeshore submit gpu -q --tag cell:0123456789abcdef0123 --tag mine\nimport os\n\ny = '<b>' + os.sep\nprint(y)"
+    cell = "%%lakeshore submit gpu -q --tag cell:0123456789abcdef0123 --tag mine\n"
+    cell += "import os\n\ny = '<b>' + os.sep\nprint(y)"
     nb(cell)
     nb("%%lakeshore submit gpu -q\nf(2)")
     rows = nb("%lakeshore ls")
