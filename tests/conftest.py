@@ -6,6 +6,7 @@ on, so also for what a test module does at its top.
 
 from __future__ import annotations
 
+import logging
 import os
 import shutil
 import signal
@@ -106,6 +107,18 @@ def _planes_closed() -> Iterator[None]:
     yield
     for plane in _open_planes() - before:
         plane.close()
+
+
+@pytest.fixture(autouse=True)
+def _no_handlers_of_libraries() -> Iterator[None]:
+    """Hide the stream handlers that libraries such as PyTorch add on import, since they travel with a job."""
+    with pytest.MonkeyPatch.context() as patch:
+        for logger in list(logging.root.manager.loggerDict.values()):
+            handlers = getattr(logger, "handlers", ())
+            others = [each for each in handlers if type(each) is not logging.StreamHandler]
+            if len(others) < len(handlers):
+                patch.setattr(logger, "handlers", others)
+        yield
 
 
 @pytest.fixture

@@ -65,7 +65,7 @@ class PostgresDispatch(Store):
 
     def __init__(self, dsn: str, *, ns: str = "default") -> None:
         self._ns = check_name(ns, "ns")
-        self._dsn, self._address = dsn, connection.read_address(dsn)
+        self._address = connection.read_address(dsn)
         self._seen: dict[tuple[str, str], float] = {}
         self._closed: str | None = None
         self._join()
@@ -100,7 +100,7 @@ class PostgresDispatch(Store):
 
     def variables(self) -> dict[str, str]:
         """Return the address, with its password, and the namespace as variables."""
-        return {"LAKESHORE_URL": self._dsn, "LAKESHORE_NAMESPACE": self._ns}
+        return {"LAKESHORE_URL": self._address.dsn, "LAKESHORE_NAMESPACE": self._ns}
 
     def checks(self) -> Iterator[Finding]:
         """Check the database and its server."""

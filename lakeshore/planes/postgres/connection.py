@@ -675,11 +675,14 @@ class PostgresAddress:
         For messages.
     options : dict
         The parameters for libpq.
+    dsn : str
+        The address as it was given, with its password.
     """
 
     host: str
     database: str
     options: dict[str, Any] = field(repr=False)
+    dsn: str = field(repr=False, compare=False)
 
     def __str__(self) -> str:
         return f"database {self.database!r} at {self.host}"
@@ -726,4 +729,4 @@ def read_address(dsn: object) -> PostgresAddress:
     database = str(given.get("dbname") or os.environ.get("PGDATABASE") or user)
     shown = (host or "the local socket") + (f":{port}" if port and not host.startswith("/") else "")
     several = _SEVERAL if "," in host else {}
-    return PostgresAddress(shown, database, {**_DEFAULTS, **several, **given, "client_encoding": "utf8"})
+    return PostgresAddress(shown, database, {**_DEFAULTS, **several, **given, "client_encoding": "utf8"}, dsn)
