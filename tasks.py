@@ -277,7 +277,8 @@ def install_torch():
 
 def pytest(env, *arguments, at_once, share="loadfile"):
     """Run pytest in `at_once` processes, which `share` files or tests; what fails is tried again, alone."""
-    many = ["-n", str(at_once), "--dist", share]
+    # Sorting the files by size would undo the order that tests/conftest.py needs.
+    many = ["-n", str(at_once), "--dist", share, "--no-loadscope-reorder"]
     code = run([PYTHON, "-m", "pytest", "-q", *many, *arguments], env=env)
     if code == 1:
         say("some tests failed: each once more, alone. Report one that passes now: it depends on timing")

@@ -105,7 +105,10 @@ def _planes_closed() -> Iterator[None]:
     """Close the SQLite planes that a test left open, or thousands would wait for the last collection."""
     before = _open_planes()
     yield
+    default = sys.modules.get("lakeshore.planes.default")
     for plane in _open_planes() - before:
+        if default is not None and default._default is plane:
+            default.set_default_plane(None)
         plane.close()
 
 
