@@ -12,7 +12,7 @@ import shlex
 import sys
 import time
 import traceback
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import asdict, dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -113,8 +113,10 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
         from lakeshore.notebook.submit import submit
 
         number = self._cell_number(body)
-        with self._showing_syntax_errors(header, body, number):
+        try:
             submit(self.shell, options, header, body, plane=_plane_of(options), number=number, text=text)
+        except SyntaxError as error:
+            raise self._without_frames(error, header, body, number) from None
 
     def _run_cell(self, options: argparse.Namespace, header: str, body: str) -> _Raised | None:
         __tracebackhide__ = True
@@ -127,8 +129,10 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
                 vars(error)["_render_traceback_"] = list  # it has been shown
             return None if error is None else _Raised(error)
         number = self._cell_number(body)
-        with self._showing_syntax_errors(header, body, number):
+        try:
             error = Run(self.shell, options, _plane_of(options)).run(header, body, number)
+        except SyntaxError as refused:
+            raise self._without_frames(refused, header, body, number) from None
         return None if error is None else _Raised(error)
 
     def _load(self, options: argparse.Namespace, names: dict[str, Any]) -> None:
@@ -143,15 +147,10 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
         lines = load_into(self.shell, plane, ids[0], options.names)
         sys.stdout.write("".join(f"lakeshore: {line}\n" for line in lines))
 
-    @contextlib.contextmanager
-    def _showing_syntax_errors(self, header: str, body: str, number: str) -> Iterator[None]:
-        __tracebackhide__ = True
-        try:
-            yield
-        except SyntaxError as error:
-            if str(error.filename).startswith(("<lakeshore ", "<tokenize>")):
-                show_syntax_error(self.shell, error, header=header, body=body, number=number)
-            raise error.with_traceback(None) from None
+    def _without_frames(self, error: SyntaxError, header: str, body: str, number: str) -> SyntaxError:
+        if str(error.filename).startswith(("<lakeshore ", "<tokenize>")):
+            show_syntax_error(self.shell, error, header=header, body=body, number=number)
+        return error.with_traceback(None)
 
     def _submit_notebook(self, options: argparse.Namespace, text: str) -> None:
         __tracebackhide__ = True
