@@ -12,7 +12,7 @@ SOURCE = "%%lakeshore run\nimport os\nmodel.fit(X)\nprint('\x1b[2J')"
 
 def test_ls_and_show(home, capsys) -> None:
     call = thunk(dict).with_options(name="cell-3", tags="cell:0123456789abcdef0123")
-    call = call.with_cfg(origin={"notebook": "/work/mnist.ipynb", "cell": "3", "source": SOURCE})
+    call = call.with_cfg(origin={"notebook": "/projects/mnist.ipynb", "cell": "3", "source": SOURCE})
     plane = Dispatch(home / "dispatch.sqlite")
     SyncQueue("gpu", dispatch=plane).submit(call)
     plane.close()
@@ -24,7 +24,7 @@ def test_ls_and_show(home, capsys) -> None:
     listed, shown = printed("ls"), printed("show", "cell-3")
     assert "cell-3: model.fit(X)  mnist.ipynb" in listed
     assert "cell:0123456789abcdef0123" not in listed
-    assert "/work/mnist.ipynb" in shown
+    assert "/projects/mnist.ipynb" in shown
     assert "import os\nmodel.fit(X)\n" in shown
     assert "\x1b" not in shown
     (row,) = json.loads(printed("ls", "--json"))

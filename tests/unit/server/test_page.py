@@ -263,7 +263,11 @@ def test_a_job_is_looked_at_without_its_result(served: Served, monkeypatch: pyte
 
 
 def test_a_job_shows_its_notebook_and_its_cell_as_text(served: Served) -> None:
-    origin = {"notebook": "/work/<i>.ipynb", "cell": "3", "source": f"%%lakeshore run\nx = '{EVIL}'\nlast()"}
+    origin = {
+        "notebook": "/projects/<i>.ipynb",
+        "cell": "3",
+        "source": f"%%lakeshore run\nx = '{EVIL}'\nlast()",
+    }
     call = (
         thunk(dict)
         .with_options(name="cell-3", tags=["cell:0123456789abcdef0123", "mine"])
