@@ -63,7 +63,7 @@ def watching(listener: Callable[[Access, str], None]) -> Iterator[None]:
 
 
 def _audit(event: str, arguments: tuple[Any, ...]) -> None:
-    if event not in _EVENTS or _listener is None:
+    if _listener is None or event not in _EVENTS:  # in this order: at exit, Python sets both to None
         return
     frame = sys._getframe(1)
     if frame.f_globals is globals():  # a stamp is being made
