@@ -17,7 +17,7 @@ from typing import Any, Final
 from lakeshore.errors import PackError
 from lakeshore.functions.capture import path_to
 from lakeshore.functions.pickler import PROTOCOL, Pickler, dumps, loads
-from lakeshore.queues.numbers import numbers_in
+from lakeshore.metrics.numbers import numbers_in
 from lakeshore.wire import Pickled, pack_apart
 
 own_names: ContextVar[Mapping[str, Any]] = ContextVar("lakeshore_own_names")

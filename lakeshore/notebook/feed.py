@@ -18,6 +18,7 @@ from typing import Any
 from lakeshore import wire
 from lakeshore.cells.stored import Stored
 from lakeshore.errors import UnknownInvocation, WireError
+from lakeshore.metrics.numbers import add_numbers, reported_progress, yielded_progress
 from lakeshore.notebook.planes import flag, impatient
 from lakeshore.notebook.reader import BatchReader, Cursor, WaitNotes, reader_of
 from lakeshore.notebook.render import panel as job_panel
@@ -48,7 +49,6 @@ from lakeshore.planes.contract import Plane
 from lakeshore.planes.limits import Limits
 from lakeshore.planes.workers import absence, is_gone
 from lakeshore.queues.notice import text_of_ending
-from lakeshore.queues.numbers import add_numbers, reported_progress, yielded_progress
 from lakeshore.queues.sweep import Sweep
 from lakeshore.states import TERMINAL, State
 from lakeshore.text import timestamp

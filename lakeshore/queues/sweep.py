@@ -16,9 +16,7 @@ from msgpack import ExtType
 
 from lakeshore import wire
 from lakeshore.errors import LakeshoreError, NotSupported, UnknownInvocation
-from lakeshore.planes.base import Newest, capabilities, newest_of_each
-from lakeshore.planes.contract import Plane
-from lakeshore.queues.numbers import (
+from lakeshore.metrics.numbers import (
     Metric,
     Progress,
     add_numbers,
@@ -26,6 +24,8 @@ from lakeshore.queues.numbers import (
     reported_progress,
     yielded_progress,
 )
+from lakeshore.planes.base import Newest, capabilities, newest_of_each
+from lakeshore.planes.contract import Plane
 from lakeshore.states import TERMINAL, State
 from lakeshore.wire.envelope import short_text
 from lakeshore.wire.values import load_items, load_small

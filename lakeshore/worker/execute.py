@@ -37,10 +37,10 @@ from lakeshore.functions.logs import logs_as
 from lakeshore.functions.yields import Yields, is_key_manifest
 from lakeshore.keys import join, strings
 from lakeshore.locks import Lock
+from lakeshore.metrics.numbers import numbers_in
 from lakeshore.planes.content.store import Kind, StorageError
 from lakeshore.planes.contract import RESULT_SUFFIX, Claimed
 from lakeshore.queues.notice import KIND as NOTICE
-from lakeshore.queues.numbers import numbers_in
 from lakeshore.queues.stream import STREAMED
 from lakeshore.wire.codecs import CONTENT_MARK
 from lakeshore.wire.content import Opener, Split

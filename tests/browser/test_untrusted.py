@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING
 import nbformat
 import pytest
 
+from lakeshore.metrics.numbers import Metric
 from lakeshore.notebook.render import panel as render
 from lakeshore.notebook.render.state import PanelState
 from lakeshore.notebook.render.sweep import SweepState, sweep_record
 from lakeshore.notebook.render.terminal import Terminal
 from lakeshore.notebook.render.values import show
-from lakeshore.queues.numbers import Metric
 from lakeshore.queues.sweep import SweepJob
 
 if TYPE_CHECKING:

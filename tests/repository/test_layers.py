@@ -28,6 +28,7 @@ LEVELS = {
     "context": 1,
     "keys": 1,
     "codebase": 1,
+    "metrics": 1,
     "planes": 2,
     "operations": 3,
     "queues": 4,

@@ -9,7 +9,7 @@ from numbers import Integral
 from typing import Any
 from urllib.parse import quote
 
-from lakeshore.queues.numbers import as_float, is_number
+from lakeshore.metrics.numbers import as_float, is_number
 
 COLUMNS_SHOWN = 10
 LEFT = " align=left style=text-align:left"

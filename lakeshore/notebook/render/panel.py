@@ -12,6 +12,7 @@ from html import escape
 from itertools import groupby
 from typing import Final
 
+from lakeshore.metrics.numbers import Metric
 from lakeshore.notebook.render.images import Figure
 from lakeshore.notebook.render.numbers import fields_table, number, sparkline
 from lakeshore.notebook.render.plot import Curve, main_key, plot_html
@@ -32,7 +33,6 @@ from lakeshore.notebook.render.text import (
     traceback_lines,
 )
 from lakeshore.notebook.render.values import Shown, clip
-from lakeshore.queues.numbers import Metric
 from lakeshore.states import State
 
 PANEL: Final = "lakeshore-panel mathjax_ignore tex2jax_ignore"

@@ -10,9 +10,9 @@ from html import escape
 from typing import Final
 from urllib.parse import quote
 
+from lakeshore.metrics.numbers import Metric, as_float
 from lakeshore.notebook.render.numbers import number
 from lakeshore.notebook.render.values import clip
-from lakeshore.queues.numbers import Metric, as_float
 
 COLOURS = ("#3b74d8", "#c8570c", "#1f8f6a", "#b8479a", "#8a7612", "#7a64c8", "#d13a40", "#2a8ba3")
 """Each colour has a contrast of at least 3:1 on both white and black."""

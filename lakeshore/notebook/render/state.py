@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+from lakeshore.metrics.numbers import Metric, Progress
 from lakeshore.notebook.render.images import Figure
 from lakeshore.notebook.render.terminal import Line
 from lakeshore.notebook.render.values import Shown
-from lakeshore.queues.numbers import Metric, Progress
 from lakeshore.states import TERMINAL, State
 from lakeshore.text import plural
 

@@ -14,6 +14,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from lakeshore.metrics.numbers import MAX_POINTS, Metric, Progress
 from lakeshore.notebook.render import panel as render
 from lakeshore.notebook.render import text as render_text
 from lakeshore.notebook.render.images import Figure
@@ -23,7 +24,6 @@ from lakeshore.notebook.render.queue import QueueState, queue_html, queue_text
 from lakeshore.notebook.render.state import PanelState
 from lakeshore.notebook.render.terminal import Terminal
 from lakeshore.notebook.render.values import show
-from lakeshore.queues.numbers import MAX_POINTS, Metric, Progress
 from lakeshore.states import State
 from lakeshore.text import precise_duration
 

@@ -11,10 +11,10 @@ import nh3
 import pytest
 
 from lakeshore import Dispatch, SyncQueue
+from lakeshore.metrics.numbers import Metric, Progress
 from lakeshore.notebook.feed import GroupFeed
 from lakeshore.notebook.render.plot import Curve, goal, main_key, plot_html
 from lakeshore.notebook.render.sweep import PAGE, SweepState, View, live_parts, sweep_record, sweep_text
-from lakeshore.queues.numbers import Metric, Progress
 from lakeshore.queues.sweep import SweepJob
 from tests.unit.notebook.conftest import Notebook
 
