@@ -30,6 +30,7 @@ LEVELS = {
     "codebase": 1,
     "metrics": 1,
     "planes": 2,
+    "charts": 2,
     "operations": 3,
     "queues": 4,
     "server": 4,

@@ -12,10 +12,10 @@ from html import escape
 from itertools import groupby
 from typing import Final
 
+from lakeshore.charts.numbers import fields_table, number, sparkline
+from lakeshore.charts.plot import Curve, main_key, plot_html
 from lakeshore.metrics.numbers import Metric
 from lakeshore.notebook.render.images import Figure
-from lakeshore.notebook.render.numbers import fields_table, number, sparkline
-from lakeshore.notebook.render.plot import Curve, main_key, plot_html
 from lakeshore.notebook.render.state import PanelState
 from lakeshore.notebook.render.terminal import line_html
 from lakeshore.notebook.render.text import (

@@ -13,10 +13,10 @@ from html import escape
 from itertools import zip_longest
 from typing import Any, Final, NamedTuple
 
+from lakeshore.charts.numbers import LEFT, column_texts, number
+from lakeshore.charts.plot import COLOURS, DASHES, Curve, goal, main_key, plot_html
 from lakeshore.metrics.numbers import as_float, is_number
-from lakeshore.notebook.render.numbers import LEFT, column_texts, number
 from lakeshore.notebook.render.panel import PANEL, STYLE, counts_html, notes_html, state_html
-from lakeshore.notebook.render.plot import COLOURS, DASHES, Curve, goal, main_key, plot_html
 from lakeshore.notebook.render.text import TEXT_BYTES, counts_text, fitted
 from lakeshore.notebook.render.values import clip
 from lakeshore.queues.sweep import SweepJob, columns

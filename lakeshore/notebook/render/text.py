@@ -5,8 +5,8 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 
+from lakeshore.charts.numbers import number
 from lakeshore.notebook.render.images import Figure
-from lakeshore.notebook.render.numbers import number
 from lakeshore.notebook.render.state import PanelState
 from lakeshore.notebook.render.terminal import PLAIN, Line, line_html, line_text
 from lakeshore.notebook.render.values import Shown, clip

@@ -16,10 +16,10 @@ from numbers import Integral
 from typing import Any
 
 from lakeshore import wire
+from lakeshore.charts.numbers import number
 from lakeshore.errors import LakeshoreError
 from lakeshore.metrics.numbers import as_float, is_number
 from lakeshore.notebook.render.images import RASTER, Figure, as_bytes, raster, refused, shrunk, svg
-from lakeshore.notebook.render.numbers import number
 from lakeshore.notebook.render.sanitise import MAX_HTML_BYTES, sanitise
 from lakeshore.text import one_line, size, visible
 from lakeshore.wire.arguments import outline

@@ -14,11 +14,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from lakeshore.charts.numbers import LEFT, column_texts, fields_table, sparkline
 from lakeshore.metrics.numbers import MAX_POINTS, Metric, Progress
 from lakeshore.notebook.render import panel as render
 from lakeshore.notebook.render import text as render_text
 from lakeshore.notebook.render.images import Figure
-from lakeshore.notebook.render.numbers import LEFT, column_texts, fields_table, sparkline
 from lakeshore.notebook.render.panel import NO_BREAK, STATE_COLOURS, STYLE
 from lakeshore.notebook.render.queue import QueueState, queue_html, queue_text
 from lakeshore.notebook.render.state import PanelState

@@ -12,8 +12,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from lakeshore.charts.numbers import number
 from lakeshore.notebook.render.images import MAX_IMAGE_BYTES, dimensions
-from lakeshore.notebook.render.numbers import number
 from lakeshore.notebook.render.sanitise import sanitise
 from lakeshore.notebook.render.values import bundle_figure, clip, figure, is_rich, short_repr, show
 

@@ -11,9 +11,9 @@ import nh3
 import pytest
 
 from lakeshore import Dispatch, SyncQueue
+from lakeshore.charts.plot import Curve, goal, main_key, plot_html
 from lakeshore.metrics.numbers import Metric, Progress
 from lakeshore.notebook.feed import GroupFeed
-from lakeshore.notebook.render.plot import Curve, goal, main_key, plot_html
 from lakeshore.notebook.render.sweep import PAGE, SweepState, View, live_parts, sweep_record, sweep_text
 from lakeshore.queues.sweep import SweepJob
 from tests.unit.notebook.conftest import Notebook

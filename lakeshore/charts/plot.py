@@ -10,9 +10,9 @@ from html import escape
 from typing import Final
 from urllib.parse import quote
 
+from lakeshore.charts.numbers import number
 from lakeshore.metrics.numbers import Metric, as_float
-from lakeshore.notebook.render.numbers import number
-from lakeshore.notebook.render.values import clip
+from lakeshore.text import one_line
 
 COLOURS = ("#3b74d8", "#c8570c", "#1f8f6a", "#b8479a", "#8a7612", "#7a64c8", "#d13a40", "#2a8ba3")
 """Each colour has a contrast of at least 3:1 on both white and black."""
@@ -91,7 +91,7 @@ def plot_html(key: str, curves: Sequence[Curve]) -> str:
         f"<path d='M0 1H{_WIDTH}M0 50H{_WIDTH}M0 99H{_WIDTH}' stroke='#808080' stroke-opacity='.3'/>"
         f"{''.join(drawn)}</svg>"
     )
-    name = escape(clip(key, 40)) + (f" of {len(lines)} jobs" if len(lines) > 1 else "")
+    name = escape(one_line(key, 40)) + (f" of {len(lines)} jobs" if len(lines) > 1 else "")
     lowest, highest = escape(number(low)), escape(number(high))
     # The stylesheet displays the range next to the image. The alt text is the fallback.
     return (
