@@ -44,12 +44,12 @@ from lakeshore.notebook.render.values import (
 )
 from lakeshore.operations.status import is_present, limits_of, limits_text, origin_of
 from lakeshore.operations.summary import listed_envelope
+from lakeshore.operations.sweep import Sweep
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.limits import Limits
 from lakeshore.planes.workers import absence, is_gone
 from lakeshore.queues.notice import text_of_ending
-from lakeshore.queues.sweep import Sweep
 from lakeshore.states import TERMINAL, State
 from lakeshore.text import timestamp
 from lakeshore.worker import checkpoints

@@ -304,7 +304,7 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
         return jobs.fill_shape(shape, outcomes)
 
     def _table(self, options: argparse.Namespace, names: dict[str, Any]) -> Any:
-        from lakeshore.queues.sweep import table
+        from lakeshore.operations.sweep import table
 
         plane, ids = self._find_all(options.ref, names)
         return table(impatient(plane), ids)

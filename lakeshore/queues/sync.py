@@ -413,7 +413,7 @@ class SyncQueue:
         >>> runs = q.table(sweep)
         >>> runs.sort_values("loss").head()
         """
-        from lakeshore.queues.sweep import table  # other methods do not need it
+        from lakeshore.operations.sweep import table  # other methods do not need it
 
         return table(self.plane, ids)
 

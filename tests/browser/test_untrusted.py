@@ -15,7 +15,7 @@ from lakeshore.notebook.render.state import PanelState
 from lakeshore.notebook.render.sweep import SweepState, sweep_record
 from lakeshore.notebook.render.terminal import Terminal
 from lakeshore.notebook.render.values import show
-from lakeshore.queues.sweep import SweepJob
+from lakeshore.operations.sweep import SweepJob
 
 if TYPE_CHECKING:
     from conftest import Front

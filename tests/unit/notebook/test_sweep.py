@@ -15,7 +15,7 @@ from lakeshore.charts.plot import Curve, goal, main_key, plot_html
 from lakeshore.metrics.numbers import Metric, Progress
 from lakeshore.notebook.feed import GroupFeed
 from lakeshore.notebook.render.sweep import PAGE, SweepState, View, live_parts, sweep_record, sweep_text
-from lakeshore.queues.sweep import SweepJob
+from lakeshore.operations.sweep import SweepJob
 from tests.unit.notebook.conftest import Notebook
 
 NOW = 1000.0
