@@ -1,16 +1,21 @@
-"""Extracts metrics (the latest value and a curve per key) and progress from the values that a job yields."""
+"""Metrics (the latest value and a curve per key) and progress, and how to find them in yielded values."""
 
 from __future__ import annotations
 
 import math
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from itertools import islice
 from numbers import Integral, Real
 from typing import Any, TypeGuard
 
-MAX_POINTS = 96
+from lakeshore.metrics.thinning import thinned
+
+MAX_POINTS = 1024
 MAX_KEYS = 64
 """The maximum number of metrics per job. Additional keys are ignored."""
+AXES = ("step", "epoch")
+"""The keys that give the x value of the other numbers in a dict, in order of preference."""
 
 
 def is_number(value: Any) -> TypeGuard[float]:
@@ -46,45 +51,77 @@ def as_float(value: Any) -> float:
 
 @dataclass(slots=True)
 class Metric:
-    """One key of a job's yielded dicts: its latest value and a curve of at most `MAX_POINTS` points.
-
-    The points are evenly spaced over all values so far. When the list is full, every second point is dropped.
+    """One named number of a job: its latest value, and a curve that is downsampled to keep its spikes.
 
     Attributes
     ----------
-    places : list of int
-        For each point, the index of the yielded value that it came from.
-    place : int
-        The index of the latest value.
+    points, places : list of float
+        The y and x values of the curve, including the first and the latest. The x values decrease only if
+        the job passed a lower step to `run.log`.
+    place : float
+        The x value of the latest point.
+    axis : str
+        What x counts, such as ``"step"`` or ``"epoch"``. If it is empty, x is the index of the value.
+    limit : int
+        The maximum number of points.
+    index : int
+        The index of the yielded value that the latest point came from, if it was yielded.
     """
 
     key: str
     value: Any = None
     points: list[float] = field(default_factory=list)
-    places: list[int] = field(default_factory=list)
-    place: int = -1
-    _stride: int = 1
-    _count: int = 0
+    places: list[float] = field(default_factory=list)
+    place: float = -1
+    axis: str = ""
+    limit: int = MAX_POINTS
+    index: int = -1
 
-    def add(self, value: Any, place: int | None = None) -> None:
-        """Add a newer value. `place` defaults to the previous index plus one."""
+    def add(self, value: Any, place: float | None = None) -> None:
+        """Add a newer value. `place` defaults to the previous place plus one."""
         self.value, self.place = value, self.place + 1 if place is None else place
-        if self._count % self._stride == 0:
-            self.points.append(as_float(value))
-            self.places.append(self.place)
-            if len(self.points) >= MAX_POINTS:
-                del self.points[1::2], self.places[1::2]
-                self._stride *= 2
-        self._count += 1
+        self.points.append(as_float(value))
+        self.places.append(self.place)
+        if len(self.points) > self.limit:
+            self._thin()
+
+    def extend(self, places: Sequence[float], points: Sequence[float]) -> None:
+        """Add one or more newer points."""
+        self.value, self.place = points[-1], places[-1]
+        self.points += points
+        self.places += places
+        if len(self.points) > self.limit:
+            self._thin()
+
+    def _thin(self) -> None:
+        self.places, self.points = thinned(self.places, self.points, self.limit // 2)
+
+    def renumber(self, last: float) -> None:
+        """Give up the axis, and spread the points evenly over the indexes from 0 to `last`."""
+        gaps = max(1, len(self.places) - 1)
+        self.places = [last * n / gaps for n in range(len(self.places))]
+        self.axis, self.place = "", last
 
 
 @dataclass(slots=True)
 class Progress:
-    """A job's progress, in the job's own unit. `total` is None if it is unknown."""
+    """A job's progress, in the job's own unit.
+
+    Attributes
+    ----------
+    total : float or None
+        None if it is unknown.
+    left : float or None
+        The estimated seconds that remain, if the progress was captured and has an estimate.
+    is_captured : bool
+        Whether it was read from the job's output, such as a progress bar, instead of being reported.
+    """
 
     done: float = 0.0
     total: float | None = None
     note: str | None = None
+    left: float | None = None
+    is_captured: bool = False
 
     @property
     def fraction(self) -> float | None:
@@ -92,18 +129,6 @@ class Progress:
         if self.total is None or not self.total > 0 or not math.isfinite(self.done):
             return None
         return min(1.0, max(0.0, self.done / self.total))
-
-
-def reported_progress(value: Any) -> Progress | None:
-    """Parse a value that `run.progress` wrote, or return None for anything else."""
-    if type(value) is not dict or not is_number(value.get("done")):
-        return None
-    total, note = value.get("total"), value.get("note")
-    return Progress(
-        as_float(value["done"]),
-        as_float(total) if is_number(total) else None,
-        note if isinstance(note, str) else None,
-    )
 
 
 def yielded_progress(value: dict[Any, Any]) -> tuple[Progress | None, str]:
@@ -120,22 +145,37 @@ def numbers_in(value: object) -> dict[str, float]:
     """Return the numeric items of a dict as ints and floats, or an empty dict for any other value."""
     found = value.items() if type(value) is dict else ()
     numbers = ((key, number_of(item)) for key, item in found if type(key) is str)
-    found_numbers = ((key, _plain(number)) for key, number in numbers if number is not None)
+    found_numbers = ((key, plain_number(number)) for key, number in numbers if number is not None)
     return dict(islice(found_numbers, MAX_KEYS))
 
 
-def _plain(value: float) -> float:
+def plain_number(value: float) -> float:
+    """Convert a real number to a float, or to an int if it is an integer of at most 64 bits."""
     return int(value) if isinstance(value, Integral) and abs(value) < 2**63 else as_float(value)
 
 
-def add_numbers(metrics: dict[str, Metric], value: dict[Any, Any], place: int | None, without: str) -> None:
-    """Add the numbers in a yielded dict to the metrics, except for the key `without`."""
+def add_numbers(
+    metrics: dict[str, Metric], value: dict[Any, Any], index: int, without: str, limit: int = MAX_POINTS
+) -> None:
+    """Add the numbers in the yielded dict at `index` to the metrics, except for the key `without`.
+
+    A curve uses the dict's step or epoch as its x value for as long as that increases, and then the index.
+    """
+    axis, place = "", 0.0
+    for name in AXES:
+        if name in value and is_number(value[name]) and abs(value[name]) < 2**63:
+            axis, place = name, value[name]
+            break
     for key, item in value.items():
         number = number_of(item)
         if number is None or type(key) is not str or key == without:
             continue
-        if key not in metrics:
+        metric = metrics.get(key)
+        if metric is None:
             if len(metrics) >= MAX_KEYS:
                 continue
-            metrics[key] = Metric(key)
-        metrics[key].add(number, place)
+            metric = metrics[key] = Metric(key, axis=axis, limit=limit)
+        elif metric.axis and (metric.axis != axis or place <= metric.place):
+            metric.renumber(metric.index)
+        metric.add(number, float(place) if metric.axis else index)
+        metric.index = index

@@ -18,7 +18,8 @@ from typing import Any
 from lakeshore import wire
 from lakeshore.cells.stored import Stored
 from lakeshore.errors import UnknownInvocation, WireError
-from lakeshore.metrics.numbers import add_numbers, reported_progress, yielded_progress
+from lakeshore.metrics.numbers import Metric, Progress, add_numbers, yielded_progress
+from lakeshore.metrics.reports import Reported
 from lakeshore.notebook.planes import flag, impatient
 from lakeshore.notebook.reader import BatchReader, Cursor, WaitNotes, reader_of
 from lakeshore.notebook.render import panel as job_panel
@@ -46,7 +47,7 @@ from lakeshore.operations.status import is_present, limits_of, limits_text, orig
 from lakeshore.operations.summary import listed_envelope
 from lakeshore.operations.sweep import Sweep
 from lakeshore.planes.base import capabilities
-from lakeshore.planes.contract import Plane
+from lakeshore.planes.contract import PROGRESS_SUFFIX, Plane
 from lakeshore.planes.limits import Limits
 from lakeshore.planes.workers import absence, is_gone
 from lakeshore.queues.notice import text_of_ending
@@ -142,14 +143,16 @@ class JobFeed:
         self._since = since
         self._values = Cursor(self._reader, id, since)
         self._log = Cursor(self._reader, f"{id}.log")
-        self._progress = Cursor(self._reader, f"{id}.progress")
+        self._progress = Cursor(self._reader, id + PROGRESS_SUFFIX)
         self._terminal = Terminal()
         self._rich: Any = None
         self._figure_at = 0.0
         self._displays: dict[str | int, dict[str, Any]] = {}  # by id, or by number where it has none
         self._n_displays = 0
         self._display_ids: set[str] = set()
-        self._reports_progress = False
+        self._yielded: dict[str, Metric] = {}
+        self._yielded_progress: Progress | None = None
+        self._reported = Reported()
         self._counts: deque[tuple[float, int]] = deque()
         self._claims = 0
         self._begun: int | None = None
@@ -178,7 +181,7 @@ class JobFeed:
     @property
     def backlog(self) -> bool:
         """Whether the last poll stopped before the newest frame."""
-        return self._values.behind or self._log.behind
+        return self._values.behind or self._log.behind or self._progress.behind
 
     def require(self) -> None:
         """Raise `UnknownInvocation` if there is neither such a job nor a non-empty topic with this name."""
@@ -208,6 +211,7 @@ class JobFeed:
         elif self._offers_load and not self._take_variables(row):
             finished, notes = False, ["waiting for the cell to stop and store its variables"]
         self.ended = finished
+        self._combine_metrics()
         changed |= self._take_figure()
         self._take_rate()
         if row is not None and row["state"] == State.QUEUED:
@@ -220,6 +224,11 @@ class JobFeed:
             notes.append(_absent_note(row["worker_id"], fault, self._worker_present()))
         self.panel.notes = notes
         return changed or self.ended or before != self._summary()
+
+    def _combine_metrics(self) -> None:
+        panel, reported = self.panel, self._reported
+        panel.metrics, panel.usage = reported.with_yielded(self._yielded), reported.usage
+        panel.progress = reported.progress_or(self._yielded_progress)
 
     def _take_variables(self, row: Mapping[str, Any]) -> bool:
         """Check whether a finished job has variables. Return False if that is not known yet."""
@@ -312,6 +321,7 @@ class JobFeed:
             self._restart()
             self._forget_displays()
             self._values = Cursor(self._reader, self.id, self._since)
+            self._progress, self._reported = Cursor(self._reader, self.id + PROGRESS_SUFFIX), Reported()
         if row["state"] == State.SUCCEEDED and panel.state != State.SUCCEEDED:
             panel.result = result_shown(row["result"])
         if row["state"] in (State.FAILED, State.CANCELLED) and panel.state != row["state"]:
@@ -329,9 +339,9 @@ class JobFeed:
 
     def _restart(self) -> None:
         panel = self.panel
-        panel.frames, panel.rate, panel.progress, panel.figure = 0, 0.0, None, None
-        panel.metrics, panel.tail = {}, []
-        self._rich, self._reports_progress, self._begun = None, False, None
+        panel.frames, panel.rate, panel.figure, panel.tail = 0, 0.0, None, []
+        self._yielded, self._yielded_progress = {}, None
+        self._rich = self._begun = None
         self._counts.clear()
 
     def _forget_displays(self) -> None:
@@ -371,9 +381,11 @@ class JobFeed:
             if type(value) not in _PLAIN_TYPES and is_rich(value):
                 self._rich = value
             return
-        progress, key = (None, "") if self._reports_progress else yielded_progress(value)
-        self.panel.progress = progress or self.panel.progress
-        add_numbers(self.panel.metrics, value, None, key)
+        reported = self._reported.progress
+        is_reported = reported is not None and not reported.is_captured
+        progress, key = (None, "") if is_reported else yielded_progress(value)
+        self._yielded_progress = progress or self._yielded_progress
+        add_numbers(self._yielded, value, self.panel.frames - 1, key)
 
     def _take_log(self, deadline: float) -> bool:
         changed = False
@@ -421,9 +433,9 @@ class JobFeed:
                 continue
             changed = True
             if event.kind == "attempt":
-                self.panel.progress, self._reports_progress = None, False
-            elif progress := reported_progress(event.value):
-                self.panel.progress, self._reports_progress = progress, True
+                self._reported = Reported()
+            else:
+                self._reported.take(event.value)
         return changed
 
     def _take_figure(self) -> bool:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
@@ -16,22 +16,20 @@ from msgpack import ExtType
 
 from lakeshore import wire
 from lakeshore.errors import LakeshoreError, NotSupported, UnknownInvocation
-from lakeshore.metrics.numbers import (
-    Metric,
-    Progress,
-    add_numbers,
-    number_of,
-    reported_progress,
-    yielded_progress,
-)
-from lakeshore.planes.base import Newest, capabilities, newest_of_each
-from lakeshore.planes.contract import Plane
+from lakeshore.metrics.numbers import Metric, Progress, add_numbers, number_of, yielded_progress
+from lakeshore.metrics.reports import Reported
+from lakeshore.metrics.usage import Usage
+from lakeshore.operations.frames import VALUE, frame_in, newest_of, starts_attempt, value_in
+from lakeshore.planes.base import Newest
+from lakeshore.planes.contract import PROGRESS_SUFFIX, Plane
 from lakeshore.states import TERMINAL, State
 from lakeshore.wire.envelope import short_text
 from lakeshore.wire.values import load_items, load_small
 
 if TYPE_CHECKING:
     import pandas
+
+Frames = Sequence[tuple[int, bytes]]
 
 JOBS_AT_ONCE: Final = 400
 """Jobs per request. A control plane accepts 1,000 journals per request, and each job has two."""
@@ -44,8 +42,12 @@ MOST_FRAMES: Final = 1000
 RESULT_BYTES: Final = 64 * 1024
 """The largest result that is fully unpacked. In a larger dict, only items up to `ITEM_BYTES` are read."""
 ITEM_BYTES: Final = 64
-_VALUE, _BEGIN = b"\x94\x00", b"\x94\x02"
-"""The prefixes of a VALUE frame and of a BEGIN frame, which starts an attempt or a large value."""
+POINTS: Final = 96
+"""The maximum number of points in a curve of yielded values."""
+_POINTS, _OUTLINE = b"\xa6points", b"\xa7outline"
+"""The first key of two kinds of value in a progress journal. See `lakeshore.metrics.reports`."""
+_HEAD: Final = 24
+"""The first key of a frame's value is within this many bytes."""
 
 
 @dataclass(slots=True)
@@ -61,10 +63,13 @@ class SweepJob:
     arguments : dict
         The arguments by name, except arrays and tables.
     metrics : dict of str to Metric
-        The numbers in yielded dicts and in a dict result. A yielded value that is not a dict has the key
-        ``"value"``, and such a result has the key ``"result"``. These two hold a number or a short string.
+        The yielded, logged and captured numbers, and those in a dict result. A yielded value that is not a
+        dict has the key ``"value"``, and such a result has the key ``"result"``. These two hold a number or a
+        short string.
     progress : Progress or None
         The progress, while the job is running.
+    usage : Usage or None
+        The latest resource use, which includes the peak. None if the job has not been measured.
     is_complete : bool
         Whether the job has finished and been fully read, or does not exist.
     mark, cursor, progress_cursor, first
@@ -83,6 +88,10 @@ class SweepJob:
     cursor: int = -1
     first: int = 0
     progress_cursor: int = -1
+    usage: Usage | None = None
+    _yielded: dict[str, Metric] = field(default_factory=dict)
+    _yielded_progress: Progress | None = None
+    _reported: Reported = field(default_factory=lambda: Reported(is_coarse=True))
 
     @property
     def state(self) -> str:
@@ -107,38 +116,55 @@ class SweepJob:
             self.row, self.is_complete = None, True
             return
         if self.row is not None and row["attempt"] < self.row["attempt"]:  # the job was requeued
-            self.metrics, self.cursor, self.progress_cursor = {}, -1, -1
+            self._yielded, self.cursor, self.progress_cursor = {}, -1, -1
+            self._reported = Reported(is_coarse=True)
         if "envelope" in row:
             self.name, self.arguments = _call_in(row.pop("envelope"))
         if row["state"] != State.RUNNING:
-            self.progress = None
+            self._yielded_progress = self._reported.progress = None
         self.row = row
 
-    def take_values(self, frames: list[tuple[int, bytes]]) -> None:
-        """Apply frames from the journal of yielded values."""
-        for seq, data in frames:
+    def take_frames(self, values: Frames, reports: Frames) -> None:
+        """Apply frames from the journal of yielded values, and from the progress journal."""
+        for seq, data in values:
             self.cursor = seq
-            if data.startswith(_VALUE):
-                self._take_value(_frame_in(data).body, seq - self.first)
-            elif data.startswith(_BEGIN) and "attempt" in (_frame_in(data).meta or {}):
-                self.metrics, self.progress, self.first = {}, None, seq + 1
+            if data.startswith(VALUE):
+                self._take_value(frame_in(data).body, seq - self.first)
+            elif starts_attempt(data):
+                self._yielded, self._yielded_progress, self.first = {}, None, seq + 1
+        for seq, data in reports:
+            self.progress_cursor = seq
+            if starts_attempt(data):
+                self._reported = Reported(is_coarse=True)
+            elif _POINTS not in data[:_HEAD]:
+                self._reported.take(value_in(data))
+        reported = self._reported
+        self.metrics, self.usage = reported.with_yielded(self._yielded), reported.usage
+        self.progress = reported.progress_or(self._yielded_progress) if self.state == State.RUNNING else None
 
-    def take_progress(self, frames: list[tuple[int, bytes]]) -> None:
-        """Apply frames from the journal that `run.progress` writes."""
-        self.progress_cursor = frames[-1][0]
-        self.progress = reported_progress(_frame_in(frames[-1][1]).body) or self.progress
+    def complete(self, values: Frames, reports: Frames) -> None:
+        """Apply a sample of all frames of the finished job, which includes the last ones, and its result."""
+        before, first, self._yielded = self._yielded, self.first, {}
+        self._reported = Reported(is_coarse=True)
+        self.take_frames(values, _from_last_outline(reports))
+        # If `first` has changed, the earlier metrics belong to another attempt.
+        for key, metric in before.items() if self.first == first else ():
+            if key not in self._yielded or self._yielded[key].index < metric.index:
+                self.metrics[key] = metric
+        self.take_result()
+        self.is_complete = True
 
-    def _take_value(self, value: Any, place: int) -> None:
+    def _take_value(self, value: Any, index: int) -> None:
         if type(value) in (wire.Pickled, wire.Stored):
             value = value.numbers or value
         if type(value) is dict:
             progress, key = yielded_progress(value)
-            self.progress = progress or self.progress
-            add_numbers(self.metrics, value, place, key)
+            self._yielded_progress = progress or self._yielded_progress
+            add_numbers(self._yielded, value, index, key, POINTS)
         elif (number := number_of(value)) is not None:
-            self.metrics.setdefault("value", Metric("value")).add(number, place)
+            add_numbers(self._yielded, {"value": number}, index, "", POINTS)
         elif text := _text(value):
-            self.metrics["value"] = Metric("value", text, place=place)
+            self._yielded["value"] = Metric("value", text, place=index, limit=POINTS, index=index)
 
     def take_result(self) -> None:
         """Add the numbers or the text of the job's result to the metrics."""
@@ -170,7 +196,7 @@ class Sweep:
     """
 
     def __init__(self, plane: Plane, ids: Iterable[str]) -> None:
-        self._plane = capabilities(plane)
+        self._plane = plane
         self.jobs = {id: SweepJob(id) for id in ids}
         self.is_behind = False
 
@@ -201,40 +227,50 @@ class Sweep:
         for job in jobs:
             if job.state in ("", State.RUNNING):
                 cursors[job.id] = job.cursor
-                cursors[f"{job.id}.progress"] = job.progress_cursor
+                cursors[job.id + PROGRESS_SUFFIX] = job.progress_cursor
         news = self._newest({job.id: -1 if job.is_overdue else job.mark for job in jobs}, cursors, most)
         for job in jobs:
             if job.id in news.rows:
                 job.mark, row = news.rows[job.id]
                 job.take_row(None if row is None else dict(row))
-            if frames := news.journals.get(job.id):
-                job.take_values(frames)
-            if job.state == State.RUNNING and (frames := news.journals.get(f"{job.id}.progress")):
-                job.take_progress(frames)
+            values, reports = news.journals.get(job.id, ()), news.journals.get(job.id + PROGRESS_SUFFIX, ())
+            if values or reports or job.id in news.rows:
+                job.take_frames(values, () if job.state in TERMINAL else reports)
         return bool(news.rows or news.journals)
 
     def _complete(self, jobs: list[SweepJob], most: int) -> None:
-        """Reread the values of finished jobs, sampled evenly over the whole run and including the last."""
-        news = self._newest({}, {job.id: -1 for job in jobs}, most)
+        """Reread the journals of finished jobs, sampled evenly over the whole run and including the end."""
+        news = self._newest(
+            {}, {job.id + suffix: -1 for job in jobs for suffix in ("", PROGRESS_SUFFIX)}, most
+        )
+        if not news.is_all:  # the answer stops at some journal, so later jobs may have more than it shows
+            jobs = jobs[: _n_answered(jobs, news)]
         for job in jobs:
-            if job.id not in news.journals and not news.is_all:
-                continue
-            before, first, job.metrics = job.metrics, job.first, {}
-            job.take_values(news.journals.get(job.id, []))
-            # If `first` has changed, the earlier metrics belong to another attempt.
-            for key, metric in before.items() if job.first == first else ():
-                if key not in job.metrics or job.metrics[key].place < metric.place:
-                    job.metrics[key] = metric
-            job.take_result()
-            job.progress, job.is_complete = None, True
+            job.complete(news.journals.get(job.id, ()), news.journals.get(job.id + PROGRESS_SUFFIX, ()))
 
     def _newest(self, rows: Mapping[str, int | None], journals: Mapping[str, int], most: int) -> Newest:
-        try:
-            news = self._plane.newest(rows, journals, most=most)
-        except NotSupported:  # an older control plane
-            news = newest_of_each(self._plane, rows, journals, most=most)
+        news = newest_of(self._plane, rows, journals, most=most)
         self.is_behind |= not news.is_all
         return news
+
+
+def _n_answered(jobs: list[SweepJob], news: Newest) -> int:
+    """Return how many of the first jobs have both of their journals in a partial answer."""
+    for n, job in reversed(list(enumerate(jobs))):
+        if job.id + PROGRESS_SUFFIX in news.journals:
+            return n + 1
+        if job.id in news.journals:
+            return n
+    return 0
+
+
+def _from_last_outline(reports: Frames) -> Frames:
+    """Drop the frames before the last outline, which replaces everything that they add to the curves."""
+    start = 0
+    for n, (_, data) in enumerate(reports):
+        if _OUTLINE in data[:_HEAD] and n and _OUTLINE not in reports[n - 1][1][:_HEAD]:
+            start = n
+    return reports[start:]
 
 
 def _parts(jobs: list[SweepJob]) -> Iterator[list[SweepJob]]:
@@ -248,13 +284,6 @@ def _call_in(data: bytes | None) -> tuple[str, dict[str, Any]]:
     except LakeshoreError:
         return "", {}
     return envelope.name.rpartition("<locals>.")[2], envelope.arguments()
-
-
-def _frame_in(data: bytes) -> wire.Frame:
-    try:
-        return wire.Frame.from_bytes(bytes(data))  # without its content
-    except LakeshoreError:
-        return wire.Frame(wire.FrameKind.VALUE, 0)
 
 
 def _text(value: Any) -> str:

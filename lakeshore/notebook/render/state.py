@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from lakeshore.metrics.numbers import Metric, Progress
+from lakeshore.metrics.usage import Usage
 from lakeshore.notebook.render.images import Figure
 from lakeshore.notebook.render.terminal import Line
 from lakeshore.notebook.render.values import Shown
@@ -28,6 +29,12 @@ class PanelState:
         Values per second: over the last few seconds, or over the whole run if the job has finished.
     gap : int
         The number of frames that were trimmed before they could be read.
+    metrics : dict of str to Metric
+        The yielded, logged and captured numbers.
+    chosen : str
+        The key of the metric that the user chose to plot, or ``""``.
+    usage : Usage or None
+        The latest resource use, which includes the peak. None if the job has not been measured.
     tail, log : list
         The last values, and the last lines that the job printed.
     figure, displays : Figure or None, list of Figure
@@ -63,6 +70,8 @@ class PanelState:
     gap: int = 0
     progress: Progress | None = None
     metrics: dict[str, Metric] = field(default_factory=dict)
+    chosen: str = ""
+    usage: Usage | None = None
     tail: list[Shown] = field(default_factory=list)
     log: list[Line] = field(default_factory=list)
     figure: Figure | None = None

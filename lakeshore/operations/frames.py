@@ -1,0 +1,57 @@
+"""Reads journal frames cheaply, for views that need only their numbers. Nothing is unpickled."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from msgpack import ExtType
+
+from lakeshore import wire
+from lakeshore.errors import LakeshoreError, NotSupported
+from lakeshore.planes.base import Newest, capabilities, newest_of_each
+from lakeshore.planes.contract import Plane
+from lakeshore.wire.codecs import plain_packb
+from lakeshore.wire.values import load_small
+
+VALUE, BEGIN = b"\x94\x00", b"\x94\x02"
+"""The prefixes of a VALUE frame and of a BEGIN frame, which starts an attempt or a large value."""
+_SCALAR_BYTES: Final = 64
+"""The maximum size of a packed array or tensor that may be a single number."""
+
+
+def newest_of(
+    plane: Plane, rows: Mapping[str, int | None], journals: Mapping[str, int], *, most: int
+) -> Newest:
+    """Call `BasePlane.newest`, or emulate it for an older control plane."""
+    try:
+        return capabilities(plane).newest(rows, journals, most=most)
+    except NotSupported:
+        return newest_of_each(plane, rows, journals, most=most)
+
+
+def frame_in(data: bytes) -> wire.Frame:
+    """Decode a frame without its content. A damaged frame has the value None."""
+    try:
+        return wire.Frame.from_bytes(bytes(data))
+    except LakeshoreError:
+        return wire.Frame(wire.FrameKind.VALUE, 0)
+
+
+def starts_attempt(data: bytes) -> bool:
+    """Return whether a frame is the first of a new attempt."""
+    return data.startswith(BEGIN) and "attempt" in (frame_in(data).meta or {})
+
+
+def value_in(data: bytes) -> Any:
+    """Return the value of a VALUE frame, or None. Tables, images and larger arrays are left as ExtTypes."""
+    if not data.startswith(VALUE):
+        return None
+    try:
+        value = load_small(bytes(data))[2]
+        for key, item in value.items() if type(value) is dict else ():
+            if type(item) is ExtType and len(item.data) <= _SCALAR_BYTES:
+                value[key] = wire.unpack(plain_packb(item))
+    except Exception:  # noqa: BLE001 - damaged bytes, written by another program
+        return None
+    return value

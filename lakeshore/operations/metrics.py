@@ -1,0 +1,115 @@
+"""Reads the curves, the progress and the resource use of one job."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import time
+from collections.abc import Iterator
+from typing import Any, Final
+
+from lakeshore import wire
+from lakeshore.errors import WaitTimeout
+from lakeshore.metrics.numbers import Metric, Progress, add_numbers, yielded_progress
+from lakeshore.metrics.reports import Reported
+from lakeshore.metrics.usage import Usage
+from lakeshore.operations.frames import BEGIN, VALUE, newest_of, starts_attempt, value_in
+from lakeshore.planes.contract import PROGRESS_SUFFIX, Plane
+
+_LAST_FRAMES: Final = 8
+
+
+class JobMetrics:
+    """Follows the metrics of a job's latest attempt. It reads no log, and unpickles nothing.
+
+    Attributes
+    ----------
+    is_behind : bool
+        Whether the last poll ran out of time before the newest frame.
+    """
+
+    def __init__(self, plane: Plane, id: str) -> None:
+        self._plane, self._id = plane, id
+        self._claim = (0, 0)
+        self.is_behind = False
+        self._restart()
+
+    def _restart(self) -> None:
+        self._cursors = {"": -1, PROGRESS_SUFFIX: -1}
+        self._reported = Reported()
+        self._forget_yielded()
+
+    def _forget_yielded(self) -> None:
+        self._yielded: dict[str, Metric] = {}
+        self._yielded_progress: Progress | None = None
+        self._n_values = 0
+
+    @property
+    def curves(self) -> dict[str, Metric]:
+        """The yielded, logged and captured metrics, by key."""
+        return self._reported.with_yielded(self._yielded)
+
+    @property
+    def progress(self) -> Progress | None:
+        """The latest progress. It is meaningful only while the job is running."""
+        return self._reported.progress_or(self._yielded_progress)
+
+    @property
+    def usage(self) -> Usage | None:
+        """The latest resource use, or None if the job has not been measured."""
+        return self._reported.usage
+
+    def poll(self, seconds: float = math.inf) -> bool:
+        """Read whatever is new for about `seconds` at most, and return whether there was anything."""
+        row = self._plane.get(self._id)
+        claim = (0, 0) if row is None else (row["attempt"], row["fence"])
+        is_restarted = claim != self._claim
+        if is_restarted:  # a requeue leaves no frame, and a resume replaces frames
+            self._claim = claim
+            self._restart()
+        before, deadline, self.is_behind = dict(self._cursors), time.monotonic() + seconds, False
+        for frame in self._frames(PROGRESS_SUFFIX, deadline):
+            if starts_attempt(frame):
+                self._reported = Reported()
+            else:
+                self._reported.take(value_in(frame))
+        for frame in self._frames("", deadline):
+            if starts_attempt(frame):
+                self._forget_yielded()
+            elif frame.startswith((VALUE, BEGIN)):
+                self._take_value(value_in(frame))
+        return is_restarted or before != self._cursors
+
+    def _frames(self, suffix: str, deadline: float) -> Iterator[bytes]:
+        frames = self._plane.journal_read(self._id + suffix, since=self._cursors[suffix], timeout=0)
+        with contextlib.suppress(WaitTimeout):  # raised after the last frame of a running job
+            for n, (seq, frame) in enumerate(frames, 1):
+                self._cursors[suffix] = seq
+                yield frame
+                if n % 1024 == 0 and time.monotonic() >= deadline:
+                    self.is_behind = True
+                    return
+
+    def _take_value(self, value: Any) -> None:
+        if type(value) in (wire.Pickled, wire.Stored):
+            value = value.numbers
+        if type(value) is dict:
+            progress, key = yielded_progress(value)
+            self._yielded_progress = progress or self._yielded_progress
+            add_numbers(self._yielded, value, self._n_values, key)
+        self._n_values += 1
+
+
+def curves_of(plane: Plane, id: str) -> dict[str, Metric]:
+    """Return the yielded, logged and captured metrics of a job's latest attempt, by key."""
+    metrics = JobMetrics(plane, id)
+    metrics.poll()
+    return metrics.curves
+
+
+def status_of(plane: Plane, id: str) -> Reported:
+    """Return a job's latest reported progress and its resource use, from the last frames of its journal."""
+    journal, reported = id + PROGRESS_SUFFIX, Reported(is_coarse=True)
+    for _, frame in newest_of(plane, {}, {journal: -1}, most=_LAST_FRAMES).journals.get(journal, ()):
+        reported.take(value_in(frame))
+    return reported
