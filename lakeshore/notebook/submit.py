@@ -35,6 +35,7 @@ from lakeshore.notebook.duplicates import duplicate_note
 from lakeshore.notebook.origin import origin
 from lakeshore.notebook.tables import Table
 from lakeshore.notebook.written import recorded
+from lakeshore.operations.members import Members
 from lakeshore.operations.summary import name_of
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import (
@@ -44,7 +45,6 @@ from lakeshore.planes.contract import (
 from lakeshore.queues.batch import Batch
 from lakeshore.queues.differences import EnvironmentWarning
 from lakeshore.queues.job import submission
-from lakeshore.queues.members import Members
 from lakeshore.queues.notice import NotifyWarning, common_name, submit_with_notice
 from lakeshore.queues.sync import SyncQueue
 from lakeshore.text import age, first_line, size, timestamp

@@ -9,10 +9,10 @@ from typing import Any
 
 from lakeshore.errors import UnknownInvocation
 from lakeshore.notebook import jobs
-from lakeshore.operations.find import find_ids
+from lakeshore.operations.find import find_ids, recent_sweeps, stored_members
+from lakeshore.operations.members import Members
 from lakeshore.operations.summary import listed_envelope
 from lakeshore.planes.contract import JobRow, Plane
-from lakeshore.queues.members import Members, recent_sweeps
 from lakeshore.text import age, one_line
 from lakeshore.wire.origin import Origin
 
@@ -36,7 +36,7 @@ def resolve(plane: Plane, ref: str, namespace: Mapping[str, Any], notebook: str 
     if found is None:
         return jobs.chosen(plane, ref, ids, namespace, newest=True)
     row, members = found
-    stored = members.stored(plane, row["queue"])
+    stored = stored_members(plane, members, row["queue"])
     if not stored:
         raise UnknownInvocation(f"the jobs of sweep {ref!r} no longer exist. See %lakeshore ls")
     missing = members.size - len(stored)

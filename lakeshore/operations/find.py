@@ -1,4 +1,4 @@
-"""Find jobs by id, id prefix, key, name or state."""
+"""Find jobs by id, id prefix, key, name, state or sweep."""
 
 from __future__ import annotations
 
@@ -8,8 +8,10 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Any, Final
 
+from lakeshore import wire
 from lakeshore.errors import NotSupported, UnknownInvocation
-from lakeshore.operations.summary import name_of
+from lakeshore.operations.members import Members
+from lakeshore.operations.summary import listed_envelope, name_of
 from lakeshore.planes.base import BasePlane, capabilities
 from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.limits import name_in
@@ -17,6 +19,8 @@ from lakeshore.text import nearest
 
 MAX_ROWS: Final = 10_000
 """Number of recent jobs that are searched for an id prefix or a key."""
+RECENT_SUBMITS: Final = 50
+"""How many submits `recent_sweeps` examines. It reads one envelope per submit."""
 _MAX_NAMES: Final = 1000
 _MAX_REMOTE_NAMES: Final = 50
 """Number of recent jobs whose names are requested one by one from an older control plane."""
@@ -85,6 +89,38 @@ def _named(plane: Plane, name: str, rows: list[JobRow]) -> list[str]:
         return []
     except NotSupported:  # an older control plane
         return [row["id"] for row in rows[:_MAX_REMOTE_NAMES] if name_of(plane, row["id"]) == name]
+
+
+def stored_members(plane: Plane, members: Members, queue: str) -> list[str]:
+    """Return the ids of a sweep's jobs that still exist, in submission order."""
+    if not members.key:
+        return [id for id in members.ids() if plane.get(id) is not None]
+    found: dict[str | None, str] = {}
+    keys = members.keys()
+    wanted = set(keys)
+    for row in rows_of(plane, queue, limit=MAX_ROWS + members.size):
+        if row["key"] in wanted:
+            found.setdefault(row["key"], row["id"])
+            if len(found) == members.size:
+                break
+    return [found[key] for key in keys if key in found]
+
+
+def recent_sweeps(plane: Plane) -> Iterator[tuple[JobRow, wire.Envelope, Members]]:
+    """Yield the sweeps among the newest submits, newest first, each with the row and envelope of one job."""
+    seen: set[str] = set()
+    remaining = RECENT_SUBMITS
+    with contextlib.suppress(NotSupported):  # an older control plane cannot list jobs
+        for row in rows_of(plane):
+            if row["id"] in seen:
+                continue
+            envelope = listed_envelope(plane, row["id"])
+            if envelope is not None and (members := Members.of(envelope)) is not None:
+                seen.update(members.ids())
+                yield row, envelope, members
+            remaining -= 1
+            if not remaining:
+                return
 
 
 def recent_names(plane: Plane, queue: str, state: str | None = None, limit: int = _MAX_NAMES) -> list[str]:

@@ -1,4 +1,4 @@
-"""Finds all jobs of a sweep from any one of them.
+"""Describes all jobs of a sweep in each one of them.
 
 The jobs of a sweep have consecutive ids, so each job can record the whole membership in a few bytes.
 """
@@ -6,19 +6,13 @@ The jobs of a sweep have consecutive ids, so each job can record the whole membe
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 from typing import Any, Final
 
 from lakeshore import wire
-from lakeshore.errors import NotSupported
 from lakeshore.ids import ids_from, new_id
-from lakeshore.operations.find import MAX_ROWS, rows_of
-from lakeshore.operations.summary import listed_envelope
-from lakeshore.planes.contract import JobRow, Plane
 
-RECENT_SUBMITS: Final = 50
-"""How many submits `recent_sweeps` examines. It reads one envelope per submit."""
 _MOST_JOBS: Final = 10_000_000
 
 
@@ -73,34 +67,3 @@ class Members:
     def keys(self) -> list[str | None]:
         """Return the keys to submit the jobs with: the sweep's key followed by each job's index."""
         return [f"{self.key}:{n}" if self.key else None for n in range(self.size)]
-
-    def stored(self, plane: Plane, queue: str) -> list[str]:
-        """Return the ids of the members that still exist, in submission order."""
-        if not self.key:
-            return [id for id in self.ids() if plane.get(id) is not None]
-        found: dict[str | None, str] = {}
-        keys = self.keys()
-        wanted = set(keys)
-        for row in rows_of(plane, queue, limit=MAX_ROWS + self.size):
-            if row["key"] in wanted:
-                found.setdefault(row["key"], row["id"])
-                if len(found) == self.size:
-                    break
-        return [found[key] for key in keys if key in found]
-
-
-def recent_sweeps(plane: Plane) -> Iterator[tuple[JobRow, wire.Envelope, Members]]:
-    """Yield the sweeps among the newest submits, newest first, each with the row and envelope of one job."""
-    seen: set[str] = set()
-    remaining = RECENT_SUBMITS
-    with contextlib.suppress(NotSupported):  # an older control plane cannot list jobs
-        for row in rows_of(plane):
-            if row["id"] in seen:
-                continue
-            envelope = listed_envelope(plane, row["id"])
-            if envelope is not None and (members := Members.of(envelope)) is not None:
-                seen.update(members.ids())
-                yield row, envelope, members
-            remaining -= 1
-            if not remaining:
-                return
