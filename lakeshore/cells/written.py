@@ -10,38 +10,17 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from itertools import islice
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final
 
 from lakeshore.cells.named_paths import is_hidden
 from lakeshore.cells.shipment import content_name
+from lakeshore.operations.stored import Written, key_of
 
 STORED_FILES: Final = 200
 STORED_BYTES: Final = 1024 * 1024 * 1024
 """The limits for the files that are stored with one job. Other files remain only in its directory."""
 _MOST_ENTRIES: Final = 20_000
 _MOST_PER_FOLDER: Final = 5000
-
-
-class Written(NamedTuple):
-    """A file that a job wrote.
-
-    Attributes
-    ----------
-    name : str
-        Its path relative to the job's directory.
-    content : str or None
-        Its content name, or None if it was not stored.
-    """
-
-    name: str
-    size_bytes: int
-    modified_ns: int
-    content: str | None
-
-
-def key_of(name: str) -> str:
-    """Return the key under which a file is stored. A key cannot lead outside its scope."""
-    return "/".join("^" if part == ".." else part for part in name.split("/"))
 
 
 class Snapshot:

@@ -11,9 +11,10 @@ from typing import Final
 
 from lakeshore.cells.shipment import content_name
 from lakeshore.cells.stored import Stored
-from lakeshore.cells.written import STORED_BYTES, STORED_FILES, Written, key_of
+from lakeshore.cells.written import STORED_BYTES, STORED_FILES
 from lakeshore.errors import NotSupported
 from lakeshore.keys import KeyNotFound
+from lakeshore.operations.stored import Written, key_of
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.queues.sync import SyncQueue

@@ -12,9 +12,9 @@ from lakeshore import wire
 from lakeshore.cells import files, reads, surroundings
 from lakeshore.cells.load import cell_of
 from lakeshore.cells.stored import Stored
-from lakeshore.cells.written import Written
 from lakeshore.errors import UnpackError
 from lakeshore.notebook.run import sent_files
+from lakeshore.operations.stored import Written
 from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.place import machine_id
 from lakeshore.states import State

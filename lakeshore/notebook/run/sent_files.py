@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 from lakeshore.cells import files, reads
 from lakeshore.cells.shipment import FILE_BYTES, content_name
 from lakeshore.cells.stored import Stored
-from lakeshore.cells.written import Written
+from lakeshore.operations.stored import Written
 from lakeshore.text import some
 
 _MOST_COMPARED: Final = 1000

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from lakeshore.notebook.run.lineage import Lineage
 
 if TYPE_CHECKING:
-    from lakeshore.cells.written import Written
+    from lakeshore.operations.stored import Written
 
 
 @dataclass(slots=True)
