@@ -1,19 +1,19 @@
-"""Format numbers as text, as sparklines, and in tables with aligned decimals."""
+"""Format numbers as text, alone and in columns with aligned decimals."""
 
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
-from html import escape
+import re
 from numbers import Integral
-from typing import Any
-from urllib.parse import quote
+from typing import Any, Final
 
 from lakeshore.metrics.numbers import as_float, is_number
+from lakeshore.text import one_line
+from lakeshore.wire.envelope import short_text
 
-COLUMNS_SHOWN = 10
-LEFT = " align=left style=text-align:left"
-"""Left-aligns a cell. JupyterLab's stylesheet overrides the attribute, and GitHub removes the style."""
+CELL_TEXT: Final = 40
+"""Maximum length of a table cell."""
+_DECIMAL: Final = re.compile(r"(?<![^(\[ =-])\d+\.\d+(e[+-]\d+)?(?=[,)\]}])")
 
 
 def number(value: Any) -> str:
@@ -34,44 +34,23 @@ def number(value: Any) -> str:
     return f"{x:.{decimals}f}".rstrip("0").rstrip(".")
 
 
-def sparkline(points: Sequence[float]) -> str:
-    """Return the points as a small SVG ``<img>``, or an empty string if fewer than two are finite."""
-    finite = [point for point in points if math.isfinite(point)]
-    if len(finite) < 2:
+def cell_text(value: Any) -> str:
+    """Return an argument or a result as text of at most `CELL_TEXT` characters, with rounded numbers."""
+    if value is None:
         return ""
-    finite = [finite[i * (len(finite) - 1) // 31] for i in range(32)] if len(finite) > 32 else finite
-    low, high = min(finite), max(finite)
-    scale = (high - low) if math.isfinite(high - low) else 0.0
-    step = 60 / (len(finite) - 1)
-    path = " ".join(
-        f"{2 + i * step:.0f},{13 - (11 * ((point - low) / scale) if scale else 5.5):.0f}"
-        for i, point in enumerate(finite)
-    )
-    svg = (
-        "<svg xmlns='http://www.w3.org/2000/svg' width='64' height='15' viewBox='0 0 64 15'>"
-        f"<polyline points='{path}' fill='none' stroke='#3b74d8' stroke-width='1.3'/></svg>"
-    )
-    # The SVG repeats the size, since a viewer may strip the attributes and then stretch the image.
-    size = 'width="64" height="15" style="vertical-align:middle"'
-    return f'<img alt="" {size} src="data:image/svg+xml,{quote(svg, safe=" =:/,.-")}">'
-
-
-def fields_table(rows: Sequence[Sequence[tuple[str, Any]]]) -> str:
-    """Return rows of (key, value) pairs as a table with one column for each key and aligned decimals."""
-    keys = list(dict.fromkeys(key for row in rows for key, _ in row))
-    n_hidden = len(keys) - COLUMNS_SHOWN
-    keys = keys[:COLUMNS_SHOWN]
-    values = [dict(row) for row in rows]
-    columns = [column_texts([row.get(key) for row in values]) for key in keys]
-    sides = ["" if numeric else LEFT for _, numeric in columns]
-    head = "".join(f"<th{side}>{escape(key)}" for key, side in zip(keys, sides, strict=True))
-    body = "".join(
-        "<tr>" + "".join(f"<td{side}>{escape(cell)}" for side, cell in zip(sides, cells, strict=True))
-        for cells in zip(*(cells for cells, _ in columns), strict=True)
-    )
-    more = f"<div>+{n_hidden} more keys</div>" if n_hidden > 0 else ""
-    table = f'<table><thead align="right"><tr>{head}<tbody align="right">{body}</table>'
-    return f'<div class="lk-scroll" tabindex="0">{table}{more}</div>'
+    if type(value) is float:
+        return f"{value:.4g}" if abs(value) < 1e4 else number(value)
+    text = one_line(short_text(value))
+    if len(text) <= CELL_TEXT:
+        return text
+    if text.endswith((")", "]", "}")):
+        text = _DECIMAL.sub(lambda match: f"{float(match[0]):.4g}", text)
+    if len(text) <= CELL_TEXT:
+        return text
+    if text.startswith(("(", "[", "{")) and (end := text.rfind(", ", 0, CELL_TEXT - 2)) > 0:
+        return f"{text[:end]}, \u2026{text[-1]}"  # whole items only, since a part of a number is misleading
+    # In long strings such as paths, both ends are more informative than the middle.
+    return f"{text[: CELL_TEXT // 2]}\u2026{text[1 - CELL_TEXT // 2 :]}"
 
 
 def column_texts(values: list[Any]) -> tuple[list[str], bool]:

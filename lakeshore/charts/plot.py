@@ -1,113 +1,120 @@
-"""Plot the curves of one metric together in a small image."""
+"""Plots as HTML: a legend, an image, and values on hover.
+
+The HTML has neither scripts nor style attributes, so it suits a strict content security policy. Without
+`style.STYLE`, the legend and the image remain.
+"""
 
 from __future__ import annotations
 
 import math
-import re
-from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from collections.abc import Mapping, Sequence
 from html import escape
 from typing import Final
-from urllib.parse import quote
 
+from lakeshore.charts.axes import x_axis, y_axis
+from lakeshore.charts.hover import strips_html
+from lakeshore.charts.lines import COLOURS, Curve, Point, finite, points_of
+from lakeshore.charts.names import goal, quantity, ranked, split_of
 from lakeshore.charts.numbers import number
-from lakeshore.metrics.numbers import Metric, as_float
+from lakeshore.charts.picture import key_html, left_margin, plot_image
+from lakeshore.metrics.numbers import Metric, is_number
 from lakeshore.text import one_line
 
-COLOURS = ("#3b74d8", "#c8570c", "#1f8f6a", "#b8479a", "#8a7612", "#7a64c8", "#d13a40", "#2a8ba3")
-"""Each colour has a contrast of at least 3:1 on both white and black."""
-DASHES = ("solid", "dashed", "dotted")
-"""Line styles, by their CSS names."""
-POINTS_SHOWN = 32
-"""Maximum number of points for each curve in a plot with several curves."""
-LOG_RANGE = 100.0
-"""The scale is logarithmic if the ratio of the highest to the lowest value is at least this."""
-_DASHES = {"solid": "", "dashed": " stroke-dasharray='6 3'", "dotted": " stroke-dasharray='2 3'"}
-_WIDTH, _HEIGHT = 400, 100
-_LOWER: Final = re.compile(
-    r"loss|err(or)?|mse|mae|rmse|mape|nll|perplexity|ppl|wer|cer|fid|cost|regret|bpb|bpc", re.IGNORECASE
-)
-_HIGHER: Final = re.compile(
-    r"acc(uracy)?|score|auc|auroc|f1|precision|recall|reward|return|iou|map|bleu|rouge\w*|r2|psnr|ssim|dice|hits",
-    re.IGNORECASE,
-)
-_COUNTERS: Final = frozenset({"epoch", "step", "iteration", "iter", "batch", "n", "i"})
-_WORDS: Final = re.compile(r"[A-Z]?[a-z0-9]+|[A-Z]+")
+PLOTS_SHOWN: Final = 4
+POINTS: Final = 600
+"""The number of points that the lines of a plot share. Each line gets between 32 and 200."""
+DIVERGED: Final = 1000.0
+"""A line that rises to this multiple of the typical line's highest value leaves the plot."""
+_LABEL: Final = 48
 
 
-@dataclass(frozen=True, slots=True)
-class Curve:
-    """One line of a plot. A strong line is thicker and is drawn on top of the others."""
-
-    metric: Metric
-    colour: str = COLOURS[0]
-    dash: str = DASHES[0]
-    is_strong: bool = False
+def has_curve(metric: Metric) -> bool:
+    """Return whether a metric has the two finite values that a line needs."""
+    values = filter(math.isfinite, metric.points)
+    return next(values, None) is not None and next(values, None) is not None
 
 
-def goal(key: str) -> int:
-    """Return -1 if lower values of a metric are better (a loss), 1 if higher ones are, and 0 if unknown."""
-    words = _WORDS.findall(key)
-    if any(_LOWER.fullmatch(word) for word in words):
-        return -1
-    return int(any(_HIGHER.fullmatch(word) for word in words))
+def grouped(metrics: Mapping[str, Metric], first: str = "") -> list[list[Metric]]:
+    """Return the metrics of each plot of a job. Training and validation metrics share a plot.
+
+    The plot with the key `first` leads, followed by those of metrics with a `goal`.
+    """
+    plottable = set(ranked(metrics))
+    groups: dict[tuple[str, str], list[Metric]] = {}
+    for key, metric in metrics.items():
+        if key in plottable and metric.points:
+            groups.setdefault((quantity(key), metric.axis), []).append(metric)
+    plots = [
+        sorted(group, key=lambda metric: split_of(metric.key))[start : start + len(COLOURS)]
+        for group in groups.values()
+        for start in range(0, len(group), len(COLOURS))
+    ]
+    plots = [plot for plot in plots if any(map(has_curve, plot))]
+    return sorted(plots, key=lambda plot: (all(each.key != first for each in plot), not goal(plot[0].key)))
 
 
-def main_key(keys: Iterable[str]) -> str:
-    """Return the main metric. Prefer metrics that have a `goal`, and among those the validation metrics."""
-    keys = [key for key in keys if key.lower() not in _COUNTERS]
-    with_goal = sorted((key for key in keys if goal(key)), key=lambda key: "val" not in key.lower())
-    return next(iter([*with_goal, *keys]), "")
+def metrics_html(metrics: Mapping[str, Metric], *, most: int = PLOTS_SHOWN, first: str = "") -> str:
+    """Return up to `most` plots of one job's metrics, or an empty string. See `grouped`."""
+    return groups_html(grouped(metrics, first)[:most])
 
 
-def plot_html(key: str, curves: Sequence[Curve]) -> str:
-    """Return a plot of the metric `key` with its range, or an empty string if there is no line to draw."""
-    lines = [(curve, points) for curve in curves if len(points := _points(curve.metric, len(curves))) > 1]
-    values = [value for _, points in lines for _, value in points]
-    if not values:
+def groups_html(groups: Sequence[Sequence[Metric]]) -> str:
+    """Return a plot for each group of metrics. Validation data has the same colour in all of them."""
+    plots = []
+    for group in groups:
+        splits = [split_of(metric.key) for metric in group]
+        styles = splits if len(set(splits)) == len(splits) else range(len(group))
+        curves = [Curve(metric, metric.key, style) for metric, style in zip(group, styles, strict=True)]
+        plots.append(plot_html("", curves))
+    return f'<div class="lk-plots">{"".join(plots)}</div>' if any(plots) else ""
+
+
+def plot_html(title: str, curves: Sequence[Curve], *, legend: bool = True) -> str:
+    """Return one plot, or an empty string if no curve has a line to draw.
+
+    Parameters
+    ----------
+    title : str
+        The name of the metric, unless the labels of the curves name it.
+    legend : bool
+        Whether to list each curve with its newest value. A table with `key_html` can take that place.
+    """
+    most = max(32, min(200, POINTS // max(1, len(curves))))
+    lines = [(curve, points) for curve in curves if finite(points := points_of(curve.metric, most))]
+    if not any(len(finite(points)) > 1 for _, points in lines):
         return ""
-    low, high = min(values), max(values)
-    last = max(points[-1][0] for _, points in lines)
-    first = min(points[0][0] for _, points in lines)
-    is_log = low > 0 and high / low >= LOG_RANGE
-    scale = math.log if is_log else float
-    bottom, height = scale(low), (scale(high) - scale(low)) or 1.0
-    if not math.isfinite(height):
-        return ""
-    drawn = []
-    for curve, points in sorted(lines, key=lambda line: line[0].is_strong):
-        path = " ".join(
-            f"{_WIDTH * (place - first) / max(1, last - first):.0f},"
-            f"{2 + (_HEIGHT - 4) * (1 - (scale(value) - bottom) / height):.1f}"
-            for place, value in points
-        )
-        width = 2.5 if curve.is_strong else 1.2
-        drawn.append(
-            f"<polyline points='{path}' stroke='{curve.colour}' stroke-width='{width}'{_DASHES[curve.dash]}/>"
-        )
-    svg = (
-        f"<svg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 {_WIDTH} {_HEIGHT}'"
-        " preserveAspectRatio='none'><style>*{vector-effect:non-scaling-stroke;fill:none}</style>"
-        f"<path d='M0 1H{_WIDTH}M0 50H{_WIDTH}M0 99H{_WIDTH}' stroke='#808080' stroke-opacity='.3'/>"
-        f"{''.join(drawn)}</svg>"
-    )
-    name = escape(one_line(key, 40)) + (f" of {len(lines)} jobs" if len(lines) > 1 else "")
-    lowest, highest = escape(number(low)), escape(number(high))
-    # The stylesheet displays the range next to the image. The alt text is the fallback.
+    places = [place for _, points in lines for place, _ in points]
+    values, is_cut = _values([finite(points) for _, points in lines])
+    x = x_axis(min(places), max(places), is_whole=all(place == int(place) for place in places))
+    y = y_axis(values)
+    x_name = one_line(" or ".join(dict.fromkeys(curve.metric.axis or "index" for curve, _ in lines)), _LABEL)
+    title = one_line(title, _LABEL)
+    labelled = [(one_line(curve.label, _LABEL), points) for curve, points in lines]
+    subject = title or " and ".join(label for label, _ in labelled)
+    alt = f"{subject} by {x_name}, from {number(min(values))} to {number(max(values))}"
+    remarks = [x_name, *(["log scale"] if y.is_log else []), *(["higher values cut off"] if is_cut else [])]
+    entries = [f"<b>{escape(title)}</b>"] if title else []
+    entries += map(_entry, curves if legend else ())
     return (
-        f'<div class="lk-plot" data-low="{lowest}" data-high="{highest}">'
-        f'<div class="lk-mute">{name}{", logarithmic" if is_log else ""}</div>'
-        f'<img alt="from {lowest} to {highest}" style="width:100%;height:100px" '
-        f'src="data:image/svg+xml,{quote(svg, safe=" =:/,.-")}"></div>'
+        f'<div class="lk-plot"><div class="lk-legend">{" ".join(entries)}</div><div class="lk-area">'
+        f"{plot_image(lines, x, y, x_name=' · '.join(remarks), alt=alt)}"
+        f'<div class="lk-hover lk-left-{left_margin(y)}">'
+        f"{strips_html(labelled, x, x_name, goal=goal(title))}</div></div></div>"
     )
 
 
-def _points(metric: Metric, n_curves: int) -> list[tuple[int, float]]:
-    """Return the finite points, including the newest. Downsample them if there are several curves."""
-    points = list(zip(metric.places, metric.points, strict=True))
-    if points and points[-1][0] < metric.place:
-        points.append((metric.place, as_float(metric.value)))
-    points = [(place, value) for place, value in points if math.isfinite(value)]
-    if n_curves > 1 and len(points) > POINTS_SHOWN:
-        points = [points[n * (len(points) - 1) // (POINTS_SHOWN - 1)] for n in range(POINTS_SHOWN)]
-    return points
+def _entry(curve: Curve) -> str:
+    label, value = escape(one_line(curve.label, _LABEL)), curve.metric.value
+    newest = f"\u00a0<b>{number(value)}</b>" if is_number(value) else ""
+    return f'<span class="lk-num">{key_html(curve.style)}\u00a0{label}{newest}</span>'
+
+
+def _values(lines: Sequence[Sequence[Point]]) -> tuple[list[float], bool]:
+    """Return the values that the plot must fit, and whether those of diverged runs were left out."""
+    values = [value for points in lines for _, value in points]
+    highest = sorted(max(value for _, value in points) for points in lines)
+    typical = highest[len(highest) // 2]
+    if typical <= 0 or highest[-1] < typical * DIVERGED:
+        return values, False
+    limit = max(value for value in highest if value < typical * DIVERGED)
+    return [value for value in values if value <= limit], True

@@ -175,8 +175,9 @@ class JobFeed:
 
     @property
     def stays(self) -> bool:
-        """Whether the view's buttons stay useful at the end, to rerun a failed job or to load variables."""
-        return self.state == State.FAILED or self.has_variables
+        """Whether the view stays useful at the end: to rerun the job, load variables or choose a plot."""
+        options, _ = job_panel.plot_choices(self.panel, live=False)
+        return self.state == State.FAILED or self.has_variables or bool(options)
 
     @property
     def backlog(self) -> bool:
@@ -272,18 +273,28 @@ class JobFeed:
 
     def parts(self) -> dict[str, Callable[[], Any]]:
         """Map each attribute of the view to the function that renders that part of the live panel."""
-        return {"html": self.html, "figure": self.figure}
+        return {
+            "html": self.html,
+            "figure": self.figure,
+            "plot": partial(job_panel.plots_html, self.panel),
+            "choices": partial(job_panel.plot_choices, self.panel, live=True),
+        }
 
     def ended_parts(self) -> dict[str, Callable[[], Any]]:
         """Return the parts of a finished panel, which shows the record."""
-        return {"html": self.record, "figure": str}
+        choices = partial(job_panel.plot_choices, self.panel, live=False)
+        return {"html": self.record, "figure": str, "plot": str, "choices": choices}
+
+    def arrange(self, gesture: str) -> None:
+        """Show the plot that the user chose first."""
+        self.panel.chosen = gesture.removeprefix("plot ")
 
     def html(self) -> str:
         """Return the live panel."""
         return job_panel.panel_html(self.panel, self._clock())
 
     def figure(self) -> str:
-        """Return the live panel's figure or curve, or an empty string."""
+        """Return the live panel's figure, or an empty string."""
         return job_panel.figure_html(self.panel)
 
     def opening(self) -> str:
@@ -604,9 +615,11 @@ class GroupFeed:
         return f'<div class="{job_panel.PANEL}">{n} jobs, starting with <code>{self.id}</code></div>'
 
     def arrange(self, gesture: str) -> None:
-        """Sort the table, or switch to another page."""
+        """Sort the table, choose the plotted metric, or switch to another page."""
         if gesture.startswith("sort "):
             self.panel.sort_by(gesture.removeprefix("sort "))
+        elif gesture.startswith("plot "):
+            self.panel.chosen = gesture.removeprefix("plot ")
         else:
             self.panel.turn(1 if gesture == "next" else -1)
 

@@ -295,7 +295,7 @@ class Panel:
             self._forget_click()
             if gesture in ("freeze", "detach"):
                 self._settle("frozen" if gesture == "freeze" else "detached")
-            elif isinstance(self._feed, GroupFeed) and gesture not in self._feed.gestures:
+            elif gesture not in self._feed.gestures:
                 self._feed.arrange(gesture)
             elif (question := self._feed.question(gesture)) and not is_confirmed:
                 # An accidental click could discard hours of work.
@@ -306,8 +306,8 @@ class Panel:
             self._changed, self._next_draw = True, 0.0
 
     def _rearrange(self) -> int:
-        """Sort or page the table of a finished sweep, and return the number of messages sent."""
-        if not self._gestures or not isinstance(self._feed, GroupFeed):
+        """Sort, page or choose the plot of a finished panel, and return the number of messages sent."""
+        if not self._gestures:
             return 0
         while self._gestures:
             self._feed.arrange(self._gestures.popleft())

@@ -21,7 +21,6 @@ from typing import Any, Protocol
 from IPython.core.getipython import get_ipython
 
 from lakeshore.locks import Lock
-from lakeshore.notebook.feed import Feed
 from lakeshore.notebook.render.panel import BLANK, STYLE, hiding, report_html, stand_in_html
 from lakeshore.states import State
 from lakeshore.worker import output
@@ -32,6 +31,8 @@ MESSAGES_PER_SECOND = 200
 """Limit for all panels together. The Jupyter server drops messages above 1,000 per second."""
 BYTES_PER_SECOND = 80_000
 """Limit for one panel. A larger panel is updated less often."""
+PLOT_SECONDS = 0.5
+"""Minimum interval between updates of the plots."""
 HTML_SECONDS = 0.9
 """Interval between updates of a display that is replaced as a whole. An idle panel redraws every second."""
 STAND_IN_SHARE, STAND_IN_SECONDS, STAND_IN_BYTES = 0.1, 30.0, 20_000
@@ -57,6 +58,28 @@ class Updated(Protocol):
     def is_late(self, since: float) -> bool: ...  # noqa: D102
     def tick(self, now: float) -> int: ...  # noqa: D102
     def close(self) -> None: ...  # noqa: D102
+
+
+class Drawn(Protocol):
+    """An object that a surface displays. `feed.JobFeed` describes the members."""
+
+    @property
+    def id(self) -> str: ...  # noqa: D102
+    @property
+    def state(self) -> str: ...  # noqa: D102
+    @property
+    def view(self) -> str: ...  # noqa: D102
+    @property
+    def gestures(self) -> Sequence[str]: ...  # noqa: D102
+    @property
+    def stays(self) -> bool: ...  # noqa: D102
+    @property
+    def has_variables(self) -> bool: ...  # noqa: D102
+    def parts(self) -> dict[str, Callable[[], Any]]: ...  # noqa: D102
+    def ended_parts(self) -> dict[str, Callable[[], Any]]: ...  # noqa: D102
+    def opening(self) -> str: ...  # noqa: D102
+    def record(self) -> str: ...  # noqa: D102
+    def text(self) -> str: ...  # noqa: D102
 
 
 class UiThread:
@@ -222,7 +245,7 @@ class Display:
             )
 
 
-def record_bundle(feed: Feed) -> dict[str, Any]:
+def record_bundle(feed: Drawn) -> dict[str, Any]:
     """Return the static record as a MIME bundle."""
     return {"text/html": feed.record(), "text/plain": feed.text()}
 
@@ -235,12 +258,12 @@ class Surface:
     waits = False
     """Whether the cell waits for the job."""
 
-    def open(self, feed: Feed, on_gesture: Callable[[str], None]) -> None:
+    def open(self, feed: Drawn, on_gesture: Callable[[str], None]) -> None:
         """Display the panel for the first time. `on_gesture` is called with the name of a clicked button."""
         note = f"\nthis is a snapshot; follow the job with `%lakeshore stream {feed.id} --wait`"
         publish({"text/html": feed.record(), "text/plain": feed.text() + ("" if self.waits else note)})
 
-    def update(self, feed: Feed) -> int:
+    def update(self, feed: Drawn) -> int:
         """Display the current state and return the number of messages sent. Called by the UI thread."""
         return 0
 
@@ -253,14 +276,14 @@ class Surface:
     def notify(self, text: str) -> None:
         """Show a browser notification. If `text` is empty, only ask for permission to show notifications."""
 
-    def settle(self, feed: Feed) -> None:
+    def settle(self, feed: Drawn) -> None:
         """Display the final static record."""
         publish(record_bundle(feed))
 
-    def rearrange(self, feed: Feed) -> None:
-        """Redisplay a finished panel after its rows were sorted or paged."""
+    def rearrange(self, feed: Drawn) -> None:
+        """Redisplay a finished panel after the user sorted it, turned a page or chose a metric."""
 
-    def open_ended(self, feed: Feed, on_gesture: Callable[[str], None]) -> None:
+    def open_ended(self, feed: Drawn, on_gesture: Callable[[str], None]) -> None:
         """Display a job that has already finished."""
         publish(record_bundle(feed))
 
@@ -276,12 +299,12 @@ class ReplacedSurface(Surface):
         self._next = 0.0
         self._last: dict[str, Any] = {}
 
-    def open(self, feed: Feed, on_gesture: Callable[[str], None]) -> None:
+    def open(self, feed: Drawn, on_gesture: Callable[[str], None]) -> None:
         """Display the current record, which has no buttons."""
         self._next = time.monotonic() + HTML_SECONDS
         self._display.show(self._bundle(feed))
 
-    def update(self, feed: Feed) -> int:
+    def update(self, feed: Drawn) -> int:
         """Replace the display if it has changed. Larger displays are replaced less often."""
         if time.monotonic() < self._next:
             return 0
@@ -294,7 +317,7 @@ class ReplacedSurface(Surface):
         self._display.replace(bundle)
         return 1
 
-    def settle(self, feed: Feed) -> None:
+    def settle(self, feed: Drawn) -> None:
         """Replace the display for the last time."""
         self._display.replace(self._bundle(feed), last=True)
 
@@ -308,7 +331,8 @@ class WidgetSurface(Surface):
 
     After the job finishes, the widget stays open and also shows the record, because a reloaded page has lost
     the display ids and shows the widget again. The widget is not replaced at all for a failed job ("Run
-    again"), a cell with variables to load, or a sweep (which can be sorted).
+    again"), a cell with variables to load, a job with more plots than its record shows, or a sweep (which can
+    be sorted).
     """
 
     live = True
@@ -322,7 +346,7 @@ class WidgetSurface(Surface):
         """The earliest time at which each part may be sent again."""
         self._stand_in_at = self._opened_at = 0.0
 
-    def open(self, feed: Feed, on_gesture: Callable[[str], None]) -> None:
+    def open(self, feed: Drawn, on_gesture: Callable[[str], None]) -> None:
         """Display the widget, with HTML and text fallbacks for front ends that cannot show widgets."""
         css = STYLE + hiding(self._stand_in.id[:8])
         view = self._view = getattr(self._widgets, feed.view)(css=css, gestures=feed.gestures)
@@ -337,7 +361,7 @@ class WidgetSurface(Surface):
         reference = {"model_id": self._view.model_id, "version_major": 2, "version_minor": 0}
         return {"application/vnd.jupyter.widget-view+json": reference}
 
-    def open_ended(self, feed: Feed, on_gesture: Callable[[str], None]) -> None:
+    def open_ended(self, feed: Drawn, on_gesture: Callable[[str], None]) -> None:
         """Display the record, or the view if its buttons are still useful."""
         if feed.stays:
             self.open(feed, on_gesture)
@@ -345,7 +369,7 @@ class WidgetSurface(Surface):
         else:
             super().open_ended(feed, on_gesture)
 
-    def update(self, feed: Feed) -> int:
+    def update(self, feed: Drawn) -> int:
         """Send the parts that have changed. Larger parts are sent less often."""
         now, n_messages = time.monotonic(), 0
         if self in _ENDED:  # the job runs again
@@ -369,7 +393,8 @@ class WidgetSurface(Surface):
                 setattr(self._view, name, part)
                 n_sent += 1
                 if isinstance(part, str):
-                    self._due[name] = now + len(part) / BYTES_PER_SECOND
+                    least = PLOT_SECONDS if name == "plot" else 0.0
+                    self._due[name] = now + max(least, len(part) / BYTES_PER_SECOND)
         return n_sent
 
     def label(self, gesture: str, text: str) -> None:
@@ -384,7 +409,7 @@ class WidgetSurface(Surface):
         """Show a browser notification through the view."""
         self._view.notify(text, refused=NO_NOTICES)
 
-    def settle(self, feed: Feed) -> None:
+    def settle(self, feed: Drawn) -> None:
         """Replace the view by the record, or keep the view if its buttons are still useful."""
         self._due.clear()
         self._send(feed.ended_parts())
@@ -407,13 +432,13 @@ class WidgetSurface(Surface):
         if len(_ENDED) > ENDED_VIEWS:
             _ENDED.popleft().close()
 
-    def rearrange(self, feed: Feed) -> None:
-        """Redisplay a finished panel after its rows were sorted or paged."""
+    def rearrange(self, feed: Drawn) -> None:
+        """Redisplay a finished panel after the user sorted it, turned a page or chose a metric."""
         self._due.clear()
         self._send(feed.ended_parts())
         self._stand_in.replace(self._hidden_record(feed), last=True)
 
-    def _hidden_record(self, feed: Feed) -> dict[str, Any]:
+    def _hidden_record(self, feed: Drawn) -> dict[str, Any]:
         bundle = record_bundle(feed)
         return {**bundle, "text/html": stand_in_html(bundle["text/html"], self._stand_in.id[:8])}
 

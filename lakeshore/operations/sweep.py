@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 from msgpack import ExtType
 
 from lakeshore import wire
+from lakeshore.charts.columns import TEXT, argument_columns, result_columns
 from lakeshore.errors import LakeshoreError, NotSupported, UnknownInvocation
 from lakeshore.metrics.numbers import Metric, Progress, add_numbers, number_of, yielded_progress
 from lakeshore.metrics.reports import Reported
@@ -35,8 +36,6 @@ JOBS_AT_ONCE: Final = 400
 """Jobs per request. A control plane accepts 1,000 journals per request, and each job has two."""
 RUNNING_FRAMES, ENDED_FRAMES = 2000, 40_000
 """The approximate number of frames that one poll reads for all running jobs and for all finished jobs."""
-TEXT: Final = 200
-"""The maximum number of characters kept of a non-numeric value."""
 MOST_FRAMES: Final = 1000
 """The maximum number of frames read per job and poll."""
 RESULT_BYTES: Final = 64 * 1024
@@ -63,9 +62,10 @@ class SweepJob:
     arguments : dict
         The arguments by name, except arrays and tables.
     metrics : dict of str to Metric
-        The yielded, logged and captured numbers, and those in a dict result. A yielded value that is not a
-        dict has the key ``"value"``, and such a result has the key ``"result"``. These two hold a number or a
-        short string.
+        The yielded, logged and captured numbers, and the `result_columns`. A yielded value that is not a
+        dict has the key ``"value"``. That and the result's columns hold a number or a short string.
+    split_result : str
+        The text of a result, such as a tuple, that `metrics` holds in several columns.
     progress : Progress or None
         The progress, while the job is running.
     usage : Usage or None
@@ -89,6 +89,7 @@ class SweepJob:
     first: int = 0
     progress_cursor: int = -1
     usage: Usage | None = None
+    split_result: str = ""
     _yielded: dict[str, Metric] = field(default_factory=dict)
     _yielded_progress: Progress | None = None
     _reported: Reported = field(default_factory=lambda: Reported(is_coarse=True))
@@ -175,13 +176,11 @@ class SweepJob:
             value = load_small(packed) if len(packed) <= RESULT_BYTES else load_items(packed, ITEM_BYTES)
         except Exception:  # noqa: BLE001 - damaged bytes, written by another program
             return
-        if isinstance(value, wire.Pickled | wire.LargeResult | wire.Stored):
-            value = value.numbers or value
-        for key, item in (value if type(value) is dict else {"result": value}).items():
-            if type(key) is str and (number := number_of(item)) is not None:
-                self.metrics.setdefault(key, Metric(key)).value = number
-        if type(value) is not dict and number_of(value) is None and (text := _text(value)):
-            self.metrics["result"] = Metric("result", text)
+        found = result_columns(value)
+        for key, item in found.items():
+            self.metrics.setdefault(key, Metric(key)).value = item
+        if type(value) is not dict and "result" not in found and not getattr(value, "numbers", None):
+            self.split_result = _text(value)
 
 
 class Sweep:
@@ -336,8 +335,16 @@ def table(plane: Plane, ids: str | Iterable[str | Mapping[str, Any]]) -> pandas.
 
     for name in arguments:
         add(name, (job.arguments.get(name) for job in jobs))
+    numbers = [{key: metric.value for key, metric in job.metrics.items()} for job in jobs]
+    for job, values in zip(jobs, numbers, strict=True):
+        if job.split_result:
+            values["result"] = job.split_result
+            metrics += [] if "result" in metrics else ["result"]
     for key in metrics:
-        add(key, (job.metrics[key].value if key in job.metrics else None for job in jobs))
+        add(key, (values.get(key) for values in numbers))
+    settings = [argument_columns(job.arguments) for job in jobs]
+    for name in dict.fromkeys(name for each in settings for name in each if name not in arguments):
+        add(name, (each.get(name) for each in settings))
     rows = [job.row or {} for job in jobs]
     table["state"] = [row["state"] for row in rows]
     table["seconds"] = [job.seconds(now) for job in jobs]

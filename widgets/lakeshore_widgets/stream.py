@@ -1,4 +1,4 @@
-"""The widget for one job's live panel: HTML, the newest figure, and buttons.
+"""The widget for one job's live panel: HTML, plots, the newest figure, and buttons.
 
 It uses plain ipywidgets 7 or 8, without custom JavaScript. The view has its full height from the start, so
 that the buttons do not move. The box around the HTML uses ``column-reverse``, so that the browser keeps the
@@ -11,7 +11,7 @@ from collections.abc import Sequence
 
 import ipywidgets
 
-from lakeshore_widgets.view import View
+from lakeshore_widgets.plots import PlotView
 
 _LABELS = {
     "cancel": ("Cancel", "Cancel the job"),
@@ -25,19 +25,27 @@ GESTURES = tuple(_LABELS)
 _CSS = (
     # Each update replaces the content, so the browser's scroll anchoring would make it jump.
     ".lakeshore-scroll{display:flex;flex-flow:column-reverse;align-items:stretch;overflow:auto;flex:1 1 0;"
-    "min-width:55%;margin:0;overflow-anchor:none}"
+    "min-width:34%;margin:0;overflow-anchor:none}"
     ".lakeshore-scroll>*{flex:0 0 auto;margin:0 0 auto!important}"
     ".lakeshore-figure{flex:0 1 45%;min-width:0;height:100%;overflow:auto;margin:0 0 0 12px}"
     ".lakeshore-figure:not(:has(.lakeshore-panel)){display:none}"
-    ".lakeshore-figure:has(.lk-plot){flex-basis:32%}"
-    # In a narrow window, the curve is placed above the other content.
-    "@media (max-width:700px){.lakeshore-content:has(.lk-plot){flex-flow:column;height:390px!important}"
-    ".lakeshore-figure:has(.lk-plot){order:-1;flex:0 0 auto;height:auto;margin:0}}"
-    ".lakeshore-ended .lakeshore-content{height:auto!important}"
+    ".lakeshore-side{flex:0 1 34%;min-width:0;margin:0 0 0 16px}"
+    ".lakeshore-side:has(.lk-plot+.lk-plot){flex-basis:60%}"
+    ".lakeshore-side .lk-plots{grid-auto-flow:column;grid-template-columns:none;grid-auto-columns:1fr}"
+    ".lakeshore-view:not(.lakeshore-ended) .lakeshore-side:not(:has(.lk-plot)){display:none}"
+    "@media (max-width:1000px){.lakeshore-side .lk-plot+.lk-plot{display:none}"
+    ".lakeshore-side:has(.lk-plot+.lk-plot){flex-basis:45%}}"
+    # In a narrow window, the plot is placed below the other content.
+    "@media (max-width:700px){.lakeshore-content:has(.lk-plot){flex-flow:column;height:480px!important}"
+    ".lakeshore-content:has(.lk-plot)>:is(.lakeshore-side,.lakeshore-figure){flex:0 0 auto;max-height:55%;"
+    "height:auto;margin:0}}"
+    # The record has its own plots, and only the choice of a metric remains.
+    ".lakeshore-ended .lakeshore-content{height:auto!important;flex-flow:column}"
+    ".lakeshore-ended .lakeshore-content>:is(.lakeshore-scroll,.lakeshore-side){flex:none;margin:0}"
 )
 
 
-class StreamView(View):
+class StreamView(PlotView):
     """A panel for one job.
 
     Parameters
@@ -67,7 +75,10 @@ class StreamView(View):
         scroller = ipywidgets.Box([self._content])
         scroller.add_class("lakeshore-scroll")
         scroller.tabbable = True  # allows keyboard scrolling; ipywidgets 7 ignores it
-        body = ipywidgets.Box([scroller, self._figure], layout=layout(height=max_height))
+        css = self._make_plots() + css
+        side = ipywidgets.VBox([self._choice, self._plots])
+        side.add_class("lakeshore-side")
+        body = ipywidgets.Box([scroller, side, self._figure], layout=layout(height=max_height))
         body.add_class("lakeshore-content")
         labels = {gesture: _LABELS[gesture] for gesture in _LABELS if gesture in gestures}
         super().__init__([body], css=_CSS + css, labels=labels)

@@ -10,7 +10,7 @@ from typing import Any
 
 import ipywidgets
 
-from lakeshore_widgets.view import View
+from lakeshore_widgets.plots import PlotView
 
 _LABELS = {
     "cancel": ("Cancel", "Cancel all unfinished jobs"),
@@ -38,7 +38,7 @@ _CSS = (
 )
 
 
-class SweepView(View):
+class SweepView(PlotView):
     """A panel for many jobs. Its parts must be safe HTML, since they are not escaped.
 
     Parameters
@@ -50,10 +50,11 @@ class SweepView(View):
 
     Attributes
     ----------
-    head, plot, rows : str
-        The header, the curves and the table rows. Each change sends one message.
+    head, rows : str
+        The header and the table rows. Each change sends one message.
     columns : list of (str, str, bool)
         Each column's key, heading, and whether it holds text. A click on it is the gesture ``"sort KEY"``.
+        The column with the key ``"notes"`` takes the remaining width.
     sort : (str, bool)
         The key of the sort column, and whether the order is descending.
     page : (int, int, int)
@@ -65,7 +66,7 @@ class SweepView(View):
 
     def __init__(self, *, css: str = "", gestures: Sequence[str] = tuple(_LABELS)) -> None:
         layout = ipywidgets.Layout
-        self._head, self._plot, self._rows = (ipywidgets.HTML("") for _ in range(3))
+        self._head, self._rows = ipywidgets.HTML(""), ipywidgets.HTML("")
         self._rows.add_class("lakeshore-rows")
         self._grid = ipywidgets.GridBox([self._rows])
         self._grid.add_class("lakeshore-grid")
@@ -84,7 +85,9 @@ class SweepView(View):
         self._previous.on_click(lambda _: self._callback("previous"))
         self._next.on_click(lambda _: self._callback("next"))
         labels = {gesture: _LABELS[gesture] for gesture in _LABELS if gesture in gestures}
-        super().__init__([self._head, self._plot, self._grid, self._pages], css=_CSS + css, labels=labels)
+        css = _CSS + self._make_plots() + css
+        content = [self._head, self._choice, self._plots, self._grid, self._pages]
+        super().__init__(content, css=css, labels=labels)
 
     def on_gesture(self, callback: Callable[[str], Any]) -> None:
         """Call ``callback(gesture)`` on each click, in the thread that receives the widget message."""
@@ -99,15 +102,6 @@ class SweepView(View):
     @head.setter
     def head(self, value: str) -> None:
         self._head.value = value
-
-    @property
-    def plot(self) -> str:
-        """The curves."""
-        return str(self._plot.value)
-
-    @plot.setter
-    def plot(self, value: str) -> None:
-        self._plot.value = value
 
     @property
     def rows(self) -> str:
@@ -134,7 +128,8 @@ class SweepView(View):
                 heading.on_click(lambda _, key=key: self._callback(f"sort {key}"))
                 if is_text:
                     heading.add_class("lakeshore-text")
-        self._grid.layout.grid_template_columns = f"repeat({len(columns)}, max-content)"
+        widths = ("minmax(18em, 1fr)" if key == "notes" else "max-content" for key, _, _ in columns)
+        self._grid.layout.grid_template_columns = " ".join(widths)
         self._grid.children = [*(self._headings[key] for key, _, _ in columns), self._rows]
 
     @property

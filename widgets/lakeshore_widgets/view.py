@@ -110,13 +110,14 @@ class View(ipywidgets.VBox):  # type: ignore[misc]  # ipywidgets has no types
 
     def close(self) -> None:
         """Close the view and its parts, including their layouts and styles, which ipywidgets leaves open."""
-        _close_parts(self)
+        close_parts(self)
         super().close()
 
 
-def _close_parts(widget: Any) -> None:
+def close_parts(widget: Any) -> None:
+    """Close the children, layout and style of a widget, but not the widget itself."""
     for child in getattr(widget, "children", ()):
-        _close_parts(child)
+        close_parts(child)
         child.close()
     for name in ("layout", "style"):
         model = getattr(widget, name, None)

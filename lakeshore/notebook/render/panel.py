@@ -12,9 +12,18 @@ from html import escape
 from itertools import groupby
 from typing import Final
 
-from lakeshore.charts.numbers import fields_table, number, sparkline
-from lakeshore.charts.plot import Curve, main_key, plot_html
+from lakeshore.charts import style as chart_style
+from lakeshore.charts.plot import PLOTS_SHOWN, grouped, groups_html, has_curve
 from lakeshore.metrics.numbers import Metric
+from lakeshore.notebook.render.curves import (
+    NO_BREAK,
+    SEPARATOR,
+    choices,
+    numbers_html,
+    record_plots,
+    unplotted,
+)
+from lakeshore.notebook.render.fields import fields_table
 from lakeshore.notebook.render.images import Figure
 from lakeshore.notebook.render.state import PanelState
 from lakeshore.notebook.render.terminal import line_html
@@ -25,34 +34,37 @@ from lakeshore.notebook.render.text import (
     TEXT_BUDGET,
     facts,
     fitted,
+    is_displayed,
     is_line,
     newest_lines,
     progress_text,
     record_notes,
+    shortened,
     tail_caption,
     traceback_lines,
+    usage_text,
 )
 from lakeshore.notebook.render.values import Shown, clip
 from lakeshore.states import State
+from lakeshore.text import one_line
 
 PANEL: Final = "lakeshore-panel mathjax_ignore tex2jax_ignore"
 """The CSS classes of every panel. They stop the front end from treating a job's ``$`` as math."""
 LIVE_ROWS, LIVE_LINES = 12, 10
-NO_BREAK = "\u00a0"
-SEPARATOR = '<span class="lk-sep"> · </span>'
-"""Separates numbers if there is no stylesheet to add a gap."""
+LIVE_PLOTS = 2
 HTML_BYTES = 14_000
-"""Maximum size of a panel or record, excluding figures. A larger panel shows less of each part."""
+"""Maximum size of a panel or record, excluding figures and plots. A larger panel shows less of each part."""
 
 
 def panel_html(state: PanelState, now: float) -> str:
     """Return the live panel without its stylesheet and figure. `now` is the plane's current time."""
+    numbers = unplotted(state.metrics, _live_groups(state))
     # With aria-live on, a screen reader would announce ten updates per second.
     return fitted(
         lambda share: (
             f'<div class="{PANEL} lk-live" role="status" aria-live="off" {_data(state)}>'
             f'<div class="lk-top">{_head(state, now)}{_bar(state, now, live=True)}'
-            f"{_numbers(state.metrics.values(), share)}{notes_html(state.notes)}</div>"
+            f"{_numbers(numbers, share)}{notes_html(state.notes)}</div>"
             f"{_error(state, share)}{_result(state, share, live=True)}"
             f"{_body(state, LIVE_ROWS, LIVE_LINES, share)}</div>"
         ),
@@ -61,27 +73,60 @@ def panel_html(state: PanelState, now: float) -> str:
 
 
 def figure_html(state: PanelState) -> str:
-    """Return the area next to the live panel: the displays and the newest figure, or else the main curve."""
+    """Return the area next to the live panel: the displays and the newest figure."""
     figures = [*state.displays, *([state.figure] if state.figure else [])]
-    shown = _figures(state, figures) if figures else _curve(state)
-    return f'<div class="{PANEL} lk-live">{shown}</div>' if shown else ""
+    return _live(_figures(state, figures) if figures else "")
+
+
+def plots_html(state: PanelState) -> str:
+    """Return the plots next to the live panel."""
+    return _live(groups_html(_live_groups(state)))
+
+
+def plot_choices(state: PanelState, *, live: bool) -> tuple[list[tuple[str, str]], str]:
+    """Return the plots that a user can choose and the leading one, or nothing if all are shown anyway."""
+    options = choices(state.metrics)
+    if len(options) <= (1 if live else PLOTS_SHOWN):
+        return [], ""
+    return options, grouped(state.metrics, state.chosen)[0][0].key
+
+
+def _live(html: str) -> str:
+    return f'<div class="{PANEL} lk-live">{html}</div>' if html else ""
+
+
+def _live_groups(state: PanelState) -> list[list[Metric]]:
+    return grouped(state.metrics, state.chosen)[: 1 if state.displays or state.figure else LIVE_PLOTS]
 
 
 def record_html(state: PanelState, now: float) -> str:
     """Return the static record: stylesheet, final state, last values, figure and id in one element."""
     figures = _figures(state, state.figures)
-    bar = "" if state.ended else _bar(state, now, live=False)
+    bar = _bar(state, now, live=False)
     notes = notes_html(record_notes(state, now))
-    rich = figures + (state.result.html if isinstance(state.result, Figure) else "")
+    plots = record_plots(state.metrics, state.chosen)
+    rich = plots.html + figures + (state.result.html if isinstance(state.result, Figure) else "")
     return fitted(
         lambda share: (
             f'<style>{STYLE}</style><div class="{PANEL} lk-record" role="status" {_data(state)}>'
             f"{_head(state, now)}{bar}{_result(state, share, live=False)}{_error(state, share)}"
-            f"{_numbers(state.metrics.values(), share)}{_curve(state)}{notes}{figures}"
+            f"{_numbers(plots.rest, share)}{plots.html}{notes}{figures}"
             f"{_body(state, RECORD_ROWS, RECORD_LINES, share)}</div>"
         ),
         HTML_BYTES + len(rich.encode()),
     )
+
+
+def cell_html(state: PanelState, now: float) -> str:
+    """Return the progress and the plots above the output of a ``%%lakeshore run`` cell, or ``""``."""
+    plots = record_plots(state.metrics)
+    shown = (_bar(state, now, live=False) if state.state == State.RUNNING else "") + plots.html
+    if plots.n_hidden:  # a number without a curve is in the cell's output already
+        hint = f"choose other plots with `%lakeshore stream {state.id}`"
+        shown += (
+            _numbers(filter(has_curve, plots.rest), 1) + f'<div class="lk-mute">{_code_spans(hint)}</div>'
+        )
+    return f'<style>{STYLE}</style><div class="{PANEL}">{shown}</div>' if shown else ""
 
 
 def opening_html(state: PanelState) -> str:
@@ -111,7 +156,7 @@ def _data(state: PanelState) -> str:
 def _head(state: PanelState, now: float) -> str:
     parts = [state_html(state.state)]
     if state.name:
-        parts.append(f'<b class="lk-name">{escape(clip(state.name, 80))}</b>')
+        parts.append(f'<b class="lk-name">{escape(one_line(state.name, 80))}</b>')
     if words := " · ".join(escape(fact) for fact in facts(state, now)):
         parts.append(f'<span class="lk-mute">{words}</span>')
     parts.append(f'<code class="lk-id" title="job id">{escape(state.id)}</code>')
@@ -119,10 +164,13 @@ def _head(state: PanelState, now: float) -> str:
 
 
 def _bar(state: PanelState, now: float, *, live: bool) -> str:
+    """Return the progress and the resource use of a running job, or the peak use of a finished one."""
+    texts = [
+        f"<span>{escape(text)}</span>" for text in (progress_text(state, now), usage_text(state)) if text
+    ]
+    words = f'<div class="lk-mute lk-health">{SEPARATOR.join(texts)}</div>' if texts else ""
     if state.state != State.RUNNING:
-        return ""
-    text = escape(progress_text(state, now))
-    words = f'<div class="lk-mute">{text}</div>' if text else ""
+        return words
     fraction = state.progress.fraction if state.progress else None
     if fraction is not None:
         inner = f'<i style="width:{fraction * 100:.1f}%"></i>'
@@ -136,30 +184,12 @@ def _bar(state: PanelState, now: float, *, live: bool) -> str:
 
 
 def _numbers(metrics: Iterable[Metric], share: float) -> str:
-    metrics = list(metrics)
-    limit = round(METRICS_SHOWN * min(1.0, 2 * share))
-    if not metrics or not limit:
-        return ""
-    cells = []
-    for metric in metrics[:limit]:
-        label = f'<span class="lk-mute">{escape(clip(metric.key, 40))}</span>'
-        parts = [label, f"<b>{escape(number(metric.value))}</b>", sparkline(metric.points)]
-        # Non-breaking spaces keep the three parts together if there is no stylesheet.
-        cells.append(f'<span class="lk-num">{NO_BREAK.join(filter(None, parts))}</span>')
-    if len(metrics) > limit:
-        cells.append(f"+{len(metrics) - limit} more")
-    return f'<div class="lk-nums" style="margin:4px 0">{SEPARATOR.join(cells)}</div>'
-
-
-def _curve(state: PanelState) -> str:
-    """Return the curve of the main metric."""
-    key = main_key(state.metrics)
-    return plot_html(key, [Curve(state.metrics[key], is_strong=True)]) if key else ""
+    return numbers_html(metrics, round(METRICS_SHOWN * min(1.0, 2 * share)))
 
 
 def _result(state: PanelState, share: float, *, live: bool) -> str:
     result = state.result
-    if result is None:
+    if result is None or is_displayed(state):
         return ""
     caption = caption_html("result")
     if isinstance(result, Figure):
@@ -168,7 +198,7 @@ def _result(state: PanelState, share: float, *, live: bool) -> str:
         return f'<div class="lk-fig">{caption}{body}</div>'
     if result.fields is not None and share == 1:
         return f'<div class="lk-res">{caption}{fields_table([result.fields])}</div>'
-    text = escape(clip(result.text, 80 + round(600 * share)), quote=False)
+    text = escape(shortened(result.text, share), quote=False)
     if is_line(result.text):
         return f'<div class="lk-res"><span class="lk-mute">result</span> <b>{text}</b></div>'
     return f'<div class="lk-res">{caption}<pre>{text}</pre></div>'
@@ -294,10 +324,12 @@ color:inherit;white-space:normal}
 .lk-bar>i.lk-any{width:25%;opacity:.6;animation:lk-slide 2s linear infinite}
 @keyframes lk-slide{from{transform:translateX(-100%)}to{transform:translateX(400%)}}
 @media (prefers-reduced-motion:reduce){.lk-bar>i.lk-any{animation:none;width:100%;opacity:.3}}
+.lk-health{display:flex;flex-wrap:wrap;justify-content:space-between;gap:0 18px}
 .lk-nums{display:flex;flex-wrap:wrap;gap:0 18px;line-height:1.7}
 .lk-num{white-space:nowrap}
 .lk-sep{display:none}
 .lk-num b{font-weight:600}
+.lakeshore-panel .lk-num img{vertical-align:middle;margin:0}
 .lk-res{margin-top:4px}
 .lk-body{display:grid;grid-template-columns:repeat(auto-fit,minmax(min(100%,20em),1fr));
 gap:6px 20px;align-items:start;
@@ -307,32 +339,30 @@ border-top:1px solid var(--lk-line);margin-top:6px;padding-top:6px}
 overflow-wrap:anywhere;background:none;border:0;
 color:inherit;overflow:hidden;unicode-bidi:isolate}
 .lk-scroll{overflow-x:auto}
-.lakeshore-panel table{border-collapse:collapse;margin:0;font-size:12px;border:0}
+.lakeshore-panel table{border-collapse:collapse;margin:0;font-size:12px;border:0;table-layout:auto}
 .lakeshore-panel :is(td,th){padding:1px 14px 1px 0;text-align:right;border:0;line-height:1.4;background:none;
 color:inherit;vertical-align:top;max-width:32em;white-space:nowrap;overflow:hidden;text-overflow:ellipsis}
 .lakeshore-panel th{font-weight:400;opacity:.72}
 .lakeshore-panel :is(tr,thead,tbody){background:none!important;border:0!important}
-.lk-key{display:inline-block;width:14px;vertical-align:middle;margin-right:6px}
-.lakeshore-panel .lk-jobs td:last-child{max-width:none}
-.lakeshore-panel .lk-best td{background:rgba(59,116,216,.13)}
-td .lk-bar{display:inline-block;width:60px;margin:0 6px 2px 0;vertical-align:middle}
-.lk-plot{display:grid;grid-template-columns:minmax(5ch,auto) 1fr;gap:0 6px;font-size:11px;line-height:1;
-margin:6px 0}
-.lk-plot .lk-mute{grid-column:1/-1;font-size:12px;line-height:1.5}
-.lk-plot::before,.lk-plot::after{grid-column:1;text-align:right}
-.lk-plot::before{content:attr(data-high);grid-row:2}
-.lk-plot::after{content:attr(data-low);grid-row:3;align-self:end}
-.lk-plot img{grid-column:2;grid-row:2/span 2}
-.lk-fig{margin-top:6px}
-.lk-fig img,.lk-html img{max-width:100%;height:auto;background:#fff;border-radius:3px}
-.lk-html{overflow:auto;max-height:360px;contain:content}
-.lakeshore-panel pre b{font-weight:600}
-.lakeshore-panel summary{cursor:pointer}
+.lk-key{display:inline-block;width:28px}
+.lakeshore-panel .lk-key img{vertical-align:middle;margin:0}
+.lakeshore-panel .lk-jobs td:nth-last-child(2){max-width:none;min-width:18em;width:100%;white-space:normal}
+.lakeshore-panel .lk-jobs td:last-child{padding-right:0}
+.lakeshore-panel .lk-jobs
+.lk-id{display:block;width:7.5ch;overflow:hidden;text-overflow:ellipsis;direction:rtl} .lakeshore-panel
+.lk-best td{background:rgba(59,116,216,.13)} td .lk-bar{display:inline-block;width:60px;margin:0 6px 2px
+0;vertical-align:middle} .lk-fig{margin-top:6px} .lk-fig img,.lk-html
+img{max-width:100%;height:auto;background:#fff;border-radius:3px}
+.lk-html{overflow:auto;max-height:360px;contain:content} .lakeshore-panel .lk-html
+:is(h1,h2,h3,h4,h5,h6){font-size:15px;font-weight:600;line-height:1.5;margin:6px 0 2px} .lakeshore-panel
+.lk-html :is(ul,ol,blockquote){margin:4px 0} .lakeshore-panel pre b{font-weight:600} .lakeshore-panel
+summary{cursor:pointer}
 """
 
 
 STYLE: Final = (
     _RULES.replace("\n", "")
+    + chart_style.STYLE
     + f".jp-OutputArea-child:has(>.jp-RenderedImage>img[src$='{BLANK}']){{display:none}}"
 )
 """The whole stylesheet on one line. A page may contain several copies."""

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from html import escape
 from typing import Any
 
-from lakeshore.charts.numbers import LEFT
+from lakeshore.notebook.render.fields import LEFT
 from lakeshore.notebook.render.panel import (
     PANEL,
     STYLE,

@@ -1,9 +1,8 @@
-"""Render many jobs as a table with the curves of one metric: live, as a static record, and as text."""
+"""Render many jobs as a table with their curves: live, as a static record, and as text."""
 
 from __future__ import annotations
 
 import math
-import re
 import shlex
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
@@ -13,28 +12,33 @@ from html import escape
 from itertools import zip_longest
 from typing import Any, Final, NamedTuple
 
-from lakeshore.charts.numbers import LEFT, column_texts, number
-from lakeshore.charts.plot import COLOURS, DASHES, Curve, goal, main_key, plot_html
+from lakeshore.charts.columns import argument_columns, differing
+from lakeshore.charts.lines import STYLES, Curve
+from lakeshore.charts.names import goal, main_key, quantity, ranked
+from lakeshore.charts.numbers import CELL_TEXT, cell_text, column_texts, number
+from lakeshore.charts.picture import key_html
+from lakeshore.charts.plot import has_curve, plot_html
 from lakeshore.metrics.numbers import as_float, is_number
+from lakeshore.notebook.render.fields import LEFT
 from lakeshore.notebook.render.panel import PANEL, STYLE, counts_html, notes_html, state_html
 from lakeshore.notebook.render.text import TEXT_BYTES, counts_text, fitted
 from lakeshore.notebook.render.values import clip
-from lakeshore.queues.sweep import SweepJob, columns
+from lakeshore.operations.sweep import SweepJob, columns
 from lakeshore.states import TERMINAL, State
-from lakeshore.text import one_line, precise_duration, timestamp
+from lakeshore.text import one_line, precise_duration, size, timestamp
 from lakeshore.wire.envelope import short_text
 
-PAGE = 20
-"""The number of rows on one page."""
+PAGE = STYLES
+"""The number of rows on one page, each of which has its own line style."""
 COLUMNS_SHOWN = 24
 """Maximum number of argument columns, and of metric columns."""
-CELL_TEXT, NOTE_TEXT = 40, 120
-"""Maximum length of a table cell, and of an error message."""
+NOTE_TEXT = 200
+"""Maximum length of an error message."""
+PLOTS = 2
 METRIC = "metric "
 """Prefix of a metric column's key, since an argument may have the same name as a metric."""
-RECORD_BYTES = 22_000
+RECORD_BYTES = 40_000
 """Maximum size of the static record. A larger record shows fewer rows."""
-_DECIMAL: Final = re.compile(r"(?<![^(\[ -])\d+\.\d+(e[+-]\d+)?(?=[,)\]])")
 _URGENCY: Final = (State.FAILED, State.RUNNING, State.SUCCEEDED, State.CANCELLED, State.QUEUED)
 
 
@@ -76,6 +80,8 @@ class SweepState:
         Whether the highest value comes first.
     page : int
         The current page, starting at 0.
+    chosen : str
+        The metric that the user last chose or sorted by, or ``""``.
     """
 
     name: str | None = None
@@ -84,6 +90,17 @@ class SweepState:
     sort: str = ""
     is_descending: bool = False
     page: int = 0
+    chosen: str = ""
+    _arguments: dict[str, dict[str, Any]] = field(default_factory=dict)
+
+    def arguments_of(self, job: SweepJob) -> dict[str, Any]:
+        """Return a job's arguments by column, as numbers and strings. They are computed only once."""
+        if job.id not in self._arguments:
+            self._arguments[job.id] = {
+                name: value if value is None or is_number(value) else short_text(value)
+                for name, value in argument_columns(job.arguments).items()
+            }
+        return self._arguments[job.id]
 
     def sort_by(self, key: str) -> None:
         """Sort by a column, or reverse the order if already sorted by it. Scores start out descending."""
@@ -92,6 +109,8 @@ class SweepState:
         else:
             self.sort, self.is_descending = key, key.startswith(METRIC) and goal(key.removeprefix(METRIC)) > 0
         self.page = 0
+        if key.startswith(METRIC):
+            self.chosen = key.removeprefix(METRIC)
 
     def turn(self, pages: int) -> None:
         """Move forward by this many pages, or backward if `pages` is negative."""
@@ -103,6 +122,7 @@ class Parts(NamedTuple):
 
     head: str
     plot: str
+    choices: tuple[list[tuple[str, str]], str]
     columns: list[tuple[str, str, bool]]
     sort: tuple[str, bool]
     rows: str
@@ -119,6 +139,9 @@ def live_parts(state: SweepState, now: float) -> Parts:
     return Parts(
         f'{start} role="status" aria-live="off">{_head(view)}</div>',
         f"{start}>{plot}</div>" if plot else "",
+        ([(clip(key, 60), key) for key in view.curves], view.plotted[0])
+        if len(view.curves) > 1
+        else ([], ""),
         [(column.key, column.title, column.is_text) for column in view.columns],
         (state.sort, state.is_descending),
         f"{start}>{_table(view, jobs, now, roles=True)}</div>",
@@ -171,13 +194,15 @@ class View:
     Attributes
     ----------
     columns : list of Column
-        The state, the arguments that differ between jobs, the metrics, the time, the id and notes.
+        The state, the arguments that differ between jobs, the metrics, the time, the memory, notes and the
+        id.
     jobs : list of SweepJob
         The jobs in display order. Without a sort column, a single page is in submission order. With several
         pages, each page mixes failed, running and succeeded jobs (best first), and queued jobs come last.
     metric : str
-        The metric that is plotted and that determines the `best` job: the sort column if that is a metric,
-        otherwise the `main_key`.
+        The metric that determines the `best` job: the chosen one, or otherwise the `main_key`.
+    curves, plotted : list of str
+        The metrics that have curves, and those of them that are plotted, starting with `metric`.
     """
 
     def __init__(self, state: SweepState, now: float) -> None:
@@ -185,35 +210,41 @@ class View:
         self.places = {job.id: place for place, job in enumerate(state.jobs)}
         counter = Counter(job.state for job in state.jobs)
         self.counts = {str(each): counter[each] for each in State}
-        arguments, metrics = columns(state.jobs)
-        alike = _alike(state.jobs, arguments)
-        differing = {name: _argument_of(state.jobs, name) for name in arguments if name not in alike}
+        _, metrics = columns(state.jobs)
+        arguments, alike = differing([state.arguments_of(job) for job in state.jobs])
+        self._arguments = {name: _argument_of(state, name) for name in arguments[:COLUMNS_SHOWN]}
         names = {job.name for job in state.jobs}
         self.columns = [
             Column("state", "state", _urgency, is_text=True),
             *([Column("function", "function", lambda job: job.name, is_text=True)] if len(names) > 1 else []),
-            *[_column(state.jobs, "argument ", name, value) for name, value in differing.items()][
-                :COLUMNS_SHOWN
-            ],
-            *[_column(state.jobs, METRIC, key, _metric) for key in metrics][:COLUMNS_SHOWN],
+            *[_column(state.jobs, "argument ", name, value) for name, value in self._arguments.items()],
+            *[_column(state.jobs, METRIC, key, _metric) for key in metrics[:COLUMNS_SHOWN]],
             Column("time", "time", lambda job: job.seconds(now)),
+            *([Column("memory", "peak memory", _peak)] if any(map(_peak, state.jobs)) else []),
+            Column("notes", "notes", _fraction, is_text=True),
             Column("id", "id", lambda job: job.id, is_text=True),
-            Column("notes", "notes", _fraction, is_text=True),  # last, since its width changes
         ]
         self.metric, scores = self._scores(metrics)
         best = max(scores, key=scores.__getitem__) if len(scores) > 1 else None
         self.best = None if best is None else state.jobs[self.places[best]]
         self.jobs = self._sorted(scores)
+        self.curves = [key for key in ranked(metrics) if any(_has_curve(key, job) for job in state.jobs)]
+        self.plotted = _plotted(self.curves, self.metric)
         self.facts: list[str] = []
-        if shared := [f"{name}={value}" for name, value in alike.items() if value]:
+        if shared := [f"{name}={text}" for name, value in alike.items() if (text := cell_text(value))]:
             self.facts.append(clip(f"all with {', '.join(shared)}", 300))
         if self.best is not None:
-            call = ", ".join(f"{name}={_cell(value(name, self.best))}" for name, value in differing.items())
+            call = self.call(self.best)
             newest = number(_metric(self.metric, self.best))
             self.facts.append(clip(f"best {self.metric} {newest}{' with ' if call else ''}{call}", 300))
         if errors := Counter(_error(job) for job in state.jobs if job.state == State.FAILED):
             [(error, n)] = errors.most_common(1)  # the notes column may be scrolled out of view
             self.facts.append(f"{n} failed with {error}")
+
+    def call(self, job: SweepJob) -> str:
+        """Return the arguments that distinguish a job from the others."""
+        texts = {name: cell_text(value(name, job)) for name, value in self._arguments.items()}
+        return ", ".join(f"{name}={text}" for name, text in texts.items() if text)
 
     def _sorted(self, scores: dict[str, float]) -> list[SweepJob]:
         jobs = self.state.jobs
@@ -226,20 +257,20 @@ class View:
             return [*(job for _, job in known), *(job for job in jobs if job.id not in found)]
         if len(jobs) <= PAGE:
             return jobs
-        ranked = sorted(jobs, key=lambda job: -scores.get(job.id, -math.inf) if job.state in TERMINAL else 0)
-        *begun, queued = [[job for job in ranked if job.state == each] for each in _URGENCY]
+        by_score = sorted(
+            jobs, key=lambda job: -scores.get(job.id, -math.inf) if job.state in TERMINAL else 0
+        )
+        *begun, queued = [[job for job in by_score if job.state == each] for each in _URGENCY]
         mixed = [*(job for turn in zip_longest(*begun) for job in turn if job is not None), *queued]
         pages = [mixed[start : start + PAGE] for start in range(0, len(mixed), PAGE)]
         return [job for page in pages for job in sorted(page, key=_urgency)]
 
     def _scores(self, metrics: list[str]) -> tuple[str, dict[str, float]]:
         """Return the main metric, and its value for each job id, signed so that higher is better."""
-        sort, sign = self.state.sort.removeprefix(METRIC), 0
-        if self.state.sort.startswith(METRIC) and sort in metrics:
-            key, sign = sort, goal(sort) or (1 if self.state.is_descending else -1)
-        else:
-            key = main_key(metrics)
-            sign = goal(key)
+        key = self.state.chosen if self.state.chosen in metrics else main_key(metrics)
+        sign = goal(key)
+        if not sign and self.state.sort == METRIC + key:
+            sign = 1 if self.state.is_descending else -1
         values = {job.id: _metric(key, job) for job in self.state.jobs if sign and job.state != State.FAILED}
         return key, {id: sign * as_float(n) for id, n in values.items() if is_number(n) and math.isfinite(n)}
 
@@ -255,16 +286,15 @@ def _column(
     return Column(f"{kind}{name}", name, value, is_text=any(isinstance(value(job), str) for job in jobs))
 
 
-def _argument(name: str, job: SweepJob) -> Any:
-    value = job.arguments.get(name)
-    return value if value is None or is_number(value) else short_text(value)
+def _argument_of(state: SweepState, name: str) -> Callable[[str, SweepJob], Any]:
+    """Return the getter of an argument. It omits the common words if shortened values would look alike."""
 
+    def whole(name: str, job: SweepJob) -> Any:
+        return state.arguments_of(job).get(name)
 
-def _argument_of(jobs: Sequence[SweepJob], name: str) -> Callable[[str, SweepJob], Any]:
-    """Return `_argument`, or a variant that omits the common words if shortened values would look alike."""
-    texts = {value for job in jobs if isinstance(value := _argument(name, job), str)}
-    if len(set(map(_cell, texts))) == len(texts):
-        return _argument
+    texts = {value for job in state.jobs if isinstance(value := whole(name, job), str)}
+    if len(set(map(cell_text, texts))) == len(texts):
+        return whole
     begin = next(iter(texts))[: _shared(texts)]
     start = max(map(begin.rfind, " (,")) + 1
     rests = [text[start:] for text in texts]
@@ -272,7 +302,7 @@ def _argument_of(jobs: Sequence[SweepJob], name: str) -> Callable[[str, SweepJob
     end = end[min((at for at in map(end.find, " ),") if at >= 0), default=len(end)) :]
 
     def value_of(name: str, job: SweepJob) -> Any:
-        value = _argument(name, job)
+        value = whole(name, job)
         return f"\u2026{value[start:].removesuffix(end)}\u2026" if isinstance(value, str) else value
 
     return value_of
@@ -289,29 +319,13 @@ def _metric(key: str, job: SweepJob) -> Any:
     return None if metric is None else metric.value
 
 
+def _peak(job: SweepJob) -> int | None:
+    """Return the peak memory of a job, unless it shares its process with others."""
+    return None if job.usage is None or job.usage.is_shared else job.usage.peak_memory_bytes
+
+
 def _fraction(job: SweepJob) -> float | None:
     return job.progress.fraction if job.progress else None
-
-
-def _alike(jobs: Sequence[SweepJob], names: Iterable[str]) -> dict[str, str]:
-    """Return the arguments that are the same in all jobs, as text."""
-    if len(jobs) < 2:
-        return {}
-    found = {name: {_argument(name, job) for job in jobs} for name in names}
-    return {name: _cell(next(iter(values))) for name, values in found.items() if len(values) == 1}
-
-
-def _cell(value: Any) -> str:
-    """Return an argument as text."""
-    if value is None:
-        return ""
-    if type(value) is float:
-        return f"{value:.4g}"
-    text = one_line(short_text(value))
-    if len(text) > CELL_TEXT and text.startswith(("(", "[")):  # round the numbers instead of truncating
-        text = _DECIMAL.sub(lambda match: f"{float(match[0]):.4g}", text)
-    # In long strings such as paths, both ends are more informative than the middle.
-    return text if len(text) <= CELL_TEXT else f"{text[: CELL_TEXT // 2]}\u2026{text[1 - CELL_TEXT // 2 :]}"
 
 
 def _head(view: View) -> str:
@@ -330,23 +344,38 @@ def _head(view: View) -> str:
     return f'<div class="lk-head">{" · ".join(head)}</div>{bar}{facts}{notes_html(state.notes)}'
 
 
+def _plotted(curves: Sequence[str], first: str) -> list[str]:
+    """Return the metrics to plot: `first` if it has curves, and preferably another quantity beside it."""
+    keys = sorted(curves, key=lambda key: key != first)
+    return keys[:1] + sorted(keys[1:], key=lambda key: quantity(key) == quantity(keys[0]))[: PLOTS - 1]
+
+
 def _plot(view: View, jobs: Sequence[SweepJob]) -> str:
-    curves = [
-        Curve(job.metrics[view.metric], *_style(view, job), is_strong=job is view.best)
-        for job in jobs
-        if _has_curve(view, job)
-    ]
-    return plot_html(view.metric, curves)
+    styles = _styles(view, jobs)
+    labels = {job.id: view.call(job) or job.id for job in jobs if job.id in styles}
+    plots = ""
+    for key in view.plotted:
+        curves = [
+            Curve(job.metrics[key], labels[job.id], styles[job.id], is_strong=job is view.best)
+            for job in jobs
+            if _has_curve(key, job)
+        ]
+        plots += plot_html(key, curves, legend=False)
+    return f'<div class="lk-plots">{plots}</div>' if plots else ""
 
 
-def _has_curve(view: View, job: SweepJob) -> bool:
-    return view.metric in job.metrics and len(job.metrics[view.metric].points) > 1
+def _has_curve(key: str, job: SweepJob) -> bool:
+    return key in job.metrics and has_curve(job.metrics[key])
 
 
-def _style(view: View, job: SweepJob) -> tuple[str, str]:
-    """Return the colour and the dash style of a job's curve."""
-    place = view.places[job.id]
-    return COLOURS[place % len(COLOURS)], DASHES[place // len(COLOURS) % len(DASHES)]
+def _styles(view: View, jobs: Sequence[SweepJob]) -> dict[str, int]:
+    """Return a distinct line style for each job with a curve. Sorting a single page does not change them."""
+    styles: dict[str, int] = {}
+    for job in sorted(jobs, key=lambda job: view.places[job.id]):
+        if any(_has_curve(key, job) for key in view.plotted):
+            preferred = (n % STYLES for n in range(view.places[job.id], view.places[job.id] + STYLES))
+            styles[job.id] = next(style for style in preferred if style not in styles.values())
+    return styles
 
 
 def _table(view: View, jobs: Sequence[SweepJob], now: float, *, roles: bool) -> str:
@@ -359,20 +388,19 @@ def _table(view: View, jobs: Sequence[SweepJob], now: float, *, roles: bool) -> 
         f"<th{head}{side}>{escape(clip(column.title, 40))}"
         for column, side in zip(view.columns, sides, strict=True)
     )
-    lines, with_curves = [], any(_has_curve(view, job) for job in jobs)
+    lines, styles = [], _styles(view, jobs)
     for job, texts in zip(jobs, _texts(view, jobs, now), strict=True):
         cells = [escape(text, quote=False) for text in texts]
         cells[0] = state_html(job.state)
-        if with_curves:
-            colour, dash = _style(view, job)
-            line = f' style="border-top:3px {dash} {colour}"' if _has_curve(view, job) else ""
-            cells[0] = f'<i class="lk-key"{line}></i>{cells[0]}'
+        if styles:
+            key = key_html(styles[job.id]) if job.id in styles else ""
+            cells[0] = f'<span class="lk-key">{key}</span>{cells[0]}'
         if job is view.best:
             what = f"best {escape(clip(view.metric, 40))}"
             cells[0] += f' <span role="img" aria-label="{what}" title="{what}">\u2605</span>'
         if (fraction := _fraction(job)) is not None:
-            cells[-1] = f'<span class="lk-bar"><i style="width:{100 * fraction:.0f}%"></i></span>{cells[-1]}'
-        cells[-2] = f'<code class="lk-id">{cells[-2]}</code>'
+            cells[-2] = f'<span class="lk-bar"><i style="width:{100 * fraction:.0f}%"></i></span>{cells[-2]}'
+        cells[-1] = f'<code class="lk-id" title="{escape(job.id)}">{cells[-1]}</code>'
         row_cells = "".join(f"<td{cell}{side}>{text}" for side, text in zip(sides, cells, strict=True))
         lines.append(f"<tr{row}{' class=lk-best' if job is view.best else ''}>{row_cells}")
     return (
@@ -390,12 +418,14 @@ def _texts(view: View, jobs: Sequence[SweepJob], now: float) -> list[list[str]]:
         elif column.key == "time":
             seconds = [job.seconds(now) for job in jobs]
             texts = ["" if each is None else precise_duration(each) for each in seconds]
+        elif column.key == "memory":
+            texts = ["" if peak is None else size(peak) for peak in map(_peak, jobs)]
         elif column.key == "notes":
             texts = [_note(job) for job in jobs]
         elif column.key.startswith(METRIC) and not column.is_text:
             texts, _ = column_texts([column.value(job) for job in jobs])
         else:
-            texts = [_cell(column.value(job)) for job in jobs]
+            texts = [cell_text(column.value(job)) for job in jobs]
         by_column.append(texts)
     return [list(row) for row in zip(*by_column, strict=True)]
 
@@ -405,7 +435,7 @@ def _error(job: SweepJob) -> str:
 
 
 def _note(job: SweepJob) -> str:
-    """Return a job's error or progress."""
+    """Return a job's error, or its progress and load."""
     row = job.row or {}
     words = [f"attempt {row['attempt']}"] if row.get("attempt", 0) > 1 else []
     if job.state == State.FAILED:
@@ -413,7 +443,11 @@ def _note(job: SweepJob) -> str:
     elif job.progress is not None:
         fraction = job.progress.fraction
         words.append(number(job.progress.done) if fraction is None else f"{fraction:.0%}")
+        if job.progress.left:
+            words.append(f"{precise_duration(math.ceil(job.progress.left))} left")
         words.append(one_line(job.progress.note or "", CELL_TEXT))
+    if job.state == State.RUNNING and (usage := job.usage) is not None and not usage.is_shared:
+        words.append(f"CPU {usage.cpu:.0f}%" if usage.gpu is None else f"GPU {usage.gpu:.0f}%")
     return " · ".join(filter(None, words))
 
 

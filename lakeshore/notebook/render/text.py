@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Callable
 
 from lakeshore.charts.numbers import number
 from lakeshore.notebook.render.images import Figure
 from lakeshore.notebook.render.state import PanelState
 from lakeshore.notebook.render.terminal import PLAIN, Line, line_html, line_text
-from lakeshore.notebook.render.values import Shown, clip
+from lakeshore.notebook.render.values import MAX_RESULT, Shown, clip
 from lakeshore.states import State
 from lakeshore.text import plural, precise_duration, timestamp
 
@@ -22,6 +23,7 @@ METRICS_SHOWN = 8
 TRACEBACK_LINES = 30
 TEXT_BUDGET = 4500
 """Bytes of HTML allowed for the values. The log and the traceback each get half as much."""
+_DEFAULT_REPR = re.compile(r"<(IPython\.[\w.]+|[\w.]+\.Styler) object( at 0x\w+)?>")
 _SHARES = (1.0, 0.7, 0.5, 0.3, 0.1, 0.0)
 
 
@@ -47,8 +49,8 @@ def record_text(state: PanelState, now: float) -> str:
 
 def _record_text(state: PanelState, now: float, share: float) -> str:
     lines = [f"{clip(state.name, 80) + ' · ' if state.name else ''}{state.state} · {state.id}"]
-    lines += [_result_text(state.result)] if state.result else []
-    lines += [" · ".join(facts(state, now)), progress_text(state, now)]
+    lines += [_result_text(state.result, share)] if state.result and not is_displayed(state) else []
+    lines += [" · ".join(facts(state, now)), progress_text(state, now), usage_text(state)]
     if state.metrics:
         metrics = list(state.metrics.values())[:METRICS_SHOWN]
         lines.append("  ".join(f"{clip(metric.key, 40)} {number(metric.value)}" for metric in metrics))
@@ -80,10 +82,23 @@ def status_line(state: PanelState, now: float) -> str:
     return " · ".join(word for word in words if word)
 
 
-def _result_text(result: Shown | Figure) -> str:
+def _result_text(result: Shown | Figure, share: float) -> str:
     if is_line(result.text):
         return f"result {result.text}"
-    return "\n".join(["result:", *(f"  {line}" for line in result.text.splitlines())])
+    return "\n".join(["result:", *(f"  {line}" for line in shortened(result.text, share).splitlines())])
+
+
+def shortened(result: str, share: float) -> str:
+    """Return as much of a result's text as its share of a panel allows."""
+    return result if share == 1 else clip(result, 80 + round(MAX_RESULT / 2 * share))
+
+
+def is_displayed(state: PanelState) -> bool:
+    """Return whether the result is only the text of an object that the last display shows in full."""
+    if not isinstance(state.result, Shown) or not state.displays:
+        return False
+    text = state.result.text
+    return text[:100] == state.displays[-1].text[:100] or bool(_DEFAULT_REPR.fullmatch(text))
 
 
 def facts(state: PanelState, now: float) -> list[str]:
@@ -121,18 +136,29 @@ def progress_text(state: PanelState, now: float) -> str:
     if progress is None or state.state != State.RUNNING:
         return ""
     fraction = progress.fraction
+    done = number(round(progress.done, 1) if progress.is_captured else progress.done)
     if fraction is None:
-        words = [number(progress.done)]
+        words = [done]
     elif progress.total == 1:
         words = [f"{fraction:.0%}"]
     else:
-        words = [f"{number(progress.done)} of {number(progress.total)}, {fraction:.0%}"]
+        words = [f"{done} of {number(progress.total)}, {fraction:.0%}"]
     elapsed = _elapsed(state, now)
-    if fraction and 0.01 <= fraction < 1 and elapsed and elapsed > 1:
-        words.append(f"about {precise_duration(math.ceil(elapsed * (1 - fraction) / fraction))} left")
+    left = progress.left
+    if not progress.is_captured and fraction and 0.01 <= fraction < 1 and elapsed and elapsed > 1:
+        left = elapsed * (1 - fraction) / fraction
+    if left:
+        words.append(f"about {precise_duration(math.ceil(left))} left")
     if progress.note:
         words.append(clip(progress.note, 120))
     return " · ".join(words)
+
+
+def usage_text(state: PanelState) -> str:
+    """Return the resources that a running job uses, or the peak of a finished one, or an empty string."""
+    if state.usage is None or state.state == State.QUEUED:
+        return ""
+    return state.usage.text(is_running=state.state == State.RUNNING)
 
 
 def is_line(text: str) -> bool:

@@ -27,8 +27,8 @@ from lakeshore.wire.arguments import outline
 MAX_TEXT = 600
 """Maximum length of the text for one value, in characters."""
 MAX_FIELDS = 64
-SERIES_ROWS = 8
-"""Maximum length of a pandas Series whose rows are shown as a result."""
+MAX_RESULT = 4000
+"""Maximum length of a result that takes several lines, such as a pandas Series, in characters."""
 RESULT_BYTES = 1024 * 1024
 """The largest packed result that is unpacked for a panel."""
 CALL_BYTES = 1_000_000
@@ -208,6 +208,8 @@ def bundle_figure(data: Mapping[str, Any], fallback: str = "display") -> Figure 
     if "image/svg+xml" in data:
         return svg(as_bytes(data["image/svg+xml"], encoded=False), text)
     html = _html_in(data)
+    if html is None and isinstance(source := data.get("text/markdown"), str):
+        html = source if len(source) > MAX_HTML_BYTES else _markdown_html(source)
     if html is None:
         return None
     if len(html) > MAX_HTML_BYTES:
@@ -218,6 +220,13 @@ def bundle_figure(data: Mapping[str, Any], fallback: str = "display") -> Figure 
             text, f"its sanitised HTML is {size(len(clean))}, over the limit of {size(2 * MAX_HTML_BYTES)}"
         )
     return Figure(f'<div class="lk-html">{clean}</div>', text)
+
+
+def _markdown_html(source: str) -> str:
+    """Convert Markdown to HTML, which is not yet safe."""
+    from markdown_it import MarkdownIt  # imported lazily, since few jobs display Markdown
+
+    return str(MarkdownIt().enable(["table", "strikethrough"]).render(source))
 
 
 def _html_in(data: Mapping[str, Any]) -> str | None:
@@ -235,7 +244,8 @@ def text_figure(data: Mapping[str, Any]) -> Figure:
 
 def is_rich_bundle(data: Mapping[str, Any]) -> bool:
     """Return whether `bundle_figure` would turn a MIME bundle into a figure."""
-    return any(mime in data for mime in (*RASTER, "image/svg+xml")) or _html_in(data) is not None
+    has_image = any(mime in data for mime in (*RASTER, "image/svg+xml"))
+    return has_image or _html_in(data) is not None or isinstance(data.get("text/markdown"), str)
 
 
 def bundle_text(data: Mapping[str, Any]) -> str:
@@ -256,9 +266,13 @@ def result_shown(data: bytes | None) -> Shown | Figure | None:
         return None  # `%lakeshore result` raises the error
     if value is None:
         return None
-    if type(value).__name__ == "Series" and len(value) <= SERIES_ROWS:
-        return Shown(clip(repr(value)))
-    return (figure(value) if is_rich(value) else None) or show(value)
+    if is_rich(value) and (rich := figure(value)):
+        return rich
+    if isinstance(value, wire.Pickled):
+        return Shown(clip(value.text, MAX_RESULT))
+    if getattr(value, "shape", ()):  # a Series, array or tensor abbreviates its own rows, as in a cell
+        return Shown(clip(repr(value), MAX_RESULT))
+    return show(value)
 
 
 def call_shown(data: bytes | None) -> str:
@@ -280,6 +294,14 @@ def call_in(envelope: wire.Envelope) -> str:
         return ""
     if not isinstance(args, list) or not isinstance(kwargs, dict):
         return name
-    words = [one_line(short_repr(value), 40) for value in args]
-    words += [f"{clip(str(key), 40)}={one_line(short_repr(value), 40)}" for key, value in kwargs.items()]
+    words = [_argument(value) for value in args]
+    words += [f"{clip(str(key), 40)}={_argument(value)}" for key, value in kwargs.items()]
     return f"{name}({', '.join(words)})" if words else name
+
+
+def _argument(value: Any) -> str:
+    """Return an argument in a few words. An object with a long or default repr is named by its class."""
+    text = short_repr(value)
+    if isinstance(value, wire.Pickled) and value.type and (len(text) > 40 or " object at 0x" in text):
+        text = f"{value.type.rpartition('.')[2]}(\u2026)"
+    return one_line(text, 40)

@@ -10,6 +10,7 @@ from lakeshore.errors import PlaneUnavailable, UnknownInvocation, WaitTimeout
 from lakeshore.notebook import detached, jobs
 from lakeshore.notebook.planes import impatient
 from lakeshore.notebook.run.status import Status
+from lakeshore.operations.metrics import JobMetrics
 from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.default import agent_url
 from lakeshore.planes.workers import absence
@@ -31,6 +32,7 @@ class Follower:
             plane = impatient(plane)
         self._shell, self._plane, self._id, self._queue, self._status = shell, plane, id, queue, status
         self._log = Stream(plane, id, timeout=LOOK_SECONDS, journal=f"{id}.log", raises=False)
+        self._metrics = status.metrics = JobMetrics(plane, id)
         self._run: int | None = None
         self._worker_started_at = -_STARTING_SECONDS
 
@@ -51,6 +53,7 @@ class Follower:
                 if item is not None:
                     self.show(item)
                 elif (row := self._row())["state"] in TERMINAL:
+                    self._metrics.poll()
                     return row
                 else:  # the job was just requeued
                     self._log = Stream(
@@ -81,6 +84,7 @@ class Follower:
                 if is_starting and why.cause in ("no_worker", "lost", "turn")
                 else str(why)
             )
+        self._metrics.poll(LOOK_SECONDS)
         self._status.show(row, detail)
 
     def show(self, item: dict[str, Any]) -> None:

@@ -1,4 +1,4 @@
-"""The status line above a cell's output, which shows the state of its job and any notes."""
+"""The status line above a cell's output, which shows the state of its job, any notes, and its curves."""
 
 from __future__ import annotations
 
@@ -10,7 +10,11 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from lakeshore.errors import LakeshoreError
+from lakeshore.notebook.render.panel import cell_html
+from lakeshore.notebook.render.state import PanelState
+from lakeshore.notebook.render.text import usage_text
 from lakeshore.notebook.surface import Display, WidgetSurface, surface
+from lakeshore.operations.metrics import JobMetrics
 from lakeshore.planes.contract import Plane
 from lakeshore.states import TERMINAL, State
 from lakeshore.text import duration, timestamp
@@ -40,6 +44,8 @@ class Status:
     ----------
     notes : list of str
         Sentences below the line.
+    metrics : JobMetrics or None
+        The source of the job's progress, curves and resource use.
     is_attached : bool
         Whether the job was submitted before this run of the cell.
     """
@@ -52,6 +58,7 @@ class Status:
         self._row: Mapping[str, Any] = {"state": State.QUEUED}
         self._detail = ""
         self.notes: list[str] = []
+        self.metrics: JobMetrics | None = None
         self.is_attached = self._is_detached = False
 
     def show(self, row: Mapping[str, Any] | None = None, detail: str = "", *, last: bool = False) -> None:
@@ -91,7 +98,10 @@ class Status:
         job = f"job {self._id}"
         if self.is_attached:
             job = f"attached to {job} from {timestamp(row['submitted_at'])}"
-        line = " · ".join(filter(None, (line, job, self._detail)))
+        panel = self._panel()
+        peak = usage_text(panel) if panel.ended else ""
+        line = " · ".join(filter(None, (line, job, peak, self._detail)))
+        curves = cell_html(panel, time.time()) if self._is_live else ""
         dot = f'<span style="color:{_COLOURS.get(state, "inherit")}">●</span>'
         notes = "".join(
             f'<div style="{"" if isinstance(note, Remark) else _NOTE}">{_html(note)}</div>'
@@ -99,9 +109,17 @@ class Status:
         )
         return {
             "text/html": f'<div class="lakeshore-run" role="status" style="{_LINE}">'
-            f"{dot} {html.escape(line)}{notes}</div>",
+            f"{dot} {html.escape(line)}{notes}</div>{curves}",
             "text/plain": "\n".join(f"lakeshore: {each}" for each in (line, *self.notes)),
         }
+
+    def _panel(self) -> PanelState:
+        panel = PanelState(self._id, state=self._row["state"], started_at=self._row.get("started_at"))
+        if self.metrics is not None:
+            panel.metrics = self.metrics.curves
+            if not self._is_detached:  # these would soon be out of date
+                panel.progress, panel.usage = self.metrics.progress, self.metrics.usage
+        return panel
 
     def detached(self, plane: Plane) -> None:
         """Show that the job continues in the background, and offer to cancel it."""

@@ -1,0 +1,90 @@
+"""Axes with round ticks."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass
+from decimal import Decimal
+from typing import Final
+
+LOG_RANGE: Final = 100.0
+"""The smallest ratio of the highest to the lowest value for which a scale may be logarithmic."""
+LARGEST: Final = 1e300
+"""Values beyond this count as infinite, so that the difference of any two values is finite."""
+_INTERVALS: Final = 5
+_SUFFIXES: Final = {3: "k", 6: "M", 9: "G"}
+
+
+@dataclass(frozen=True, slots=True)
+class Axis:
+    """The range of an axis, and the value and label of each tick."""
+
+    low: float
+    high: float
+    ticks: Sequence[tuple[float, str]]
+    is_log: bool = False
+
+    def fraction(self, value: float) -> float:
+        """Return the position of a value, from 0 at `low` to 1 at `high`."""
+        if self.is_log:
+            return (math.log(value) - math.log(self.low)) / (math.log(self.high) - math.log(self.low))
+        return (value - self.low) / (self.high - self.low)
+
+
+def x_axis(low: float, high: float, *, is_whole: bool) -> Axis:
+    """Return an axis that spans exactly the given range. `is_whole` forbids ticks between integers."""
+    low, high = _widened(low, high, 1e-12)
+    step = max(_step(high - low), Decimal(is_whole))
+    first, last = math.ceil(Decimal(repr(low)) / step), math.floor(Decimal(repr(high)) / step)
+    return Axis(low, high, _ticks(first, last, step))
+
+
+def y_axis(values: Sequence[float]) -> Axis:
+    """Return an axis for the values. It is logarithmic if a linear one would flatten most of them."""
+    values = sorted(values)
+    low, high = values[0], values[-1]
+    if low > 0 and high >= low * LOG_RANGE and values[len(values) // 2] < high / 10:
+        first, last = math.ceil(math.log10(low)), math.floor(math.log10(high))
+        stride = (last - first) // _INTERVALS + 1
+        powers = [Decimal(10) ** n for n in range(first, last + 1) if n % stride == 0]
+        return Axis(low, high, [(float(power), _label(power, power, power)) for power in powers], True)
+    low, high = _widened(low, high, 1e-7)
+    step = _step(high - low)
+    ticks = _ticks(math.floor(Decimal(repr(low)) / step), math.ceil(Decimal(repr(high)) / step), step)
+    return Axis(ticks[0][0], ticks[-1][0], ticks)
+
+
+def _widened(low: float, high: float, resolution: float) -> tuple[float, float]:
+    """Return the range, or a wider one if its ends differ by less than this fraction."""
+    size = max(abs(low), abs(high))
+    if high - low > max(size * resolution, 1 / LARGEST):
+        return low, high
+    margin = size / 10 if size > 1 / LARGEST else 1.0
+    return low - margin, high + margin
+
+
+def _step(span: float) -> Decimal:
+    """Return the smallest of 1, 2 and 5 times a power of ten that divides a span into few intervals."""
+    least = Decimal(f"{span / _INTERVALS:.6g}")
+    power = Decimal(10) ** least.adjusted()
+    return next(power * factor for factor in (1, 2, 5, 10) if power * factor >= least)
+
+
+def _ticks(first: int, last: int, step: Decimal) -> list[tuple[float, str]]:
+    largest = max(abs(first), abs(last)) * step
+    return [(float(n * step), _label(n * step, step, largest)) for n in range(first, last + 1)]
+
+
+def _label(value: Decimal, step: Decimal, largest: Decimal) -> str:
+    """Format a tick exactly, in the notation that suits the `largest` tick of its axis."""
+    power = largest.adjusted()
+    if not value:
+        return "0"
+    if not -3 <= power < 12:
+        text = f"{value.normalize():e}".replace("e+", "e")
+    elif power >= 4 and step.adjusted() >= power // 3 * 3 - 1:
+        text = f"{value.scaleb(-(power // 3 * 3)).normalize():f}{_SUFFIXES[power // 3 * 3]}"
+    else:
+        text = f"{value:.{max(0, -step.adjusted())}f}"
+    return text.replace("-", "\u2212")

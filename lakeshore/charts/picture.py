@@ -1,0 +1,114 @@
+"""Draw lines as SVG images.
+
+An image is the only kind of drawing that GitHub and untrusted notebooks keep. A plot has no size of its own:
+positions are percentages, so it fills any width while its text keeps its size.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Sequence
+from html import escape
+from typing import Final
+from urllib.parse import quote
+
+from lakeshore.charts.axes import Axis
+from lakeshore.charts.lines import COLOURS, Curve, Point, finite, points_of, stroke
+from lakeshore.metrics.numbers import Metric
+
+WIDTH, HEIGHT = 340, 170
+"""The size of a plot in pixels. The stylesheet overrides the width."""
+TOP, BOTTOM, RIGHT = 5, 21, 5
+"""The margins around the lines, in percent."""
+LEFTS: Final = (11, 16, 28)
+"""The left margins for short, medium and long tick labels, in percent."""
+_UNITS_X, _UNITS_Y = 900, 400
+_MOST_DOTS: Final = 4
+"""In a plot with at most this many lines, each ends in a dot."""
+
+
+def left_margin(y: Axis) -> int:
+    """Return the margin that fits the labels of an axis, in percent."""
+    longest = max(len(label) for _, label in y.ticks)
+    return LEFTS[(longest > 3) + (longest > 5)]
+
+
+def plot_image(
+    lines: Sequence[tuple[Curve, Sequence[Point]]], x: Axis, y: Axis, *, x_name: str, alt: str
+) -> str:
+    """Return the ``<img>`` of a plot. Every line needs a finite point."""
+    left = left_margin(y)
+    width, height = 100 - left - RIGHT, 100 - TOP - BOTTOM
+    rows = [(_percent(1 - y.fraction(value)), label) for value, label in y.ticks]
+    columns = [(_percent(x.fraction(value)), label) for value, label in x.ticks]
+    grid = "".join(f"M0 {_UNITS_Y * (1 - y.fraction(value)):.0f}H{_UNITS_X}" for value, _ in y.ticks)
+    grid += "".join(f"M{_UNITS_X * x.fraction(value):.0f} {_UNITS_Y}v12" for value, _ in x.ticks)
+    paths = [_path(grid, "stroke='#888' stroke-opacity='.3'")]
+    dots = []
+    for curve, points in sorted(lines, key=lambda line: line[0].is_strong):
+        thickness = 3 if curve.is_strong else 1.8 if len(lines) <= _MOST_DOTS else 1.3
+        paths.append(_path(_steps(points, x, y), f"{stroke(curve.style)} stroke-width='{thickness}'"))
+        drawn = finite(points)
+        if (len(lines) <= _MOST_DOTS or len(drawn) == 1) and drawn[-1][1] <= y.high:
+            at = f"cx='{_percent(x.fraction(drawn[-1][0]))}' cy='{_percent(1 - y.fraction(drawn[-1][1]))}'"
+            dots.append(f"<circle {at} r='3' fill='{COLOURS[curve.style % len(COLOURS)]}'/>")
+    y_labels = "".join(f"<text y='{at}'>{label}</text>" for at, label in rows)
+    x_labels = "".join(f"<text x='{at}' y='100%'>{label}</text>" for at, label in columns)
+    svg = (
+        f"<svg x='{left}%' y='{TOP}%' width='{width}%' height='{height}%' overflow='visible' "
+        "font-family='system-ui,sans-serif' font-size='11' fill='#777'>"
+        f"<g text-anchor='end' transform='translate(-6 4)'>{y_labels}</g>"
+        f"<g text-anchor='middle' transform='translate(0 16)'>{x_labels}"
+        f"<text x='50%' y='100%' dy='14'>{escape(x_name)}</text></g>"
+        f"<svg viewBox='0 0 {_UNITS_X} {_UNITS_Y}' preserveAspectRatio='none' overflow='visible' fill='none' "
+        f"stroke-linejoin='round' stroke-linecap='round'>{''.join(paths)}</svg>{''.join(dots)}</svg>"
+    )
+    return _image(svg, WIDTH, HEIGHT, alt, is_sized=False)
+
+
+def key_html(style: int) -> str:
+    """Return a short sample of a line style, for a legend or a table row."""
+    return _image(f"<path d='M0 4H22' {stroke(style)} stroke-width='3'/>", 22, 8)
+
+
+def sparkline(metric: Metric) -> str:
+    """Return a metric as an image as high as a line of text, or "" if it has fewer than two finite values."""
+    points = finite(points_of(metric, 32))
+    if len(points) < 2:
+        return ""
+    xs, ys = zip(*points, strict=True)
+    first, low = min(xs), min(ys)
+    width, height = max(xs) - first or 1, max(ys) - low
+    path = " ".join(
+        f"{2 + 60 * ((x - first) / width):.0f},{13 - (11 * ((y - low) / height) if height else 5.5):.0f}"
+        for x, y in points
+    )
+    return _image(f"<polyline points='{path}' fill='none' {stroke(0)} stroke-width='1.3'/>", 64, 15)
+
+
+def _percent(fraction: float) -> str:
+    return f"{round(100 * fraction, 1):g}%"
+
+
+def _path(steps: str, attributes: str) -> str:
+    return f"<path d='{steps}' {attributes} vector-effect='non-scaling-stroke'/>"
+
+
+def _steps(points: Iterable[Point], x: Axis, y: Axis) -> str:
+    """Return a line as relative steps, which are shorter than positions. It has a gap at each nan."""
+    steps, before = [], None
+    for place, value in points:
+        if math.isnan(value):
+            before = None
+            continue
+        at = round(_UNITS_X * x.fraction(place)), round(_UNITS_Y * (1 - min(y.fraction(value), 50)))
+        steps.append(f" {at[0] - before[0]} {at[1] - before[1]}" if before else f"M{at[0]} {at[1]}l0 0")
+        before = at
+    return "".join(steps).replace(" -", "-")
+
+
+def _image(content: str, width: int, height: int, alt: str = "", *, is_sized: bool = True) -> str:
+    # A small image repeats its size, since a viewer may strip the attributes and then stretch the image.
+    size = f" width='{width}' height='{height}'" if is_sized else ""
+    data = quote(f"<svg xmlns='http://www.w3.org/2000/svg'{size}>{content}</svg>", safe=" =:/,.-'()")
+    return f'<img alt="{escape(alt)}" width="{width}" height="{height}" src="data:image/svg+xml,{data}">'

@@ -1,0 +1,79 @@
+"""The plots of a view, with a list from which the user chooses a metric."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import ipywidgets
+
+from lakeshore_widgets.view import View
+
+_CSS = (
+    ".lakeshore-choice{width:auto;max-width:100%;align-self:flex-start;height:24px;line-height:24px;"
+    "margin:2px 0 0;flex:none}"
+    ".lakeshore-choice>label{width:auto!important;font-size:12px;line-height:24px!important}"
+    ".lakeshore-choice>select{height:24px!important;font-size:12px!important;border-radius:4px!important;"
+    "min-width:0}"
+    ".lakeshore-choice.jupyter-widgets-disconnected{display:none}"
+    ".lakeshore-plots{margin:0;flex:none}"
+)
+
+
+class PlotView(View):
+    """A view with plots. Subclasses place `_choice` and `_plots` in their content.
+
+    Attributes
+    ----------
+    plot : str
+        The plots, which must be safe HTML. Each change sends one message.
+    choices : (list of (str, str), str)
+        The label and key of each metric, and the selected key. The list is hidden if it is empty. Choosing a
+        metric is the gesture ``"plot KEY"``.
+    """
+
+    def _make_plots(self) -> str:
+        """Create the widgets, and return their stylesheet."""
+        self._plots = ipywidgets.HTML("")
+        self._plots.add_class("lakeshore-plots")
+        self._choice = ipywidgets.Dropdown(description="Metric", layout=ipywidgets.Layout(display="none"))
+        self._choice.add_class("lakeshore-choice")
+        self._choices: tuple[Sequence[tuple[str, str]], str] = ([], "")
+        self._is_updating = False
+        return _CSS
+
+    def on_gesture(self, callback: Callable[[str], Any]) -> None:
+        """Call ``callback(gesture)`` on each click, in the thread that receives the widget message."""
+        super().on_gesture(callback)
+        self._choice.observe(
+            lambda change: None if self._is_updating else callback(f"plot {change['new']}"), "value"
+        )
+
+    @property
+    def plot(self) -> str:
+        """The plots."""
+        return str(self._plots.value)
+
+    @plot.setter
+    def plot(self, value: str) -> None:
+        self._plots.value = value
+
+    @property
+    def choices(self) -> tuple[Sequence[tuple[str, str]], str]:
+        """The label and key of each metric, and the selected key."""
+        return self._choices
+
+    @choices.setter
+    def choices(self, choices: tuple[Sequence[tuple[str, str]], str]) -> None:
+        options, key = choices
+        self._is_updating = True
+        try:
+            with self._choice.hold_sync():
+                if options != self._choices[0]:
+                    self._choice.options = options
+                if options:
+                    self._choice.value = key
+        finally:
+            self._is_updating = False
+        self._choice.layout.display = None if options else "none"
+        self._choices = choices
