@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from lakeshore.cells.changes import Changes
+from lakeshore.cells.descriptions import descriptions
 from lakeshore.cells.parcel import Packer, Parcel, unpack
 from lakeshore.cells.picklers import can_pickle, digest_of
 from lakeshore.cells.stored import write_ending
@@ -61,6 +62,7 @@ def pack_changes(
         "lost": lost + (changed if UPDATES in packer.refused else []),
         "deleted": sorted(before.keys() - now.keys()),
         "refused": {name: why for name, why in refused.items() if before.get(name, MISSING) is not now[name]},
+        "descriptions": descriptions(now, packer.probes, [update[1] for update in changes.updates]),
     }
     return ending, parcel
 
@@ -89,7 +91,8 @@ def keeping(namespace: dict[str, Any], keep: Mapping[str, Any], sink: Sink) -> I
             if name not in before or before[name] != (id(value), digest_of(value, namespace))
         }
         refused, parcel = _pack_up_to(changed, Table(namespace), keep.get("bytes") or math.inf)
-        write_ending(sink, {"deleted": sorted(before.keys() - now.keys()), "refused": refused}, parcel)
+        ending = {"deleted": sorted(before.keys() - now.keys()), "refused": refused}
+        write_ending(sink, {**ending, "descriptions": descriptions(now, changed)}, parcel)
 
     before = {name: (id(value), digest_of(value, namespace)) for name, value in chosen().items()}
     try:

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from lakeshore.cells import files
 from lakeshore.locks import Lock
+from lakeshore.operations.stored import OUTPUT
 
 MOST_FILES: Final = 200_000
 """The maximum number of files recorded for a job. A job that reads more is not reused automatically."""
@@ -16,8 +17,6 @@ HASHED_BYTES: Final = 512 * 1024 * 1024
 """The total bytes per job that are compared by content. Further files are compared by size and time."""
 EXISTS: Final = "exists"
 """The stamp of a file that only has to exist, because the job checked for it or appended to it."""
-OUTPUT: Final = "output"
-"""The dict key under which the stamp of a file that the job wrote is stored."""
 TOO_MANY: Final = ""
 """The path that is recorded if the job read more than `MOST_FILES` files."""
 _AT_ONCE: Final = 100

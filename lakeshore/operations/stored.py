@@ -4,6 +4,9 @@ While the job runs, it writes ``{"files": stamps}``. At the end it writes ``{"en
 records of a parcel, and then ``{"parts": ...}`` with the parcel's bytes. A cancelled job first writes
 ``{"storing": True}``, and writes its last output as ``{"output": items}``. On the host of an
 agent, ``{"workspace": ...}`` gives the job's directory at the start, and the files that it wrote at the end.
+
+The ending has ``"descriptions"`` of the variables. Any job that succeeds after it has used `run.write` writes
+``{"keys": ...}``. That value also has an empty ``"output"``, so that earlier releases ignore it.
 """
 
 from __future__ import annotations
@@ -12,11 +15,14 @@ import contextlib
 import os
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from lakeshore import wire
 from lakeshore.errors import WaitTimeout
 from lakeshore.planes.contract import VARIABLES_SUFFIX, Plane
+
+OUTPUT: Final = "output"
+"""The dict key under which the stamp of a file that the job wrote is stored."""
 
 
 class Written(NamedTuple):
@@ -65,6 +71,12 @@ class StoredFacts:
         The files that it used there although they were not sent, because earlier jobs wrote them.
     is_shared : bool
         Whether another job ran in that directory at the same time.
+    keys : dict
+        The size of each file that it wrote with `run.write`, by key. A directory has None.
+    more_keys : int
+        The number of further keys.
+    is_uploaded : bool
+        Whether those files were uploaded to a control plane.
     """
 
     plane: Plane
@@ -78,6 +90,9 @@ class StoredFacts:
     found: list[str] = field(default_factory=list)
     sent: dict[str, str] = field(default_factory=dict)
     is_shared: bool = False
+    keys: dict[str, int | None] = field(default_factory=dict)
+    more_keys: int = 0
+    is_uploaded: bool = False
     _parts: Any = None
     _is_storing: bool = False
     _cursor: int = -1
@@ -88,6 +103,7 @@ class StoredFacts:
         for event in self._events():
             if event.kind == "attempt":
                 self.files, self.ending, self._parts, self.written = {}, None, None, []
+                self.keys, self.more_keys = {}, 0
             elif event.kind != "value":
                 continue
             elif (
@@ -108,6 +124,9 @@ class StoredFacts:
                 else:
                     self.written = [Written(*each) for each in facts["written"]]
                     self.sent, self.is_shared = facts["sent"], facts["is_shared"]
+            elif "keys" in event.value:
+                self.keys = {os.fsdecode(key): size for key, size in event.value["keys"]}
+                self.more_keys, self.is_uploaded = event.value["more"], event.value["is_uploaded"]
             elif "output" in event.value:
                 self.output += event.value["output"]
             elif "storing" in event.value:

@@ -50,6 +50,7 @@ from lakeshore.worker.cancel import CancelScope
 from lakeshore.worker.options import Rules
 from lakeshore.worker.outcome import Document, Done, Failed, Outcome, Stopped, failed, user_traceback
 from lakeshore.worker.output import COMMIT_BYTES, Sink
+from lakeshore.worker.written_keys import record_keys
 
 if TYPE_CHECKING:
     from lakeshore.codebase.mount import Mount
@@ -251,6 +252,7 @@ class _Run:
                 )
             if rules.remote is not None:
                 self._publish(run)
+            record_keys(self._sink, run.written(), is_uploaded=rules.remote is not None)
         return Done(self._packed_result(value), self.frames)
 
     def _keeping_variables(self) -> AbstractContextManager[object]:

@@ -14,7 +14,7 @@ from lakeshore.cells.load import cell_of
 from lakeshore.cells.stored import Stored
 from lakeshore.errors import UnpackError
 from lakeshore.notebook.run import sent_files
-from lakeshore.operations.stored import Written
+from lakeshore.operations.stored import OUTPUT, Written
 from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.place import machine_id
 from lakeshore.states import State
@@ -170,7 +170,7 @@ def _compare_files(earlier: Earlier, stored: Stored) -> None:
                 (earlier.unsure if may_be_own else earlier.changed).append(shown)
         elif stamp is not None and not os.path.lexists(path):
             earlier.changed.append(shown)
-        elif isinstance(stamp, dict) and files.has_changed(path, stamp[reads.OUTPUT]):
+        elif isinstance(stamp, dict) and files.has_changed(path, stamp[OUTPUT]):
             earlier.unsure.append(f"{shown} (written by that job)")
         if earlier.changed:
             return

@@ -1,0 +1,65 @@
+"""Describe a cell's variables for readers that do not load them, such as the web page.
+
+A description never calls `repr` on a user's object, and never shows a string, which may be a secret.
+"""
+
+from __future__ import annotations
+
+import gc
+from collections import deque
+from collections.abc import Collection, Mapping
+from types import FunctionType, ModuleType
+from typing import Any, Final
+
+from lakeshore.cells.table import ATOMS
+from lakeshore.metrics.numbers import is_number
+from lakeshore.text import one_line, plural
+
+_CODE: Final = {ModuleType: "module", FunctionType: "function", type: "class"}
+_WITH_SHAPE: Final = ("numpy", "pandas", "polars", "pyarrow", "scipy", "torch", "jax", "jaxlib")
+_UNITS: Final = {str: "character", bytes: "byte"} | dict.fromkeys((list, tuple, dict, set), "item")
+_MOST_SEARCHED: Final = 20_000
+"""The maximum number of objects per variable that are searched for a changed one."""
+
+
+def descriptions(
+    variables: Mapping[str, Any], assigned: Collection[str], changed: Collection[object] = ()
+) -> dict[str, str]:
+    """Describe the `assigned` variables, and those that contain one of the `changed` objects."""
+    wanted = set(map(id, changed))
+    return {
+        name: one_line(_describe(value), 80)
+        for name, value in variables.items()
+        if name in assigned or (wanted and _holds(value, wanted))
+    }
+
+
+def _describe(value: Any) -> str:
+    """Return a number's value, or else a value's type with its shape or length."""
+    kind = type(value)
+    if word := next((word for base, word in _CODE.items() if issubclass(kind, base)), None):
+        return word
+    if unit := next((unit for base, unit in _UNITS.items() if kind is base), None):
+        return f"{kind.__name__}, {len(value):,} {plural(len(value), unit)}"
+    try:
+        if value is None or kind in (bool, int, float):
+            return str(value)
+        if kind.__module__.partition(".")[0] in _WITH_SHAPE:
+            return str(value) if is_number(value) else f"{kind.__name__}, shape {tuple(value.shape)}"
+    except Exception:  # noqa: BLE001 - another package's object, such as a model, which has no shape
+        return kind.__name__
+    return kind.__name__
+
+
+def _holds(value: object, wanted: set[int]) -> bool:
+    """Return whether a value contains one of the objects with these ids. Code is not searched."""
+    seen, todo = set[int](), deque([value])
+    while todo and len(seen) < _MOST_SEARCHED:
+        obj = todo.popleft()
+        if id(obj) in wanted:
+            return True
+        if id(obj) not in seen and not issubclass(type(obj), (*_CODE,)):
+            seen.add(id(obj))
+            if len(todo) < _MOST_SEARCHED:
+                todo += (part for part in gc.get_referents(obj)[:_MOST_SEARCHED] if type(part) not in ATOMS)
+    return False
