@@ -49,3 +49,23 @@ def load_into(
     lines = [f"loaded {listed(loaded.values) or 'no variables'} from job {id}"]
     lines += [f"`{name}` is not available: {why}" for name, why in loaded.missing.items()]
     return [*lines, *filter(None, [old_holders(replaced, namespace, "was replaced by a loaded one")])]
+
+
+def load_on_click(shell: Any, plane: Plane, id: str) -> list[str]:
+    """Load all variables of a job for a button, and return the lines to display, which may be an error."""
+
+    def check_trust() -> None:
+        if not has_consent(plane, id):
+            raise PickleRefused(
+                "other users can write to this plane, so loading its variables could run their code in "
+                f"this kernel. If you trust those users, run `%lakeshore load {id} --allow-pickled`"
+            )
+
+    try:
+        return load_into(shell, plane, id, check_trust)
+    except PickleRefused as error:
+        return [f"not loaded: {error}"]
+    except KeyboardInterrupt:
+        return ["loading was interrupted"]
+    except Exception as error:  # noqa: BLE001 - there is no cell to display the error of a click
+        return [f"not loaded: {type(error).__name__}: {error}"]
