@@ -35,6 +35,7 @@ from lakeshore.errors import DispatchError, NotSupported, UnknownInvocation, Wai
 from lakeshore.operations import actions, wait
 from lakeshore.operations.compare import inventories_of
 from lakeshore.operations.find import find_ids, queue_not_found, rows_of
+from lakeshore.operations.metrics import status_of
 from lakeshore.operations.status import limits_of, limits_text
 from lakeshore.operations.summary import JobSummary, describe, summarize
 from lakeshore.operations.why import Why, explain, shell_command
@@ -53,7 +54,6 @@ from lakeshore.text import (
     size,
     visible,
 )
-from lakeshore.wire import Assembler
 
 Since = Annotated[int, Option(help="Continue reading after the entry with this sequence number.")]
 _REFRESH_SECONDS = 0.5
@@ -156,6 +156,8 @@ def show(plane: Plane, ref: Id, json: Json = False) -> None:
         raise _not_found(ref)
     job = describe(plane, {"id": id, **row})
     fields = _for_json(job.summary) | {"needs": job.needs}
+    if job.usage is not None:
+        fields["usage"] = job.usage._asdict()
     reason = None
     if job.is_waiting:
         with contextlib.suppress(DispatchError):
@@ -242,34 +244,18 @@ def _print_stall(id: str, reason: str) -> None:
 
 def progress_of(plane: Plane, id: str) -> Callable[[], tuple[float, float | None, str | None]]:
     """Return a function that reads a job's latest progress, or its state if the job reports no progress."""
-    cursor = -1
-    newest: dict[str, Any] = {}
 
     def read() -> tuple[float, float | None, str | None]:
-        nonlocal cursor
-        with contextlib.suppress(WaitTimeout):  # after the last frame
-            for seq, frame in plane.journal_read(f"{id}.progress", since=cursor, timeout=0):
-                cursor = seq
-                event = Assembler().feed(frame)
-                if event is not None and event.kind == "value" and isinstance(event.value, dict):
-                    newest.update(event.value)
-        if not newest:
+        if (progress := status_of(plane, id).progress) is None:
             row = plane.get(id)
             return 0.0, None, None if row is None else row["state"]
-        note = newest.get("note")
-        done, total = _finite(newest.get("done")), _finite(newest.get("total"))
-        return done or 0.0, total, note if isinstance(note, str) else None
+        return _finite(progress.done) or 0.0, _finite(progress.total), progress.note
 
     return read
 
 
-def _finite(value: Any) -> float | None:
-    """Convert a reported value to a finite float, or return None."""
-    try:
-        number = float(value)
-    except (TypeError, ValueError, OverflowError):
-        return None
-    return number if math.isfinite(number) else None
+def _finite(number: float | None) -> float | None:
+    return number if number is not None and math.isfinite(number) else None
 
 
 @_with_patient_plane

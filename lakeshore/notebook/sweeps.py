@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Mapping
-from pathlib import Path
 from typing import Any
 
 from lakeshore.errors import UnknownInvocation
@@ -13,6 +12,7 @@ from lakeshore.operations.find import find_ids, recent_sweeps, stored_members
 from lakeshore.operations.members import Members
 from lakeshore.operations.summary import listed_envelope
 from lakeshore.planes.contract import JobRow, Plane
+from lakeshore.planes.place import working_folder
 from lakeshore.text import age, one_line
 from lakeshore.wire.origin import Origin
 
@@ -61,10 +61,7 @@ def _named(plane: Plane, ref: str, id: str) -> tuple[JobRow, Members] | None:
 def _recent(plane: Plane, ref: str, notebook: str | None) -> tuple[JobRow, Members] | None:
     """Return the newest sweep with this variable, key or name. A search by name would miss large jobs."""
     for row, envelope, members in recent_sweeps(plane):
-        origin = Origin.of(envelope)
-        is_ours = (
-            origin.path == notebook if notebook else not origin.path and origin.folder == str(Path.cwd())
-        )
+        is_ours = Origin.of(envelope).is_from(notebook, working_folder())
         if ref and (ref in (members.name, members.key) or (is_ours and ref in members.variables)):
             return row, members
     return None

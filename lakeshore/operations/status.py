@@ -1,24 +1,39 @@
-"""Read the dependencies of a job, the limits of a queue and the presence of a worker."""
+"""Read the changes and dependencies of jobs, the limits of a queue and the presence of a worker."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from typing import Any, TypeVar
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any, Final, TypeVar
 
 from lakeshore.errors import NotSupported
+from lakeshore.operations.frames import newest_of
 from lakeshore.planes.base import capabilities
-from lakeshore.planes.contract import Need, Plane
+from lakeshore.planes.contract import JobRow, Need, Plane
 from lakeshore.planes.limits import Limits, NameLimits
 from lakeshore.planes.workers import PRESENT_SECONDS, is_gone
 from lakeshore.states import TERMINAL, State
 from lakeshore.text import plural
 
 T = TypeVar("T")
+_ROWS_AT_ONCE: Final = 400
 
 
 def is_present(worker: Mapping[str, Any], now: float) -> bool:
     """Return whether a worker is running a job or has polled for one recently."""
     return bool(worker["running"] or now - worker["seen_at"] < PRESENT_SECONDS) and not is_gone(worker)
+
+
+def changed_rows(
+    plane: Plane, versions: Mapping[str, int | None]
+) -> Iterator[tuple[str, tuple[int, JobRow | None]]]:
+    """Yield the id, the version and the row of each job that has changed. See `BasePlane.newest`."""
+    ids = list(versions)
+    for start in range(0, len(ids), _ROWS_AT_ONCE):
+        wanted, is_all = {id: versions[id] for id in ids[start : start + _ROWS_AT_ONCE]}, False
+        while wanted and not is_all:
+            rows, _, is_all = newest_of(plane, wanted, {}, most=2)
+            yield from rows.items()
+            wanted = {id: version for id, version in wanted.items() if id not in rows}
 
 
 def needs_of(plane: Plane, id: str) -> list[Need]:

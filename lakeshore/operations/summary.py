@@ -14,6 +14,8 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from lakeshore import wire
 from lakeshore.errors import NotSupported, UnpackError
+from lakeshore.operations.members import Members
+from lakeshore.operations.metrics import status_of
 from lakeshore.operations.status import limits_of, limits_text, needs_of, open_needs
 from lakeshore.planes.base import OUTLINED_BYTES
 from lakeshore.planes.contract import Need, Plane
@@ -26,6 +28,7 @@ from lakeshore.wire.large import take_args
 from lakeshore.wire.origin import Origin
 
 if TYPE_CHECKING:
+    from lakeshore.metrics.usage import Usage
     from lakeshore.planes.schedules import Schedule
 
 _READ_WHOLE: Final = 256 * 1024
@@ -61,6 +64,8 @@ class JobSummary:
         The name with the arguments, such as ``fit(0.1, rounds=40)``, or with a line of the job's cell.
     origin : Origin
         The notebook and the cell that submitted the job.
+    sweep : Members or None
+        The sweep that the job belongs to.
     tags : list of str
         The job's tags, without lakeshore's internal ones.
     run_time : float or None
@@ -77,6 +82,7 @@ class JobSummary:
     name: str
     call: str
     origin: Origin
+    sweep: Members | None
     tags: list[str]
     run_time: float | None
     waits_for: list[Need]
@@ -87,6 +93,11 @@ class JobSummary:
     def took(self) -> str:
         """The formatted run time, or an empty string."""
         return "" if self.run_time is None else precise_duration(self.run_time)
+
+    def usage_text(self, usage: Usage | None) -> str:
+        """Describe the job's resource use: the current use if a worker is running it, and else the peak."""
+        is_running = self.row["state"] == State.RUNNING and self.run_time is not None
+        return "" if usage is None else usage.text(is_running=is_running)
 
     def details(self) -> dict[str, str]:
         """Return the non-empty columns that ``show`` displays in addition to the row."""
@@ -158,6 +169,7 @@ def summarize(plane: Plane, row: Mapping[str, Any], *, row_only: bool = False) -
         name="" if envelope is None else envelope.name,
         call=call_of(envelope),
         origin=Origin() if envelope is None else Origin.of(envelope),
+        sweep=Members.of(envelope),
         tags=shown_tags(row.get("tags")),
         run_time=run_time(row, now),
         waits_for=needs,
@@ -189,6 +201,8 @@ class JobDetails:
         The ``function``, ``transport``, ``arguments`` and ``options`` of the job, where known.
     function_source : str or None
         The source of the job function, if it was sent with the job.
+    usage : Usage or None
+        The job's latest use of processors, memory and GPUs, if it has been measured.
     """
 
     summary: JobSummary
@@ -196,6 +210,7 @@ class JobDetails:
     origin: Origin
     call: dict[str, Any]
     function_source: str | None
+    usage: Usage | None
 
     @property
     def is_waiting(self) -> bool:
@@ -216,6 +231,7 @@ class JobDetails:
             **row,
             "tags": ", ".join(row.get("tags") or ()),
             **job.details(),
+            "usage": job.usage_text(self.usage),
             "needs": ", ".join(f"{need['id']} {need['state'] or 'deleted'}" for need in self.needs),
             "why": why,
             "notebook": self.origin.path,
@@ -224,8 +240,8 @@ class JobDetails:
         }
         if result is not None:
             values["result"] = f"{shown_size(result):,} bytes; see: {program} result {row['id']}"
-        cell, function = self.origin.source, self.function_source or ""
-        code = (cell, "" if _is_within(function, cell) else function, traceback or "")
+        cell = self.origin.source
+        code = (cell, source_beside(self.function_source, cell), traceback or "")
         texts = {
             **{name: one_line(str(value)) for name, value in values.items() if value is not None},
             **{name: visible(text).rstrip() for name, text in zip(CODE_FIELDS, code, strict=True)},
@@ -259,12 +275,16 @@ def describe(plane: Plane, row: Mapping[str, Any]) -> JobDetails:
         origin=origin,
         call={name: value for name, value in call.items() if value},
         function_source=source if isinstance(source, str) else None,
+        usage=None if row.get("started_at") is None else status_of(plane, row["id"]).usage,
     )
 
 
-def _is_within(function: str, cell: str) -> bool:
-    """Return whether a cell contains the job function's source, ignoring the header of a whole-cell job."""
-    return all(line.strip() in cell for line in function.split("\n") if "# %%lakeshore" not in line)
+def source_beside(function: object, cell: str) -> str:
+    """Return the job function's source, or an empty string if there is none or the cell contains it."""
+    if not isinstance(function, str):
+        return ""
+    lines = (line for line in function.split("\n") if "# %%lakeshore" not in line)  # a whole cell's header
+    return "" if all(line.strip() in cell for line in lines) else function
 
 
 def run_time(row: Mapping[str, Any], now: float) -> float | None:
@@ -319,10 +339,11 @@ def name_of(plane: HasEnvelopes, id: str) -> str | None:
 
 def listed_envelope(plane: HasEnvelopes, id: str) -> wire.Envelope | None:
     """Return a job's envelope, or an outline if it is large. Return None for a plain payload."""
-    return _outlined(plane.envelope(id) or b"")
+    return outlined(plane.envelope(id) or b"")
 
 
-def _outlined(data: bytes) -> wire.Envelope | None:
+def outlined(data: bytes) -> wire.Envelope | None:
+    """Decode an envelope like `listed_envelope`."""
     try:
         if len(data) > _READ_WHOLE:
             from lakeshore.wire.arguments import outline  # a submit does not need this module
@@ -391,7 +412,7 @@ def schedule_cells(schedule: Schedule, row: Mapping[str, Any]) -> dict[str, str]
     """Return the cells of ``schedules`` by heading, for a schedule and its `schedule_row`."""
     return {
         "name": one_line(schedule.name),
-        "job": _cell(call_of(_outlined(schedule.envelope))),
+        "job": _cell(call_of(outlined(schedule.envelope))),
         **{name: one_line(row[name]) for name in ("queue", "cron", "tz")},
         "next": next_run(row),
         "last job": str(row["last_state"] or ""),

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any, Final, TypeVar
 
 from lakeshore.inventory import Inventory
+from lakeshore.operations.followed import Followed
 from lakeshore.planes import protocol
 from lakeshore.planes.contract import (
     CHECKPOINT_SUFFIX,
@@ -199,6 +200,11 @@ class NamespaceStore(Store):
             return 0.0 if rows <= COUNTED_ROWS else min(COUNT_SHARE * took, _COUNT_SECONDS)
 
         return QueryCache(lambda: self.queues(), keep)
+
+    @cached_property
+    def followed(self) -> Followed:
+        """The readers of the jobs that the web page displayed last."""
+        return Followed(self)
 
     def moved(self) -> str | None:
         """Return the message that `lakeshore migrate` left in a closed store, or None if it is open."""

@@ -49,6 +49,10 @@ class Origin:
         """The notebook's file name."""
         return self.path.replace("\\", "/").rpartition("/")[2]
 
+    def is_from(self, notebook: str | None, folder: str | None) -> bool:
+        """Return whether the job is from this notebook. A kernel that has none is known by its directory."""
+        return self.path == notebook if notebook else not self.path and self.folder == folder
+
     def title(self, call: str) -> str:
         """Return a job's title for listings. A bare name such as ``cell-3`` gets the first useful line."""
         body = self.source[:_SEARCHED_CHARACTERS].partition("\n")[2]

@@ -1,8 +1,9 @@
-"""The control plane's web page, which displays queues, jobs and workers, and follows a running job.
+"""The web page, which displays queues, jobs and workers, follows a running job, and compares jobs.
 
-The server renders rows, but never decodes the values that a job yielded. The browser reads the same streams
-as any other client (see `static/page.js`) and displays them as text. The page stores its token in the browser
-tab and sends it in a header. There are no cookies, so other sites cannot forge requests.
+The server renders rows and plots. It reads the numbers in a job's values, but never unpickles anything. The
+browser reads the same streams as any other client (see `static/page.js`) and displays them as text. The page
+stores its token in the browser tab and sends it in a header. There are no cookies, so other sites cannot
+forge requests.
 """
 
 from __future__ import annotations
@@ -18,8 +19,11 @@ import jinja2
 from starlette.requests import Request
 from starlette.responses import Response
 
+from lakeshore.charts.numbers import cell_text
+from lakeshore.charts.style import STYLE
 from lakeshore.errors import LakeshoreError
 from lakeshore.operations import actions
+from lakeshore.operations.comparison import ROWS
 from lakeshore.planes import protocol
 from lakeshore.planes.contract import check_id, check_name, check_state
 from lakeshore.server.context import EVERYONE, PRODUCERS, Call, ServerContext
@@ -27,24 +31,38 @@ from lakeshore.server.fields import Check, Field, Fields, choice, flag, invocati
 from lakeshore.server.http import JSON, PROTOCOL, Refusal, in_json, refused
 from lakeshore.server.openapi import TEXT, ApiRoute, Operation, content_of
 from lakeshore.server.page.entry import EntryCodes
-from lakeshore.server.page.views import SEARCHED, job, jobs, overview
+from lakeshore.server.page.views import SEARCHED, comparison, job, jobs, overview
 from lakeshore.server.tokens import EVERYWHERE
 from lakeshore.states import State
 from lakeshore.text import (
+    first_line,
     iso_timestamp,
     one_line,
+    precise_duration,
+    size,
     timestamp,
     visible,
 )
 from lakeshore.version import __version__
+from lakeshore.wire.envelope import short_text
 
-ASSETS: Final = {"page.css": "text/css", "page.js": "text/javascript", "msgpack.js": "text/javascript"}
+ASSETS: Final = {
+    **dict.fromkeys(("page.css", "charts.css"), "text/css"),
+    **dict.fromkeys(("page.js", "choice.js", "msgpack.js"), "text/javascript"),
+}
 """The page's files with their media types."""
 
 
 def _blank_or(check: Check) -> Check:
     """Return a check that also accepts a blank string, because a form submits its empty fields."""
     return lambda value, name: check(value, name) if value.strip() else value
+
+
+def _check_ids(text: str, name: str) -> str:
+    ids = text.split()
+    if len(ids) > ROWS:
+        raise ValueError(f"{name}: expected at most {ROWS} job ids, got {len(ids)}. Select fewer jobs.")
+    return " ".join(check_id(id, f"{name}'s id") for id in ids)
 
 
 _NAME_SCHEMA: Final = {
@@ -55,6 +73,11 @@ _NAME_SCHEMA: Final = {
     "pattern": r"^[^\u0000-\u001f\u007f-\u009f]*$",
 }
 _ID_SCHEMA: Final = {"type": "string", "pattern": "^[A-Za-z0-9_-]{0,128}$"}
+_IDS_SCHEMA: Final = {
+    "type": "string",
+    "description": "Job ids, separated by spaces.",
+    "pattern": f"^([A-Za-z0-9_-]{{1,128}}( [A-Za-z0-9_-]{{1,128}}){{0,{ROWS - 1}}})?$",
+}
 _STATE_SCHEMA: Final = {"enum": [*(str(state) for state in State), ""]}
 _NAME: Final = Field((str,), _NAME_SCHEMA, _blank_or(check_name), "")
 _ID: Final = Field((str,), _ID_SCHEMA, _blank_or(lambda value, name: check_id(value, f"{name}'s id")), "")
@@ -69,6 +92,10 @@ VIEW: Final = Fields(
     before=_ID,
     job=_ID,
     jobs=Field((str,), TEXT, default=""),
+    compare=Field((str,), _IDS_SCHEMA, _check_ids, ""),
+    sweep=_ID,
+    metric=Field((str,), TEXT, default=""),
+    sort=Field((str,), TEXT, default=""),
 )
 QUEUE_CHANGE: Final = Fields(name=name(), do=choice(("pause", "resume")))
 SCHEDULE_CHANGE: Final = Fields(name=name(), do=choice(actions.SCHEDULE_ACTIONS))
@@ -183,6 +210,8 @@ class Page:
         plane = context.plane(ns)
         if query["job"]:
             name, content = "job.html", await context.read(job, plane, query["job"])
+        elif query["compare"] or query["sweep"]:
+            name, content = "compare.html", await context.read(comparison, plane, query)
         elif any(query[name] for name in ("jobs", "before", *SEARCHED)):
             name, content = "jobs.html", await context.read(jobs, plane, query)
         else:
@@ -225,6 +254,8 @@ def mark() -> str:
 
 @cache
 def _read(name: str) -> bytes:
+    if name == "charts.css":
+        return STYLE.encode()
     return files(__package__).joinpath("static", name).read_bytes()
 
 
@@ -244,7 +275,12 @@ def _templates() -> jinja2.Environment:
         timestamp=timestamp,
         iso_timestamp=iso_timestamp,
         one_line=one_line,
+        first_line=first_line,
         visible=visible,
+        size=size,
+        duration=precise_duration,
+        cell=cell_text,
+        exact=lambda value: one_line(short_text(value), 300),
         quote=partial(quote, safe=""),
     )
     return environment

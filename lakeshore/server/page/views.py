@@ -9,8 +9,23 @@ from dataclasses import replace
 from typing import Any, Final
 
 from lakeshore import wire
+from lakeshore.charts.columns import argument_columns
+from lakeshore.charts.picture import key_html
+from lakeshore.charts.plot import metrics_html, plot_html
+from lakeshore.metrics.numbers import MAX_KEYS
+from lakeshore.operations.find import stored_members
+from lakeshore.operations.members import Members
+from lakeshore.operations.metrics import status_of
+from lakeshore.operations.scores import metrics_text, progress_text, scores_of
 from lakeshore.operations.status import origin_of
-from lakeshore.operations.summary import call_of, listed_envelope, shown_tags, summarize, summarize_queues
+from lakeshore.operations.summary import (
+    call_of,
+    listed_envelope,
+    shown_tags,
+    source_beside,
+    summarize,
+    summarize_queues,
+)
 from lakeshore.operations.why import why
 from lakeshore.planes import protocol
 from lakeshore.planes.contract import JobRow, check_id, check_name, check_tags
@@ -19,13 +34,12 @@ from lakeshore.planes.workers import is_gone
 from lakeshore.server.http import Refusal
 from lakeshore.server.namespaces import NamespaceStore
 from lakeshore.states import TERMINAL, State
-from lakeshore.text import (
-    parse_argument,
-    parse_moment,
-)
+from lakeshore.text import parse_argument, parse_moment, plural
 
 RECENT: Final = 15
 PAGE: Final = 50
+SWEEP_JOBS: Final = 5000
+"""The maximum number of jobs of a sweep that are compared."""
 SEARCHED: Final = ("find", "tag", "arg", "queue", "state", "since")
 """The fields of the search form."""
 AGES: Final = {"1h": "last hour", "1d": "last day", "7d": "last 7 days", "30d": "last 30 days"}
@@ -106,23 +120,82 @@ def _find(plane: NamespaceStore, text: str, queues: list[str]) -> list[JobRow]:
 
 def job(plane: NamespaceStore, id: str) -> dict[str, Any]:
     """Return the content for one job's view. Raise `Refusal` (404) if the job does not exist."""
-    row = plane.listed(check_id(id))
-    if row is None:
-        raise Refusal("not_found", f"job {id[:140]!r} not found. Check the id and the namespace.")
+    row = _row_of(plane, id)
+    summary, envelope = summarize(plane, row), listed_envelope(plane, id)
+    measured = plane.followed.measured(row)
+    progress = None if row["state"] in (State.QUEUED, State.SUCCEEDED) else measured.progress
+    if progress is not None and row["state"] != State.RUNNING:
+        progress = replace(progress, left=None, is_captured=True)  # no remaining time is estimated
     return {
-        "job": summarize(plane, row),
+        "job": summary,
         "why": why(plane, row) if row["state"] == State.QUEUED else None,
         "needs": [(need, call_of(listed_envelope(plane, need.id))) for need in plane.needs(id)],
         "ended": row["state"] in TERMINAL,
         "requeues": origin_of(plane, id) if row["state"] in (State.FAILED, State.CANCELLED) else None,
+        "usage": summary.usage_text(measured.usage),
+        "progress": progress,
+        "progress_text": progress and progress_text(progress, summary.run_time),
+        "plots": metrics_html(measured.curves, most=MAX_KEYS),
+        "metrics": scores_of(measured.curves),
+        "is_behind": measured.is_behind,
+        "arguments": {} if envelope is None else argument_columns(envelope.arguments()),
+        "function_source": source_beside(envelope and envelope.fn.get("source"), summary.origin.source),
+        "outputs": plane.followed.outputs(row, envelope),
     }
+
+
+def comparison(plane: NamespaceStore, query: Mapping[str, str]) -> dict[str, Any]:
+    """Return the content for a comparison of the listed jobs, or of the sweep that one job belongs to."""
+    if query["sweep"]:
+        row = _row_of(plane, query["sweep"])
+        if (members := Members.of(listed_envelope(plane, row["id"]))) is None:
+            raise Refusal(
+                "not_found", f"job {row['id']!r} is not part of a sweep. Select jobs to compare them."
+            )
+        first = replace(members, size=min(members.size, SWEEP_JOBS))
+        ids = stored_members(plane, first, row["queue"]) if members.key else first.ids()
+        title = f"Sweep of {members.name or 'several functions'}"
+        title += f" (the first {SWEEP_JOBS:,} jobs)" if members.size > SWEEP_JOBS else ""
+    else:
+        ids = list(dict.fromkeys(query["compare"].split()))
+        title = f"Comparison of {len(ids)} {plural(len(ids), 'job')}"
+    compared = plane.followed.compared(
+        ids, is_sweep=bool(query["sweep"]), metric=query["metric"], sort=query["sort"]
+    )
+    return {
+        "title": title,
+        "compared": compared,
+        "plot": plot_html(compared.metric, list(compared.curves.values()), legend=False),
+        "key_html": key_html,
+        "has_errors": any(run.error for run in compared.runs),
+        "arranged": {name: query[name] for name in ("compare", "sweep", "metric", "sort")},
+    }
+
+
+def _row_of(plane: NamespaceStore, id: str) -> JobRow:
+    row = plane.listed(check_id(id))
+    if row is None:
+        raise Refusal("not_found", f"job {id[:140]!r} not found. Check the id and the namespace.")
+    return row
 
 
 def _table(plane: NamespaceStore, rows: list[JobRow]) -> dict[str, Any]:
     """Return the jobs for a table, and the packed request that the browser sends for their latest values."""
-    names = [row["id"] + suffix for row in rows if row["started_at"] for suffix in ("", ".progress")]
+    names = [row["id"] for row in rows if row["started_at"]]
     question = protocol.pack({"journals": [[name, -1] for name in names], "most": 6})
     return {
         "jobs": [summarize(plane, row) for row in rows],
+        "latest": {row["id"]: _reported(plane, row) for row in rows if row["started_at"]},
         "question": b64encode(question).decode() if names else "",
     }
+
+
+def _reported(plane: NamespaceStore, row: JobRow) -> str:
+    """Return a job's progress and its logged or captured metrics. The browser adds its last yielded value."""
+    status = status_of(plane, row["id"])
+    progress = status.progress if row["state"] == State.RUNNING else None
+    texts = (
+        "" if progress is None else progress_text(replace(progress, note=None)),
+        metrics_text(status.curves),
+    )
+    return " · ".join(filter(None, texts))

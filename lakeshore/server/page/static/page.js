@@ -2,6 +2,7 @@
 // HTML is what this server rendered.
 
 import { Ext, Incomplete, Large, decode, decodeNext, describe } from "./msgpack.js";
+import { chosenIds, clearChoice, restoreChoice } from "./choice.js";
 
 const EVERY = 2000, VALUES = 300, LOG = 200000, PICTURES = 20, KEY = "lakeshore-token";
 const needsToken = document.documentElement.dataset.auth === "yes";
@@ -52,36 +53,43 @@ async function show(fresh = false) {
   }
   form.hidden = true; pause.hidden = false; leave.hidden = !needsToken;
   every = Math.max(EVERY, 10 * (performance.now() - began));   // repeat a slow search less often
-  if (!paused) timer = setTimeout(tick, every);
+  if (!paused) timer = setTimeout(tick, main.querySelector("#behind") ? EVERY / 4 : every);
 }
 
 function tick() {
   const chosen = getSelection();
   const busy = document.hidden || (chosen && !chosen.isCollapsed && main.contains(chosen.anchorNode))
-    || (main.contains(document.activeElement) && ["INPUT", "SELECT"].includes(document.activeElement.tagName));
+    || (main.contains(document.activeElement) && document.activeElement.matches("select, input:not([type=checkbox])"));
   if (busy) timer = setTimeout(tick, every); else show();
 }
 
-// Replaces the content except for the live section, and preserves the focus.
+// Replaces the content except for the live sections, and preserves the focus and the scroll positions.
 function update(html) {
   const focus = main.contains(document.activeElement) ? document.activeElement.id : "";
+  const scrolled = [...main.querySelectorAll(".scroll[id], pre[id]")].map((node) => [node.id, node.scrollLeft, node.scrollTop]);
   const next = document.createElement("template");
   next.innerHTML = html;
   const live = main.querySelector("#live"), fresh = next.content.querySelector("#live");
   const keep = following && live && fresh && live.dataset.keep === fresh.dataset.keep;
   if (keep) {
-    for (const node of [...main.childNodes]) if (node !== live) node.remove();
-    live.before(...[...next.content.childNodes].filter((node) => node !== fresh));
+    for (const node of [...main.childNodes]) if (!node.dataset?.keep) node.remove();
+    let last = null;
+    for (const node of [...next.content.children]) {
+      if (node.dataset.keep) last = document.getElementById(node.id);
+      else { if (last) last.after(node); else main.prepend(node); last = node; }
+    }
   } else {
     stop();
     main.replaceChildren(next.content);
   }
   ages();
   showNewest();
-  const job = main.querySelector("article[data-job]");
-  document.title = job ? `${job.querySelector("h1").textContent.trim().replace(/\s+/g, " ")} · lakeshore` : "lakeshore";
+  restoreChoice();
+  for (const [id, left, top] of scrolled) document.getElementById(id)?.scrollTo(left, top);
+  const job = main.querySelector("article[data-job]"), subject = main.querySelector("article h1");
+  document.title = subject ? `${subject.textContent.trim().replace(/\s+/g, " ")} · lakeshore` : "lakeshore";
   if (job && !keep) follow(main.querySelector("#live"), job.dataset.ns, job.dataset.job);
-  if (job && job.dataset.ended === "yes") result(main.querySelector("#live"), job.dataset.ns, job.dataset.job);
+  if (job && job.dataset.ended === "yes") result(main.querySelector("#outcome"), job.dataset.ns, job.dataset.job);
   if (focus) (document.getElementById(focus) ?? main).focus({ preventScroll: true });
 }
 
@@ -127,11 +135,19 @@ leave.addEventListener("click", () => { forget(); askToken("The token was remove
 
 function visit(address) { history.pushState(null, "", address); tag = null; announce(""); scrollTo(0, 0); show(true).then(() => main.focus({ preventScroll: true })); }
 
+// Shows the same view in another order or with another metric, without moving the focus.
+function rearrange(address) { history.replaceState(null, "", address); show(true); }
+
 document.addEventListener("click", (event) => {
   const link = event.target.closest("a[href^='?'], a.brand");
   if (link && !link.classList.contains("skip") && !event.ctrlKey && !event.metaKey && !event.shiftKey && event.button === 0) {
-    event.preventDefault(); visit(link.getAttribute("href"));
+    event.preventDefault();
+    if ("stays" in link.dataset) rearrange(link.getAttribute("href")); else visit(link.getAttribute("href"));
   }
+  const compare = event.target.closest("#compare");
+  if (compare) { visit("?" + new URLSearchParams({ ns: compare.dataset.ns, compare: chosenIds().join(" ") })); clearChoice(); }
+  const file = event.target.closest("button[data-key]");
+  if (file) download(file.dataset);
   const button = event.target.closest("button[data-path]");
   if (button) act(button, button.dataset.path, button.dataset.done);
 });
@@ -167,14 +183,25 @@ async function act(button, path, success) {
   show(true);
 }
 
+// Downloads a job's file through a signed URL, because a plain link cannot send the token.
+async function download({ ns, key, name }) {
+  try {
+    const body = JSON.stringify({ key, operation: "get" });
+    const answer = await fetch(`v1/namespaces/${encodeURIComponent(ns)}/storages/jobs/presign`, { method: "POST", headers: headers({ "Content-Type": "application/json" }), body });
+    if (!answer.ok) { announce(await problem(answer)); return; }
+    const href = "v1/files/" + (await answer.json()).url.split("/").pop();    // relative, for a proxy with a path prefix
+    if ((await fetch(href, { method: "HEAD" })).ok) element("a", "", { href, download: name }).click();
+    else announce("The file is no longer stored on the control plane.");
+  } catch { announce("The control plane is not responding."); }
+}
+
 // -- the newest value of each job in a table -----------------------------------------------------------------
 
 const newest = new Map();                                  // by journal, as text
 
 function showNewest() {
   for (const cell of main.querySelectorAll("td.news:not(.error)")) {
-    const { job, state } = cell.dataset, progress = state === "running" && newest.get(`${job}.progress`);
-    const text = [progress, newest.get(job)].filter(Boolean).join(" · ");
+    const text = [cell.dataset.reported, newest.get(cell.dataset.job)].filter(Boolean).join(" · ");
     if (cell.textContent !== text) cell.textContent = text;
   }
 }
@@ -188,17 +215,16 @@ async function askNewest() {
     if (!answer.ok) return;
     for (const [journal, frames] of decode(new Uint8Array(await answer.arrayBuffer())).get("journals")) {
       const value = frames.map(([, frame]) => decode(frame.slice())).findLast(([kind]) => kind === 0)?.[2];
-      if (value === undefined) continue;
-      const progress = journal.endsWith(".progress") && value instanceof Map;
-      newest.set(journal, progress ? steps(value) : describe(value, 100).replace(/^\{(.*)\}$/, "$1"));
+      if (value !== undefined) newest.set(journal, describe(rounded(value), 100).replace(/^\{(.*)\}$/, "$1"));
     }
     showNewest();
   } catch { /* the next refresh retries */ }
 }
 
-function steps(progress) {
-  const done = Number(progress.get("done")), total = Number(progress.get("total"));
-  return total > 0 ? `${describe(done)} of ${describe(total)}` : describe(done);
+// Shortens the numbers of a dict, so that more of them fit in a table cell.
+function rounded(value) {
+  if (value instanceof Map) return new Map([...value].map(([key, item]) => [key, rounded(item)]));
+  return typeof value === "number" && !Number.isInteger(value) && Math.abs(value) < 1e4 ? Number(value.toPrecision(4)) : value;
 }
 
 // -- one job's streams -------------------------------------------------------------------------------------
@@ -217,14 +243,13 @@ function follow(live, ns, id) {
   stop();
   following = new AbortController();
   const signal = following.signal;
-  const bar = element("progress", "", { max: 1, "aria-label": "Progress", hidden: "" }), note = element("p", "", { class: "dim", hidden: "" });
   const values = element("ol", "", { class: "values", tabindex: "0", "aria-label": "Values", hidden: "" });
   const log = element("pre", "", { class: "log", tabindex: "0", "aria-label": "Log", hidden: "" });
   const pictures = element("div", "", { class: "pictures" });
   const title = element("h2", "Values", { hidden: "" }), logTitle = element("h2", "Log", { hidden: "" });
-  live.replaceChildren(bar, note, title, values, logTitle, log, pictures);
+  live.replaceChildren(title, values, logTitle, log, pictures);
 
-  const news = { values: [], restart: false, log: [], logLength: 0, logRestart: false, pictures: [], progress: null };
+  const news = { values: [], restart: false, log: [], logLength: 0, logRestart: false, pictures: [] };
   let large = null, waiting = false, closed = "", open = "", cost = 0;
   // All changes since the last paint are painted together, so that a fast job costs no more than a slow one.
   const schedulePaint = () => { if (!waiting) { waiting = true; setTimeout(flush, Math.min(Math.max(100, 4 * cost), 2000)); } };
@@ -238,9 +263,9 @@ function follow(live, ns, id) {
   const paint = () => {
     if (news.restart) { values.replaceChildren(); news.restart = false; }
     if (news.values.length) {
+      title.hidden = values.hidden = false;
       keepAtEnd(values, () => values.append(...news.values.splice(0).slice(-VALUES).map((value) => element("li", describe(value)))));
       while (values.childElementCount > VALUES) values.firstChild.remove();
-      title.hidden = values.hidden = false;
     }
     if (news.logRestart) { closed = open = ""; log.textContent = ""; pictures.replaceChildren(); news.logRestart = false; }
     if (news.log.length) {
@@ -251,13 +276,6 @@ function follow(live, ns, id) {
       keepAtEnd(log, () => { log.textContent = closed + open; });
     }
     for (const each of news.pictures.splice(0).slice(-PICTURES)) showDisplay(pictures, each);
-    if (news.progress) {
-      const [done, total, text] = news.progress;
-      bar.hidden = note.hidden = false;
-      if (total > 0 && total < Infinity && done >= 0) { bar.max = total; bar.value = Math.min(done, total); } else bar.removeAttribute("value");
-      note.textContent = (total > 0 ? `${describe(done)} of ${describe(total)}` : describe(done)) + (typeof text === "string" ? ` · ${text.slice(0, 200)}` : "");
-      news.progress = null;
-    }
   };
 
   stream(ns, id, signal, ([kind, , body, meta]) => {
@@ -284,12 +302,6 @@ function follow(live, ns, id) {
       news.log.push(text); news.logLength += text.length;
       if (news.logLength > 4 * LOG) { news.log = [news.log.join("").slice(-2 * LOG)]; news.logLength = news.log[0].length; }
     }
-    schedulePaint();
-  });
-
-  stream(ns, `${id}.progress`, signal, ([kind, , body]) => {
-    if (kind !== 0 || !(body instanceof Map)) return;
-    news.progress = [Number(body.get("done")), Number(body.get("total")), body.get("note")];
     schedulePaint();
   });
 }
@@ -375,18 +387,18 @@ async function stream(ns, journal, signal, onFrame) {
 function ended() { return main.querySelector("article[data-job]")?.dataset.ended === "yes"; }
 
 // Fetches and displays a job's result after the job has finished.
-async function result(live, ns, id) {
-  if (!live || live.dataset.result) return;
-  live.dataset.result = "requested";
+async function result(outcome, ns, id) {
+  if (!outcome || outcome.dataset.result) return;
+  outcome.dataset.result = "requested";
   try {
     const answer = await fetch(`v1/namespaces/${encodeURIComponent(ns)}/invocations/${encodeURIComponent(id)}`, { headers: headers({ Accept: "application/x-msgpack" }) });
     if (!answer.ok) return;
     const row = decode(new Uint8Array(await answer.arrayBuffer())), packed = row.get("result");
-    if (row.get("state") !== "succeeded" || !(packed instanceof Uint8Array)) return;
+    if (row.get("state") !== "succeeded" || !(packed instanceof Uint8Array) || packed[0] === 0xc0) return;
     const box = element("section", "", { "aria-label": "Result" });
     box.append(element("h2", "Result"), element("pre", describe(packed.length > 1048576 ? new Ext(0, packed) : decode(packed), 4000), { tabindex: "0" }));
-    live.prepend(box);
-  } catch { delete live.dataset.result; }
+    outcome.append(box);
+  } catch { delete outcome.dataset.result; }
 }
 
 ages();

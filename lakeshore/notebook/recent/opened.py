@@ -1,0 +1,49 @@
+"""The panel that opens below a row of the list."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import lakeshore_widgets
+
+from lakeshore.notebook.feed import Feed, GroupFeed, JobFeed
+from lakeshore.notebook.panel import Panel
+from lakeshore.notebook.reader import recover
+from lakeshore.notebook.surface import Display, Drawn, WidgetSurface
+from lakeshore.operations.recent import Submission
+from lakeshore.planes.contract import Plane
+
+
+class _NoDisplay(Display):
+    """A display that is not added to any cell."""
+
+    def show(self, bundle: dict[str, Any]) -> None:
+        pass
+
+    def replace(self, bundle: dict[str, Any], *, last: bool = False) -> None:
+        pass
+
+
+class _InnerSurface(WidgetSurface):
+    """A view that is shown inside another widget, and is not saved with the notebook."""
+
+    def __init__(self) -> None:
+        super().__init__(lakeshore_widgets)
+        self._display = self._stand_in = _NoDisplay()
+
+    @property
+    def view(self) -> Any:
+        return self._view
+
+    def open_ended(self, feed: Drawn, on_gesture: Callable[[str], None]) -> None:
+        self.open(feed, on_gesture)
+        self.settle(feed)
+
+
+def open_panel(plane: Plane, submission: Submission) -> tuple[Panel, Any]:
+    """Start the panel of a job or a sweep, and return it with its view."""
+    recover(plane)
+    ids, surface = [row["id"] for row in submission.rows], _InnerSurface()
+    feed: Feed = GroupFeed(plane, ids, name=submission.title) if len(ids) > 1 else JobFeed(plane, ids[0])
+    return Panel(feed, surface).show(), surface.view

@@ -1,0 +1,126 @@
+"""Keep the readers of the jobs that were viewed last, so that refreshing a view reads only what is new."""
+
+from __future__ import annotations
+
+import time
+from collections import OrderedDict
+from collections.abc import Callable, Hashable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Any, Final, NamedTuple, TypeVar
+
+from lakeshore import wire
+from lakeshore.locks import Lock
+from lakeshore.metrics.numbers import Metric, Progress
+from lakeshore.metrics.usage import Usage
+from lakeshore.operations.comparison import Comparison, compare
+from lakeshore.operations.metrics import JobMetrics
+from lakeshore.operations.outputs import Outputs, outputs_in
+from lakeshore.operations.status import changed_rows
+from lakeshore.operations.stored import StoredFacts
+from lakeshore.operations.summary import listed_envelope
+from lakeshore.operations.sweep import Sweep
+from lakeshore.planes.contract import Plane
+from lakeshore.states import TERMINAL
+from lakeshore.wire.origin import Origin
+
+T = TypeVar("T")
+READ_SECONDS: Final = 0.5
+"""How long one call reads a backlog. Later calls continue."""
+_JOBS, _GROUPS = 48, 8
+"""How many readers are kept: for the curves of single jobs, and of each other kind."""
+
+
+class Measured(NamedTuple):
+    """What a job has reported, and whether it has values that have not been read yet."""
+
+    curves: dict[str, Metric]
+    progress: Progress | None
+    usage: Usage | None
+    is_behind: bool
+
+
+@dataclass(slots=True)
+class _Job:
+    """The reader of a job's metrics, and the state of the finished job that it has read completely."""
+
+    metrics: JobMetrics
+    read_at: tuple[Any, ...] = ()
+
+
+class Followed:
+    """The readers of one plane. Safe to use from several threads."""
+
+    def __init__(self, plane: Plane) -> None:
+        self._plane, self._lock = plane, Lock()
+        self._jobs: OrderedDict[Hashable, _Job] = OrderedDict()
+        self._stored: OrderedDict[Hashable, StoredFacts] = OrderedDict()
+        self._sweeps: OrderedDict[Hashable, tuple[Sweep, dict[str, str]]] = OrderedDict()
+
+    def measured(self, row: Mapping[str, Any], seconds: float = READ_SECONDS) -> Measured:
+        """Return the metrics, the progress and the resource use of the job in `row`."""
+        if row["started_at"] is None:
+            return Measured({}, None, None, is_behind=False)
+        id, state = row["id"], (row["state"], row["fence"])
+        with self._lock:
+            # After a job is pruned, another may get its id.
+            job = _kept(
+                self._jobs, (id, row["submitted_at"]), _JOBS, lambda: _Job(JobMetrics(self._plane, id))
+            )
+            if job.read_at != state:
+                job.metrics.poll(seconds)
+                job.read_at = state if row["state"] in TERMINAL and not job.metrics.is_behind else ()
+            curves = {key: _copy(metric) for key, metric in job.metrics.curves.items()}
+            return Measured(curves, job.metrics.progress, job.metrics.usage, job.metrics.is_behind)
+
+    def outputs(self, row: Mapping[str, Any], envelope: wire.Envelope | None) -> Outputs:
+        """Return the variables and files of the job in `row`, which has none until it finishes."""
+        if envelope is None or row["state"] not in TERMINAL:
+            return Outputs()
+        key = row["id"], row["submitted_at"], row["finished_at"]
+        with self._lock:
+            stored = _kept(self._stored, key, _GROUPS, lambda: StoredFacts(self._plane, row["id"]))
+            return outputs_in(stored, folder=Origin.of(envelope).folder, prefix=envelope.prefix)
+
+    def compared(self, ids: Sequence[str], *, is_sweep: bool, metric: str, sort: str) -> Comparison:
+        """Compare jobs. See `compare`. The jobs of a sweep share their cell, so its source is not read."""
+        deadline = time.monotonic() + READ_SECONDS
+        with self._lock:
+            sweep, sources = _kept(self._sweeps, tuple(ids), _GROUPS, lambda: (Sweep(self._plane, ids), {}))
+            marks = {job.id: job.mark for job in sweep.jobs.values() if job.is_complete}
+            sweep.follow_again([id for id, _ in changed_rows(self._plane, marks)])  # requeued or pruned
+            sweep.poll()
+            for id in () if is_sweep else sweep.jobs.keys() - sources.keys():
+                envelope = listed_envelope(self._plane, id)
+                sources[id] = "" if envelope is None else Origin.of(envelope).source
+            comparison = compare(list(sweep.jobs.values()), sources, metric=metric, sort=sort)
+            curves = {id: replace(each, metric=_copy(each.metric)) for id, each in comparison.curves.items()}
+            is_behind = sweep.is_behind
+        # A sweep has only a sample of each curve, which may lack a spike.
+        for run in (run for run in comparison.runs if run.id in curves):
+            seconds = deadline - time.monotonic()
+            whole = self.measured(run.row, seconds) if seconds > 0 or self._is_read(run.row) else None
+            if whole is None or whole.is_behind:
+                is_behind = True
+            elif comparison.metric in whole.curves:
+                curves[run.id] = replace(curves[run.id], metric=whole.curves[comparison.metric])
+        return replace(comparison, curves=curves, is_behind=is_behind)
+
+    def _is_read(self, row: Mapping[str, Any]) -> bool:
+        """Return whether the last read of a job reached its newest value."""
+        job = self._jobs.get((row["id"], row["submitted_at"]))
+        return job is not None and not job.metrics.is_behind
+
+
+def _kept(readers: OrderedDict[Hashable, T], key: Hashable, most: int, make: Callable[[], T]) -> T:
+    """Return the reader for a key, creating it if needed. Drop the reader that was used least recently."""
+    if key not in readers:
+        readers[key] = make()
+    readers.move_to_end(key)
+    if len(readers) > most:
+        readers.popitem(last=False)
+    return readers[key]
+
+
+def _copy(metric: Metric) -> Metric:
+    """Return a copy that a later read in another thread does not change."""
+    return replace(metric, points=list(metric.points), places=list(metric.places))

@@ -1,0 +1,73 @@
+"""Summarize what one job has reported: the range of each metric, the leading ones, and the progress."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+from typing import Any, Final, NamedTuple
+
+from lakeshore.charts.names import goal, ranked
+from lakeshore.charts.numbers import cell_text, number
+from lakeshore.metrics.numbers import Metric, Progress
+from lakeshore.text import one_line, precise_duration
+
+_LEADING: Final = 3
+
+
+class Score(NamedTuple):
+    """The latest value and the range of a metric.
+
+    Attributes
+    ----------
+    lowest, highest : float or None
+        None if the metric has fewer than two finite values.
+    best_at : float or None
+        The first position on `axis` with the best value, if the metric's name implies a goal.
+    """
+
+    key: str
+    latest: Any
+    lowest: float | None
+    highest: float | None
+    best_at: float | None
+    axis: str
+
+
+def scores_of(metrics: Mapping[str, Metric]) -> list[Score]:
+    """Return the score of each metric except counters, the most important first."""
+    return [_score(metrics[key]) for key in ranked(metrics)]
+
+
+def _score(metric: Metric) -> Score:
+    points = [(x, y) for x, y in zip(metric.places, metric.points, strict=True) if math.isfinite(y)]
+    if len(points) < 2:
+        return Score(metric.key, metric.value, None, None, None, metric.axis)
+    lowest, highest = (choose(points, key=lambda point: point[1]) for choose in (min, max))
+    best_at = {-1: lowest[0], 1: highest[0]}.get(goal(metric.key))
+    return Score(metric.key, metric.value, lowest[1], highest[1], best_at, metric.axis or "value")
+
+
+def metrics_text(metrics: Mapping[str, Metric]) -> str:
+    """Return the latest values of the most important metrics, such as ``val_loss 0.21 · loss 0.18``."""
+    keys = ranked(metrics)[:_LEADING]
+    return " · ".join(f"{one_line(key, 32)} {cell_text(metrics[key].value)}" for key in keys)
+
+
+def progress_text(progress: Progress, elapsed: float | None = None) -> str:
+    """Describe progress. `elapsed` is the job's run time, from which the remaining time may be estimated."""
+    fraction = progress.fraction
+    done = number(round(progress.done, 1) if progress.is_captured else progress.done)
+    if fraction is None:
+        words = [done]
+    elif progress.total == 1:
+        words = [f"{fraction:.0%}"]
+    else:
+        words = [f"{done} of {number(progress.total)}, {fraction:.0%}"]
+    left = progress.left
+    if not progress.is_captured and fraction and 0.01 <= fraction < 1 and elapsed and elapsed > 1:
+        left = elapsed * (1 - fraction) / fraction
+    if left:
+        words.append(f"about {precise_duration(math.ceil(left))} left")
+    if progress.note:
+        words.append(one_line(progress.note, 120))
+    return " · ".join(words)
