@@ -168,8 +168,8 @@ def test_a_long_job_in_a_child_process_holds_up_no_other(q, plane, tmp_path):
     with WorkerThread(q, isolation="process"):
         wait_until((tmp_path / "go.begun").exists)
         assert [q.result(job) for job in before] == [1] * SHORT
-        wait_until(lambda: plane.count("gpu") == SHORT)
-        assert {plane.get(job)["attempt"] for job in behind} == {0}
+        # The child runs ahead of the worker, which may therefore claim more jobs before it releases them all.
+        wait_until(lambda: {plane.get(job)["attempt"] for job in behind} == {0})
         (tmp_path / "go").touch()
         assert [q.result(job) for job in behind] == [2] * SHORT
     assert {plane.get(job)["attempt"] for job in [*before, running, *behind]} == {1}
