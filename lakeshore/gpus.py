@@ -64,9 +64,9 @@ class _Nvidia:
             found = [uuid for uuid in uuids or _inherited(_CUDA) or [] if uuid.startswith(name)]
         return found[0] if len(found) == 1 else name
 
-    def environment(self, name: str) -> dict[str, str]:
-        """Return the environment variables that restrict a process to this device."""
-        return {_CUDA: name} | ({_ORDER: self._order} if self._order else {})
+    def environment(self, names: list[str]) -> dict[str, str]:
+        """Return the environment variables that restrict a process to these devices."""
+        return {_CUDA: ",".join(names)} | ({_ORDER: self._order} if self._order else {})
 
 
 class _Amd:
@@ -88,11 +88,11 @@ class _Amd:
         """Return the name itself."""
         return name
 
-    def environment(self, name: str) -> dict[str, str]:
-        """Return the environment variables that restrict a process to this device."""
+    def environment(self, names: list[str]) -> dict[str, str]:
+        """Return the environment variables that restrict a process to these devices."""
         if self._is_outer:
-            return {_ROCR: name} | dict.fromkeys(self._set, "0")
-        return dict.fromkeys(self._set, name)
+            return {_ROCR: ",".join(names)} | dict.fromkeys(self._set, ",".join(map(str, range(len(names)))))
+        return dict.fromkeys(self._set, ",".join(names))
 
 
 def visible_gpus() -> list[str]:
@@ -100,13 +100,13 @@ def visible_gpus() -> list[str]:
     return _devices().visible or []
 
 
-def gpu_environments(text: str) -> list[dict[str, str]]:
-    """Return one set of environment variables for each device in the value of ``--gpus``.
+def gpu_environments(text: str, group: int = 1) -> list[dict[str, str]]:
+    """Return one set of environment variables for each `group` devices in the value of ``--gpus``.
 
     Raises
     ------
     ValueError
-        If the value names no device, or a device that is not visible.
+        If the value names no device, a device that is not visible, or not a multiple of `group` devices.
     """
     devices = _devices()
     visible = devices.visible
@@ -125,7 +125,11 @@ def gpu_environments(text: str) -> list[dict[str, str]]:
     for name in names:
         if visible and devices.identity(name) not in map(devices.identity, visible):
             raise ValueError(f"{text!r}: GPU {name} is not visible. Visible GPUs: {', '.join(visible)}")
-    return [devices.environment(name) for name in names]
+    if len(names) % group:
+        raise ValueError(
+            f"{text!r}: expected a multiple of {group} GPUs for --gpus-per-worker, got {len(names)}"
+        )
+    return [devices.environment(names[start : start + group]) for start in range(0, len(names), group)]
 
 
 def _devices() -> _Nvidia | _Amd:

@@ -29,6 +29,8 @@ RUNNING_NOTEBOOK: Final = "LAKESHORE_NOTEBOOK"
 """The variable that holds the notebook's path, in the kernel that runs a notebook job."""
 CLIENT_ENVIRONMENT: Final = "LAKESHORE_CLIENT_ENVIRONMENT"
 """The variable in which an agent tells a worker the id of the client environment that it is a copy of."""
+ALLOCATION: Final = "LAKESHORE_ALLOCATION"
+"""The variable in which an agent tells a worker the id of its SLURM allocation."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,6 +153,22 @@ def running_notebook() -> str | None:
 def client_environment() -> str | None:
     """Return the id of the environment that this one is a copy of, or None outside an agent's worker."""
     return _text(CLIENT_ENVIRONMENT)
+
+
+def allocation() -> str | None:
+    """Return the id of the SLURM allocation that an agent has requested for this worker, or None."""
+    return _text(ALLOCATION)
+
+
+def _parse_port(text: str) -> int:
+    if not (text.isdecimal() and int(text) < 2**16):
+        raise ValueError(f"expected a port number up to 65535, got {text!r}")
+    return int(text)
+
+
+def agent_port() -> int:
+    """Return LAKESHORE_AGENT_PORT, or 0 for any free port. Raise `ValueError` if it is invalid."""
+    return _parsed("LAKESHORE_AGENT_PORT", _parse_port, 0)
 
 
 def ssh_command() -> str:

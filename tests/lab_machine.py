@@ -85,8 +85,13 @@ class LabMachine:
         password: str | None = None,
         is_known: bool = True,
         mounts: dict[Path, Path] | None = None,
+        network: int | None = None,
+        variables: dict[str, str] | None = None,
     ) -> None:
-        """Add a host. With `password`, it asks for that as a second factor. `mounts` are bound there."""
+        """Add a host. With `password`, it asks for that as a second factor. `mounts` are bound there.
+
+        `network` is a process whose network namespace the host is in.
+        """
         folder = self.folder / name
         folder.mkdir(mode=0o755)
         hashed = "*"
@@ -94,7 +99,7 @@ class LabMachine:
             hashed = subprocess.check_output(["openssl", "passwd", "-6", password], text=True).strip()
         account = f"faruser:{hashed}:{self.uid}:{self.uid}::{self.home}:/bin/bash\n"
         (folder / "passwd").write_text(Path("/etc/passwd").read_text() + account)
-        variables = {name: os.environ[name] for name in PASSED_ON if name in os.environ}
+        variables = {name: os.environ[name] for name in PASSED_ON if name in os.environ} | (variables or {})
         variables |= {"PATH": f"{self.bin}:/usr/bin:/bin", "UV_PYTHON_DOWNLOADS": "never"}
         (folder / "sshd_config").write_text(
             f"HostKey {self.folder}/host\nAuthorizedKeysFile {self.folder}/client.pub\n"
@@ -108,7 +113,8 @@ class LabMachine:
         inside += f"exec {SSHD} -i -E {folder}/log -f {folder}/sshd_config"
         (folder / "login").write_text(
             f"[ ! -e {self.folder}/down ] || {{ echo 'Network is unreachable' >&2; exit 1; }}\n"
-            f"exec unshare --mount --uts {'' if internet else '--net'} sh -c {shlex.quote(inside)}\n"
+            f"exec {'' if network is None else f'nsenter --net --target {network}'} "
+            f"unshare --mount --uts {'' if internet else '--net'} sh -c {shlex.quote(inside)}\n"
         )
         with self.config.open("a") as config:
             config.write(

@@ -1,4 +1,4 @@
-"""``python -m lakeshore.agent``: the commands that a client runs on a host. They are not meant for users."""
+"""``python -m lakeshore.agent``: the commands that a client or SLURM runs on a host. They are internal."""
 
 from __future__ import annotations
 
@@ -19,6 +19,9 @@ def main() -> int:
     commands.add_parser("relay").add_argument("--take-over", action="store_true")
     commands.add_parser("serve").add_argument("--depose", type=int)
     commands.add_parser("stop").add_argument("--workers", action="store_true")
+    node = commands.add_parser("node")
+    for name in ("namespace", "queue", "request"):
+        node.add_argument(name)
     for command in commands.choices.values():
         command.add_argument("home", type=Path)
     options = parser.parse_args()
@@ -28,6 +31,10 @@ def main() -> int:
             from lakeshore.agent.serve import serve  # a relay starts faster without the server
 
             return serve(layout, depose=options.depose)
+        if options.command == "node":
+            from lakeshore.agent.slurm.node import run
+
+            return run(layout, options.namespace, options.queue, options.request)
         if options.command == "stop":
             control.stop(layout, workers=options.workers)
         else:

@@ -25,7 +25,7 @@ sys.exit(EntryPoint({name!r}, {value!r}, "console_scripts").load()())
 """
 
 
-def assemble(work: Path, packages: Path, target: Path, *, existing: bool) -> None:
+def assemble(work: Path, packages: Path, target: Path, *, existing: bool, also: list[str]) -> None:
     """Create the environment in `work`, which is later renamed to `target`.
 
     Parameters
@@ -34,12 +34,14 @@ def assemble(work: Path, packages: Path, target: Path, *, existing: bool) -> Non
         The directory with the packages from an index.
     existing : bool
         Whether to also use the packages of the running interpreter.
+    also : list of str
+        More directories with packages, which precede those of the running interpreter.
     """
     venv.create(work, symlinks=True)
     own = next(work.glob("lib/python*/site-packages"))
     own.rmdir()
     (work / "files").rename(own)
-    folders = [str(packages / "site-packages")]
+    folders = [str(packages / "site-packages"), *also]
     programs = [packages / "site-packages" / "bin"]
     if existing:
         folders += (
@@ -66,6 +68,7 @@ def assemble(work: Path, packages: Path, target: Path, *, existing: bool) -> Non
 if __name__ == "__main__":
     parser = argparse.ArgumentParser()
     parser.add_argument("--existing", action="store_true")
+    parser.add_argument("--also", action="append", default=[])
     for name in ("work", "packages", "target"):
         parser.add_argument(name, type=Path)
     assemble(**vars(parser.parse_args()))

@@ -14,8 +14,10 @@ from pathlib import Path
 from typing import Final
 
 from lakeshore.agent import ownership
+from lakeshore.agent.bridge import CONNECT, Bridge, GateAddress
 from lakeshore.agent.layout import Layout
 from lakeshore.agent.ownership import Owner
+from lakeshore.agent.slurm.commands import confirms_end
 from lakeshore.errors import PlaneUnavailable
 from lakeshore.planes.ssh.multiplex import Multiplexer
 from lakeshore.planes.ssh.protocol import READY
@@ -26,6 +28,10 @@ LOST_RACE: Final = 4
 """The exit code of an agent that found another one owning the store."""
 STOP_ALL: Final = signal.SIGUSR1
 """Stops the agent and its workers. SIGTERM stops only the agent."""
+GATE_SIGNALS: Final = {"stop": signal.SIGTERM, "stop-all": STOP_ALL}
+"""How another machine asks for these signals."""
+_GATE_SECONDS: Final = 60.0
+"""The time that a new owner on another machine gets to open its gate."""
 _START_SECONDS: Final = 300.0
 """The first start compiles every module, which is slow on a network file system."""
 _STOP_SECONDS: Final = 90.0
@@ -38,6 +44,8 @@ class StartFailed(PlaneUnavailable):
 
 def start(layout: Layout, *, take_over: bool = False) -> Owner:
     """Start the agent unless it is running, and wait until it accepts connections.
+
+    On a cluster, the agent may be on another machine.
 
     Raises
     ------
@@ -52,10 +60,19 @@ def start(layout: Layout, *, take_over: bool = False) -> Owner:
     while time.monotonic() < deadline:
         owner = ownership.current(layout)
         state = "gone" if owner is None or owner == deposed else owner.state
-        if owner is not None and state == "unknown":
-            raise PlaneUnavailable(owner.refusal())
-        if owner is not None and state == "running" and _accepts(layout):
-            return owner
+        if owner is not None and state != "gone":
+            if state == "running" and _accepts(layout):
+                return owner
+            gate = GateAddress.of(owner)
+            if gate is not None and gate.ask(CONNECT):
+                return owner
+            if state == "unknown" and owner.state == "unknown":  # it may have released the store meanwhile
+                if owner.allocation is not None and confirms_end(owner.allocation):
+                    deposed = owner
+                    continue
+                is_new = time.time() < owner.started_at + _GATE_SECONDS
+                if gate is not None or not (is_new and layout.allocations.exists()):
+                    raise PlaneUnavailable(_refusal(owner, gate))
         if process is not None and process.poll() not in (None, LOST_RACE):
             log = layout.log("agent")
             raise StartFailed(f"the agent failed to start: {last_output(log)[-1]} (see {log})")
@@ -65,6 +82,17 @@ def start(layout: Layout, *, take_over: bool = False) -> Owner:
     raise PlaneUnavailable(
         f"the agent is running, but has not accepted connections for {_START_SECONDS:.0f} s. To restart it, "
         f"connect with --take-over. Its log is {layout.log('agent')}"
+    )
+
+
+def _refusal(owner: Owner, gate: GateAddress | None) -> str:
+    if gate is None:
+        return owner.refusal()
+    return (
+        f"{socket.gethostname()} cannot reach the agent on {owner.host} (port {gate.port}), and cannot "
+        "confirm that it has stopped. If a firewall blocks that port, set LAKESHORE_AGENT_PORT on the "
+        f"cluster to an open one, run `lakeshore disconnect {owner.host} --stop`, and connect again. If you "
+        "are sure that the agent no longer runs, connect with --take-over"
     )
 
 
@@ -94,12 +122,12 @@ def _launch(layout: Layout, deposed: Owner | None) -> subprocess.Popen[bytes]:
 def stop(layout: Layout, *, workers: bool) -> None:
     """Stop the agent. With `workers`, first return the running jobs to their queues and stop the workers."""
     owner = ownership.current(layout)
-    if owner is not None and owner.state == "unknown":
-        raise PlaneUnavailable(owner.refusal())
     if workers:
         # Workers that have outlived their agent need a new one to return their jobs.
         with contextlib.suppress(StartFailed):
             owner = start(layout)
+    if owner is not None and owner.state == "unknown":
+        _end_elsewhere(owner, "stop-all" if workers else "stop")
     if owner and owner.state == "running" and not _end(owner, STOP_ALL if workers else signal.SIGTERM):
         _end(owner, signal.SIGKILL)
     if workers:
@@ -131,9 +159,37 @@ def _end(owner: Owner, number: int) -> bool:
     return True
 
 
+def _end_elsewhere(owner: Owner, action: str) -> None:
+    """Stop an agent on another machine. Raise `PlaneUnavailable` unless it releases the store."""
+    gate, deadline = GateAddress.of(owner), time.monotonic() + _STOP_SECONDS
+    is_asked = gate is not None and gate.ask(action)
+    while owner.state != "gone":
+        if not is_asked or time.monotonic() > deadline:
+            raise PlaneUnavailable(_refusal(owner, gate))
+        time.sleep(_STEP_SECONDS)
+
+
 def relay(layout: Layout, *, take_over: bool) -> None:
     """Start the agent if necessary, and carry connections to it over the standard input and output."""
-    start(layout, take_over=take_over)
+    is_here = start(layout, take_over=take_over).state == "running" and _accepts(layout)
     os.write(sys.stdout.fileno(), f"{READY}\n".encode())
     source, sink = os.fdopen(os.dup(0), "rb"), os.fdopen(os.dup(1), "wb")
-    asyncio.run(Multiplexer(source, sink).forward(str(layout.socket)))
+    multiplexer = Multiplexer(source, sink)
+    asyncio.run(
+        multiplexer.forward(str(layout.socket)) if is_here else _forward_elsewhere(layout, multiplexer)
+    )
+
+
+async def _forward_elsewhere(layout: Layout, multiplexer: Multiplexer) -> None:
+    """Forward to an agent on another machine until that fails. The next relay looks for it again."""
+    path = layout.local / f"bridge-{os.getpid()}"
+    path.unlink(missing_ok=True)
+    with socket.socket(socket.AF_UNIX) as listener:
+        listener.bind(str(path))
+        listener.listen()
+        forwarding = asyncio.create_task(multiplexer.forward(str(path)))
+        bridging = asyncio.create_task(Bridge(layout, on_failure=forwarding.cancel).serve(listener))
+        await asyncio.wait([forwarding])
+        bridging.cancel()
+        await asyncio.wait([bridging])
+    path.unlink(missing_ok=True)

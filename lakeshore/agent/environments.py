@@ -10,12 +10,12 @@ import subprocess
 import sys
 import time
 from collections.abc import Collection
-from dataclasses import asdict, replace
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
 from lakeshore import gpus
-from lakeshore.agent.layout import Layout
+from lakeshore.agent.layout import Layout, save_json
 from lakeshore.errors import DispatchError
 from lakeshore.locks import Lock
 from lakeshore.planes.place import short_id
@@ -30,12 +30,33 @@ _RECENT_SECONDS: Final = 24 * 3600.0
 _log = logging.getLogger("lakeshore.agent")
 
 
+@dataclass(frozen=True, slots=True)
+class WorkerSpec:
+    """What is needed to start the workers of a client's environment. See `Registration` and `Choices`."""
+
+    digest: str
+    share: str
+    workers: int
+    gpus_per_worker: int
+    devices: list[dict[str, str]]
+
+    @property
+    def n_slots(self) -> int:
+        """The number of workers for each queue."""
+        return max(1, len(self.devices)) * self.workers
+
+
 class Environments:
     """The current copy of each client environment.
 
     A job records the id of the environment that submitted it, and runs in the latest copy of that
     environment. Each copy has a `share`, which is part of the ids of its workers. After an update, the
     workers of the previous copy therefore get no more jobs.
+
+    Attributes
+    ----------
+    specs : dict
+        How to start the workers of each environment.
     """
 
     def __init__(self, layout: Layout) -> None:
@@ -56,38 +77,33 @@ class Environments:
             for id, each in registrations.items()
         }
         self._all, self._shares = registrations, shares
+        self.specs = {
+            id: WorkerSpec(
+                each.digest, shares[id], each.choices.workers, each.choices.gpus_per_worker, each.devices
+            )
+            for id, each in registrations.items()
+        }
 
     def installed(self) -> dict[str, Registration]:
         """Return the registrations whose directories exist, by their ids."""
-        return {id: each for id, each in self._all.items() if self.python(each).exists()}
-
-    def ids(self) -> list[str]:
-        """Return the ids of the clients' environments."""
-        return list(self._all)
-
-    def python(self, registration: Registration) -> Path:
-        """Return the interpreter of a copy."""
-        return self._layout.environment(registration.digest) / "bin" / "python"
-
-    def get(self, id: str | None) -> Registration | None:
-        """Return the current copy of a client's environment."""
-        return self._all.get(id or "")
+        return {id: each for id, each in self._all.items() if self._layout.python(each.digest).exists()}
 
     def share(self, id: str) -> str | None:
         """Return the share of the workers that run the jobs of a client's environment."""
         return self._shares.get(id)
 
-    def register(self, client: str, digest: str, choices: Choices) -> None:
-        """Make a copy the current one for a client's environment.
+    def register(self, client: str, digest: str, choices: Choices, *, runs_here: bool) -> None:
+        """Make a copy the current one for a client's environment. With `runs_here`, also choose its GPUs.
 
         Raises
         ------
         ValueError
             If `choices` names a GPU that this machine does not have.
         """
-        wanted = choices.gpus or ("all" if gpus.visible_gpus() else None)
+        group = choices.gpus_per_worker
         try:
-            devices = [] if wanted is None else gpus.gpu_environments(wanted)
+            uses_gpus = runs_here and (choices.gpus or group > 1 or gpus.visible_gpus())
+            devices = gpus.gpu_environments(choices.gpus or "all", group) if uses_gpus else []
         except ValueError as error:
             raise ValueError(f"gpus {error}") from None
         folder = self._layout.environment(digest)
@@ -101,12 +117,7 @@ class Environments:
                     updated[id] = current if is_same_copy else each
             updated[own] = Registration(client, digest, choices, devices, notes, inventory)
             if list(updated.items()) != list(self._all.items()):
-                draft = self._layout.registrations.with_suffix(".new")
-                with draft.open("w") as file:
-                    json.dump({id: asdict(each) for id, each in updated.items()}, file)
-                    file.flush()
-                    os.fsync(file.fileno())
-                draft.replace(self._layout.registrations)
+                save_json(self._layout.registrations, {id: asdict(each) for id, each in updated.items()})
                 self._use(updated)
 
     def remove_unused(self, running: Collection[Path]) -> None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import os
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -15,14 +17,21 @@ class Layout:
 
     `lakeshore.planes.ssh.install` adds ``tools``, ``cache``, ``packages`` and ``environments``, and the link
     ``current`` to the environment in which the agent starts.
+
+    Attributes
+    ----------
+    allocation : str or None
+        The id of a SLURM allocation, which has its own `local` directory and logs.
     """
 
     home: Path
+    allocation: str | None = None
 
     @property
     def local(self) -> Path:
         """A private directory on this machine's own disk. A network file system supports no sockets."""
-        return posix.private_folder(f"agent-{short_id(str(self.home), machine_id())}")
+        kind = "agent" if self.allocation is None else f"slurm-{self.allocation}"
+        return posix.private_folder(f"{kind}-{short_id(str(self.home), machine_id())}")
 
     @property
     def socket(self) -> Path:
@@ -34,9 +43,18 @@ class Layout:
         """The file that lists the environments of the clients."""
         return self.home / "environments.json"
 
+    @property
+    def allocations(self) -> Path:
+        """The file that lists the SLURM options and allocations. It exists if the jobs use SLURM."""
+        return self.home / "slurm.json"
+
     def environment(self, digest: str) -> Path:
         """Return the directory of a virtual environment."""
         return self.home / "environments" / digest
+
+    def python(self, digest: str) -> Path:
+        """Return the interpreter of a virtual environment."""
+        return self.environment(digest) / "bin" / "python"
 
     def folder(self, name: str) -> Path:
         """Return a directory in the agent's directory, creating it if necessary."""
@@ -46,4 +64,20 @@ class Layout:
 
     def log(self, name: str) -> Path:
         """Return the path of a log file."""
-        return self.folder("logs") / f"{name}.log"
+        prefix = "" if self.allocation is None else f"slurm-{self.allocation}-"
+        return self.folder("logs") / f"{prefix}{name}.log"
+
+
+def open_private(path: str, flags: int) -> int:
+    """Open a file that only this user can read. This is an `opener` for `open`."""
+    return os.open(path, flags, 0o600)
+
+
+def save_json(path: Path, data: object) -> None:
+    """Replace a private file atomically."""
+    draft = path.with_suffix(".new")
+    with open(draft, "w", opener=open_private) as file:
+        json.dump(data, file)
+        file.flush()
+        os.fsync(file.fileno())
+    draft.replace(path)

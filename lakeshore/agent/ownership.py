@@ -5,8 +5,8 @@ Renaming a directory is atomic there, so each owner has a numbered directory, an
 store. An agent creates the next number only if the current owner has released the store, or if the owner's
 own machine shows that its process has exited. Silence proves nothing, because a frozen process can resume.
 
-The user can also declare that an owner is gone. The database then moves to new files, so that an owner that
-resumes after all cannot damage it.
+The user can also declare that an owner is gone, and so can SLURM for an owner in one of its allocations. The
+database then moves to new files, so that an owner that resumes after all cannot damage it.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ import json
 import os
 import shutil
 import socket
+import subprocess
 import tempfile
 import time
 from dataclasses import dataclass
@@ -24,12 +25,15 @@ from typing import Final, Literal
 
 import psutil
 
-from lakeshore.agent.layout import Layout
+from lakeshore.agent.layout import Layout, open_private
+from lakeshore.agent.slurm.commands import own_allocation
 from lakeshore.planes.place import machine_id
+from lakeshore.planes.ssh.protocol import known_fields
 from lakeshore.planes.workers import boot_id, pid_namespace, start_mark
 from lakeshore.text import timestamp
 
 DATABASE: Final = "dispatch.sqlite"
+_RELEASED: Final = "released"
 _KEPT: Final = 20
 """The number of earlier owners whose directories are kept."""
 _SETTLE_SECONDS: Final = 1.0
@@ -48,6 +52,8 @@ class Owner:
         The `start_mark` of its process.
     store : int
         The number of the directory in ``stores`` that holds the database.
+    allocation : str or None
+        The SLURM job in which it runs.
     """
 
     folder: Path
@@ -59,16 +65,24 @@ class Owner:
     start: str
     started_at: float
     store: int
+    allocation: str | None = None
 
     @property
     def number(self) -> int:
         """The owner's position in the sequence of owners."""
         return int(self.folder.name)
 
+    def has_file(self, name: str) -> bool:
+        """Return whether the directory has a file. NFS may answer `exists` from its cache for a minute."""
+        try:
+            return any(path.name == name for path in self.folder.iterdir())
+        except FileNotFoundError:
+            return False
+
     @property
     def state(self) -> Literal["gone", "running", "unknown"]:
         """What this machine can prove about the owner."""
-        if (self.folder / "released").exists():
+        if self.has_file(_RELEASED):
             return "gone"
         if self.machine != machine_id():
             return "unknown"
@@ -86,7 +100,25 @@ class Owner:
     def release(self) -> None:
         """Record that the owner has closed the store, so that an agent on any machine may open it."""
         with contextlib.suppress(OSError):  # this machine can still confirm that the process has exited
-            (self.folder / "released").touch()
+            (self.folder / _RELEASED).touch()
+
+    def start_witness(self, database: Path) -> subprocess.Popen[bytes]:
+        """Start a process that releases the store if this one is killed, so that other machines learn of it.
+
+        It waits for the end of a pipe that only this process holds, and flushes what this one has written.
+        """
+        files = [database, database.with_name(f"{DATABASE}-wal"), self.folder / _RELEASED]
+        return subprocess.Popen(  # noqa: S603 - a fixed script
+            [
+                "/bin/sh",
+                "-c",
+                'read -r _; sync "$1" "$2" 2>/dev/null && : >"$3"',
+                "lakeshore-witness",
+                *files,
+            ],
+            stdin=subprocess.PIPE,
+            start_new_session=True,
+        )
 
     def refusal(self) -> str:
         """Explain why an agent on this machine cannot open the store."""
@@ -110,7 +142,7 @@ def current(layout: Layout) -> Owner | None:
             return None
         folder = owners / str(number)
         try:
-            return Owner(folder, **json.loads((folder / "owner.json").read_bytes()))
+            return known_fields(Owner, json.loads((folder / "owner.json").read_bytes()), folder=folder)
         except FileNotFoundError:
             if folder.exists():  # otherwise a later owner has just deleted it
                 raise
@@ -119,7 +151,7 @@ def current(layout: Layout) -> Owner | None:
 def acquire(layout: Layout, *, depose: int | None = None) -> Owner | None:
     """Make this process the owner. Return None if another agent owns the store, or may own it.
 
-    `depose` is the number of an owner that the user has declared to be gone.
+    `depose` is the number of an owner that the user or SLURM has declared to be gone.
     """
     previous = current(layout)
     is_forced = previous is not None and previous.state != "gone"
@@ -135,6 +167,7 @@ def acquire(layout: Layout, *, depose: int | None = None) -> Owner | None:
         "start": start_mark(os.getpid()),
         "started_at": time.time(),
         "store": number if previous is None or is_forced else previous.store,
+        "allocation": own_allocation(),
     }
     owners = layout.folder("owners")
     draft = Path(tempfile.mkdtemp(prefix=".draft-", dir=owners))
@@ -184,12 +217,8 @@ def _renew(path: Path) -> None:
     """Replace a file by a copy, which a process that has the file open cannot change."""
     if path.exists():
         copy = path.with_name(f"{path.name}.copy")
-        with path.open("rb") as source, open(copy, "wb", opener=_private) as target:
+        with path.open("rb") as source, open(copy, "wb", opener=open_private) as target:
             shutil.copyfileobj(source, target)
             target.flush()
             os.fsync(target.fileno())
         copy.replace(path)
-
-
-def _private(path: str, flags: int) -> int:
-    return os.open(path, flags, 0o600)

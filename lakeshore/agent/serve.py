@@ -8,35 +8,45 @@ import logging
 import os
 import signal
 import socket
+import subprocess
 import sys
 import threading
 import time
+from collections import Counter
 from collections.abc import Mapping
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Final
 
 from lakeshore.agent import ownership
-from lakeshore.agent.control import LOST_RACE, STOP_ALL, kill_workers
+from lakeshore.agent.control import GATE_SIGNALS, LOST_RACE, STOP_ALL, kill_workers
 from lakeshore.agent.environments import Environments
 from lakeshore.agent.layout import Layout
 from lakeshore.agent.ownership import Owner
-from lakeshore.agent.workers import Workers
+from lakeshore.agent.slurm import commands
+from lakeshore.agent.slurm.allocations import Allocations
+from lakeshore.agent.slurm.messages import REPORT, Report
+from lakeshore.agent.workers import Demand, Workers
 from lakeshore.errors import LakeshoreError
+from lakeshore.locks import Lock
 from lakeshore.planes.contract import check_name
 from lakeshore.planes.sqlite import Dispatch
 from lakeshore.planes.ssh import protocol
-from lakeshore.planes.ssh.protocol import Choices, Status
+from lakeshore.planes.ssh.protocol import Choices, SlurmOptions, Status, known_fields
 from lakeshore.planes.store import engine
 from lakeshore.server import Options, create_app, middleware, run
 from lakeshore.server.context import Call
+from lakeshore.server.namespaces import NamespaceStore
 from lakeshore.settings import MAX_BYTES
 from lakeshore.version import __version__
 from lakeshore.worker.detached import cut_log
+from lakeshore.worker.loop import expire_leases_of
 
 _ADJUST_SECONDS: Final = 0.2
 _GUARD_SECONDS: Final = 1.0
 _TIDY_SECONDS: Final = 3600.0
+_LOG_SECONDS: Final = 30 * 86400.0
+"""How long the logs of an allocation are kept."""
 
 _log = logging.getLogger("lakeshore.agent")
 
@@ -62,10 +72,14 @@ class Agent:
     """The server and the workers of a store that this process owns."""
 
     def __init__(self, layout: Layout, owner: Owner, store: Dispatch) -> None:
-        self._layout, self._owner = layout, owner
+        self._layout, self._owner, self._store = layout, owner, store
         self._environments = Environments(layout)
         store.route_environments(self._environments.share)
-        self._workers = Workers(layout, store, self._environments)
+        self._workers = Workers(layout, layout.folder("worker-home"), self._expire_leases)
+        self._allocations = Allocations(layout)
+        self._demand: Demand = {}
+        self._witness: subprocess.Popen[bytes] | None = None
+        self._lock = Lock()
         self._code = (Path(sys.prefix) / "code").read_text().strip()
         # The socket's directory is private, so only this user can send requests.
         options = Options(
@@ -74,6 +88,7 @@ class Agent:
         app = create_app(store, options)
         app.routes.append(app.context.route(protocol.STATUS, self._status, answers={}))
         app.routes.append(app.context.route(protocol.REGISTER, self._register, answers={}))
+        app.routes.append(app.context.route(REPORT, self._report, answers={}))
         self._server = run.server_of(app)
         self._stops_workers = False
         self._done = threading.Event()
@@ -86,6 +101,8 @@ class Agent:
         with socket.socket(socket.AF_UNIX) as listener:
             listener.bind(str(self._layout.socket))
             listener.listen()
+            if self._allocations.options:
+                self._open_gate()
             for thread in watchers:
                 thread.start()
             _log.info("lakeshore %s is serving the store as owner %d", __version__, self._owner.number)
@@ -96,11 +113,22 @@ class Agent:
                 for thread in watchers:
                     thread.join()
 
+    def _open_gate(self) -> None:
+        """Let the other machines of a cluster reach this agent, and learn of its death."""
+        from lakeshore.agent.gate import open_gate  # a lab machine does not need it
+
+        with self._lock:
+            if self._witness is None:
+                open_gate(self._layout, self._owner, GATE_SIGNALS)
+                self._witness = self._owner.start_witness(ownership.database_of(self._layout, self._owner))
+
     async def _status(self, call: Call) -> dict[str, Any]:
         """Return the state of the agent."""
         installed = await asyncio.to_thread(self._environments.installed)
+        slurm, schema = self._allocations, engine.newest("sqlite")
+        problems = self._workers.problems | slurm.problems
         return asdict(
-            Status(__version__, self._code, engine.newest("sqlite"), installed, self._workers.problems)
+            Status(__version__, self._code, schema, installed, problems, slurm.delays, slurm.options)
         )
 
     async def _register(self, call: Call) -> dict[str, Any]:
@@ -108,15 +136,50 @@ class Agent:
         try:
             modules = await asyncio.to_thread(_modules_in, call.sent["directory"])
             await asyncio.to_thread(self._take_registration, call.ns, call.sent)
+            has_slurm = await asyncio.to_thread(commands.is_installed)
         except (ValueError, LakeshoreError) as error:
             return {"refused": str(error)}
-        return {**await self._status(call), "modules": modules}
+        return {**await self._status(call), "modules": modules, "has_slurm": has_slurm}
 
     def _take_registration(self, namespace: str, sent: Mapping[str, Any]) -> None:
         choices = Choices.read(sent["choices"])
-        self._environments.register(sent["client"], sent["digest"], choices)
-        if sent["queue"] is not None:
-            self._workers.start(namespace, check_name(sent["queue"], "queue"), choices.id_for(sent["client"]))
+        queue = None if sent["queue"] is None else check_name(sent["queue"], "queue")
+        slurm = known_fields(SlurmOptions, sent["slurm"]) if sent.get("slurm") else None
+        runs_here = slurm is None and not self._allocations.options
+        if not runs_here and queue is not None:
+            if choices.gpus is not None:
+                raise ValueError(protocol.GPUS_WITH_SLURM)
+            if slurm is not None:
+                self._allocations.check(namespace, queue, slurm)
+            self._open_gate()
+            self._allocations.configure(queue, slurm)
+        self._environments.register(sent["client"], sent["digest"], choices, runs_here=runs_here)
+        if runs_here and queue is not None:
+            id = choices.id_for(sent["client"])
+            self._workers.start(namespace, queue, id, self._environments.specs[id])
+
+    async def _report(self, call: Call) -> dict[str, Any]:
+        """Record the state of a SLURM allocation, and return what it should do."""
+        report = Report.read(call.sent)
+        self._allocations.hear(call.ns, report)
+        if report.is_done:  # this agent may be about to end with that allocation
+            await asyncio.to_thread(self._adjust)
+        return asdict(self._allocations.orders_for(call.ns, report, self._environments.specs, self._demand))
+
+    def _adjust(self) -> None:
+        """Provide workers for the jobs that are ready."""
+        ready = {each: Counter(self._store.ready_environments(*each)) for each in self._store.active_queues()}
+        self._demand = demand = {each: counts for each, counts in ready.items() if counts}
+        if self._allocations.options:
+            self._workers.drain()  # those from before the first connect with --slurm
+            self._allocations.adjust(self._environments.specs, demand)
+        else:
+            self._workers.adjust(self._environments.specs, demand)
+
+    def _expire_leases(self) -> None:
+        for namespace, queue in self._store.active_queues():
+            for id in expire_leases_of(NamespaceStore(self._store, namespace), queue):
+                _log.warning("the worker of job %s has died, so the job will run again", id)
 
     def _guard(self) -> None:
         """Exit if the user has given the store to another agent. Closing the store would write to it."""
@@ -132,10 +195,11 @@ class Agent:
         while not self._done.wait(_ADJUST_SECONDS):
             if self._stops_workers:
                 self._workers.stop()
+                self._allocations.stop()
                 self._server.should_exit = True
                 return
             try:
-                self._workers.adjust()
+                self._adjust()
                 if time.monotonic() > tidy_at:
                     tidy_at = time.monotonic() + _TIDY_SECONDS
                     self._tidy()
@@ -145,11 +209,15 @@ class Agent:
                     _log.exception("could not manage the workers")
 
     def _tidy(self) -> None:
-        """Limit the log, delete unused environments, and keep cleaners of /tmp from deleting our files."""
+        """Limit the logs, delete unused environments, and keep cleaners of /tmp from deleting our files."""
         for path in (self._layout.local, *self._layout.local.iterdir()):
             os.utime(path)
         cut_log(sys.stderr.fileno())
-        self._environments.remove_unused(self._workers.interpreters())
+        for path in self._layout.folder("logs").glob("slurm-*.log"):
+            if path.stat().st_mtime < time.time() - _LOG_SECONDS:
+                path.unlink()
+        if not self._allocations.has_live:  # their interpreters are not visible from here
+            self._environments.remove_unused(self._workers.interpreters())
 
 
 def _modules_in(directory: str | None) -> list[str]:

@@ -7,13 +7,12 @@ file, so a new agent finds the workers of an earlier one. A worker exits by itse
 from __future__ import annotations
 
 import contextlib
-import logging
 import os
 import signal
 import subprocess
 import time
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
@@ -22,16 +21,12 @@ import psutil
 
 from lakeshore import settings
 from lakeshore.agent.control import running_workers
-from lakeshore.agent.environments import Environments
+from lakeshore.agent.environments import WorkerSpec
 from lakeshore.agent.layout import Layout
 from lakeshore.locks import Lock
 from lakeshore.planes.place import short_id
-from lakeshore.planes.sqlite import Dispatch
-from lakeshore.planes.ssh.protocol import Registration
-from lakeshore.server.namespaces import NamespaceStore
 from lakeshore.worker import record
 from lakeshore.worker.cores import thread_limits
-from lakeshore.worker.loop import expire_leases_of
 from lakeshore.worker.record import Record
 
 IDLE_SECONDS: Final = 600.0
@@ -42,93 +37,104 @@ _STOP_SECONDS: Final = 30.0
 _GRACE: Final = "365d"
 """A worker that is asked to make room for another finishes its job, however long that takes."""
 
-_log = logging.getLogger("lakeshore.agent")
+Demand = Mapping[tuple[str, str], Counter[str]]
+"""For each namespace and queue with ready jobs, their number by the id of their environment."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Slot:
-    """A place for one worker of a queue. `variables` select its GPU."""
+    """A place for one worker of a queue, for the environment `id`. `variables` select its GPU."""
 
     path: Path
     namespace: str
     queue: str
+    id: str
+    spec: WorkerSpec
     variables: dict[str, str]
 
 
 class Workers:
-    """The workers of one agent."""
+    """The workers of one agent or SLURM allocation.
 
-    def __init__(self, layout: Layout, store: Dispatch, environments: Environments) -> None:
-        self._layout, self._store, self._environments = layout, store, environments
+    Parameters
+    ----------
+    home : Path
+        The workers' LAKESHORE_HOME.
+    on_exit : callable
+        Called when workers may have died, to make their jobs ready before their leases expire.
+
+    Attributes
+    ----------
+    problems : dict
+        For each queue whose workers keep failing to start, the reason.
+    """
+
+    def __init__(self, layout: Layout, home: Path, on_exit: Callable[[], object]) -> None:
+        self._layout, self._home, self._on_exit = layout, home, on_exit
         self._lock, self._is_stopped = Lock(), False
         self._children: list[subprocess.Popen[bytes]] = []
         self._alive: set[int] | None = None
         self._stopping: set[int] = set()
         self.problems: dict[str, str] = {}
 
-    def start(self, namespace: str, queue: str, id: str) -> None:
+    def start(self, namespace: str, queue: str, id: str, spec: WorkerSpec) -> None:
         """Fill the free slots of a queue with workers for the environment `id`."""
         with self._lock:
             running = self._running()
-            for slot in self._slots(namespace, queue, id):
+            for slot in self._slots(namespace, queue, id, spec):
                 if slot.path not in running:
-                    self._launch(slot, id)
+                    self._launch(slot)
 
-    def adjust(self) -> None:
+    def adjust(self, specs: Mapping[str, WorkerSpec], demand: Demand) -> None:
         """Start workers for the jobs that are ready, and stop the idle workers that are in their way."""
         with self._lock:
             running = self._running()
             self._note_exits(running)
-            shares = set(map(self._environments.share, self._environments.ids()))
+            shares = {spec.share for spec in specs.values()}
             for found in running.values():
                 if found.environment not in shares and found.current is None:
                     self._retire(found)
             problems: dict[str, str] = {}
-            for namespace, queue in self._store.active_queues():
-                waiting = Counter(self._store.ready_environments(namespace, queue))
-                for id, count in waiting.items():
-                    slots = list(self._slots(namespace, queue, id))
-                    self._serve(id, count, slots, running, waiting)
-                    if problem := next(filter(None, (self._problem(slot, id) for slot in slots)), None):
+            for (namespace, queue), waiting in demand.items():
+                known = {id: specs[id] for id in waiting if id in specs}
+                for id, spec in known.items():
+                    slots = list(self._slots(namespace, queue, id, spec))
+                    self._serve(waiting[id], slots, running, {each.share for each in known.values()})
+                    if problem := next(filter(None, map(self._problem, slots)), None):
                         problems[queue] = problem
             self.problems = problems
 
-    def _serve(
-        self, id: str, count: int, slots: list[_Slot], running: dict[Path, Record], waiting: Counter[str]
-    ) -> None:
+    def _serve(self, count: int, slots: list[_Slot], running: dict[Path, Record], needed: set[str]) -> None:
         """Provide a worker for each of the `count` ready jobs of one environment, as far as slots allow."""
-        share, needed = self._environments.share(id), set(map(self._environments.share, waiting))
         idle = [found for slot in slots if (found := running.get(slot.path)) and found.current is None]
-        count -= sum(found.environment == share for found in idle)
+        count -= sum(found.environment == slots[0].spec.share for found in idle)
         free = [slot for slot in slots if slot.path not in running]
         for slot in free[: max(0, count)]:
-            if (found := self._launch(slot, id)) is not None:
+            if (found := self._launch(slot)) is not None:
                 running[slot.path] = found
         for found in [each for each in idle if each.environment not in needed][: max(0, count - len(free))]:
             self._retire(found)
 
-    def _slots(self, namespace: str, queue: str, id: str) -> Iterator[_Slot]:
-        registration = self._environments.get(id)
-        if registration is not None:
-            devices = registration.devices or [{}]
-            limits = thread_limits(len(devices) * registration.choices.workers)
-            for n in range(registration.choices.workers):
-                for device in devices:
-                    name = short_id(namespace, queue, repr(sorted(device.items())), str(n))
-                    yield _Slot(self._layout.local / f"{name}.lock", namespace, queue, limits | device)
+    def _slots(self, namespace: str, queue: str, id: str, spec: WorkerSpec) -> Iterator[_Slot]:
+        limits = thread_limits(spec.n_slots)
+        for n in range(spec.workers):
+            for device in spec.devices or [{}]:
+                name = short_id(namespace, queue, repr(sorted(device.items())), str(n))
+                yield _Slot(self._layout.local / f"{name}.lock", namespace, queue, id, spec, limits | device)
+
+    def running(self) -> list[Record]:
+        """Return the records of the workers that are alive."""
+        with self._lock:
+            return list(self._running().values())
 
     def _running(self) -> dict[Path, Record]:
-        """Return the records of the workers that are alive."""
         self._children = [child for child in self._children if child.poll() is None]
         return running_workers(self._layout)
 
     def _note_exits(self, running: dict[Path, Record]) -> None:
-        """Make the jobs of dead workers ready at once, instead of when their leases expire."""
         alive = {found.pid for found in running.values()}
         if self._alive is None or self._alive - alive:
-            for namespace, queue in self._store.active_queues():
-                for id in expire_leases_of(NamespaceStore(self._store, namespace), queue):
-                    _log.warning("the worker of job %s has died, so the job will run again", id)
+            self._on_exit()
         self._alive = alive
         self._stopping &= alive
 
@@ -137,17 +143,17 @@ class Workers:
             self._stopping.add(found.pid)
             _signal(found, signal.SIGTERM)
 
-    def _problem(self, slot: _Slot, id: str) -> str | None:
+    def _problem(self, slot: _Slot) -> str | None:
         """Return why the workers of a slot keep failing to start, or None."""
         found, log = record.read_at(slot.path), self._layout.log(f"worker-{slot.path.stem}")
-        if found is None or found.environment != self._environments.share(id) or found.starts < _MOST_STARTS:
+        if found is None or found.environment != slot.spec.share or found.starts < _MOST_STARTS:
             return None
         return f"{record.last_output(log)[-1]} (see {log})"
 
-    def _launch(self, slot: _Slot, id: str) -> Record | None:
+    def _launch(self, slot: _Slot) -> Record | None:
         """Start a worker in a free slot, and return its record. Return None if it is too early to try."""
-        registration, share = self._environments.get(id), self._environments.share(id)
-        if self._is_stopped or registration is None:
+        share = slot.spec.share
+        if self._is_stopped:
             return None
         descriptor = os.open(slot.path, os.O_RDWR | os.O_CREAT, 0o600)
         try:
@@ -163,13 +169,13 @@ class Workers:
             with self._layout.log(f"worker-{slot.path.stem}").open("a+b") as log:
                 try:
                     child = subprocess.Popen(  # noqa: S603 - an interpreter that we installed
-                        self._command(slot, registration, descriptor),
+                        self._command(slot, descriptor),
                         stdin=subprocess.DEVNULL,
                         stdout=log,
                         stderr=log,
                         pass_fds=(descriptor,),
                         cwd=self._layout.folder("work"),
-                        env=self._variables(slot, registration, id),
+                        env=self._variables(slot),
                         start_new_session=True,
                     )
                 except OSError as error:
@@ -181,31 +187,43 @@ class Workers:
         finally:
             os.close(descriptor)
 
-    def _command(self, slot: _Slot, registration: Registration, descriptor: int) -> list[str]:
-        command = [str(self._environments.python(registration)), "-P", "-m", "lakeshore.daemon"]
+    def _command(self, slot: _Slot, descriptor: int) -> list[str]:
+        command = [str(self._layout.python(slot.spec.digest)), "-P", "-m", "lakeshore.daemon"]
         flags = [f"--queue={slot.queue}", "--allow-pickled", f"--grace={_GRACE}"]
         return [*command, "--detached", str(descriptor), *flags]
 
-    def _variables(self, slot: _Slot, registration: Registration, id: str) -> dict[str, str]:
-        prefix = self._layout.environment(registration.digest)
+    def _variables(self, slot: _Slot) -> dict[str, str]:
+        prefix = self._layout.environment(slot.spec.digest)
         existing = [(prefix / "path").read_text()] if (prefix / "path").exists() else []
         own = {
             "PATH": os.pathsep.join([str(prefix / "bin"), *existing, os.environ.get("PATH", os.defpath)]),
-            "LAKESHORE_HOME": str(self._layout.folder("worker-home")),
+            "LAKESHORE_HOME": str(self._home),
             "LAKESHORE_URL": f"unix://{self._layout.socket}",
             "LAKESHORE_NAMESPACE": slot.namespace,
-            settings.CLIENT_ENVIRONMENT: id,
+            settings.CLIENT_ENVIRONMENT: slot.id,
+            settings.ALLOCATION: self._layout.allocation or "",
         }
         return {**os.environ, **slot.variables, **own}
 
     def interpreters(self) -> list[Path]:
         """Return the interpreters of the running workers."""
         paths = []
+        for found in self.running():
+            with contextlib.suppress(psutil.Error, IndexError):  # it has just exited
+                paths.append(Path(psutil.Process(found.pid).cmdline()[0]))
+        return paths
+
+    def drain(self) -> None:
+        """Make every worker exit when its job has finished or saved a checkpoint."""
         with self._lock:
             for found in self._running().values():
-                with contextlib.suppress(psutil.Error, IndexError):  # it has just exited
-                    paths.append(Path(psutil.Process(found.pid).cmdline()[0]))
-        return paths
+                self._retire(found)
+
+    def kill(self, jobs: Collection[str]) -> None:
+        """Kill the workers that are running these jobs."""
+        for found in self.running():
+            if found.current in jobs:
+                _signal(found, signal.SIGKILL)
 
     def stop(self) -> None:
         """Return the running jobs to their queues, and wait for the workers to exit."""
@@ -217,6 +235,7 @@ class Workers:
             deadline = time.monotonic() + _STOP_SECONDS
             while self._running() and time.monotonic() < deadline:
                 time.sleep(0.05)
+            self._note_exits(self._running())
 
 
 def _signal(found: Record, number: int) -> None:

@@ -3,6 +3,7 @@
 Because no copy outlives its jobs, a job cannot read a file that has been edited or deleted since an earlier
 job. A ledger records the copies, so that a file of the user's or of a job is never mistaken for one. Each
 running job holds a locked file that lists its paths, so that the copies of a killed job are removed too.
+Those locks only work within one machine, so `lakeshore.cells.neighbours` extends this to a cluster.
 """
 
 from __future__ import annotations
@@ -17,7 +18,8 @@ from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import IO, Any, Final
 
-from lakeshore import posix
+from lakeshore import posix, settings
+from lakeshore.cells.neighbours import Neighbours, Uses, refresh
 from lakeshore.cells.shipment import content_name
 from lakeshore.ids import new_id
 from lakeshore.planes.place import short_id
@@ -56,7 +58,13 @@ class Copies:
 
     def __init__(self, state: Path, folder: Path, manifest: Mapping[str, Any], *, is_users: bool) -> None:
         self._ledger, self._folder, self.is_users = state / "copies.json", folder, is_users
-        self._local = posix.private_folder(f"copies-{short_id(str(state))}")  # a network disk may not lock
+        if (allocation := settings.allocation()) is None:
+            self._neighbours = None
+            self._local = self._marks = posix.private_folder(f"copies-{short_id(str(state))}")  # a local disk
+        else:
+            self._neighbours = Neighbours(state, allocation)
+            self._local, self._marks = settings.read().home / "copies", state
+            self._local.mkdir(exist_ok=True)
         self._use = self._local / f"{new_id()}.use"
         self._names = {os.path.normpath(folder / name): name for name in manifest["files"]}
         self._files = {path: manifest["files"][name] for path, name in self._names.items()}
@@ -83,14 +91,18 @@ class Copies:
                 yield
             finally:
                 with self._locked():
-                    for suffix in (".new", ".use", ".shared"):
-                        self._use.with_suffix(suffix).unlink(missing_ok=True)
+                    for path in (self._use.with_suffix(".new"), self._use, self._mark(self._use.stem)):
+                        path.unlink(missing_ok=True)
                     self._remove_unused(self._others())
 
     @property
     def is_shared(self) -> bool:
         """Whether another job has run in the same directory since this one started."""
-        return os.path.lexists(self._use.with_suffix(".shared"))
+        return os.path.lexists(self._mark(self._use.stem))
+
+    def _mark(self, id: str) -> Path:
+        """Return the file that tells a running job that it shares its directory."""
+        return self._marks / f"{id}.shared"
 
     def is_copy(self, path: str) -> bool:
         """Return whether a file is an unchanged copy that was sent with this job or another."""
@@ -113,7 +125,15 @@ class Copies:
     def _locked(self) -> Iterator[None]:
         with (self._local / "lock").open("w") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
-            yield
+            if self._neighbours is None:
+                yield
+                return
+            with self._neighbours.locked():
+                try:
+                    refresh(sorted(self._folders))
+                    yield
+                finally:
+                    self._neighbours.publish(self._local_uses())
 
     def _read(self) -> dict[str, Any]:
         try:
@@ -125,21 +145,24 @@ class Copies:
         self._ledger.with_suffix(".new").write_text(json.dumps(ledger))
         self._ledger.with_suffix(".new").replace(self._ledger)
 
-    def _others(self) -> dict[Path, dict[str, Any]]:
+    def _others(self) -> Uses:
         """Return the directory and the paths of each running job."""
+        return self._local_uses() | ({} if self._neighbours is None else self._neighbours.uses())
+
+    def _local_uses(self) -> Uses:
         others = {}
         for path in self._local.glob("*.use"):
             with path.open() as file:
                 try:
                     fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
                 except BlockingIOError:
-                    others[path] = json.load(file)
+                    others[path.stem] = json.load(file)
                 else:
                     path.unlink()
-                    path.with_suffix(".shared").unlink(missing_ok=True)
+                    self._mark(path.stem).unlink(missing_ok=True)
         return others
 
-    def _remove_unused(self, others: dict[Path, dict[str, Any]]) -> dict[str, Any]:
+    def _remove_unused(self, others: Uses) -> dict[str, Any]:
         """Remove the unchanged copies and empty directories that no job uses, and return the ledger."""
         ledger, used = self._read(), {path for other in others.values() for path in other["paths"]}
         n_before = len(ledger)
@@ -200,15 +223,15 @@ class Copies:
             return _KEPT
         return _NEWER if record == version or os.lstat(path).st_mtime > version[1] else _REPLACED
 
-    def _announce(self, use: IO[str], others: dict[Path, dict[str, Any]]) -> None:
+    def _announce(self, use: IO[str], others: Uses) -> None:
         fcntl.flock(use, fcntl.LOCK_EX)
         json.dump({"folder": str(self._folder), "paths": [*self._files, *self._folders]}, use)
         use.flush()
         self._use.with_suffix(".new").rename(self._use)
-        for path, other in others.items():
+        for id, other in others.items():
             if other["folder"] == str(self._folder):
-                path.with_suffix(".shared").touch()
-                self._use.with_suffix(".shared").touch()
+                self._mark(id).touch()
+                self._mark(self._use.stem).touch()
 
 
 def _create(path: Path, data: Any, modified: float, is_program: bool) -> None:

@@ -16,6 +16,7 @@ from typing import Any, Final
 from lakeshore import settings, wire
 from lakeshore.cells import files, own_modules, rebuild
 from lakeshore.cells.copies import Copies
+from lakeshore.cells.neighbours import STATE
 from lakeshore.cells.reads import MOST_FILES
 from lakeshore.cells.relocate import relocate
 from lakeshore.cells.shipment import read_manifest
@@ -47,7 +48,7 @@ def workspace(
     def note(text: str) -> None:
         sink.write("stderr", f"lakeshore: {text}\n")
 
-    folder, state = Path.cwd(), root / ".lakeshore"
+    folder, state = Path.cwd(), root / STATE
     state.mkdir(exist_ok=True)
     rebuild.moved.set((cfg["origin"]["folder"], str(folder)))  # each job has its own context
     manifest = read_manifest(cfg["files"], sink.content.open)

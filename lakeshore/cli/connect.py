@@ -8,29 +8,46 @@ from typing import Annotated
 from typer import Argument, Option
 
 from lakeshore.cli import output
-from lakeshore.cli.options import Json
+from lakeshore.cli.options import Json, read_value
 from lakeshore.operations.connect import HELP, close_connection, open_connection
+from lakeshore.text import parse_duration
 
 _HELP = {name: f"{text[0].upper()}{text[1:]}." for name, text in HELP.items()}
 
 
 def connect(
-    host: Annotated[str, Argument(metavar="HOST", help=_HELP["host"])],
+    host: Annotated[str | None, Argument(metavar="HOST", help=_HELP["host"])] = None,
     queue: Annotated[str, Option(metavar="NAME", help=_HELP["queue"])] = "gpu",
     python: Annotated[str | None, Option(metavar="PATH", help=_HELP["python"])] = None,
     cd: Annotated[str | None, Option(metavar="DIR", help=_HELP["cd"])] = None,
     gpus: Annotated[str | None, Option(metavar="N,…", help=_HELP["gpus"])] = None,
     workers: Annotated[int, Option(min=1, metavar="N", help=_HELP["workers"])] = 1,
+    gpus_per_worker: Annotated[int, Option(min=1, metavar="N", help=_HELP["gpus_per_worker"])] = 1,
+    slurm: Annotated[str | None, Option(metavar="OPTIONS", help=_HELP["slurm"])] = None,
+    allocations: Annotated[int | None, Option(min=1, metavar="N", help=_HELP["allocations"])] = None,
+    idle: Annotated[str | None, Option(metavar="DURATION", help=_HELP["idle"])] = None,
+    setup: Annotated[str | None, Option(metavar="COMMANDS", help=_HELP["setup"])] = None,
     take_over: Annotated[bool, Option("--take-over", help=_HELP["take_over"])] = False,
     json: Json = False,
 ) -> None:
-    """Set up another machine to run jobs, using ssh.
+    """Set up another machine or a SLURM cluster to run jobs, using ssh.
 
     The command copies this Python environment to the host, and starts an agent there that stores the jobs and
     starts workers. Other commands then reach the host with --plane ssh://HOST or LAKESHORE_URL.
     """
     plane, text = open_connection(
-        host, queue=queue, python=python, cd=cd, gpus=gpus, workers=workers, take_over=take_over
+        host,
+        queue=queue,
+        python=python,
+        cd=cd,
+        gpus=gpus,
+        workers=workers,
+        gpus_per_worker=gpus_per_worker,
+        slurm=slurm,
+        allocations=allocations,
+        idle=None if idle is None else read_value(parse_duration, idle, "--idle"),
+        setup=setup,
+        take_over=take_over,
     )
     plane.close()
     usage = f"to use it in this shell, run: export LAKESHORE_URL={shlex.quote(plane.url)}"

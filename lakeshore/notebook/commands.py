@@ -24,7 +24,7 @@ CELL_COMMANDS = ("run", "submit")
 _RESERVED = re.compile(r"__\w+__|get_ipython|In|Out|exit|quit|_+|_i+|_[iod]h|_i?\d+")
 _NUMBER = re.compile(r"[+-]?(\d+\.?\d*|\.\d+)(e[+-]?\d+)?|[+-]?inf|nan", re.IGNORECASE)
 _QUANTITIES: Mapping[str, Callable[[str], float]] = {
-    **dict.fromkeys(("-w", "--wait", "--timeout", "--delay", "--older-than"), parse_duration),
+    **dict.fromkeys(("-w", "--wait", "--timeout", "--delay", "--older-than", "--idle"), parse_duration),
     **dict.fromkeys(("--max-size", "--keep"), parse_size),
 }
 """The flags whose value may be two words, such as ``90 min`` and ``10 GB``."""
@@ -55,7 +55,7 @@ def parse_line(line: str, cell: str | None, evaluate: Callable[[str], Any]) -> t
     """
     # A trailing semicolon only stops IPython from displaying the cell's value.
     words = expand_all(split(line.rstrip().removesuffix(";")), evaluate)
-    command, rest = (words[0], words[1:]) if words else ("status" if cell is None else "", [])
+    command, rest = (words[0], words[1:]) if words else ("recent" if cell is None else "", [])
     if command in ("-h", "--help"):
         command = "help"
     if command in CELL_COMMANDS and cell is None and ("-h" in rest or "--help" in rest):
@@ -532,12 +532,23 @@ def _plane(p: Parser) -> None:
 
 def _connect(p: Parser) -> None:
     add = p.add_argument
-    add("host", metavar="HOST", help=HELP["host"])
+    add("host", nargs="?", metavar="HOST", help=HELP["host"])
     add("--queue", metavar="NAME", default="gpu", help=f"{HELP['queue']} (default: gpu)")
     add("--python", metavar="PATH", help=HELP["python"])
     add("--cd", metavar="DIR", help=HELP["cd"])
     add("--gpus", metavar="N,…", help=HELP["gpus"])
     add("--workers", type=_count, default=1, metavar="N", help=f"{HELP['workers']} (default: 1)")
+    add(
+        "--gpus-per-worker",
+        type=_count,
+        default=1,
+        metavar="N",
+        help=f"{HELP['gpus_per_worker']} (default: 1)",
+    )
+    add("--slurm", metavar="OPTIONS", help=HELP["slurm"])
+    add("--allocations", type=_count, metavar="N", help=HELP["allocations"])
+    add("--idle", type=_seconds, metavar="DURATION", help=HELP["idle"])
+    add("--setup", metavar="COMMANDS", help=HELP["setup"])
     add("--take-over", action="store_true", help=HELP["take_over"])
 
 
@@ -579,6 +590,7 @@ SCHEDULE_ACTIONS: Mapping[str, str] = {
 COMMANDS: Mapping[str, tuple[Callable[[Parser], None], str]] = {
     "run": (_run, "run the cell as a job, wait for it, and load its variables"),
     "submit": (_submit, "submit the cell to a queue"),
+    "recent": (_no_arguments, "show this notebook's recent jobs, with buttons to open, load and cancel them"),
     "status": (_no_arguments, "show queues, workers and suggested next steps"),
     "ls": (_ls, "list jobs, newest first"),
     "stream": (_stream, "show a job's live panel"),
@@ -598,7 +610,7 @@ COMMANDS: Mapping[str, tuple[Callable[[Parser], None], str]] = {
     "resume": (_queue, "resume a paused queue"),
     "limit": (_limit, "show or set a queue's concurrency and rate limits"),
     "schedules": (_schedules, "list and manage recurring jobs"),
-    "connect": (_connect, "run jobs on another machine, using ssh"),
+    "connect": (_connect, "run jobs on another machine or a SLURM cluster, using ssh"),
     "disconnect": (_disconnect, "use this machine again; jobs on the other machine keep running"),
     "worker": (_worker, "start, stop or show this kernel's workers"),
     "workers": (_workers, "list the active workers on all machines"),
@@ -668,6 +680,8 @@ def _bind_values(command: str, words: list[str]) -> list[str]:
         if command == "submit" and word in ("-w", "--wait"):
             seconds = rest.pop(0) if rest and _fits(parse_duration, rest[0]) else "inf"
             out.append(f"--wait={seconds}")
+        elif command == "connect" and word == "--slurm" and rest:  # its value looks like a flag
+            out.append(f"--slurm={rest.pop(0)}")
         elif word.startswith("-") and _NUMBER.fullmatch(word) and out and out[-1].startswith("-"):
             out[-1] += ("=" if out[-1].startswith("--") else "") + word
         else:
@@ -683,7 +697,7 @@ def summary() -> str:
         "    %%lakeshore run [QUEUE] [flags]              run the cell as a job and wait for it",
         "    %%lakeshore submit QUEUE [flags]             submit the cell or its calls without waiting",
         "    %lakeshore submit FILE.ipynb QUEUE [flags]   submit a whole notebook",
-        "    %lakeshore COMMAND [arguments]               run a command (default: status)",
+        "    %lakeshore COMMAND [arguments]               run a command (default: recent)",
         "",
         *(f"    {name:<10} {what}" for name, (_, what) in COMMANDS.items()),
         "",

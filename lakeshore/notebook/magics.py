@@ -192,6 +192,9 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
         notebook = notebook_path(self.shell)
         return _on_any_plane(partial(sweeps.resolve, ref=ref, namespace=names, notebook=notebook))
 
+    def _recent(self, options: argparse.Namespace, names: dict[str, Any]) -> Record:
+        return _RecentJobs(self._status(options, names), self.shell)
+
     def _status(self, options: argparse.Namespace, names: dict[str, Any]) -> Record:
         from lakeshore.notebook import worker
 
@@ -242,6 +245,7 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
             "cell": visible(job.origin.source) or None,
             "source": job.function_source,
             "why": why,
+            "usage": None if job.usage is None else job.usage._asdict(),
         }
         if (result := values.pop("result", None)) is not None:
             values["result_bytes"] = shown_size(result)
@@ -427,11 +431,9 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
         return record
 
     def _connect(self, options: argparse.Namespace, names: dict[str, Any]) -> None:
-        chosen = ("queue", "python", "cd", "gpus", "workers", "take_over")
+        chosen = connect.HELP.keys() & vars(options).keys()
         try:
-            connection = connect.open_connection(
-                options.host, **{name: getattr(options, name) for name in chosen}
-            )
+            connection = connect.open_connection(**{name: getattr(options, name) for name in chosen})
         except KeyboardInterrupt as error:
             vars(error)["_render_traceback_"] = lambda: ["KeyboardInterrupt: not connected"]
             raise
@@ -488,6 +490,23 @@ class DisplayedPanel:
 
     def _ipython_display_(self) -> None:
         pass
+
+
+class _RecentJobs(Record):
+    """The value of `%lakeshore` alone. It has the items of ``status``, but displays the recent jobs."""
+
+    def __init__(self, status: Record, shell: Any) -> None:
+        super().__init__(status)
+        self.shown, self._shell, self._plane = status.shown, shell, default_plane()
+
+    def __reduce__(self) -> tuple[type, tuple[dict[str, Any]]]:
+        """Pickle as a plain dict, so that a job can receive the value."""
+        return dict, (dict(self),)
+
+    def _ipython_display_(self) -> None:
+        from lakeshore.notebook.recent.screen import show_recent
+
+        show_recent(self._shell, self._plane)
 
 
 def _find(ref: str, names: dict[str, Any], *, newest: bool = True) -> tuple[Plane, list[str]]:

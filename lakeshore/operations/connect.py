@@ -3,29 +3,39 @@
 from __future__ import annotations
 
 import contextlib
+import sys
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Final, NamedTuple
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from lakeshore import settings
 from lakeshore.errors import DispatchError
 from lakeshore.planes import default
-from lakeshore.planes.contract import check_name, check_whole
-from lakeshore.text import plural
+from lakeshore.planes.contract import check_name, check_number, check_whole
+from lakeshore.text import duration, plural
 
 if TYPE_CHECKING:
     from lakeshore.planes.ssh.plane import SshDispatch
+    from lakeshore.planes.ssh.protocol import SlurmOptions
 
 
 HELP: Final = {
-    "host": "the host, as you would pass it to ssh, such as gpubox or me@gpubox.example.org",
+    "host": "the host, as you would pass it to ssh, such as gpubox or me@gpubox.example.org; omit it with "
+    "--slurm if this machine is part of the cluster",
     "queue": "start the workers of this queue now; other queues get workers when they have a job",
     "python": "use this interpreter or environment on the host, instead of copying the local environment",
     "cd": "run jobs in this directory on the host, for data that is already there",
     "gpus": "use only these GPUs, such as 0,1 (default: all)",
     "workers": "number of workers per GPU, or in total on a host without GPUs",
+    "gpus_per_worker": "number of GPUs that each worker, and therefore each job, can use",
+    "slurm": "run the queue's jobs in SLURM allocations with these sbatch options, such as "
+    '"--gres=gpu:1 --time=8:00:00"',
+    "allocations": "with --slurm: maximum number of allocations for the queue (default: 4)",
+    "idle": "with --slurm: end an allocation after this time without a job (default: 5m)",
+    "setup": 'with --slurm: shell commands that each allocation runs first, such as "module load cuda"',
     "take_over": "take the store from an agent that has stopped working, on this host or on one that shares "
     "its home directory",
-    "stop": "also stop the agent and its workers; running jobs return to their queues",
+    "stop": "also stop the agent, its workers and its allocations; running jobs return to their queues",
     "remove": "like --stop, but also delete what was installed on the host; stored jobs are kept",
 }
 """The help for each option of the commands and the magics."""
@@ -39,16 +49,21 @@ class Connection(NamedTuple):
 
 
 def connect(
-    host: str,
+    host: str | None = None,
     *,
     queue: str = "gpu",
     python: str | None = None,
     cd: str | None = None,
     gpus: str | Iterable[int | str] | None = None,
     workers: int = 1,
+    gpus_per_worker: int = 1,
+    slurm: str | None = None,
+    allocations: int | None = None,
+    idle: float | None = None,
+    setup: str | None = None,
     take_over: bool = False,
 ) -> SshDispatch:
-    """Run jobs on another machine, which only needs to accept ssh logins.
+    """Run jobs on another machine or a SLURM cluster, which only needs to accept ssh logins.
 
     This copies the Python environment to the host, starts an agent there that stores the jobs and starts
     workers, and makes the host the default plane of this process. Jobs keep running when this process exits.
@@ -56,11 +71,12 @@ def connect(
 
     Parameters
     ----------
-    host : str
-        ``[USER@]HOST[:PORT]``, where HOST is any name that ssh accepts.
+    host : str, optional
+        ``[USER@]HOST[:PORT]``, where HOST is any name that ssh accepts. ``"localhost"`` is this machine,
+        without ssh, and is the default with `slurm`. Jobs then use this environment and directory.
     queue : str
         The queue whose workers start immediately, default ``"gpu"``. The workers of other queues start when
-        they have a job.
+        they have a job. With `slurm`, it is the queue that the options are for.
     python : str, optional
         An interpreter or environment on the host to use instead of a copy of this environment.
     cd : str, optional
@@ -69,6 +85,17 @@ def connect(
         The GPUs to use, such as ``"0,1"`` or ``[0, 1]``. The default is all of them.
     workers : int
         The number of workers for each GPU, or in total on a host without GPUs. The default is 1.
+    gpus_per_worker : int
+        The number of GPUs that each worker sees, default 1.
+    slurm : str, optional
+        Options for sbatch, such as ``"--gres=gpu:1 --time=8:00:00"``. The agent requests allocations with
+        them while jobs wait. It remembers the options, and from then on runs no job on the host itself.
+    allocations : int, optional
+        With `slurm`, the maximum number of allocations for the queue, default 4.
+    idle : float, optional
+        With `slurm`, the seconds without a job after which an allocation ends, default 300.
+    setup : str, optional
+        With `slurm`, bash commands that each allocation runs before its workers start.
     take_over : bool
         Take the store from an agent that does not respond, or that ran on another machine with the same home
         directory. Use it only if that agent has stopped working.
@@ -93,9 +120,7 @@ def connect(
     >>> lakeshore.connect("gpubox")
     >>> id = lakeshore.SyncQueue("gpu").submit(thunk(train, 0.1))
     """
-    return open_connection(
-        host, queue=queue, python=python, cd=cd, gpus=gpus, workers=workers, take_over=take_over
-    ).plane
+    return open_connection(**locals()).plane
 
 
 def block_local_plane() -> None:
@@ -108,23 +133,38 @@ def block_local_plane() -> None:
 
 
 def open_connection(
-    host: str,
+    host: str | None,
     *,
     queue: str,
     python: str | None,
     cd: str | None,
     gpus: str | Iterable[int | str] | None,
     workers: int,
+    gpus_per_worker: int,
+    slurm: str | None,
+    allocations: int | None,
+    idle: float | None,
+    setup: str | None,
     take_over: bool,
 ) -> Connection:
     """Connect as `connect` does, and also describe the connection."""
-    from lakeshore.planes.ssh.address import SshAddress
+    from lakeshore.planes.ssh.address import LOCAL, SshAddress
     from lakeshore.planes.ssh.plane import SshDispatch
-    from lakeshore.planes.ssh.protocol import Choices
+    from lakeshore.planes.ssh.protocol import GPUS_WITH_SLURM, Choices, options_of
 
     block_local_plane()
     with contextlib.ExitStack() as stack:
-        address = SshAddress.read(host)
+        options = _slurm_options(slurm, allocations, idle, setup)
+        if host is None and options is None:
+            raise ValueError(
+                "expected a host, as in `connect gpubox`. On a SLURM cluster, pass --slurm instead."
+            )
+        if gpus is not None and options is not None:
+            raise ValueError(f"{GPUS_WITH_SLURM}.")
+        address = SshAddress.read(LOCAL if host is None else host)
+        if address.is_local:
+            python = python or sys.executable
+            cd = str(Path(cd or address.directory or ".").expanduser().absolute())
         if cd is not None:
             address = address.within(str(cd))
         if isinstance(gpus, int):
@@ -133,17 +173,54 @@ def open_connection(
             python=None if python is None else str(python),
             gpus=gpus if gpus is None or isinstance(gpus, str) else ",".join(map(str, gpus)),
             workers=check_whole(workers, "workers", 1),
+            gpus_per_worker=check_whole(gpus_per_worker, "gpus_per_worker", 1),
         )
         plane = SshDispatch(address.url, namespace=settings.read().namespace)
         stack.callback(plane.close)
-        registration = plane._set_up(choices, check_name(queue, "queue"), take_over=take_over)
+        registration, queues = plane._set_up(
+            choices, check_name(queue, "queue"), options, take_over=take_over
+        )
         stack.pop_all()
     default.set_default_plane(plane)
-    n_gpus = len(registration.devices)
-    n_workers = max(1, n_gpus) * workers
+    if queues:
+        text = _slurm_text(queue, options_of(queue, queues))
+        return Connection(plane, f"connected to {address.name}: {text}")
+    n_gpus = len(registration.devices) * gpus_per_worker
+    n_workers = max(1, len(registration.devices)) * workers
     devices = f"{n_gpus} {plural(n_gpus, 'GPU')}" if n_gpus else "no GPU"
     return Connection(
         plane, f"connected to {address.name}: {devices}, {n_workers} {plural(n_workers, 'worker')} per queue"
+    )
+
+
+def _slurm_options(
+    slurm: str | None, allocations: int | None, idle: float | None, setup: str | None
+) -> SlurmOptions | None:
+    """Validate the options of `connect` for SLURM."""
+    from lakeshore.planes.ssh.protocol import SlurmOptions
+
+    given: dict[str, Any] = {}
+    if allocations is not None:
+        given["allocations"] = check_whole(allocations, "allocations", 1)
+    if idle is not None:
+        given["idle"] = check_number(idle, "idle", minimum=0)
+    if setup is not None:
+        given["setup"] = setup
+    if slurm is None:
+        if given:
+            raise ValueError(f"--{next(iter(given))} only applies to SLURM. Add --slurm, or remove it.")
+        return None
+    for name, text in (("slurm", slurm), ("setup", setup or "")):
+        if not isinstance(text, str):
+            raise ValueError(f"{name}: expected one string, as you would type it in a shell, got {text!r}.")
+    return SlurmOptions(slurm, **given)
+
+
+def _slurm_text(queue: str, options: SlurmOptions) -> str:
+    count = f"{options.allocations} SLURM {plural(options.allocations, 'allocation')}"
+    return (
+        f"queue {queue!r} uses up to {count} ({options.sbatch.strip() or 'default options'}), which end "
+        f"after {duration(options.idle)} without a job"
     )
 
 
@@ -155,8 +232,8 @@ def disconnect(host: str | None = None, *, stop: bool = False, remove: bool = Fa
     host : str, optional
         The host. The default is the one that this process is connected to.
     stop : bool
-        Also stop the agent and its workers. Running jobs return to their queues, and all jobs wait until the
-        next `connect`.
+        Also stop the agent and its workers. Running jobs return to their queues, SLURM allocations are
+        cancelled, and all jobs wait until the next `connect`.
     remove : bool
         Like `stop`, but also delete everything that was installed on the host. The stored jobs and the files
         that they wrote are kept.

@@ -231,6 +231,8 @@ def _of_queued(plane: Plane, row: Mapping[str, Any]) -> Iterator[Why]:
             "run `%%lakeshore run` jobs"
         )
         yield _suggesting("no_worker", text, Suggestion("worker start", queue))
+    if note is not None and note.is_delayed:
+        yield Why("allocation", note.text)
     yield from _of_limits(plane, row, limits)
     if plane.count(queue, State.RUNNING):
         yield Why("turn", "the job is waiting for its turn: the workers are busy with other jobs")

@@ -100,10 +100,11 @@ class Newest(NamedTuple):
 
 
 class WorkerNote(NamedTuple):
-    """What a plane that starts its own workers is doing about a queue, and whether it has given up."""
+    """What a plane that starts its own workers is doing about a queue: it may be stuck, or wait for SLURM."""
 
     text: str
     is_stuck: bool
+    is_delayed: bool = False
 
 
 class Destination(NamedTuple):

@@ -62,7 +62,6 @@ MOST_COMPACTED = 256 * 1024 * 1024
 PAGE_BYTES = 4096
 """With half this page size, storing 1 MiB takes 50% longer, and storing a small row only 4% less time."""
 _READERS_KEPT = 8
-_HEAD_ROWS = 200
 
 T = TypeVar("T")
 
@@ -262,13 +261,7 @@ class Dispatch(Store):
     def ready_environments(self, ns: str, queue: str) -> list[str]:
         """Return the environment of each job near the head of a queue that a worker could claim now."""
         params = {"ns": ns, "queue": queue, "now": self._now(), "mono": self._lease_clock()}
-        return self._read(
-            lambda tx: [
-                environment
-                for statement in ("offered_lapsed", "offered_due", "offered_oldest")
-                for environment in self._selector.environments(tx, statement, params, _HEAD_ROWS)
-            ]
-        )
+        return self._read(lambda tx: self._selector.ready_environments(tx, params))
 
     def _is_in_share(self, tx: Transaction, worker_id: str, seq: int) -> bool:
         share = share_of(worker_id)

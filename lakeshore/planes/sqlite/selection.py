@@ -14,12 +14,14 @@ from lakeshore import wire
 from lakeshore.errors import UnpackError
 from lakeshore.planes.schedules import NOTICE
 from lakeshore.planes.sqlite.connection import Connection
+from lakeshore.planes.store import limits
 from lakeshore.planes.store.engine import Row, Transaction
 from lakeshore.planes.store.jobs import offered
 from lakeshore.planes.workers import Share
 
 _END_BYTES: Final = 256 * 1024
 """How much of the end of a large envelope is searched for its options before the whole envelope is read."""
+_HEAD_ROWS: Final = 200
 _MOST_KNOWN: Final = 500_000
 
 
@@ -74,10 +76,15 @@ class Selector:
         environment = self._origin(tx, seq).environment
         return environment is not None and self.share_of(environment) == share.environment
 
-    def environments(self, tx: Transaction, statement: str, params: dict[str, Any], n: int) -> list[str]:
-        """Return the environments that the jobs in the first `n` rows of a statement came from."""
-        rows = tx.rows(statement, {**params, "n": n, "skipped": 0})
-        return [environment for row in rows if (environment := self._origin(tx, row.seq).environment)]
+    def ready_environments(self, tx: Transaction, params: dict[str, Any]) -> list[str]:
+        """Return the environment of each job near the head of a queue that its limits allow to start."""
+        head = {**params, "n": _HEAD_ROWS, "skipped": 0}
+        lapsed = [row.seq for row in tx.rows("offered_lapsed", head)]
+        ready = [
+            row.seq for statement in ("offered_due", "offered_oldest") for row in tx.rows(statement, head)
+        ]
+        seqs = limits.startable(tx, params, lapsed, ready)
+        return [environment for seq in seqs if (environment := self._origin(tx, seq).environment)]
 
     def _origin(self, tx: Transaction, seq: int) -> _Origin:
         origin = self._known.get(seq)

@@ -9,6 +9,7 @@ from urllib.parse import quote, unquote
 
 from lakeshore.planes.http.access import AddressError
 
+LOCAL: Final = "localhost"
 # A leading hyphen would make ssh read the host as an option.
 _FORM: Final = re.compile(
     r"(?:ssh://)?(?:(?P<user>\w[\w.@+-]*)@)?(?P<host>\w[\w.+-]*|\[[0-9A-Fa-f:.]+\])"
@@ -58,6 +59,11 @@ class SshAddress:
         if not directory or not directory.isprintable():
             raise AddressError(f"expected the path of a directory on {self.host}, got {directory!r}.")
         return replace(self, directory=directory if directory.startswith(("/", "~")) else f"~/{directory}")
+
+    @property
+    def is_local(self) -> bool:
+        """Whether the host is this machine, which is used without ssh."""
+        return self.name == LOCAL
 
     @property
     def name(self) -> str:

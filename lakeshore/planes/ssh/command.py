@@ -90,6 +90,8 @@ class Ssh:
     @functools.cached_property
     def _sharing(self) -> dict[str, str]:
         """The options for connection sharing, or none if the user's configuration already sets it up."""
+        if self.address.is_local:
+            return {}
         configuration = self._control("-G")
         if re.search(r"^controlpath (?!none$)", configuration, re.MULTILINE):
             return {}
@@ -127,6 +129,8 @@ class Ssh:
         With `unattended`, ssh fails instead of asking for a password or a second factor. It also does so if
         this thread cannot prompt, unless the user has a program for prompts in ``SSH_ASKPASS``.
         """
+        if self.address.is_local:
+            return Session(["/bin/sh", "-c", f"exec {_SHELL}"], self.address.name, script, asks=False)
         asks = not unattended and prompts.can_ask()
         unattended = unattended or not (asks or os.environ.get("SSH_ASKPASS"))
         options = {**_OPTIONS, **self._sharing, **({"BatchMode": "yes"} if unattended else {})}

@@ -20,6 +20,8 @@ getconf GNU_LIBC_VERSION 2>/dev/null || echo
 if nvidia-smi -L 2>/dev/null | grep -q '^GPU '; then echo nvidia
 elif [ -e /dev/kfd ]; then echo amd
 else echo; fi
+if command -v sbatch >/dev/null || bash -lc 'command -v sbatch' </dev/null >/dev/null 2>&1; then echo slurm
+else echo; fi
 """
 # Each step works in a temporary directory and publishes it with one rename. A directory that exists is
 # therefore complete, even if several clients install at once, or one is interrupted.
@@ -56,6 +58,10 @@ class Host:
         The minor version of glibc, or None on macOS and with musl.
     gpu : str
         ``"nvidia"``, ``"amd"`` or an empty string.
+    has_slurm : bool
+        Whether the machine has sbatch.
+    is_local : bool
+        Whether it is this machine.
 
     Raises
     ------
@@ -65,7 +71,8 @@ class Host:
 
     def __init__(self, ssh: Ssh) -> None:
         self._ssh, self.name = ssh, ssh.address.name
-        self.system, self.machine, libc, self.gpu = ssh.run(_PROBE)
+        self.system, self.machine, libc, self.gpu, slurm = ssh.run(_PROBE)
+        self.has_slurm, self.is_local = bool(slurm), ssh.address.is_local
         self.glibc = int(libc.split(".")[1]) if libc.startswith("glibc 2.") else None
         if self.system not in ("Linux", "Darwin"):
             raise NotSupported(f"cannot connect to {self.name}: expected Linux or macOS, got {self.system}.")

@@ -17,11 +17,19 @@ from typing import Final
 from packaging.utils import canonicalize_name
 
 from lakeshore.errors import NotSupported
-from lakeshore.install import NAME
+from lakeshore.install import NAME, install_command
 from lakeshore.planes.ssh import tools
 from lakeshore.planes.ssh.command import SshFailed
 from lakeshore.planes.ssh.host import Host
-from lakeshore.planes.ssh.packages import Environment, Files, Package, has_native_code, too_large
+from lakeshore.planes.ssh.packages import (
+    EXTRA,
+    Environment,
+    Files,
+    Package,
+    has_native_code,
+    package_folders,
+    too_large,
+)
 from lakeshore.planes.ssh.tools import UV, Report, UvFailed
 from lakeshore.text import plural
 
@@ -31,6 +39,10 @@ _PROGRESS: Final = re.compile(r"(Downloading|Installed|\s*Building) ")
 _DEFAULT_TORCH: Final = (
     "PyTorch's own index could not be used, so the host has the default build of torch, which may need a "
     "newer GPU driver"
+)
+_CLUSTER_TORCH: Final = (
+    "the login node has no GPU to choose a build of torch by, so the cluster has the default build for "
+    "NVIDIA GPUs. For another build, prepare an environment there and connect with --python PATH"
 )
 _SHOWN_CHARACTERS: Final = 4000
 _OF_TORCH: Final = ("torch", "torchvision", "torchaudio")
@@ -58,10 +70,7 @@ def install(host: Host, environment: Environment, python: str | None, report: Re
     # The link `python` dangles if the interpreter was removed, for example by an upgrade of the system.
     host.run(f"[ -x {packages}/python ] || rm -rf {packages}; [ -x {target}/bin/python ] || rm -rf {target}")
     if not host.has(packages):
-        interpreter = None if python is None else tools.existing_python(host, python)
-        tools.send_uv(host, report)
-        interpreter = interpreter or tools.matching_python(host, report)
-        _Packages(host, environment, interpreter, report, only_own=python is not None).install(packages)
+        _install_packages(host, environment, python, packages, report)
     record = json.loads(host.run(f"touch {packages}; cat {packages}/record.json; echo")[0])
     files, notes = environment.packages[NAME].files()[0], record["notes"]
     unavailable = [environment.packages[name] for name in record["unavailable"]]
@@ -70,13 +79,28 @@ def install(host: Host, environment: Environment, python: str | None, report: Re
     report("sending lakeshore")
     archive = {f"files/{name}": file for name, file in files.items()}
     archive["notes.json"] = json.dumps(notes).encode()
-    flags = "" if python is None else "--existing"
+    flags = [] if python is None else ["--existing"]
+    if host.is_local and python == sys.executable:  # environment modules add directories through PYTHONPATH
+        flags += [f"--also={folder}" for folder in package_folders()]
     host.run(
-        f'"$(readlink {packages}/python)" -I "$work/files/lakeshore/agent/assemble.py" {flags} '
+        f'"$(readlink {packages}/python)" -I "$work/files/lakeshore/agent/assemble.py" {shlex.join(flags)} '
         f'"$work" "$home/{packages}" "$home/{target}"; publish {target}',
         archive,
         label="lakeshore",
     )
+
+
+def _install_packages(
+    host: Host, environment: Environment, python: str | None, target: str, report: Report
+) -> None:
+    if host.is_local and python == sys.executable and environment.can_be_agent:  # this needs no internet
+        record = json.dumps({"notes": [], "unavailable": []}).encode()
+        host.run(f'ln -s {shlex.quote(python)} "$work/python"; publish {target}', {"record.json": record})
+        return
+    interpreter = None if python is None else tools.existing_python(host, python)
+    tools.send_uv(host, report)
+    interpreter = interpreter or tools.matching_python(host, report)
+    _Packages(host, environment, interpreter, report, only_own=python is not None).install(target)
 
 
 def _portable_files(host: Host, package: Package, notes: list[str]) -> Files:
@@ -122,7 +146,9 @@ class _Packages:
         """The value for ``--torch-backend``: https://docs.astral.sh/uv/guides/integration/pytorch/."""
         if not ("torch" in self._pins and self._uses_torch_index and self.host.system == "Linux"):
             return None
-        return "auto" if self.host.gpu else "cpu"
+        if self.host.gpu:
+            return "auto"
+        return None if self.host.has_slurm else "cpu"  # the compute nodes may have GPUs
 
     def install(self, target: str) -> None:
         """Install the packages into a directory on the host."""
@@ -139,10 +165,12 @@ class _Packages:
             except UvFailed as error:
                 output = str(error)
             if not self._adapt(output):
+                instead = "select an existing environment there with --python PATH"
+                if self.host.is_local:
+                    instead = f"first run `{install_command(EXTRA)}`"
                 raise NotSupported(
                     f"cannot install the packages on {self.host.name}. Fix the problem below and connect "
-                    "again, or select an existing environment there with --python "
-                    f"PATH.\n{output[-_SHOWN_CHARACTERS:]}"
+                    f"again, or {instead}.\n{output[-_SHOWN_CHARACTERS:]}"
                 )
 
     def _adapt(self, output: str) -> bool:
@@ -191,6 +219,11 @@ class _Packages:
         }
         notes = [
             *self.notes,
+            *(
+                [_CLUSTER_TORCH]
+                if "torch" in self._pins and self.host.has_slurm and not self.host.gpu
+                else []
+            ),
             *([_DEFAULT_TORCH] if "torch" in self._pins and not self._uses_torch_index else []),
         ]
         files["record.json"] = json.dumps({"notes": notes, "unavailable": self.unavailable}).encode()

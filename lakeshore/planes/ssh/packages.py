@@ -39,7 +39,8 @@ PYTHON: Final = (
 LARGEST_BYTES: Final = 20 * 1024 * 1024
 """A larger file in an editable package is not sent. It is more likely a data set than a part of the code."""
 _OWN_MODULES: Final = ("lakeshore", "lakeshore_widgets")
-_EXTRAS: Final = ("server", "notebook-jobs")
+EXTRA: Final = "agent"
+"""The extra with what lakeshore needs on a host."""
 _METADATA: Final = ("METADATA", "entry_points.txt", "top_level.txt")
 _NATIVE: Final = (".so", ".dylib", ".pyd")
 _OF_CUDA_BUILDS: Final = ("nvidia-", "cuda-", "triton")
@@ -152,7 +153,7 @@ def has_native_code(files: Files) -> bool:
     return any(suffix in _NATIVE for name in files for suffix in Path(name).suffixes)
 
 
-def _folders() -> list[str]:
+def package_folders() -> list[str]:
     """Return the directories that packages are installed in. Others may hold the leftovers of a build."""
     return [entry for entry in map(str, sys.path) if entry.endswith(("site-packages", "dist-packages"))]
 
@@ -169,7 +170,7 @@ class Environment:
     def __init__(self) -> None:
         self._modified = self._folders_modified()
         self.packages: dict[str, Package] = {}
-        for distribution in metadata.distributions(path=_folders()):
+        for distribution in metadata.distributions(path=package_folders()):
             fields = distribution.metadata
             if "Name" in fields and "Version" in fields:
                 name = canonicalize_name(fields["Name"])
@@ -184,7 +185,9 @@ class Environment:
 
     @staticmethod
     def _folders_modified() -> dict[str, int]:
-        return {folder: Path(folder).stat().st_mtime_ns for folder in _folders() if Path(folder).is_dir()}
+        return {
+            folder: Path(folder).stat().st_mtime_ns for folder in package_folders() if Path(folder).is_dir()
+        }
 
     def _sources_modified(self) -> dict[Path, tuple[int, int]]:
         roots = (root for package in self._editable for root in package.roots)
@@ -218,18 +221,25 @@ class Environment:
     def digest(self, python: str | None) -> str:
         """Return a digest of the whole environment that a host gets."""
         sent = [_digest(each.files()[0]) for each in (self.sent() if python is None else ())]
-        return short_id(self.packages_digest(python), self.code, *sent)
+        folders = package_folders() if python == sys.executable else []
+        return short_id(self.packages_digest(python), self.code, *sent, *folders)
 
     def own_requirements(self) -> list[Requirement]:
         """Return what lakeshore needs on a host, where it is a server and runs every kind of job."""
         needed = []
         for requirement in self.packages[NAME].requirements():
-            if requirement.marker is None or any(
-                requirement.marker.evaluate({"extra": extra}) for extra in _EXTRAS
-            ):
+            if requirement.marker is None or requirement.marker.evaluate({"extra": EXTRA}):
                 requirement.marker = None
                 needed.append(requirement)
-        return [requirement for requirement in needed if requirement.name != "uv"]  # `install` sends it
+        return [each for each in needed if each.name != "uv"]  # `install` sends it
+
+    @property
+    def can_be_agent(self) -> bool:
+        """Whether all of `own_requirements` are installed."""
+        found = ((each, self.packages.get(canonicalize_name(each.name))) for each in self.own_requirements())
+        return all(
+            package and each.specifier.contains(package.version, prereleases=True) for each, package in found
+        )
 
     def own_packages(self) -> set[str]:
         """Return the installed packages that `own_requirements` need, directly or indirectly."""

@@ -25,7 +25,14 @@ from lakeshore.planes.ssh import protocol
 from lakeshore.planes.ssh.address import SshAddress
 from lakeshore.planes.ssh.command import Ssh, SshFailed
 from lakeshore.planes.ssh.link import Link, agent_script
-from lakeshore.planes.ssh.protocol import NOT_INSTALLED, NOT_STARTED, Choices, Registration, Status
+from lakeshore.planes.ssh.protocol import (
+    NOT_INSTALLED,
+    NOT_STARTED,
+    Choices,
+    Registration,
+    SlurmOptions,
+    Status,
+)
 from lakeshore.planes.store import engine
 from lakeshore.version import __version__
 
@@ -34,9 +41,13 @@ if TYPE_CHECKING:
 
 _PROBLEMS_SECONDS: Final = 2.0
 """How long the agent's problems are cached, since every panel asks for them."""
+_WITHOUT_SLURM: Final = (
+    "this host has SLURM, but your jobs will run on the host itself. If it is a login node, connect with "
+    "--slurm instead"
+)
 _REMOVE: Final = """\
 cd "$home" 2>/dev/null || exit 0
-rm -rf current environments.json environments packages tools cache tmp logs worker-home
+rm -rf current environments.json slurm.json environments packages tools cache tmp logs worker-home
 """
 
 
@@ -102,11 +113,13 @@ class SshDispatch(HttpDispatch):
     def worker_note(self, queue: str) -> WorkerNote:
         """Return what the agent is doing about a queue without a worker. See `BasePlane.worker_note`."""
         known = self._known
-        if time.monotonic() > known.problems_at + _PROBLEMS_SECONDS:
-            known.problems_at = time.monotonic()
-            known.problems = self._status().problems
-        if (problem := known.problems.get(queue)) is not None:
+        if known.status is None or time.monotonic() > known.status_at + _PROBLEMS_SECONDS:
+            known.status_at = time.monotonic()
+            known.status = self._status()
+        if (problem := known.status.problems.get(queue)) is not None:
             return WorkerNote(f"the agent on {self.host} cannot start a worker: {problem}", is_stuck=True)
+        if (delay := known.status.delays.get(queue)) is not None:
+            return WorkerNote(delay, is_stuck=False, is_delayed=True)
         return WorkerNote(f"the agent on {self.host} starts a worker when a job is ready", is_stuck=False)
 
     def destination(self) -> Destination | None:
@@ -140,10 +153,15 @@ class SshDispatch(HttpDispatch):
                     f"the job. Run `%lakeshore connect {self.host}` in a notebook, or `lakeshore connect "
                     f"{self.host}` in a terminal."
                 )
-            self._synchronize(status, own.choices, None)
+            self._synchronize(status, own.choices, None, None)
 
-    def _set_up(self, choices: Choices, queue: str, *, take_over: bool) -> Registration:
-        """Install what is missing on the host, and start its agent and the workers of a queue."""
+    def _set_up(
+        self, choices: Choices, queue: str, slurm: SlurmOptions | None, *, take_over: bool
+    ) -> tuple[Registration, dict[str, SlurmOptions]]:
+        """Install what is missing on the host, and start its agent and the workers of a queue.
+
+        Return the host's copy of this environment, and `Status.slurm`.
+        """
         self._link.take_over = take_over
         try:
             self._link.open()
@@ -160,9 +178,15 @@ class SshDispatch(HttpDispatch):
                 "--take-over. Its jobs are kept."
             ) from error
         with self._known.lock:
-            return self._synchronize(status, choices, queue)
+            self._synchronize(status, choices, queue, slurm)
+        own, status = self._known.registration, self._known.status
+        assert own is not None
+        assert status is not None
+        return own, status.slurm
 
-    def _synchronize(self, status: Status | None, choices: Choices, queue: str | None) -> Registration:
+    def _synchronize(
+        self, status: Status | None, choices: Choices, queue: str | None, slurm: SlurmOptions | None
+    ) -> None:
         """Make the host's copy match this environment. With a `queue`, also start its workers."""
         from lakeshore.planes.ssh.packages import Environment  # commands that only read do not need it
 
@@ -170,21 +194,30 @@ class SshDispatch(HttpDispatch):
         digest = environment.digest(choices.python)
         own = None if status is None else status.environments.get(id)
         if own is None or own.digest != digest:
-            self._install(environment, choices.python, status)
+            self._install(environment, choices.python, status, needs_slurm=slurm is not None)
             own = None
-        if own is None or queue is not None:
-            body = {"client": _client(), "digest": digest, "choices": asdict(choices), "queue": queue}
-            body["directory"] = self._ssh.address.directory
+        is_this_python = self._ssh.address.is_local and choices.python == sys.executable
+        if own is None or queue is not None or is_this_python:  # the agent lists the packages again
+            body: dict[str, Any] = {
+                "client": _client(),
+                "digest": digest,
+                "choices": asdict(choices),
+                "queue": queue,
+            }
+            body |= {"directory": self._ssh.address.directory, "slurm": slurm and asdict(slurm)}
             reply = self._request("connect", protocol.REGISTER, body).body
             if "refused" in reply:
                 raise DispatchError(f"on {self.host}: {reply['refused'].removesuffix('.')}.")
-            own, self._known.modules = Status.read(reply).environments[id], frozenset(reply["modules"])
-            for note in (*own.notes, *_comparison(own)):
+            self._known.status = status = Status.read(reply)
+            own, self._known.modules = status.environments[id], frozenset(reply["modules"])
+            is_on_login_node = reply.get("has_slurm") and not (status.slurm or own.devices)
+            for note in (*own.notes, *_comparison(own), *([_WITHOUT_SLURM] if is_on_login_node else [])):
                 self._ssh.report(note)
         self._known.environment, self._known.registration = environment, own
-        return own
 
-    def _install(self, environment: Environment, python: str | None, status: Status | None) -> None:
+    def _install(
+        self, environment: Environment, python: str | None, status: Status | None, *, needs_slurm: bool
+    ) -> None:
         """Build the environment. Upgrade the agent to its lakeshore, unless the agent has a newer one."""
         from packaging.version import Version
 
@@ -192,6 +225,11 @@ class SshDispatch(HttpDispatch):
         from lakeshore.planes.ssh.install import install
 
         host = Host(self._ssh)
+        if needs_slurm and not host.has_slurm:
+            raise NotSupported(
+                f"--slurm needs sbatch, which {self.host} does not have. Name a login node of the cluster, "
+                "as in `connect HOST --slurm ...`, or omit --slurm to run jobs on the host itself."
+            )
         install(host, environment, python, self._ssh.report)
         if status is not None:
             is_newer = (status.schema, Version(status.version)) > (
@@ -228,8 +266,8 @@ class SshDispatch(HttpDispatch):
     def page_link(self) -> str:
         """Raise `NotSupported`, because the agent has no port that a browser could open."""
         raise NotSupported(
-            f"the agent on {self.host} has no web page, because it opens no port. Use `lakeshore ls` or "
-            "`%lakeshore ls` instead."
+            f"the agent on {self.host} has no web page, because it has no port for browsers. Use `lakeshore "
+            "ls` or `%lakeshore ls` instead."
         )
 
 
@@ -287,8 +325,8 @@ class _Known:
         That copy.
     modules : frozenset of str
         The modules in the directory in which jobs run.
-    problems : dict
-        `Status.problems` at the monotonic time `problems_at`.
+    status : Status or None
+        The agent's state, which is not older than the monotonic time `status_at`.
     """
 
     def __init__(self) -> None:
@@ -296,5 +334,5 @@ class _Known:
         self.environment: Environment | None = None
         self.registration: Registration | None = None
         self.modules: frozenset[str] = frozenset()
-        self.problems: dict[str, str] = {}
-        self.problems_at = -math.inf
+        self.status: Status | None = None
+        self.status_at = -math.inf

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Mapping
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, field, fields
 from typing import Any, Final, TypeVar
 
 from lakeshore.planes.place import short_id
@@ -18,9 +19,20 @@ NOT_STARTED: Final = 91
 """The exit statuses of a relay if there is no agent to start, and if the agent exited while starting."""
 STATUS: Final = Route("GET", "/v1/agent")
 REGISTER: Final = Route("POST", "/v1/agent/environments")
+GPUS_WITH_SLURM: Final = (
+    "--gpus cannot be used with SLURM, which chooses the GPUs. Request them with --slurm '--gres=gpu:1'"
+)
+_UNUSABLE: Final = {
+    ("--array", "-a"): "lakeshore requests each allocation itself. Set their number with --allocations",
+    ("--wrap",): "lakeshore writes the batch script. To run commands before the workers start, use --setup",
+    ("--wait", "-W", "--test-only"): "lakeshore needs sbatch to submit the job and return",
+    ("--clusters", "--cluster", "-M"): "lakeshore only follows the jobs of the cluster that it connects to",
+    ("--output", "-o", "--error", "-e"): "lakeshore reads the log, which is in ~/.lakeshore/agent/logs",
+    ("--chdir", "-D"): "the option --cd of connect sets the directory of jobs",
+}
 
 
-def _known(kind: type[T], data: Mapping[str, Any], **more: Any) -> T:
+def known_fields(kind: type[T], data: Mapping[str, Any], **more: Any) -> T:
     """Create a dataclass from a mapping, ignoring the fields that a later version has added."""
     names = {each.name for each in fields(kind)}  # type: ignore[arg-type]
     return kind(**{name: value for name, value in data.items() if name in names} | more)
@@ -33,15 +45,66 @@ class Choices:
     python: str | None = None
     gpus: str | None = None
     workers: int = 1
+    gpus_per_worker: int = 1
 
     def id_for(self, client: str) -> str:
         """Return the id that jobs record. Two notebooks can thus use different GPUs from one environment."""
-        return short_id(client, repr((self.python, self.gpus)))
+        group = () if self.gpus_per_worker == 1 else (self.gpus_per_worker,)
+        return short_id(client, repr((self.python, self.gpus, *group)))
 
     @classmethod
     def read(cls, data: Mapping[str, Any]) -> Choices:
         """Convert the result of `dataclasses.asdict` back."""
-        return _known(cls, data)
+        return known_fields(cls, data)
+
+
+@dataclass(frozen=True, slots=True)
+class SlurmOptions:
+    """How the agent requests the allocations of a queue. See `lakeshore.connect`; `sbatch` is its `slurm`.
+
+    Raises
+    ------
+    ValueError
+        If `sbatch` is not a list of options, or has one that the agent cannot work with.
+    """
+
+    sbatch: str
+    setup: str = ""
+    allocations: int = 4
+    idle: float = 300.0
+
+    def __post_init__(self) -> None:
+        if "\0" in self.sbatch + self.setup:
+            raise ValueError("slurm: expected text, got a null character. Remove it.")
+        previous = "="
+        for word in self.words:
+            if not word.startswith("-") and ("=" in previous or not previous.startswith("-")):
+                raise ValueError(
+                    "slurm: expected options of sbatch, such as '--gres=gpu:1 --time=8:00:00', got "
+                    f"{word!r}. To run commands before the workers start, use --setup."
+                )
+            name = word.partition("=")[0] if word.startswith("--") else word[:2]
+            if reason := next((text for names, text in _UNUSABLE.items() if name in names), None):
+                raise ValueError(f"slurm: remove the option {name}, because {reason}.")
+            previous = word
+
+    @property
+    def words(self) -> list[str]:
+        """The options as arguments of sbatch."""
+        try:
+            return shlex.split(self.sbatch)
+        except ValueError as error:
+            raise ValueError(f"slurm: cannot split {self.sbatch!r} into options ({error}).") from None
+
+    @property
+    def digest(self) -> str:
+        """A value that differs if an allocation with other options must not be used."""
+        return short_id(self.setup, *self.words)
+
+
+def options_of(queue: str, queues: Mapping[str, SlurmOptions]) -> SlurmOptions:
+    """Return the options of a queue. A queue without its own uses those that were given first."""
+    return queues.get(queue) or next(iter(queues.values()))
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +118,7 @@ class Registration:
     digest : str
         The name of the copy's directory.
     devices : list of dict
-        For each GPU, the environment variables that select it.
+        For each GPU or group of GPUs, the environment variables that select it.
     notes : list of str
         What could not be copied.
     inventory : dict
@@ -72,7 +135,7 @@ class Registration:
     @classmethod
     def read(cls, data: Mapping[str, Any]) -> Registration:
         """Convert the result of `dataclasses.asdict` back."""
-        return _known(cls, data, choices=Choices.read(data["choices"]))
+        return known_fields(cls, data, choices=Choices.read(data["choices"]))
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,6 +152,10 @@ class Status:
         The registered environments, by `Choices.id_for`, with the latest connection last.
     problems : dict
         For each queue whose workers keep failing to start, the reason.
+    delays : dict
+        For each queue whose jobs are waiting for SLURM, the reason.
+    slurm : dict
+        The options of each queue that was connected with ``--slurm``.
     """
 
     version: str
@@ -96,9 +163,12 @@ class Status:
     schema: int
     environments: dict[str, Registration]
     problems: dict[str, str]
+    delays: dict[str, str] = field(default_factory=dict)
+    slurm: dict[str, SlurmOptions] = field(default_factory=dict)
 
     @classmethod
     def read(cls, data: Mapping[str, Any]) -> Status:
         """Convert the result of `dataclasses.asdict` back."""
         environments = {id: Registration.read(each) for id, each in data["environments"].items()}
-        return _known(cls, data, environments=environments)
+        slurm = {queue: known_fields(SlurmOptions, each) for queue, each in data.get("slurm", {}).items()}
+        return known_fields(cls, data, environments=environments, slurm=slurm)

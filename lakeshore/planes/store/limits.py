@@ -72,6 +72,20 @@ def _longest_lapsed(tx: Transaction, params: dict[str, Any], limited: Row) -> in
     return rows[0].seq if rows else None
 
 
+def startable(tx: Transaction, params: dict[str, Any], lapsed: list[int], ready: list[int]) -> list[int]:
+    """Return the rows that could start now, among the `lapsed`, the `ready` and the held ones."""
+    limited = of_claim(tx, params)
+    if limited is None:
+        return lapsed + ready
+    if limited.paused or (limited.next_at or 0.0) > params["now"]:
+        return []
+    if limited.has_names:
+        ready = name_limits.startable(tx, params) + ready
+    if limited.running is not None:
+        ready = ready[: limited.running - tx.rows("count_claimed", {**params, "n": limited.running})[0].n]
+    return (lapsed + ready)[: None if limited.per_minute is None else 1]
+
+
 def due_in(tx: Transaction, params: dict[str, Any], seconds: float) -> float:
     """Return the seconds until the limits let a job start, given that an unheld job is due in `seconds`."""
     limited = of_claim(tx, params)

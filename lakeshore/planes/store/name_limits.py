@@ -108,6 +108,13 @@ def _hold(tx: Transaction, params: dict[str, Any], jobs: Mapping[int, str]) -> N
     tx.run_many("put_job_name", [row for row, count in zip(rows, counts, strict=True) if count])
 
 
+def startable(tx: Transaction, params: dict[str, Any]) -> list[int]:
+    """Return a held row for each name that may start a job now."""
+    usages = _usage(tx, params)[0].items()
+    names = [name for name, usage in usages if usage.has_held and usage.wait(params["now"]) <= 0]
+    return [row.seq for name in names for row in tx.rows("oldest_held", {**params, "name": name})]
+
+
 def due_in(tx: Transaction, params: dict[str, Any]) -> float:
     """Return the seconds until a held job may start."""
     waits = (usage.wait(params["now"]) for usage in _usage(tx, params)[0].values() if usage.has_held)

@@ -1,0 +1,189 @@
+"""Call sbatch, squeue, scancel and scontrol. See https://slurm.schedmd.com/man_index.html."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import os
+import re
+import shutil
+import subprocess
+import time
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from lakeshore.errors import DispatchError
+from lakeshore.text import one_line
+
+_PATIENCE_SECONDS: Final = 120.0
+_ENDED: Final = frozenset(
+    [
+        "BOOT_FAIL",
+        "CANCELLED",
+        "COMPLETED",
+        "DEADLINE",
+        "FAILED",
+        "NODE_FAIL",
+        "OUT_OF_MEMORY",
+        "PREEMPTED",
+        "TIMEOUT",
+    ]
+)
+"""The final states: https://slurm.schedmd.com/job_state_codes.html."""
+_NOT_INHERITED: Final = re.compile(
+    r"SLURM(?!_CONF)\w*"  # they describe the allocation in which this process may be running
+    r"|(CUDA|ROCR|HIP)_VISIBLE_DEVICES|GPU_DEVICE_ORDINAL|TMPDIR"
+    r"|(SQUEUE|SCANCEL)_\w+"  # filters, which would make a running job look as if it had ended
+    r"|SBATCH_(WAIT|ARRAY_INX|CLUSTERS)"
+)
+_MARK: Final = b"lakeshore: the variables start here\0"
+
+
+class SlurmFailed(DispatchError):
+    """A SLURM command failed. The message is its output."""
+
+
+@dataclass(frozen=True, slots=True)
+class SlurmJob:
+    """A line of squeue's output.
+
+    Attributes
+    ----------
+    reason : str
+        Why the job is pending: https://slurm.schedmd.com/job_reason_codes.html.
+    limit : float or None
+        The time limit in seconds, or None if there is none.
+    ends_at : float or None
+        The `time.monotonic` time at which a running job reaches its limit.
+    starts_at : float or None
+        The Unix time at which SLURM expects a pending job to start.
+    """
+
+    state: str
+    reason: str
+    limit: float | None
+    ends_at: float | None
+    starts_at: float | None
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether the job is in a final state."""
+        return self.state in _ENDED
+
+
+@functools.cache
+def _variables() -> Mapping[str, str]:
+    """Return the environment for SLURM's programs. Many sites add them to the PATH only in login shells."""
+    variables = dict(os.environ)
+    if shutil.which("sbatch") is None:
+        with contextlib.suppress(OSError, subprocess.TimeoutExpired):
+            output = subprocess.run(  # noqa: S603 - a fixed command
+                ["/bin/bash", "-lc", rf"printf '{_MARK[:-1].decode()}\0'; env -0"],
+                stdin=subprocess.DEVNULL,
+                capture_output=True,
+                timeout=_PATIENCE_SECONDS,
+                check=False,
+            ).stdout
+            items = (os.fsdecode(item).partition("=") for item in output.partition(_MARK)[2].split(b"\0"))
+            variables |= {name: value for name, found, value in items if found}
+    return {name: value for name, value in variables.items() if not _NOT_INHERITED.fullmatch(name)}
+
+
+def is_installed() -> bool:
+    """Return whether this machine has sbatch."""
+    return shutil.which("sbatch", path=_variables().get("PATH")) is not None
+
+
+def _run(*command: str, script: str = "", variables: Mapping[str, str] | None = None) -> str:
+    try:
+        done = subprocess.run(  # noqa: S603 - SLURM's programs, without a shell
+            command,
+            input=script,
+            capture_output=True,
+            encoding="utf-8",
+            errors="replace",
+            env={**_variables(), **(variables or {})},
+            timeout=_PATIENCE_SECONDS,
+            check=False,
+        )
+    except OSError as error:
+        raise SlurmFailed(f"cannot run {command[0]}: {error.strerror}") from None
+    except subprocess.TimeoutExpired:
+        raise SlurmFailed(f"{command[0]} did not respond within {_PATIENCE_SECONDS:.0f} s") from None
+    if done.returncode:
+        output = "; ".join(filter(None, map(str.strip, done.stderr.splitlines())))
+        raise SlurmFailed(one_line(output, 1000) or f"{command[0]} exited with status {done.returncode}")
+    return done.stdout
+
+
+def submit(options: Sequence[str], script: str) -> str:
+    """Submit a batch script, and return the job's id."""
+    output = _run("sbatch", *options, "--parsable", script=script)
+    found = re.findall(r"^(\d+)(?:;.*)?$", output, re.MULTILINE)  # a site's wrapper may print more
+    if not found:
+        raise SlurmFailed(f"expected sbatch to print a job id, got {one_line(output, 200)!r}")
+    return str(found[-1])
+
+
+def check(options: Sequence[str], script: str) -> None:
+    """Raise `SlurmFailed` if SLURM would reject a batch script."""
+    _run("sbatch", *options, "--test-only", script=script)
+
+
+def cancel(ids: Collection[str]) -> None:
+    """Cancel jobs."""
+    if ids:
+        _run("scancel", "--quiet", *ids)
+
+
+def cancel_pending(ids: Collection[str]) -> None:
+    """Cancel those of the jobs that have not started."""
+    if ids:
+        _run("scancel", "--quiet", "--state=PENDING", *ids)
+
+
+def own_jobs() -> dict[str, SlurmJob]:
+    """Return this user's jobs by their ids. SLURM forgets a job a few minutes after it has ended."""
+    now, jobs = time.monotonic(), {}
+    flags = ["--noheader", "--all", "--states=all", f"--user={os.getuid()}", "--format=%A|%T|%l|%L|%S|%r"]
+    for line in _run("squeue", *flags, variables={"SLURM_TIME_FORMAT": "%s"}).splitlines():
+        if len(fields := line.strip().split("|", 5)) == 6:
+            id, state, limit, left, start, reason = fields
+            seconds = seconds_in(left) if state == "RUNNING" else None
+            ends_at = None if seconds is None else now + seconds
+            starts_at = float(start) if start.isdecimal() else None
+            jobs[id] = SlurmJob(state, reason, seconds_in(limit), ends_at, starts_at)
+    return jobs
+
+
+def seconds_in(text: str) -> float | None:
+    """Parse squeue's ``[[DAYS-]HOURS:]MINUTES:SECONDS``. Return None for a word such as UNLIMITED."""
+    match = re.fullmatch(r"(?:(?:(\d+)-)?(\d+):)?(\d+):(\d+)", text)
+    if match is None:
+        return None
+    days, hours, minutes, seconds = map(int, match.groups("0"))
+    return float(((days * 24 + hours) * 60 + minutes) * 60 + seconds)
+
+
+def own_allocation() -> str | None:
+    """Return ``CLUSTER/ID`` of the job in which this process runs, or None.
+
+    salloc also sets SLURM_JOB_ID in a shell on the login node, whose processes outlive the job. Only a
+    compute node sets SLURMD_NODENAME.
+    """
+    cluster, id = os.environ.get("SLURM_CLUSTER_NAME"), os.environ.get("SLURM_JOB_ID")
+    return f"{cluster}/{id}" if cluster and id and "SLURMD_NODENAME" in os.environ else None
+
+
+def confirms_end(allocation: str) -> bool:
+    """Return True if SLURM says that an `own_allocation` has ended, and False if that is unknown."""
+    cluster, _, id = allocation.rpartition("/")
+    with contextlib.suppress(SlurmFailed):
+        # Two clusters may share a home directory, and neither knows the other's jobs.
+        if re.search(
+            rf"^ClusterName\s*= {re.escape(cluster)}$", _run("scontrol", "show", "config"), re.MULTILINE
+        ):
+            job = own_jobs().get(id)
+            return job is None or job.has_ended
+    return False

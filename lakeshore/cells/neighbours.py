@@ -1,0 +1,90 @@
+"""Let the jobs of different SLURM allocations share directories, without file locks between machines.
+
+Each allocation publishes what its jobs use, in a file beside the ledger of `lakeshore.cells.copies`. The lock
+is a symbolic link to the allocation's id, since creating one is atomic on network file systems. Nothing
+expires by time: the agent removes an allocation's file and lock when SLURM says that it has ended.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import time
+from collections.abc import Collection, Iterable, Iterator
+from pathlib import Path
+from typing import Any, Final
+
+STATE: Final = ".lakeshore"
+"""The directory of the ledger, in the root directory of the workers."""
+_LOCK: Final = "copies.lock"
+_SUFFIX: Final = ".uses"
+_LOOK_SECONDS: Final = 0.02
+
+Uses = dict[str, dict[str, Any]]
+"""The directory and the paths of running jobs, by an id for each."""
+
+
+class Neighbours:
+    """The other allocations, as one sees them. Only one of its processes may use this at a time."""
+
+    def __init__(self, state: Path, allocation: str) -> None:
+        self._state, self._allocation = state, allocation
+        self._own = state / f"{allocation}{_SUFFIX}"
+
+    @contextlib.contextmanager
+    def locked(self) -> Iterator[None]:
+        """Exclude the other allocations during the block."""
+        lock = self._state / _LOCK
+        # The link may be left from a killed job of this allocation, and NFS may report a failure after it has
+        # created the link, so its target decides.
+        while _holder(lock) != self._allocation:
+            try:
+                lock.symlink_to(self._allocation)
+            except FileExistsError:
+                time.sleep(_LOOK_SECONDS)
+        try:
+            yield
+        finally:
+            lock.unlink()
+
+    def uses(self) -> Uses:
+        """Return what the jobs of the other allocations use."""
+        uses: Uses = {}
+        for path in self._state.glob(f"*{_SUFFIX}"):
+            if path != self._own:
+                with contextlib.suppress(FileNotFoundError):  # that allocation has ended
+                    uses |= json.loads(path.read_bytes())
+        return uses
+
+    def publish(self, uses: Uses) -> None:
+        """Record what the jobs of this allocation use."""
+        if uses:
+            draft = self._state / "uses.new"
+            draft.write_text(json.dumps(uses))
+            draft.replace(self._own)
+        else:
+            self._own.unlink(missing_ok=True)
+
+
+def refresh(folders: Iterable[str]) -> None:
+    """Open directories, so that NFS looks for other machines' changes. See "Close-to-open" in nfs(5)."""
+    for folder in folders:
+        with contextlib.suppress(OSError):
+            os.close(os.open(folder, os.O_RDONLY))
+
+
+def forget_ended(root: Path, active: Collection[str]) -> None:
+    """Remove what the allocations other than the `active` ones have left under the workers' root."""
+    for path in (root / STATE).glob(f"*{_SUFFIX}"):
+        if path.stem not in active:
+            path.unlink(missing_ok=True)
+    if (holder := _holder(root / STATE / _LOCK)) is not None and holder not in active:
+        (root / STATE / _LOCK).unlink()
+
+
+def _holder(lock: Path) -> str | None:
+    try:
+        return str(lock.readlink())
+    except FileNotFoundError:
+        return None

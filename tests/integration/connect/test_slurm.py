@@ -1,0 +1,301 @@
+"""`connect --slurm` with the real SLURM. Each test has its own queue."""
+
+import json
+import re
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import pytest
+from lab_machine import SYSTEM_PYTHON
+from slurm_cluster import Cluster, needs_slurm
+from waiting import wait_until
+
+import lakeshore
+from lakeshore import DispatchError, SyncQueue, thunk
+
+pytestmark = [pytest.mark.slow, needs_slurm, pytest.mark.timeout(900)]
+SECONDS = 300
+
+
+@pytest.fixture(scope="module")
+def cluster(lab_machine):
+    machines = Cluster()
+    yield machines
+    machines.close()
+
+
+@pytest.fixture
+def lab(cluster, home, monkeypatch):
+    monkeypatch.setenv("LAKESHORE_SSH", cluster.ssh)
+    yield cluster
+    lakeshore.disconnect()
+    cluster.admin("scancel --partition=gpu; scontrol update PartitionName=gpu State=UP")
+
+
+@pytest.fixture
+def queue(connect, request):
+    """Connect with SLURM options for a queue that is named after the test, and return the queue."""
+
+    def queue(slurm="--gres=gpu:1", *, host="cluster", name=request.function.__name__[5:40], **options):
+        return SyncQueue(name, dispatch=connect(host, queue=name, slurm=slurm, **options))
+
+    return queue
+
+
+def until(condition):
+    """Like `wait_until`, for a condition that runs a program."""
+    return wait_until(lambda: condition() or time.sleep(0.2), SECONDS)
+
+
+def where(flag=None):
+    """Return a job that waits for a file in the far user's home, and returns where it ran."""
+
+    def where():
+        import os, socket, time  # noqa: E401, I001
+
+        while flag and not os.path.exists(os.path.expanduser(f"~/{flag}")):
+            time.sleep(0.05)
+        return socket.gethostname(), os.environ["SLURM_JOB_ID"], os.environ.get("CUDA_VISIBLE_DEVICES")
+
+    return thunk(where)
+
+
+def reason(q, id, pattern):
+    """Wait until `why` matches a pattern, and return the `Why`."""
+    return until(lambda: (why := q.why(id)) and re.search(pattern, why.text) and why)
+
+
+def is_running(q, *ids):
+    return all(q.status(id)["state"] == "running" for id in ids)
+
+
+def test_allocations_follow_the_jobs_up_to_the_limit_and_end_when_idle(lab, queue):
+    q = queue("--gres=gpu:2", allocations=1, idle=1, setup="export FROM_SETUP='a b'")
+    assert lab.jobs() == {}
+    ids = [q.submit(where("limit")) for _ in range(3)]
+    until(lambda: is_running(q, *ids[:2]))
+    assert reason(q, ids[2], "--allocations 1").cause == "allocation"
+    (allocation,) = lab.jobs()
+    variable = q.submit(thunk(lambda: __import__("os").environ["FROM_SETUP"]))
+    (lab.home / "limit").touch()
+    places = [q.result(id, timeout=SECONDS) for id in ids]
+    assert sorted(tuple(place) for place in places[:2]) == [(places[0][0], allocation, gpu) for gpu in "01"]
+    assert places[0][0] in ("n1", "n2") and q.result(variable, timeout=SECONDS) == "a b"
+    until(lambda: not lab.jobs())
+    assert lab.jobs("completed") == {allocation: "COMPLETED"} and not lab.workers()
+
+    q = queue("--gres=gpu:2", allocations=2, idle=1, gpus_per_worker=2)
+    ids = [q.submit(where("both")) for _ in range(2)]
+    until(lambda: is_running(q, *ids))
+    (lab.home / "both").touch()
+    assert sorted(q.result(id, timeout=SECONDS)[::2] for id in ids) == [("n1", "0,1"), ("n2", "0,1")]
+
+
+def test_why_shows_the_pending_reason_and_an_unneeded_allocation_is_cancelled(lab, queue):
+    q = queue()
+    lab.admin("scontrol update PartitionName=gpu State=DOWN")
+    id = q.submit(where())
+    why = reason(q, id, "PartitionDown")
+    (pending,) = lab.jobs("pending")
+    assert why.cause == "allocation" and pending in why.text
+    q.pause()
+    until(lambda: not lab.jobs("pending"))
+    q.resume()
+    until(lambda: lab.jobs("pending"))
+    queue("--gres=gpu:2")
+    until(lambda: lab.admin("squeue -h -t pending -o %b").strip().endswith("gpu:2"))
+    q.cancel(id)
+    until(lambda: not lab.jobs("pending"))
+
+
+def test_repeated_failures_stop_with_the_log_until_the_next_connect(lab, queue):
+    q = queue(setup="echo 'Lmod: cuda/99 is unknown' >&2; false")
+    before = lab.jobs("failed").keys()
+    ids = [q.submit(where()) for _ in range(3)]
+    why = reason(q, ids[0], "connect again")
+    assert why.cause == "no_worker" and "cuda/99 is unknown" in why.text
+    failed = lab.jobs("failed").keys() - before
+    assert len(failed) == 3 and Path(re.search(r"\(see (\S+)\)", why.text)[1]).stem[6:] in failed
+    assert not lab.jobs("pending,running")
+    queue(idle=0)
+    assert all(q.result(id, timeout=SECONDS)[0] in ("n1", "n2") for id in ids)
+
+
+def test_a_time_limit_resumes_a_checkpoint_and_counts_against_a_job_without_one(lab, queue):
+    def train():
+        import os, time  # noqa: E401, I001
+        from lakeshore import run
+
+        first, step = run.resume((os.environ["SLURM_JOB_ID"], 0))
+        while os.environ["SLURM_JOB_ID"] == first:
+            time.sleep(0.2)
+            yield step
+            step += 1
+            if run.stopping:
+                run.checkpoint((first, step))
+        yield step
+
+    saving, plain = queue("--time=1", allocations=1), queue("--time=1", allocations=1, name="plain")
+    trained, endless = saving.submit(thunk(train)), plain.submit(where("late"))
+    steps = list(saving.stream(trained, timeout=SECONDS))
+    assert steps == list(range(len(steps))) and len(steps) > 1
+    assert saving.status(trained)["losses"] == 0
+    until(lambda: plain.status(endless)["losses"])
+    (lab.home / "late").touch()
+    assert plain.result(endless, timeout=SECONDS)[0] in ("n1", "n2")
+    assert not lab.jobs("timeout"), "each allocation ended before SLURM killed it"
+
+
+def test_a_cancelled_allocation_returns_its_job_and_stop_ends_everything(lab, queue):
+    def patient():
+        import os, time  # noqa: E401, I001
+        from lakeshore import run
+
+        if run.resume() is not None:
+            yield os.environ["SLURM_JOB_ID"]
+            time.sleep(3600)
+        while not run.stopping:
+            open(os.path.expanduser("~/patient"), "w").close()
+            time.sleep(0.05)
+        run.checkpoint(1)
+
+    q = queue()
+    id = q.submit(thunk(patient))
+    until((lab.home / "patient").exists)
+    (first,) = lab.admin(f"squeue -h -t running -n lakeshore-{q.name} -o %A").split()
+    lab.admin(f"scancel {first}")
+    assert next(q.stream(id, timeout=SECONDS)) != first
+    lakeshore.disconnect("login2", stop=True)
+    until(lambda: not (lab.jobs() or lab.agents() or lab.workers()))
+    lab.admin("scontrol update PartitionName=gpu State=DOWN")
+    q = SyncQueue(q.name, dispatch=lakeshore.connect("cluster", python=SYSTEM_PYTHON))
+    assert (q.status(id)["state"], q.status(id)["losses"]) == ("queued", 0)
+    assert reason(q, id, "pending").cause == "allocation", "the options are remembered"
+    q.cancel(id)
+
+
+def test_another_login_node_and_an_allocation_carry_on_when_the_agent_is_killed(lab, queue):
+    q = queue(idle=0)
+    first = q.submit(where("killed"))
+    second = q.submit(where(), after=first)
+    (agent,) = lab.agents()
+    other = queue(host="login2", idle=0)
+    until(lambda: is_running(other, first))
+    assert lab.agents() == [agent]
+    for each in (q, other):
+        each.plane.close()
+    agent.kill()
+    (lab.home / "killed").touch()
+    until(lambda: set(lab.agents()) & set(lab.processes_on("n1", "n2")))
+    until(lambda: not (lab.jobs() or lab.agents()))
+    q = queue(host="login2", idle=0)
+    assert [(q.status(id)["state"], q.status(id)["attempt"]) for id in (first, second)] == [
+        ("succeeded", 1)
+    ] * 2
+    lakeshore.disconnect(stop=True)
+
+
+PROBE = """
+import json, socket, ssl, sys
+gate = json.load(open(sys.argv[1]))
+context = ssl.create_default_context(cadata=gate["certificate"])
+context.check_hostname, context.verify_flags = False, ssl.VERIFY_DEFAULT
+def answer(line, secure=True):
+    connection = socket.create_connection(("10.77.0.1", gate["port"]))
+    with context.wrap_socket(connection) if secure else connection as stream:
+        stream.sendall(line.encode() + b"GET /healthz HTTP/1.0\\r\\nHost: localhost\\r\\n\\r\\n")
+        try:
+            return b"200 OK" in stream.makefile("rb").read()
+        except OSError:
+            return False
+right = gate["token"] + " connect\\n"
+print(answer(right), answer(""), answer("wrong connect\\n"), answer("wrong stop\\n"))
+print(answer(right, False), answer(right))
+"""
+
+
+def test_the_port_needs_tls_and_the_token(lab, queue):
+    queue()
+    file = max(lab.agent.glob("owners/*/gate.json"), key=lambda path: int(path.parent.name))
+    assert file.stat().st_mode & 0o077 == 0
+    answers = subprocess.check_output([*lab.inside("n1"), sys.executable, "-c", PROBE, file], text=True)
+    assert answers.split() == ["True", "False", "False", "False", "False", "True"]
+    token = json.loads(file.read_text())["token"]
+    assert not [path for path in (lab.agent / "logs").iterdir() if token in path.read_text()]
+
+
+def test_a_node_that_cannot_reach_the_agent_says_what_to_do(lab, queue):
+    queue()
+    lakeshore.disconnect(stop=True)
+    lab.add_login_node("walled", LAKESHORE_AGENT_PORT="45000")
+    rule = "ip rule {} ipproto tcp dport 45000 prohibit"
+    try:
+        for node in ("n1", "n2"):
+            lab.admin(rule.format("add"), node)
+    except subprocess.CalledProcessError:
+        pytest.skip("this kernel has no routing rules")
+    q = queue(host="walled")
+    id = q.submit(where())
+    assert "port 45000" in reason(q, id, "LAKESHORE_AGENT_PORT").text
+    for node in ("n1", "n2"):
+        lab.admin(rule.format("del"), node)
+    queue(host="walled")
+    assert q.result(id, timeout=SECONDS)[0] in ("n1", "n2")
+    lakeshore.disconnect(stop=True)
+
+
+def test_bad_options_are_refused_by_connect(lab, queue, connect, lab_machine, monkeypatch):
+    with pytest.raises(DispatchError, match="(?i)invalid partition"):
+        queue("--partition=none")
+    with pytest.raises(DispatchError, match="--gress"):
+        queue("--gress=gpu:1")
+    monkeypatch.setenv("LAKESHORE_SSH", lab_machine.ssh)
+    with pytest.raises(DispatchError):
+        connect("gpubox", slurm="--time=5")
+
+
+ON_THE_CLUSTER = """
+import os, pathlib, socket, sys, lakeshore
+q = lakeshore.SyncQueue("gpu", dispatch=lakeshore.connect(slurm="--gres=gpu:1", idle=0))
+if sys.argv[1] == "submit":
+    call = lakeshore.thunk(lambda: (pathlib.Path("data.txt").read_text(), os.environ["CUDA_VISIBLE_DEVICES"]))
+    q.pause()
+    pathlib.Path("id").write_text(q.submit(call))
+    pathlib.Path("submitted").touch()
+    __import__("time").sleep(3600)
+q.resume()
+print(*q.result(pathlib.Path("id").read_text(), timeout=300))
+lakeshore.disconnect(stop=True)
+"""
+
+
+def test_a_notebook_in_an_allocation_needs_no_ssh_and_slurm_confirms_its_end(
+    lab, home, tmp_path, monkeypatch
+):
+    monkeypatch.setenv("LAKESHORE_SSH", "false")
+    (tmp_path / "data.txt").write_text("shared")
+    (tmp_path / "program.py").write_text(ON_THE_CLUSTER)
+    batch = f"cd {tmp_path}; sbatch --parsable -w n1 --gres=gpu:2 --wrap '{sys.executable} program.py submit'"
+    notebook = lab.admin(batch).strip()
+    until(lambda: (tmp_path / "submitted").exists() or notebook not in lab.jobs())
+    assert (tmp_path / "submitted").exists(), (tmp_path / f"slurm-{notebook}.out").read_text()
+
+    def read():
+        command = [*lab.inside(), sys.executable, "program.py", "read"]
+        return subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=SECONDS)
+
+    for process in lab.processes_on(
+        "n1"
+    ):  # as the end of an allocation does with cgroups, leaving no witness
+        if "lakeshore-witness" in process.cmdline():
+            process.kill()
+    next(
+        each for each in lab.processes_on("n1") if {"lakeshore.agent", "serve"} <= set(each.cmdline())
+    ).kill()
+    assert "--take-over" in read().stderr, "the owner's allocation is still running"
+    lab.admin(f"scancel {notebook}")
+    until(lambda: notebook not in lab.jobs())
+    done = read()
+    assert done.stdout == "shared 0\n", done.stderr
