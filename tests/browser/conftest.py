@@ -166,7 +166,7 @@ def under_load(milliseconds: float) -> float:
 
 
 @contextlib.contextmanager
-def _server(root: Path, home: Path, timeout: float = 120.0) -> Iterator[str]:
+def jupyter_server(root: Path, home: Path, timeout: float = 120.0) -> Iterator[str]:
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))
         port = probe.getsockname()[1]
@@ -220,7 +220,7 @@ def _await_server(server: subprocess.Popen[bytes], url: str, log: Path, deadline
 def lab_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, Path]]:
     """Start JupyterLab in an empty directory, and yield its URL and that directory."""
     root, home = tmp_path_factory.mktemp("lab-root"), tmp_path_factory.mktemp("lab-home")
-    with _server(root, home) as url:
+    with jupyter_server(root, home) as url:
         yield url, root
 
 
