@@ -145,12 +145,12 @@ def settle(value: Any) -> Any:
             return value if kept.buffers else kept  # the worker decides whether to store buffers separately
         except PackError as error:
             refusal = error
-        if not is_rich:
-            run.display(value)
         with contextlib.suppress(Exception):  # the remainder may not load without the missing part
             if type(rest := storable(value)) is not str:
                 sys.stderr.write(f"lakeshore: part of the cell's value was stored as text: {refusal}\n")
                 return rest
+        if not is_rich:
+            run.display(value)
     sys.stderr.write(
         f"lakeshore: the cell's value was displayed but cannot be stored, so the result is None: {refusal}\n"
         "To get the value back, return plain data or write a file with `run.write`.\n"

@@ -170,6 +170,21 @@ def test_a_fitted_model_is_shown_without_a_call_to_rerun_the_cell(notebook):
     assert "please rerun this cell" not in out, out
 
 
+@pytest.mark.parametrize(
+    ("value", "text"),
+    [("Markdown('**sum' + 'mary**')", "summary"), ("Fit(threading.Lock(), 'ke' + 'pt')", "kept")],
+    ids=["rich", "partly stored"],
+)
+def test_a_displayed_result_is_not_repeated(notebook, value, text):
+    *_, out = notebook(
+        WORKER
+        + "\nimport threading\nfrom IPython.display import Markdown\nfrom dataclasses import dataclass\n"
+        "@dataclass\nclass Fit:\n    lock: object\n    name: str",
+        f"%%lakeshore submit q --wait\n{value}",
+    )
+    assert out.count(text) == 1 and "Markdown object" not in out, out
+
+
 def test_a_result_is_shown_once(notebook):
     """The value of the last line is the result, and not also a line of the log."""
     *_, out = notebook(

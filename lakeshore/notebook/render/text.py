@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import re
 from collections.abc import Callable
 
@@ -11,11 +10,12 @@ from lakeshore.notebook.render.images import Figure
 from lakeshore.notebook.render.state import PanelState
 from lakeshore.notebook.render.terminal import PLAIN, Line, line_html, line_text
 from lakeshore.notebook.render.values import MAX_RESULT, Shown, clip
+from lakeshore.operations import scores
 from lakeshore.states import State
 from lakeshore.text import plural, precise_duration, timestamp
 
 TEXT_BYTES = 5_800
-"""Maximum size of the text form. Together with `panel.HTML_BYTES`, this stays under 20 KB."""
+"""Maximum size of the text form."""
 RECORD_ROWS, RECORD_LINES = 20, 24
 RESULT_LINE = 160
 """Maximum length, in characters, of a result that is shown on the same line as its caption."""
@@ -23,6 +23,8 @@ METRICS_SHOWN = 8
 TRACEBACK_LINES = 30
 TEXT_BUDGET = 4500
 """Bytes of HTML allowed for the values. The log and the traceback each get half as much."""
+_SAME = 400
+"""The number of characters that neither a result's text nor a display's text abbreviates."""
 _DEFAULT_REPR = re.compile(r"<(IPython\.[\w.]+|[\w.]+\.Styler) object( at 0x\w+)?>")
 _SHARES = (1.0, 0.7, 0.5, 0.3, 0.1, 0.0)
 
@@ -98,7 +100,7 @@ def is_displayed(state: PanelState) -> bool:
     if not isinstance(state.result, Shown) or not state.displays:
         return False
     text = state.result.text
-    return text[:100] == state.displays[-1].text[:100] or bool(_DEFAULT_REPR.fullmatch(text))
+    return text[:_SAME] == state.displays[-1].text[:_SAME] or bool(_DEFAULT_REPR.fullmatch(text))
 
 
 def facts(state: PanelState, now: float) -> list[str]:
@@ -132,26 +134,9 @@ def _elapsed(state: PanelState, now: float) -> float | None:
 
 def progress_text(state: PanelState, now: float) -> str:
     """Return the progress of a running job, or an empty string."""
-    progress = state.progress
-    if progress is None or state.state != State.RUNNING:
+    if state.progress is None or state.state != State.RUNNING:
         return ""
-    fraction = progress.fraction
-    done = number(round(progress.done, 1) if progress.is_captured else progress.done)
-    if fraction is None:
-        words = [done]
-    elif progress.total == 1:
-        words = [f"{fraction:.0%}"]
-    else:
-        words = [f"{done} of {number(progress.total)}, {fraction:.0%}"]
-    elapsed = _elapsed(state, now)
-    left = progress.left
-    if not progress.is_captured and fraction and 0.01 <= fraction < 1 and elapsed and elapsed > 1:
-        left = elapsed * (1 - fraction) / fraction
-    if left:
-        words.append(f"about {precise_duration(math.ceil(left))} left")
-    if progress.note:
-        words.append(clip(progress.note, 120))
-    return " · ".join(words)
+    return scores.progress_text(state.progress, _elapsed(state, now))
 
 
 def usage_text(state: PanelState) -> str:

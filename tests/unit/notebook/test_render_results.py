@@ -10,7 +10,17 @@ import pytest
 from lakeshore import Dispatch, SyncQueue, thunk, wire
 from lakeshore.notebook.feed import GroupFeed, JobFeed, queue_state
 from lakeshore.notebook.render.images import Figure
-from lakeshore.notebook.render.values import CALL_BYTES, RESULT_BYTES, Shown, call_shown, result_shown
+from lakeshore.notebook.render.panel import record_html
+from lakeshore.notebook.render.state import PanelState
+from lakeshore.notebook.render.values import (
+    CALL_BYTES,
+    RESULT_BYTES,
+    Shown,
+    bundle_figure,
+    call_shown,
+    is_rich_bundle,
+    result_shown,
+)
 
 
 @pytest.fixture
@@ -50,6 +60,32 @@ def test_a_table_as_result_is_shown_as_values_are() -> None:
     pandas = pytest.importorskip("pandas")
     shown = result_shown(wire.pack(pandas.DataFrame({"loss": [0.5, 0.25]})))
     assert isinstance(shown, Figure) and "0.25" in shown.html
+
+
+def test_a_long_series_and_an_array_look_as_in_a_cell() -> None:
+    pandas, numpy = pytest.importorskip("pandas"), pytest.importorskip("numpy")
+    for value in (pandas.Series(numpy.arange(40) / 7, name="v"), pandas.Series(range(999)), numpy.eye(3)):
+        state = PanelState("ID", state="succeeded", result=result_shown(wire.pack(value)))
+        assert f"<pre>{value!r}</pre>" in record_html(state, 0.0)
+
+
+def test_markdown_is_rendered_and_cannot_run_or_fetch_anything() -> None:
+    source = "# Report\n**best**\n\n|a|\n|-|\n|1|\n\n<script>x()</script>\n\n"
+    source += "![i](http://a.example) [l](javascript:x())"
+    shown = bundle_figure({"text/markdown": source, "text/plain": "Report"})
+    assert shown is not None and is_rich_bundle({"text/markdown": source})
+    assert all(part in shown.html for part in ("<h1>Report</h1>", "<strong>best</strong>", "<td>1</td>"))
+    assert not any(part in shown.html for part in ("<script", "href", "src="))
+
+
+def test_a_title_names_long_objects_by_their_class() -> None:
+    model = wire.Pickled(
+        "torch.nn.Sequential", "Sequential( (0): Linear(in_features=10, out_features=2))", b""
+    )
+    loader = wire.Pickled("a.Loader", "<a.Loader object at 0x7f00>", b"")
+    assert (
+        call_shown(envelope_of(train, model, data=loader)) == "train(Sequential(\u2026), data=Loader(\u2026))"
+    )
 
 
 @pytest.mark.parametrize("data", [None, b"", wire.pack(None), b"\xc1", wire.pack([1, 2, 3])[:-1]])
