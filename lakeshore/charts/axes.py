@@ -12,7 +12,7 @@ LOG_RANGE: Final = 100.0
 """The smallest ratio of the highest to the lowest value for which a scale may be logarithmic."""
 LARGEST: Final = 1e300
 """Values beyond this count as infinite, so that the difference of any two values is finite."""
-_INTERVALS: Final = 5
+_X_INTERVALS, _Y_INTERVALS = 6, 5
 _SUFFIXES: Final = {3: "k", 6: "M", 9: "G"}
 
 
@@ -35,7 +35,7 @@ class Axis:
 def x_axis(low: float, high: float, *, is_whole: bool) -> Axis:
     """Return an axis that spans exactly the given range. `is_whole` forbids ticks between integers."""
     low, high = _widened(low, high, 1e-12)
-    step = max(_step(high - low), Decimal(is_whole))
+    step = max(_step((high - low) / _X_INTERVALS), Decimal(is_whole))
     first, last = math.ceil(Decimal(repr(low)) / step), math.floor(Decimal(repr(high)) / step)
     return Axis(low, high, _ticks(first, last, step))
 
@@ -46,11 +46,11 @@ def y_axis(values: Sequence[float]) -> Axis:
     low, high = values[0], values[-1]
     if low > 0 and high >= low * LOG_RANGE and values[len(values) // 2] < high / 10:
         first, last = math.ceil(math.log10(low)), math.floor(math.log10(high))
-        stride = (last - first) // _INTERVALS + 1
+        stride = (last - first) // _Y_INTERVALS + 1
         powers = [Decimal(10) ** n for n in range(first, last + 1) if n % stride == 0]
         return Axis(low, high, [(float(power), _label(power, power, power)) for power in powers], True)
     low, high = _widened(low, high, 1e-7)
-    step = _step(high - low)
+    step = _step((high - low) / _Y_INTERVALS)
     ticks = _ticks(math.floor(Decimal(repr(low)) / step), math.ceil(Decimal(repr(high)) / step), step)
     return Axis(ticks[0][0], ticks[-1][0], ticks)
 
@@ -64,9 +64,9 @@ def _widened(low: float, high: float, resolution: float) -> tuple[float, float]:
     return low - margin, high + margin
 
 
-def _step(span: float) -> Decimal:
-    """Return the smallest of 1, 2 and 5 times a power of ten that divides a span into few intervals."""
-    least = Decimal(f"{span / _INTERVALS:.6g}")
+def _step(at_least: float) -> Decimal:
+    """Round up to 1, 2 or 5 times a power of ten."""
+    least = Decimal(f"{at_least:.6g}")
     power = Decimal(10) ** least.adjusted()
     return next(power * factor for factor in (1, 2, 5, 10) if power * factor >= least)
 

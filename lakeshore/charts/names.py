@@ -8,7 +8,7 @@ from functools import lru_cache
 from typing import Final
 
 _LOWER: Final = re.compile(
-    r"\w*loss|m?err(or)?|mse|mae|rmse|mape|nll|perplexity|ppl|wer|cer|fid|cost|regret|bpb|bpc"
+    r"\w*loss|m?err(or)?|mse|mae|rmse|mape|nll|perplexity|ppl|wer|cer|fid|cost|regret|bpb|bpc|l[12]"
 )
 _HIGHER: Final = re.compile(
     r"acc(uracy)?|score|auc|auroc|f1|precision|recall|reward|return|iou|map|bleu|rouge\w*|r2|psnr|ssim|dice|hits"

@@ -16,9 +16,9 @@ from lakeshore.charts.axes import Axis
 from lakeshore.charts.lines import COLOURS, Curve, Point, finite, points_of, stroke
 from lakeshore.metrics.numbers import Metric
 
-WIDTH, HEIGHT = 340, 170
+WIDTH, HEIGHT = 340, 200
 """The size of a plot in pixels. The stylesheet overrides the width."""
-TOP, BOTTOM, RIGHT = 5, 21, 5
+TOP, BOTTOM, RIGHT = 4, 18, 5
 """The margins around the lines, in percent."""
 LEFTS: Final = (11, 16, 28)
 """The left margins for short, medium and long tick labels, in percent."""

@@ -18,8 +18,7 @@ from typing import Any, Literal
 
 from IPython.core.getipython import get_ipython
 
-from lakeshore.cells.consent import has_consent
-from lakeshore.errors import Detached, PickleRefused, PlaneUnavailable, WaitTimeout
+from lakeshore.errors import Detached, PlaneUnavailable, WaitTimeout
 from lakeshore.locks import Lock
 from lakeshore.notebook.feed import Feed, GroupFeed, JobFeed, queue_state
 from lakeshore.notebook.reader import recover, thread_of
@@ -229,26 +228,10 @@ class Panel:
 
     def _load(self) -> None:
         """Load the job's variables in the clicking thread. The UI thread could do so while a cell runs."""
-        from lakeshore.notebook.variables import load_into  # imported lazily, since few panels need it
+        from lakeshore.notebook.variables import load_on_click  # imported lazily, since few panels need it
 
-        plane = self._feed.plane
-
-        def check_trust() -> None:
-            if not has_consent(plane, self.id):
-                raise PickleRefused(
-                    "other users can write to this plane, so loading its variables could run their code in "
-                    f"this kernel. If you trust those users, run `%lakeshore load {self.id} --allow-pickled`"
-                )
-
-        try:
-            self._report("loading\u2026")
-            self._report(*load_into(get_ipython(), plane, self.id, check_trust))
-        except PickleRefused as error:
-            self._report(f"not loaded: {error}")
-        except KeyboardInterrupt:
-            self._report("loading was interrupted")
-        except Exception as error:  # noqa: BLE001 - there is no cell to display the error of a click
-            self._report(f"not loaded: {type(error).__name__}: {error}")
+        self._report("loading\u2026")
+        self._report(*load_on_click(get_ipython(), self._feed.plane, self.id))
 
     def _report(self, *lines: str) -> None:
         self._reports.append(list(lines))

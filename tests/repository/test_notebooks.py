@@ -31,7 +31,7 @@ GUIDE = [
 ]
 _THIS_MACHINE = re.compile(r"/(?:tmp|home|root|Users|private|var/folders|workspace)/\w|\blsk_\w")
 _LINK = re.compile(r"\]\(([^)#:]+)\)")
-IMAGE_BYTES, PANEL_BYTES = 60_000, 20_000
+IMAGE_BYTES, PANEL_BYTES = 60_000, 36_000
 
 
 def cells(path):
@@ -92,7 +92,7 @@ class TestNotebook:
         panels = [out["data"] for out in outputs(path) if "lakeshore-panel" in str(out.get("data"))]
         for data in panels:
             assert "application/vnd.jupyter.widget-view+json" not in data
-            assert "lk-record" in "".join(data["text/html"])
+            assert re.search("lk-record|lakeshore-run", "".join(data["text/html"]))
             assert re.search(r"\b(?:succeeded|failed|cancelled)\b", "".join(data["text/plain"]))
             assert len("".join(data["text/html"])) < PANEL_BYTES
 

@@ -36,12 +36,13 @@ _CSS = (
     "@media (max-width:1000px){.lakeshore-side .lk-plot+.lk-plot{display:none}"
     ".lakeshore-side:has(.lk-plot+.lk-plot){flex-basis:45%}}"
     # In a narrow window, the plot is placed below the other content.
-    "@media (max-width:700px){.lakeshore-content:has(.lk-plot){flex-flow:column;height:480px!important}"
+    "@media (max-width:700px){.lakeshore-content:has(.lk-plot){flex-flow:column;height:500px!important}"
     ".lakeshore-content:has(.lk-plot)>:is(.lakeshore-side,.lakeshore-figure){flex:0 0 auto;max-height:55%;"
-    "height:auto;margin:0}}"
+    "height:auto;margin:0}.lakeshore-content:has(.lk-plot) .lk-top .lk-nums{display:none}}"
     # The record has its own plots, and only the choice of a metric remains.
     ".lakeshore-ended .lakeshore-content{height:auto!important;flex-flow:column}"
     ".lakeshore-ended .lakeshore-content>:is(.lakeshore-scroll,.lakeshore-side){flex:none;margin:0}"
+    ".lakeshore-ended .lakeshore-side{order:-1}"
 )
 
 

@@ -128,7 +128,7 @@ class SweepView(PlotView):
                 heading.on_click(lambda _, key=key: self._callback(f"sort {key}"))
                 if is_text:
                     heading.add_class("lakeshore-text")
-        widths = ("minmax(18em, 1fr)" if key == "notes" else "max-content" for key, _, _ in columns)
+        widths = ("1fr" if key == "notes" else "max-content" for key, _, _ in columns)
         self._grid.layout.grid_template_columns = " ".join(widths)
         self._grid.children = [*(self._headings[key] for key, _, _ in columns), self._rows]
 

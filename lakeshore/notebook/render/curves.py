@@ -8,15 +8,15 @@ from typing import Final, NamedTuple
 
 from lakeshore.charts.numbers import number
 from lakeshore.charts.picture import sparkline
-from lakeshore.charts.plot import PLOTS_SHOWN, grouped, groups_html
+from lakeshore.charts.plot import grouped, groups_html
 from lakeshore.metrics.numbers import Metric
 from lakeshore.notebook.render.values import clip
 
 NO_BREAK: Final = "\u00a0"
 SEPARATOR: Final = '<span class="lk-sep"> · </span>'
 """Separates numbers if there is no stylesheet to add a gap."""
-PLOT_BYTES: Final = 16_000
-"""Maximum size of the plots in a record. If they are larger, the record has fewer."""
+RECORD_PLOTS, PLOT_BYTES = 3, 20_000
+"""Maximum number and total size of the plots in a record."""
 
 
 class Plots(NamedTuple):
@@ -30,7 +30,7 @@ class Plots(NamedTuple):
 def record_plots(metrics: Mapping[str, Metric], first: str = "") -> Plots:
     """Return as many plots as fit in a record. The plot with the key `first` leads."""
     groups = grouped(metrics, first)
-    shown = groups[:PLOTS_SHOWN]
+    shown = groups[:RECORD_PLOTS]
     while len((html := groups_html(shown)).encode()) > PLOT_BYTES:
         shown.pop()
     return Plots(html, unplotted(metrics, shown), len(groups) - len(shown))

@@ -13,7 +13,7 @@ from itertools import groupby
 from typing import Final
 
 from lakeshore.charts import style as chart_style
-from lakeshore.charts.plot import PLOTS_SHOWN, grouped, groups_html, has_curve
+from lakeshore.charts.plot import grouped, groups_html, has_curve
 from lakeshore.metrics.numbers import Metric
 from lakeshore.notebook.render.curves import (
     NO_BREAK,
@@ -52,7 +52,7 @@ PANEL: Final = "lakeshore-panel mathjax_ignore tex2jax_ignore"
 """The CSS classes of every panel. They stop the front end from treating a job's ``$`` as math."""
 LIVE_ROWS, LIVE_LINES = 12, 10
 LIVE_PLOTS = 2
-HTML_BYTES = 14_000
+HTML_BYTES = 16_000
 """Maximum size of a panel or record, excluding figures and plots. A larger panel shows less of each part."""
 
 
@@ -86,7 +86,7 @@ def plots_html(state: PanelState) -> str:
 def plot_choices(state: PanelState, *, live: bool) -> tuple[list[tuple[str, str]], str]:
     """Return the plots that a user can choose and the leading one, or nothing if all are shown anyway."""
     options = choices(state.metrics)
-    if len(options) <= (1 if live else PLOTS_SHOWN):
+    if len(options) <= 1 or not (live or record_plots(state.metrics, state.chosen).n_hidden):
         return [], ""
     return options, grouped(state.metrics, state.chosen)[0][0].key
 
@@ -105,13 +105,14 @@ def record_html(state: PanelState, now: float) -> str:
     bar = _bar(state, now, live=False)
     notes = notes_html(record_notes(state, now))
     plots = record_plots(state.metrics, state.chosen)
+    rows, lines = (LIVE_ROWS, LIVE_LINES) if plots.html else (RECORD_ROWS, RECORD_LINES)
     rich = plots.html + figures + (state.result.html if isinstance(state.result, Figure) else "")
     return fitted(
         lambda share: (
             f'<style>{STYLE}</style><div class="{PANEL} lk-record" role="status" {_data(state)}>'
             f"{_head(state, now)}{bar}{_result(state, share, live=False)}{_error(state, share)}"
             f"{_numbers(plots.rest, share)}{plots.html}{notes}{figures}"
-            f"{_body(state, RECORD_ROWS, RECORD_LINES, share)}</div>"
+            f"{_body(state, rows, lines, share)}</div>"
         ),
         HTML_BYTES + len(rich.encode()),
     )
@@ -326,9 +327,8 @@ color:inherit;white-space:normal}
 @media (prefers-reduced-motion:reduce){.lk-bar>i.lk-any{animation:none;width:100%;opacity:.3}}
 .lk-health{display:flex;flex-wrap:wrap;justify-content:space-between;gap:0 18px}
 .lk-nums{display:flex;flex-wrap:wrap;gap:0 18px;line-height:1.7}
-.lk-num{white-space:nowrap}
 .lk-sep{display:none}
-.lk-num b{font-weight:600}
+.lk-num b{font-weight:600;display:inline-block}
 .lakeshore-panel .lk-num img{vertical-align:middle;margin:0}
 .lk-res{margin-top:4px}
 .lk-body{display:grid;grid-template-columns:repeat(auto-fit,minmax(min(100%,20em),1fr));
@@ -347,16 +347,18 @@ color:inherit;vertical-align:top;max-width:32em;white-space:nowrap;overflow:hidd
 .lk-key{display:inline-block;width:28px}
 .lakeshore-panel .lk-key img{vertical-align:middle;margin:0}
 .lakeshore-panel .lk-jobs td:nth-last-child(2){max-width:none;min-width:18em;width:100%;white-space:normal}
+@media (max-width:700px){.lakeshore-panel .lk-jobs td:nth-last-child(2){white-space:nowrap}}
 .lakeshore-panel .lk-jobs td:last-child{padding-right:0}
-.lakeshore-panel .lk-jobs
-.lk-id{display:block;width:7.5ch;overflow:hidden;text-overflow:ellipsis;direction:rtl} .lakeshore-panel
-.lk-best td{background:rgba(59,116,216,.13)} td .lk-bar{display:inline-block;width:60px;margin:0 6px 2px
-0;vertical-align:middle} .lk-fig{margin-top:6px} .lk-fig img,.lk-html
-img{max-width:100%;height:auto;background:#fff;border-radius:3px}
-.lk-html{overflow:auto;max-height:360px;contain:content} .lakeshore-panel .lk-html
-:is(h1,h2,h3,h4,h5,h6){font-size:15px;font-weight:600;line-height:1.5;margin:6px 0 2px} .lakeshore-panel
-.lk-html :is(ul,ol,blockquote){margin:4px 0} .lakeshore-panel pre b{font-weight:600} .lakeshore-panel
-summary{cursor:pointer}
+.lk-jobs .lk-id{display:block;width:7.5ch;overflow:hidden;text-overflow:ellipsis;direction:rtl}
+.lakeshore-panel .lk-best td{background:rgba(59,116,216,.13)}
+td .lk-bar{display:inline-block;width:60px;margin:0 6px 2px 0;vertical-align:middle}
+.lk-fig{margin-top:6px}
+.lk-fig img,.lk-html img{max-width:100%;height:auto;background:#fff;border-radius:3px}
+.lk-html{overflow:auto;max-height:360px;contain:content}
+.lk-fig .lk-html :is(h1,h2,h3,h4,h5,h6){font-size:15px;font-weight:600;line-height:1.5;margin:6px 0 2px}
+.lk-fig .lk-html :is(ul,ol,blockquote){margin:4px 0}
+.lakeshore-panel pre b{font-weight:600}
+.lakeshore-panel summary{cursor:pointer}
 """
 
 

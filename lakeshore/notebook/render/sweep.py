@@ -32,12 +32,12 @@ PAGE = STYLES
 """The number of rows on one page, each of which has its own line style."""
 COLUMNS_SHOWN = 24
 """Maximum number of argument columns, and of metric columns."""
-NOTE_TEXT = 200
+NOTE_TEXT = 160
 """Maximum length of an error message."""
 PLOTS = 2
 METRIC = "metric "
 """Prefix of a metric column's key, since an argument may have the same name as a metric."""
-RECORD_BYTES = 40_000
+RECORD_BYTES = 32_000
 """Maximum size of the static record. A larger record shows fewer rows."""
 _URGENCY: Final = (State.FAILED, State.RUNNING, State.SUCCEEDED, State.CANCELLED, State.QUEUED)
 
@@ -135,7 +135,7 @@ def live_parts(state: SweepState, now: float) -> Parts:
     view, first = View(state, now), state.page * PAGE
     jobs = view.jobs[first : first + PAGE]
     # With aria-live on, a screen reader would announce an update every second.
-    start, plot = f'<div class="{PANEL} lk-live"', _plot(view, jobs)
+    start, plot = f'<div class="{PANEL} lk-live"', _plot(view, jobs, view.plotted)
     return Parts(
         f'{start} role="status" aria-live="off">{_head(view)}</div>',
         f"{start}>{plot}</div>" if plot else "",
@@ -151,7 +151,7 @@ def live_parts(state: SweepState, now: float) -> Parts:
 
 
 def sweep_record(state: SweepState, now: float) -> str:
-    """Return the static record: stylesheet, counts, curves and the table, sorted as in the panel."""
+    """Return the static record: stylesheet, counts, one plot and the table, sorted as in the panel."""
     view = View(replace(state, notes=_record_notes(state, now)), now)
 
     def record(share: float) -> str:
@@ -160,7 +160,7 @@ def sweep_record(state: SweepState, now: float) -> str:
         rest = f"<div>and {more} more; get all with <code>%lakeshore table</code></div>" if more else ""
         return (
             f'<style>{STYLE}</style><div class="{PANEL} lk-record" role="status">{_head(view)}'
-            f'{_plot(view, jobs)}<div class="lk-scroll" tabindex="0">'
+            f'{_plot(view, jobs, view.plotted[:1])}<div class="lk-scroll" tabindex="0">'
             f"{_table(view, jobs, now, roles=False)}</div>{rest}</div>"
         )
 
@@ -241,9 +241,11 @@ class View:
             [(error, n)] = errors.most_common(1)  # the notes column may be scrolled out of view
             self.facts.append(f"{n} failed with {error}")
 
-    def call(self, job: SweepJob) -> str:
-        """Return the arguments that distinguish a job from the others."""
+    def call(self, job: SweepJob, *, is_brief: bool = False) -> str:
+        """Return the arguments that distinguish a job. `is_brief` shortens ``config.lr`` to ``lr``."""
         texts = {name: cell_text(value(name, job)) for name, value in self._arguments.items()}
+        brief = {name.rpartition(".")[2]: text for name, text in texts.items()}
+        texts = brief if is_brief and len(brief) == len(texts) else texts
         return ", ".join(f"{name}={text}" for name, text in texts.items() if text)
 
     def _sorted(self, scores: dict[str, float]) -> list[SweepJob]:
@@ -350,11 +352,11 @@ def _plotted(curves: Sequence[str], first: str) -> list[str]:
     return keys[:1] + sorted(keys[1:], key=lambda key: quantity(key) == quantity(keys[0]))[: PLOTS - 1]
 
 
-def _plot(view: View, jobs: Sequence[SweepJob]) -> str:
+def _plot(view: View, jobs: Sequence[SweepJob], keys: Sequence[str]) -> str:
     styles = _styles(view, jobs)
-    labels = {job.id: view.call(job) or job.id for job in jobs if job.id in styles}
+    labels = {job.id: view.call(job, is_brief=True) or job.id for job in jobs if job.id in styles}
     plots = ""
-    for key in view.plotted:
+    for key in keys:
         curves = [
             Curve(job.metrics[key], labels[job.id], styles[job.id], is_strong=job is view.best)
             for job in jobs

@@ -18,6 +18,7 @@ from hypothesis import strategies as st
 from lakeshore import Dispatch, SyncQueue, wire
 from lakeshore.notebook import feed as notebook_feed
 from lakeshore.notebook.feed import GroupFeed, JobFeed
+from lakeshore.notebook.render.curves import record_plots
 from lakeshore.notebook.render.images import Figure
 from lakeshore.notebook.render.sanitise import MAX_DEPTH, MAX_HTML_BYTES, balanced, sanitise
 from lakeshore.notebook.render.values import bundle_figure
@@ -106,8 +107,10 @@ def check(feed: JobFeed) -> None:
     feed.line().encode()
     feed.opening().encode()
     feed.figure().encode()
+    feed.parts()["plot"]().encode()
     assert len(live) <= 16_000
-    assert len(record) + len(text) - figure <= 20_000
+    plots = len(record_plots(feed.panel.metrics).html.encode())
+    assert plots <= 20_000 and len(record) + len(text) - figure - plots <= 22_000
 
 
 @pytest.mark.slow
@@ -180,8 +183,8 @@ def test_a_fan_outs_record_has_a_bound(plane: Dispatch, text: str) -> None:
     for job in feed.panel.jobs:
         assert job.row is not None
         job.row["state"], job.row["error"], job.arguments = "failed", text, {text: text, f"{text}1": job.id}
-    assert len(str(feed.panel and feed.parts()["rows"]()).encode()) <= 30_000
-    assert len(feed.record().encode()) <= 22_000
+    assert len(str(feed.panel and feed.parts()["rows"]()).encode()) <= 32_000
+    assert len(feed.record().encode()) <= 32_000
     assert "more" in feed.record()
 
 

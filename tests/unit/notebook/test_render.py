@@ -14,10 +14,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from lakeshore.charts.numbers import LEFT, column_texts, fields_table, sparkline
+from lakeshore.charts.numbers import column_texts
+from lakeshore.charts.picture import sparkline
 from lakeshore.metrics.numbers import MAX_POINTS, Metric, Progress
+from lakeshore.metrics.usage import Usage
 from lakeshore.notebook.render import panel as render
 from lakeshore.notebook.render import text as render_text
+from lakeshore.notebook.render.fields import LEFT, fields_table
 from lakeshore.notebook.render.images import Figure
 from lakeshore.notebook.render.panel import NO_BREAK, STATE_COLOURS, STYLE
 from lakeshore.notebook.render.queue import QueueState, queue_html, queue_text
@@ -107,7 +110,7 @@ def test_a_running_panel_shows_all_details() -> None:
         assert word in html, word
     assert "about 40 s left" in html and "warming up" in html
     assert 'role="status"' in html and 'aria-valuenow="60"' in html
-    assert html.count("data:image/svg+xml") == 2
+    assert render.plots_html(training()).count('class="lk-plot"') == 2 and "<img" not in html
     assert "attempt" not in html
     assert "attempt 2" in render.panel_html(replace(training(), attempt=2), NOW)
 
@@ -130,21 +133,22 @@ def words(html: str) -> str:
 @pytest.mark.parametrize("make", [render.panel_html, render.record_html])
 def test_all_is_read_without_a_style_or_a_class(make: Callable[[PanelState, float], str]) -> None:
     state = replace(training(), state="succeeded", finished_at=970.0, result=show(2))
+    state.metrics |= {"lr": Metric("lr", 0.1), "size": Metric("size", 3)}
     html = make(state, NOW)
     text = words(html)
     assert "style" not in bare(html) and "class" not in bare(html)
     head = "\u25cf succeeded · train · gpu · on host-1 · 30 s · 60 frames, 1.2/s"
     assert f"{head} · {ID}\n" in text
-    assert re.search(r"^loss 0\.\d+ +\u00b7 accuracy 0\.\d+ *$", text, re.MULTILINE), text
+    assert "\nlr 0.1 \u00b7 size 3\n" in text
+    assert make is render.panel_html or "\n loss 0.01958\n accuracy 0.9804\n" in text
     assert "\nresult 2\n" in text
     assert "\nlast values\nepoch\nloss\nnote\n" in text and "\nlog\nepoch " in text
     assert "<table>" in html and 'align="right"' in bare(html)
 
 
 def test_every_picture_of_ours_has_its_size() -> None:
-    for tag, attributes in parsed(render.panel_html(training(), NOW)):
-        if tag == "img":
-            assert (attributes["width"], attributes["height"]) == ("64", "15")
+    for tag, attributes in parsed(render.record_html(training(), NOW)):
+        assert tag != "img" or (attributes["width"] and attributes["height"])
 
 
 def test_the_states_dot_has_its_colour_without_the_stylesheet() -> None:
@@ -214,13 +218,13 @@ def test_a_live_panel_fits_its_budget() -> None:
 def test_a_record_is_small_static_and_complete() -> None:
     state = replace(training(), state="succeeded", finished_at=970.0, following="ended")
     record = render.record_html(state, NOW)
-    assert len(record) < 10_000
+    assert len(record) < 18_000
     parsed(record)
     assert record.startswith("<style>") and 'role="status"' in record
     assert ID in record and "succeeded" in record and "30 s" in record
 
 
-def test_the_largest_record_stays_under_20_kilobytes() -> None:
+def test_the_largest_record_stays_under_36_kilobytes() -> None:
     terminal = Terminal()
     terminal.feed("".join(f"\x1b[3{n % 8}m{'x' * 500}\n" for n in range(200)))
     metrics = {f"metric_{n}": Metric(f"metric_{n}") for n in range(60)}
@@ -236,9 +240,9 @@ def test_the_largest_record_stays_under_20_kilobytes() -> None:
         tail=[show("v" * 5000) for _ in range(20)],
         metrics=metrics,
     )
-    assert len(render.record_html(state, NOW).encode()) < 20_000
+    assert len(render.record_html(state, NOW).encode()) <= 36_000
     wide = replace(state, tail=[show({f"key_{n}": n * 1.1 for n in range(60)}) for _ in range(20)])
-    assert len(render.record_html(wide, NOW).encode()) < 20_000
+    assert len(render.record_html(wide, NOW).encode()) <= 36_000
     assert len(render_text.record_text(state, NOW)) < 20_000
 
 
@@ -248,8 +252,35 @@ def test_a_figure_stands_in_the_record_and_apart_from_the_live_panel() -> None:
     assert "base64" in render.figure_html(state)
     assert "base64" in render.record_html(state, NOW)
     assert "figure: loss curve" in render_text.record_text(state, NOW)
-    assert 'alt="from 0.01958 to 1"' in render.figure_html(training()), "else its main curve"
-    assert render.figure_html(PanelState(ID)) == ""
+    assert render.plots_html(state).count('class="lk-plot"') == 1, "the main plot stays beside the figure"
+    assert render.figure_html(training()) == render.plots_html(PanelState(ID)) == ""
+
+
+def test_any_metric_can_be_chosen_and_the_others_are_numbers() -> None:
+    state = training()
+    state.metrics |= {key: replace(state.metrics["loss"], key=key) for key in ("val_loss", "a", "b", "c")}
+    options, key = render.plot_choices(state, live=False)
+    assert key == "loss" and [label for label, _ in options] == ["loss, val_loss", "accuracy", "a", "b", "c"]
+    assert 'alt="c by' not in render.record_html(state, NOW) and "c 0.01958" in words(
+        render.record_html(state, NOW)
+    )
+    assert f"%lakeshore stream {ID}" in render.cell_html(state, NOW)
+    state.chosen = "c"
+    assert 'alt="c by' in render.record_html(state, NOW) and 'alt="c by' in render.plots_html(state)
+    assert render.plot_choices(training(), live=False) == ([], "")
+
+
+def test_a_running_job_shows_its_load_and_a_finished_one_its_peak() -> None:
+    usage = Usage(180.0, 2**30, 2**31, gpu=93.0)
+    state = replace(training(), usage=usage, progress=Progress(2.4321, 10, None, 7.0, is_captured=True))
+    for make in (render.panel_html, render.cell_html, render_text.record_text):
+        for text in ("2.4 of 10, 24%", "about 7.0 s left", "CPU 180%", "memory 1.0 GiB", "GPU 93%"):
+            assert text in make(state, NOW)
+    assert " left" not in render_text.progress_text(
+        replace(state, progress=Progress(2, 10, is_captured=True)), NOW
+    )
+    record = render.record_html(replace(state, state="succeeded"), NOW)
+    assert "peak memory 2.0 GiB" in record and "CPU" not in words(record)
 
 
 @pytest.mark.parametrize("make", [render.panel_html, render.record_html])
@@ -376,9 +407,9 @@ def test_a_metric_keeps_a_bounded_history_of_all_that_came() -> None:
 
 @given(st.lists(st.floats(), max_size=50))
 def test_any_points_make_a_sparkline(points: list[float]) -> None:
-    image = sparkline(points)
+    image = sparkline(Metric("loss", points=points, places=list(range(len(points)))))
     assert image == "" or (image.startswith('<img alt="" width="64" height="15"') and len(image) < 750)
-    assert image == "" or ("width=%2764%27 height=%2715%27" in image)
+    assert image == "" or ("width='64' height='15'" in image)
     assert "nan" not in image and "inf" not in image
 
 

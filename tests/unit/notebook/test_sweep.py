@@ -11,8 +11,8 @@ import nh3
 import pytest
 
 from lakeshore import Dispatch, SyncQueue
-from lakeshore.charts.plot import Curve, goal, main_key, plot_html
 from lakeshore.metrics.numbers import Metric, Progress
+from lakeshore.metrics.usage import Usage
 from lakeshore.notebook.feed import GroupFeed
 from lakeshore.notebook.render.sweep import PAGE, SweepState, View, live_parts, sweep_record, sweep_text
 from lakeshore.operations.sweep import SweepJob
@@ -45,10 +45,10 @@ def test_the_table_has_a_column_for_what_differs() -> None:
     jobs = [job(1, epoch=4, loss=0.25), job(2, epoch=4, loss=0.125), job(3, "queued")]
     state = SweepState("grid", jobs)
     assert cells(sweep_record(state, NOW)) == [
-        ["state", "lr", "epoch", "loss", "time", "id", "notes"],
-        ["\u25cf succeeded", "0.1", "4", "0.250", "10 s", "ID001", ""],
-        ["\u25cf succeeded \u2605", "0.2", "4", "0.125", "10 s", "ID002", ""],
-        ["\u25cf queued", "0.3", "", "", "", "ID003", ""],
+        ["state", "lr", "epoch", "loss", "time", "notes", "id"],
+        ["\u25cf succeeded", "0.1", "4", "0.250", "10 s", "", "ID001"],
+        ["\u25cf succeeded \u2605", "0.2", "4", "0.125", "10 s", "", "ID002"],
+        ["\u25cf queued", "0.3", "", "", "", "", "ID003"],
     ]
     text = sweep_text(state, NOW)
     assert text.startswith(
@@ -75,7 +75,7 @@ def test_failed_rows_say_why_and_running_ones_how_far_they_are() -> None:
     running = job(1, "running")
     running.progress = Progress(3, 12, "epoch 3")
     jobs = [running, job(2, "failed", "ValueError: <b>\nmore"), job(3)]
-    progress = [row[-1] for row in cells(sweep_record(SweepState("grid", jobs), NOW))[1:]]
+    progress = [row[-2] for row in cells(sweep_record(SweepState("grid", jobs), NOW))[1:]]
     assert progress == ["25% \u00b7 epoch 3", "ValueError: <b>", ""]
     parts = live_parts(SweepState("grid", jobs), NOW)
     assert "1 failed with ValueError: &lt;b&gt;" in parts.head
@@ -113,11 +113,33 @@ def test_the_best_is_found_by_name_or_by_the_sort(keys: Any, sort: list[str], ex
     assert (view.metric, view.best and int(view.best.id[2:])) == expected
 
 
-def test_names_tell_whether_low_is_good() -> None:
-    assert [goal(name) for name in ("val_loss", "RMSE", "error", "nll", "test/mse")] == [-1] * 5
-    assert [goal(name) for name in ("accuracy", "valAcc", "roc_auc", "F1", "mean_reward")] == [1] * 5
-    assert [goal(name) for name in ("epoch", "lossless", "size", "lr")] == [0] * 4
-    assert main_key(["epoch", "size", "acc"]) == "acc" and main_key(["epoch"]) == ""
+def test_a_config_gives_a_column_for_each_setting_that_differs() -> None:
+    jobs = [job(1, loss=0.25), job(2, loss=0.125)]
+    for each, depth in zip(jobs, (2, 4), strict=True):
+        each.arguments = {"config": {"lr": 0.1, "model": {"depth": depth}}}
+        each.usage = Usage(100.0, 1, depth * 2**20)
+    state = SweepState("grid", jobs)
+    head, first, _ = cells(sweep_record(state, NOW))
+    assert dict(zip(head[1:5], first[1:5], strict=True)) == {
+        "config.model.depth": "2",
+        "loss": "0.250",
+        "time": "10 s",
+        "peak memory": "2.0 MiB",
+    }
+    assert "all with config.lr=0.1\nbest loss 0.125 with config.model.depth=4\n" in sweep_text(state, NOW)
+
+
+def test_the_chosen_metric_is_plotted_first_and_decides_the_best() -> None:
+    state = SweepState("grid", [job(n, loss=n, val_loss=n, acc=n) for n in (1, 2)])
+    assert View(state, NOW).plotted == ["val_loss", "acc"]
+    state.chosen = "acc"
+    assert (View(state, NOW).plotted, View(state, NOW).best) == (["acc", "val_loss"], state.jobs[1])
+    assert live_parts(state, NOW).choices[1] == "acc"
+
+
+def test_each_row_of_a_page_has_its_own_line_style() -> None:
+    state = SweepState("grid", [job(n, loss=n % PAGE + 1) for n in range(5 * PAGE)])
+    assert len(set(re.findall(r"<img[^>]*>", live_parts(state, NOW).rows))) == PAGE
 
 
 def test_many_jobs_have_pages_and_a_record_with_some_of_each_state() -> None:
@@ -135,19 +157,7 @@ def test_many_jobs_have_pages_and_a_record_with_some_of_each_state() -> None:
         state.turn(pages)
         assert live_parts(state, NOW).page == (first, first + PAGE - 1, 900)
     state.sort_by("metric loss")
-    assert state.page == 0 and cells(live_parts(state, NOW).rows)[1][-2] == "ID600"
-
-
-def test_curves_have_a_range_and_a_logarithm_where_it_is_wide() -> None:
-    flat, falling = Metric("loss"), Metric("loss")
-    for n in range(200):
-        flat.add(2.0)
-        falling.add(float("nan") if n == 7 else 1 / (n + 1))
-    html = plot_html("loss", [Curve(flat), Curve(falling)])
-    assert "loss of 2 jobs, logarithmic" in html and "from 0.005 to 2" in html
-    assert html.count("polyline") == 2 and "nan" not in html
-    assert "logarithmic" not in plot_html("loss", [Curve(flat)])
-    assert plot_html("loss", []) == plot_html("loss", [Curve(Metric("loss", 1.0, [1.0], [0], 0))]) == ""
+    assert state.page == 0 and cells(live_parts(state, NOW).rows)[1][-1] == "ID600"
 
 
 @pytest.fixture
