@@ -311,13 +311,9 @@ def test_prune_has_the_servers_user_and_hardening() -> None:
     assert set(server[server.index(("NoNewPrivileges", "yes")) : -1]) <= set(prune)
 
 
-def test_the_array_script_has_time_to_drain() -> None:
+def test_the_array_script_may_requeue_and_has_no_fixed_signal() -> None:
     text = (DEPLOY / "slurm" / "workers.sh").read_text("utf-8")
-    signal = re.search(r"^#SBATCH --signal=B:USR1@(\d+)$", text, re.MULTILINE)
-    grace = re.search(r"LAKESHORE_GRACE:-(\d+)", text)
-    assert signal is not None and grace is not None
-    assert int(signal[1]) >= int(grace[1]) + 60
-    assert "#SBATCH --requeue" in text
+    assert "#SBATCH --requeue" in text and "#SBATCH --signal" not in text
 
 
 # -- monitoring, and the proxy ---------------------------------------------------------------------------

@@ -264,6 +264,7 @@ def array(control: tuple[Example, HttpDispatch], tmp_path: Path, request: pytest
     stand_in = tmp_path / "bin" / "scontrol"
     stand_in.parent.mkdir()
     stand_in.write_text(f'#!/bin/sh\necho "$@" >>{tmp_path}/scontrol.asked\n')
+    (stand_in.parent / "squeue").symlink_to(shutil.which("false"))  # the real one would look for a cluster
     stand_in.chmod(stand_in.stat().st_mode | stat.S_IXUSR)
     (tmp_path / "scratch").mkdir()
     machine = example.machine
@@ -297,8 +298,17 @@ def test_a_task_finishes_its_job_and_requeues_in_time(array: Array) -> None:
     assert array.nothing_is_left_behind()
 
 
-def test_an_allocation_that_is_shorter_than_the_grace_is_refused(array: Array) -> None:
-    task = array.start(SLURM_JOB_END_TIME=str(int(time.time()) + 11 * 60))
+def test_a_task_with_a_short_time_limit_drains_near_its_end(array: Array) -> None:
+    array.q.submit({}, delay=3600)
+    end = int(time.time()) + 10
+    task = array.start(SLURM_JOB_END_TIME=str(end))
+    task.wait(120)
+    assert time.time() >= end - 3 and array.requeued() == ["requeue", "4711_3"], array.said()
+    assert array.nothing_is_left_behind()
+
+
+def test_an_allocation_that_is_too_short_for_a_given_grace_is_refused(array: Array) -> None:
+    task = array.start(LAKESHORE_GRACE="600", SLURM_JOB_END_TIME=str(int(time.time()) + 11 * 60))
     assert task.wait(60) == 2
     assert "--time" in array.said()
     assert array.requeued() == []
