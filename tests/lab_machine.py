@@ -24,6 +24,7 @@ import pytest
 from waiting import wait_until
 
 SSHD = "/usr/sbin/sshd"
+SBATCH = "/usr/bin/sbatch"
 SYSTEM_PYTHON = "/usr/bin/python3"
 ROOT = Path(__file__).parents[1]
 # The far side uses this machine's package index, and never downloads a Python.
@@ -90,7 +91,7 @@ class LabMachine:
     ) -> None:
         """Add a host. With `password`, it asks for that as a second factor. `mounts` are bound there.
 
-        `network` is a process whose network namespace the host is in.
+        `network` is a process whose network namespace the host is in, as a login node of a cluster.
         """
         folder = self.folder / name
         folder.mkdir(mode=0o755)
@@ -109,6 +110,8 @@ class LabMachine:
             f"SetEnv {' '.join(f'{name}={value}' for name, value in variables.items())}\n"
         )
         inside = f"hostname {hostname or name} && mount --bind {folder}/passwd /etc/passwd && "
+        if network is None and Path(SBATCH).exists():  # only a cluster has SLURM
+            mounts = {Path(os.devnull): Path(SBATCH), **(mounts or {})}
         inside += "".join(f"mount --bind {source} {target} && " for source, target in (mounts or {}).items())
         inside += f"exec {SSHD} -i -E {folder}/log -f {folder}/sshd_config"
         (folder / "login").write_text(

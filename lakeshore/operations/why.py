@@ -5,19 +5,18 @@ A suggestion is data. Each front end renders it in its own syntax, with `Why.ren
 
 from __future__ import annotations
 
-import contextlib
-import itertools
 import shlex
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Any, Final, Literal
+from typing import Any, Literal
 
-from lakeshore import settings, wire
-from lakeshore.errors import UnknownInvocation, WaitTimeout
+from lakeshore import settings
+from lakeshore.errors import UnknownInvocation
 from lakeshore.operations.compare import job_mismatch
 from lakeshore.operations.find import recent_names
+from lakeshore.operations.metrics import status_of
 from lakeshore.operations.status import open_needs, origin_of, queue_limits
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
@@ -25,9 +24,6 @@ from lakeshore.planes.limits import Limits, name_in
 from lakeshore.planes.workers import PRESENT_SECONDS, absence, has_died, is_gone
 from lakeshore.states import State
 from lakeshore.text import duration, first_line, plural
-
-_MAX_REPORTS: Final = 20_000
-"""Maximum number of progress reports that are read to find the latest one."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -284,16 +280,9 @@ def _name_of(plane: Plane, id: str) -> str:
 
 def _progress_of(plane: Plane, id: str) -> str:
     """Return a running job's progress as ``, 45 %``, or an empty string if the job reports no total."""
-    newest = b""
-    with contextlib.suppress(WaitTimeout):  # raised after the last frame
-        for _, frame in itertools.islice(plane.journal_read(f"{id}.progress", timeout=0), _MAX_REPORTS):
-            newest = frame
-    event = wire.Assembler().feed(newest) if newest else None
-    value = event.value if event is not None and isinstance(event.value, dict) else {}
-    try:
-        return f", {100 * value['done'] / value['total']:.0f} %"
-    except (KeyError, TypeError, ValueError, ZeroDivisionError, OverflowError):
-        return ""
+    progress = status_of(plane, id).progress
+    fraction = None if progress is None else progress.fraction
+    return "" if fraction is None else f", {100 * fraction:.0f} %"
 
 
 def _serving(plane: Plane, queue: str) -> Iterator[str]:

@@ -7,6 +7,7 @@ import sys
 from pathlib import Path
 
 import pytest
+import slurm_cluster
 from lab_machine import ROOT, LabMachine, install, make_laptop, needs_sshd
 from waiting import wait_until
 
@@ -42,7 +43,7 @@ def laptop(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def lab():
-    machine = LabMachine()
+    machine = LabMachine() if slurm_cluster.missing() else slurm_cluster.Cluster()
     yield machine
     machine.close()
 
@@ -195,3 +196,24 @@ found = metadata.version("tomli-w"), getoutput("edited"), (resources.files("edit
     assert second.value("found") == ("1.1.0", 3)
     ok(kernel, probe)
     assert kernel.value("found[0]") == "1.0.0"
+
+
+@slurm_cluster.needs_slurm
+def test_a_cluster_runs_its_guide_and_a_cell_with_files_and_shows_what_it_waits_for(lab, notebook, tmp_path):
+    kernel = notebook()
+    ok(kernel, "%lakeshore connect gpubox\n%lakeshore disconnect --stop")  # its login node shares this home
+    lab.admin("scontrol update PartitionName=gpu State=DOWN")
+    assert "--slurm" in ok(kernel, "%lakeshore connect cluster")
+    ok(kernel, "%lakeshore connect cluster --slurm --gres=gpu:1 --idle 10 min")
+    (tmp_path / "features.py").write_text("def labels(X, weights):\n    return X @ weights > 0.5\n")
+    (tmp_path / "weights.csv").write_text("1,0,0,0,0,0,0,0,0,0\n")
+    (lab.home / "go").touch()
+    ok(kernel, DATA.replace("1_250_000", "10_000"))
+    kernel.begin("%%lakeshore submit gpu --wait\nsorted([2, 1])")
+    wait_for_output(kernel, "PartitionDown")
+    lab.admin("scontrol update PartitionName=gpu State=UP")
+    assert re.search(r"epoch 3 on n[12]", ok(kernel, TRAINING))
+    ok(kernel, "assert model.coef_.argmax() == 0")
+    for cell in blocks(ROOT / "docs" / "slurm.md", "python", "ipython"):
+        ok(kernel, checked(cell))
+    ok(kernel, "%lakeshore disconnect cluster --remove")

@@ -64,8 +64,8 @@ def kernel(tmp_path, home):
 
 
 def with_cells():
-    """Return the pages to run. tests/notebook/test_connect.py runs the page that needs another machine."""
-    pages = [page for page in PAGES if page.is_file() and page.name != "lab-machine.md"]
+    """Return the pages to run. tests/notebook/test_connect.py runs those that need another machine."""
+    pages = [page for page in PAGES if page.is_file() and page.name not in ("lab-machine.md", "slurm.md")]
     return [page for page in pages if blocks(page, "python", "ipython")]
 
 

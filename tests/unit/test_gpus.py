@@ -109,3 +109,12 @@ def test_without_a_gpu_the_error_says_where_to_look(machine, monkeypatch, hidden
     assert visible_gpus() == []
     with pytest.raises(ValueError, match=f"^{text!r}: no GPU.*{advice}(.*[^.])?$"):
         gpu_environments(text)
+
+
+def test_a_worker_can_have_several_devices(machine):
+    machine(TWO, CUDA_VISIBLE_DEVICES="0,1,2,3")
+    assert [each[CUDA] for each in gpu_environments("all", 2)] == ["0,1", "2,3"]
+    with pytest.raises(ValueError, match="3"):
+        gpu_environments("all", 3)
+    machine("", CUDA_VISIBLE_DEVICES="2,3", ROCR_VISIBLE_DEVICES="2,3", HIP_VISIBLE_DEVICES="2,3")
+    assert gpu_environments("all", 2) == [{ROCR: "2,3", HIP: "0,1", CUDA: "0,1"}]

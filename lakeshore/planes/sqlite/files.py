@@ -146,7 +146,8 @@ def refuse_network(path: Path) -> None:
     if kind in _NETWORK or (kind.startswith("fuse") and kind not in _LOCAL_FUSE):
         local = _local_home()
         raise PlaneUnavailable(
-            f"{str(path)!r} is on {kind}, where processes cannot safely share a SQLite database. Use a "
+            f"{str(path)!r} is on {kind}, where processes cannot safely share a SQLite database. On a SLURM "
+            "cluster, run `%lakeshore connect --slurm OPTIONS` first. Otherwise, use a "
             f"directory on a local disk: `export LAKESHORE_HOME={local}`, or in a notebook "
             f"`%env LAKESHORE_HOME={local}`. Other machines can connect through `lakeshore serve` and "
             "LAKESHORE_URL. If only one machine uses the file, you can skip this check with "

@@ -1,6 +1,8 @@
 """`connect --slurm` with the real SLURM. Each test has its own queue."""
 
+import contextlib
 import json
+import os
 import re
 import subprocess
 import sys
@@ -8,12 +10,12 @@ import time
 from pathlib import Path
 
 import pytest
-from lab_machine import SYSTEM_PYTHON
+from lab_machine import ROOT, SYSTEM_PYTHON
 from slurm_cluster import Cluster, needs_slurm
 from waiting import wait_until
 
 import lakeshore
-from lakeshore import DispatchError, SyncQueue, thunk
+from lakeshore import DispatchError, NotSupported, SyncQueue, thunk
 
 pytestmark = [pytest.mark.slow, needs_slurm, pytest.mark.timeout(900)]
 SECONDS = 300
@@ -21,9 +23,8 @@ SECONDS = 300
 
 @pytest.fixture(scope="module")
 def cluster(lab_machine):
-    machines = Cluster()
-    yield machines
-    machines.close()
+    with contextlib.closing(Cluster()) as machines:
+        yield machines
 
 
 @pytest.fixture
@@ -246,14 +247,15 @@ def test_a_node_that_cannot_reach_the_agent_says_what_to_do(lab, queue):
     lakeshore.disconnect(stop=True)
 
 
-def test_bad_options_are_refused_by_connect(lab, queue, connect, lab_machine, monkeypatch):
+def test_bad_options_are_refused_by_connect(lab, queue):
     with pytest.raises(DispatchError, match="(?i)invalid partition"):
         queue("--partition=none")
     with pytest.raises(DispatchError, match="--gress"):
         queue("--gress=gpu:1")
-    monkeypatch.setenv("LAKESHORE_SSH", lab_machine.ssh)
-    with pytest.raises(DispatchError):
-        connect("gpubox", slurm="--time=5")
+    lab.add_host("plain", variables={"LAKESHORE_HOME": str(lab.home / "other")})
+    with pytest.raises(NotSupported, match="sbatch"):
+        queue(host="plain")
+    assert not (lab.home / "other").exists()
 
 
 ON_THE_CLUSTER = """
@@ -299,3 +301,33 @@ def test_a_notebook_in_an_allocation_needs_no_ssh_and_slurm_confirms_its_end(
     until(lambda: notebook not in lab.jobs())
     done = read()
     assert done.stdout == "shared 0\n", done.stderr
+
+
+@pytest.mark.skipif(not os.environ.get("LONG_TESTS"), reason="takes three minutes: LONG_TESTS=1")
+def test_the_array_script_works_with_a_time_limit_of_one_minute(lab, home, tmp_path):
+    variables = (
+        f"PATH={Path(sys.executable).parent}:$PATH LAKESHORE_URL=http://10.77.0.1:8765 LAKESHORE_INSECURE=1"
+    )
+    prefix = f"cd {tmp_path}; export {variables} LAKESHORE_QUEUE=array LAKESHORE_TOKEN_FILE={tmp_path}/token;"
+    (tmp_path / "token").write_text(
+        lab.admin(f"{prefix} unset LAKESHORE_URL; lakeshore token create --role admin")
+    )
+    lab.admin(
+        f"{prefix} unset LAKESHORE_URL; lakeshore serve --host 10.77.0.1 --port 8765 --insecure >log 2>&1 &"
+    )
+
+    def count():
+        from lakeshore import run
+
+        for step in range(run.resume(0), 70):
+            __import__("time").sleep(1)
+            yield step
+            run.checkpoint(step + 1)
+
+    with lakeshore.Dispatch(home / "dispatch.sqlite") as plane:
+        q = SyncQueue("array", dispatch=plane)
+        id = q.submit(thunk(count))
+        lab.admin(f"{prefix} sbatch --array=1 --time=1 {ROOT}/deploy/slurm/workers.sh --allow-pickled")
+        assert list(q.stream(id, timeout=SECONDS)) == list(range(70))
+    (log,) = tmp_path.glob("lakeshore-*.log")
+    assert 1 <= log.read_text().count("requeueing to continue") <= 3 and "TIME LIMIT" not in log.read_text()

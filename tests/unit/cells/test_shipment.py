@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from lakeshore.cells import shipment, written
+from lakeshore.cells import neighbours, shipment, written
 from lakeshore.cells.copies import Copies
 from lakeshore.cells.shipment import Shipment, read_manifest
 
@@ -94,6 +94,56 @@ def test_the_copies_of_a_killed_job_are_removed(folder, tmp_path):
     assert (host / "data/x.csv").exists()
     with Copies(tmp_path, host, manifest_of(folder, ""), is_users=True).placed({}.get, print):
         assert list(host.iterdir()) == []
+
+
+@pytest.fixture
+def in_allocation(folder, tmp_path, monkeypatch):
+    """Return the `Copies` of a job in an allocation, which has its own disk for locks."""
+    (tmp_path / neighbours.STATE).mkdir()
+    (tmp_path / "host").mkdir()
+
+    def copies(allocation, source="open('a.csv')"):
+        (tmp_path / allocation).mkdir(exist_ok=True)
+        monkeypatch.setenv("LAKESHORE_HOME", str(tmp_path / allocation))
+        monkeypatch.setenv("LAKESHORE_ALLOCATION", allocation)
+        return Copies(
+            tmp_path / neighbours.STATE, tmp_path / "host", manifest_of(folder, source), is_users=False
+        )
+
+    return copies
+
+
+def test_a_job_on_another_node_neither_removes_nor_replaces_a_copy_in_use(folder, tmp_path, in_allocation):
+    copy, events, first = tmp_path / "host" / "a.csv", queue.SimpleQueue(), in_allocation("1")
+    with first.placed({}.get, print):
+        with in_allocation("2").placed({}.get, print):
+            pass
+        assert copy.read_text() == "x" and first.is_shared
+        (folder / "a.csv").write_text("edited")
+
+        def later(copies):
+            with copies.placed({}.get, events.put):
+                events.put(copy.read_text())
+
+        thread = threading.Thread(target=later, args=(in_allocation("2"),))
+        thread.start()
+        assert "a.csv" in events.get(timeout=60) and copy.read_text() == "x"
+    thread.join(60)
+    assert events.get_nowait() == "edited" and not copy.exists()
+
+
+def test_the_lock_and_the_copies_of_an_ended_allocation_are_removed(tmp_path, in_allocation):
+    killed, copy = in_allocation("1"), tmp_path / "host" / "a.csv"
+    with killed._use.with_suffix(".new").open("w") as use:
+        killed._try_to_place(use, {str(copy): b"x"}, print)
+    lock = tmp_path / neighbours.STATE / "copies.lock"
+    lock.symlink_to("1")
+    neighbours.forget_ended(tmp_path, {"1", "2"})
+    assert lock.is_symlink()
+    neighbours.forget_ended(tmp_path, {"2"})
+    assert copy.exists()
+    with in_allocation("2", "").placed({}.get, print):
+        assert not copy.exists()
 
 
 def test_a_data_set_does_not_crowd_out_the_model(folder, monkeypatch):

@@ -19,7 +19,7 @@ def add(tmp_path, monkeypatch):
     """Start with an environment that only has lakeshore, and return a function that installs a package."""
     site = tmp_path / "site-packages"
     site.mkdir()
-    monkeypatch.setattr(packages, "_folders", lambda: [str(site)])
+    monkeypatch.setattr(packages, "package_folders", lambda: [str(site)])
 
     def add(name, version, *requires, files=(), source=None, installer="pip"):
         info = site / f"{name.replace('-', '_')}-{version}.dist-info"
@@ -97,6 +97,6 @@ def test_an_editable_project_is_sent_without_its_data_and_edits_are_noticed(add,
 
 
 def test_lakeshore_must_be_installed(monkeypatch):
-    monkeypatch.setattr(packages, "_folders", list)
+    monkeypatch.setattr(packages, "package_folders", list)
     with pytest.raises(NotSupported, match="pip install"):
         Environment()
