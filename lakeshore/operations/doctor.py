@@ -188,6 +188,8 @@ def queue_checks(plane: Plane, queues: dict[str, dict[str, int]], render: Render
         elif waiting and is_paused:
             found = f"{waiting} queued, and the queue is paused"
             yield Finding(f"queue {queue}", "note", found, render(Suggestion("resume", queue)))
+        elif waiting and (delay := capabilities(plane).worker_note(queue)) and delay.is_delayed:
+            yield Finding(f"queue {queue}", "note", f"{waiting} queued; {delay.text}")
         elif (finding := _unfit(plane, queue, waiting)) is not None:
             yield finding
         else:

@@ -69,7 +69,7 @@ class SlurmOptions:
     """
 
     sbatch: str
-    setup: str = ""
+    setup: str = field(default="", repr=False)  # it may export a token
     allocations: int = 4
     idle: float = 300.0
 

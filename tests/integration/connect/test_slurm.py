@@ -101,6 +101,8 @@ def test_why_shows_the_pending_reason_and_an_unneeded_allocation_is_cancelled(la
     why = reason(q, id, "PartitionDown")
     (pending,) = lab.jobs("pending")
     assert why.cause == "allocation" and pending in why.text
+    doctor = [sys.executable, "-m", "lakeshore.cli", "doctor", "--plane", "ssh://cluster"]
+    assert "PartitionDown" in subprocess.run(doctor, capture_output=True, text=True).stdout
     q.pause()
     until(lambda: not lab.jobs("pending"))
     q.resume()
