@@ -6,7 +6,7 @@ import math
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Final, Literal
+from typing import Any, Final, Literal, NamedTuple
 
 from lakeshore.charts.columns import argument_columns, differing
 from lakeshore.charts.lines import STYLES, Curve
@@ -14,8 +14,9 @@ from lakeshore.charts.names import goal, main_key, ranked
 from lakeshore.charts.numbers import cell_text, column_texts
 from lakeshore.charts.plot import has_curve
 from lakeshore.metrics.numbers import as_float, is_number
+from lakeshore.operations.effects import effect_curves, numeric_arguments, settings_text
 from lakeshore.operations.sweep import SweepJob, columns
-from lakeshore.states import State
+from lakeshore.states import TERMINAL, State
 from lakeshore.text import one_line
 
 ROWS: Final = 200
@@ -46,22 +47,45 @@ class Run:
 
     Attributes
     ----------
+    number : int
+        The job's position among the compared jobs, from 1.
     name : str
         The job's name and its number, such as ``fit #3``.
-    label : str
-        The name of its curve: the arguments that set it apart, or else `name`.
     style : int or None
-        The style of its curve, or None if the plot does not show it.
+        The style of its curve, or None if the plot has no curve of it and does not hide one.
+    seconds : float or None
+        The run time of a finished job.
     """
 
-    id: str
     row: Mapping[str, Any]
+    number: int
     name: str
-    label: str
     style: int | None
     is_best: bool
     seconds: float | None
     error: str
+
+
+class Arrangement(NamedTuple):
+    """What the user has chosen to see. An empty or unknown name selects the default.
+
+    Attributes
+    ----------
+    metric : str
+        The metric that is plotted, and that decides which job is best. The default is the main metric.
+    by : str
+        The argument to plot the metric against. By default, the plot shows the curves, if there are any.
+    sort : str
+        The key of a column, or ``"job"``, ``"state"`` or ``"took"``. A leading ``-`` sorts in descending
+        order. By default, the best job is first.
+    hidden : frozenset of int
+        The numbers of the jobs that the plot leaves out.
+    """
+
+    metric: str = ""
+    by: str = ""
+    sort: str = ""
+    hidden: frozenset[int] = frozenset()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -72,16 +96,16 @@ class Comparison:
     ----------
     shared : dict
         The arguments that are the same in all jobs.
-    plottable : list of str
-        The metrics that have a curve.
-    metric : str
-        The metric that is plotted, and that decides which job is best.
+    shown : Arrangement
+        The arrangement with its defaults filled in.
+    metrics, axes : list of str
+        The choices for `Arrangement.metric` and `Arrangement.by`. The axis ``""`` stands for the curves.
     curves : dict
-        The curves of the plot, by job id.
-    sort : str
-        The key of a column, or ``"job"``, ``"state"`` or ``"took"``.
+        The lines of the plot by job id, unless the plot is against an argument.
+    effects : list of Curve
+        The lines of a plot against an argument. They show the jobs that succeeded.
     n_missing, n_unlisted, n_unplotted : int
-        The numbers of jobs that do not exist, that the table omits, and whose curves the plot omits.
+        The numbers of jobs that do not exist, that the table omits, and whose curves do not fit in the plot.
     is_behind : bool
         Whether some values have not been read yet.
     """
@@ -90,40 +114,34 @@ class Comparison:
     columns: list[Column]
     shared: dict[str, Any]
     counts: dict[str, int]
-    plottable: list[str]
-    metric: str
+    shown: Arrangement
+    metrics: list[str]
+    axes: list[str]
     curves: dict[str, Curve]
-    sort: str
-    is_descending: bool
+    effects: list[Curve]
     n_missing: int
     n_unlisted: int
     n_unplotted: int
     is_behind: bool = False
 
 
-def compare(
-    jobs: Sequence[SweepJob], sources: Mapping[str, str], *, metric: str = "", sort: str = ""
-) -> Comparison:
-    """Compare jobs, which are numbered in the given order.
-
-    Parameters
-    ----------
-    sources : mapping
-        The source of each job's cell, by id. Lines that differ get a column.
-    metric : str
-        The metric to plot. The default, also for an unknown name, is the main metric.
-    sort : str
-        See `Comparison.sort`. A leading ``-`` sorts in descending order. By default, the best job is first.
-    """
+def compare(jobs: Sequence[SweepJob], sources: Mapping[str, str], wanted: Arrangement) -> Comparison:
+    """Compare jobs, which are numbered in the given order. `sources` has the source of their cells, by id."""
     n_missing = sum(job.row is None and job.is_complete for job in jobs)
-    names = {job.id: f"{job.name or 'payload'} #{n}" for n, job in enumerate(jobs, 1)}
+    numbers = [n for n, job in enumerate(jobs, 1) if job.row is not None]
     jobs = [job for job in jobs if job.row is not None]
     arguments = [argument_columns(job.arguments) for job in jobs]
     varied, shared = differing(arguments)
     keys = columns(jobs)[1]
     keys = [*ranked(keys), *(key for key in keys if not ranked([key]))]
-    plottable = ranked({key: None for job in jobs for key, each in job.metrics.items() if has_curve(each)})
-    metric = metric if metric in plottable else main_key(plottable or keys)
+
+    numeric = numeric_arguments(arguments, varied)
+    with_curve = ranked({key: None for job in jobs for key, each in job.metrics.items() if has_curve(each)})
+    with_value = [key for key in ranked(keys) if any(_is_ordered(_latest(job, key)) for job in jobs)]
+    metrics = list(dict.fromkeys([*with_curve, *(with_value if numeric else ())]))
+    metric = wanted.metric if wanted.metric in metrics else main_key(with_curve or with_value)
+    axes = [*([""] if metric in with_curve else []), *numeric]
+    by = wanted.by if wanted.by in axes else next(iter(axes), "")
 
     table: dict[tuple[Any, str], list[Any]] = {
         ("argument", name): [each.get(name) for each in arguments] for name in varied
@@ -131,56 +149,61 @@ def compare(
     if any(lines := _differing_lines([sources.get(job.id, "") for job in jobs])):
         table["code", "differing lines"] = lines
     table |= {("metric", key): [_latest(job, key) for job in jobs] for key in keys}
+    took = [job.seconds(0.0) if job.state in TERMINAL else None for job in jobs]
     sortable = {f"{kind}:{title}": values for (kind, title), values in table.items()}
-    sortable |= {
-        "job": list(range(len(jobs))),
-        "state": [job.state for job in jobs],
-        "took": [job.seconds(0.0) if job.row and job.row["finished_at"] else None for job in jobs],
-    }
+    sortable |= {"job": list(numbers), "state": [job.state for job in jobs], "took": list(took)}
+    sort = wanted.sort
     if sort.removeprefix("-") not in sortable:
-        has_goal = goal(metric) and metric in keys
-        sort = f"{'-' if goal(metric) > 0 else ''}metric:{metric}" if has_goal else "job"
+        sort = (
+            f"{'-' if goal(metric) > 0 else ''}metric:{metric}" if goal(metric) and metric in keys else "job"
+        )
     order = _order(sortable[sort.removeprefix("-")], is_descending=sort.startswith("-"))
 
-    with_curve = [n for n in order if metric in jobs[n].metrics and has_curve(jobs[n].metrics[metric])]
-    plotted = sorted(with_curve[:STYLES])
+    drawable = [
+        n for n in order if not by and metric in jobs[n].metrics and has_curve(jobs[n].metrics[metric])
+    ]
     # In a small comparison, a job keeps its colour whichever metric and order are chosen.
-    styles = {n: n if len(jobs) <= STYLES else place for place, n in enumerate(plotted)}
+    styles = {n: n if len(jobs) <= STYLES else place for place, n in enumerate(sorted(drawable[:STYLES]))}
     best, listed = _best(jobs, metric), order[:ROWS]
-
-    def run(n: int) -> Run:
-        job, row = jobs[n], jobs[n].row or {}
-        apart = " ".join(f"{name.rpartition('.')[2]}={cell_text(arguments[n].get(name))}" for name in varied)
-        return Run(
-            id=job.id,
-            row=row,
-            name=names[job.id],
-            label=f"#{names[job.id].rpartition('#')[2]} {apart}" if apart else names[job.id],
-            style=styles.get(n),
-            is_best=job is best,
-            seconds=sortable["took"][n],
-            error=(row["error"] or "") if job.state == State.FAILED else "",
-        )
-
+    names = [f"{job.name or 'payload'} #{number}" for job, number in zip(jobs, numbers, strict=True)]
+    labels = {
+        n: f"#{numbers[n]} {settings_text(arguments[n], varied)}" if varied else names[n] for n in styles
+    }
+    succeeded = [
+        (each, _latest(job, metric))
+        for job, each in zip(jobs, arguments, strict=True)
+        if job.state == State.SUCCEEDED
+    ]
     counts = Counter(job.state for job in jobs)
     return Comparison(
-        runs=[run(n) for n in listed],
+        runs=[_run(jobs[n], numbers[n], names[n], styles.get(n), took[n], best) for n in listed],
         columns=[
             _column(kind, title, [values[n] for n in listed]) for (kind, title), values in table.items()
         ],
         shared=shared,
         counts={str(state): counts[state] for state in State if counts[state]},
-        plottable=plottable,
-        metric=metric,
+        shown=Arrangement(metric, by, sort, wanted.hidden),
+        metrics=metrics,
+        axes=axes,
         curves={
-            jobs[n].id: Curve(jobs[n].metrics[metric], run(n).label, styles[n], jobs[n] is best)
-            for n in plotted
+            jobs[n].id: Curve(jobs[n].metrics[metric], labels[n], style, jobs[n] is best)
+            for n, style in styles.items()
+            if numbers[n] not in wanted.hidden
         },
-        sort=sort.removeprefix("-"),
-        is_descending=sort.startswith("-"),
+        effects=effect_curves(succeeded, varied, by, metric) if by else [],
         n_missing=n_missing,
         n_unlisted=len(jobs) - len(listed),
-        n_unplotted=len(with_curve) - len(plotted),
+        n_unplotted=len(drawable) - len(styles),
+    )
+
+
+def _run(
+    job: SweepJob, number: int, name: str, style: int | None, seconds: float | None, best: SweepJob | None
+) -> Run:
+    row = job.row or {}
+    error = (row["error"] or "") if job.state == State.FAILED else ""
+    return Run(
+        row=row, number=number, name=name, style=style, is_best=job is best, seconds=seconds, error=error
     )
 
 

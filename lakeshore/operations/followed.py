@@ -12,7 +12,7 @@ from lakeshore import wire
 from lakeshore.locks import Lock
 from lakeshore.metrics.numbers import Metric, Progress
 from lakeshore.metrics.usage import Usage
-from lakeshore.operations.comparison import Comparison, compare
+from lakeshore.operations.comparison import Arrangement, Comparison, compare
 from lakeshore.operations.metrics import JobMetrics
 from lakeshore.operations.outputs import Outputs, outputs_in
 from lakeshore.operations.status import changed_rows
@@ -81,7 +81,7 @@ class Followed:
             stored = _kept(self._stored, key, _GROUPS, lambda: StoredFacts(self._plane, row["id"]))
             return outputs_in(stored, folder=Origin.of(envelope).folder, prefix=envelope.prefix)
 
-    def compared(self, ids: Sequence[str], *, is_sweep: bool, metric: str, sort: str) -> Comparison:
+    def compared(self, ids: Sequence[str], wanted: Arrangement, *, is_sweep: bool) -> Comparison:
         """Compare jobs. See `compare`. The jobs of a sweep share their cell, so its source is not read."""
         deadline = time.monotonic() + READ_SECONDS
         with self._lock:
@@ -92,17 +92,17 @@ class Followed:
             for id in () if is_sweep else sweep.jobs.keys() - sources.keys():
                 envelope = listed_envelope(self._plane, id)
                 sources[id] = "" if envelope is None else Origin.of(envelope).source
-            comparison = compare(list(sweep.jobs.values()), sources, metric=metric, sort=sort)
+            comparison = compare(list(sweep.jobs.values()), sources, wanted)
             curves = {id: replace(each, metric=_copy(each.metric)) for id, each in comparison.curves.items()}
             is_behind = sweep.is_behind
         # A sweep has only a sample of each curve, which may lack a spike.
-        for run in (run for run in comparison.runs if run.id in curves):
+        for row in (run.row for run in comparison.runs if run.row["id"] in curves):
             seconds = deadline - time.monotonic()
-            whole = self.measured(run.row, seconds) if seconds > 0 or self._is_read(run.row) else None
+            whole = self.measured(row, seconds) if seconds > 0 or self._is_read(row) else None
             if whole is None or whole.is_behind:
                 is_behind = True
-            elif comparison.metric in whole.curves:
-                curves[run.id] = replace(curves[run.id], metric=whole.curves[comparison.metric])
+            elif (metric := whole.curves.get(comparison.shown.metric)) is not None:
+                curves[row["id"]] = replace(curves[row["id"]], metric=metric)
         return replace(comparison, curves=curves, is_behind=is_behind)
 
     def _is_read(self, row: Mapping[str, Any]) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from lakeshore import wire
 from lakeshore.metrics.numbers import Metric, Progress
@@ -115,6 +115,14 @@ class Listing:
     searched: int | None
 
 
+class _Found(NamedTuple):
+    """A submission without its rows, the ids of its jobs, and when its newest job was submitted."""
+
+    submission: Submission
+    ids: list[str]
+    at: float
+
+
 class RecentJobs:
     """Reads the recent submissions of a notebook. After the first read, only changes are requested.
 
@@ -126,8 +134,8 @@ class RecentJobs:
 
     def __init__(self, plane: Plane, notebook: str | None, folder: str | None) -> None:
         self._plane, self._notebook, self._folder = plane, notebook, folder
-        self._own: dict[str, tuple[Submission, list[str]]] = {}
-        self._others: dict[str, tuple[Submission, list[str]]] = {}
+        self._own: dict[str, _Found] = {}
+        self._others: dict[str, _Found] = {}
         self._listed: set[str] = set()
         """The newest jobs at the last search. The next search stops at the page that has one of them."""
         self._searched: int | None = None
@@ -139,16 +147,16 @@ class RecentJobs:
         """Return the current state. Raise `NotSupported` if a control plane is too old to list jobs."""
         self._search()
         followed = list((self._own or self._others).values())
-        self._read_rows([id for _, ids in followed for id in ids])
-        self._read_values([each.key for each, _ in followed if not each.is_sweep])
-        submissions = [self._current(each, ids) for each, ids in followed]
+        self._read_rows([id for each in followed for id in each.ids])
+        self._read_values([each.ids[0] for each in followed if not each.submission.is_sweep])
+        submissions = [self._current(each.submission, each.ids) for each in followed]
         return Listing([each for each in submissions if each.rows], bool(self._own), self._searched)
 
     def _search(self) -> None:
         """Find the submissions that are new since the last search."""
-        own: dict[str, tuple[Submission, list[str]]] = {}
-        others: dict[str, tuple[Submission, list[str]]] = {}
-        placed = {id for _, ids in (*self._own.values(), *self._others.values()) for id in ids}
+        own: dict[str, _Found] = {}
+        others: dict[str, _Found] = {}
+        placed = {id for each in (*self._own.values(), *self._others.values()) for id in each.ids}
         newest = self._plane.invocations(limit=_FIRST_PAGE)
         for row, envelope in self._envelopes(self._new_rows(newest), placed):
             members = Members.of(envelope)
@@ -159,20 +167,23 @@ class RecentJobs:
                 ids = stored_members(self._plane, members, row["queue"])
             placed.update(ids)
             if len(found) < SHOWN:
-                found.setdefault(submission.key, (submission, ids))
+                found.setdefault(submission.key, _Found(submission, ids, row["submitted_at"]))
             if len(own) == SHOWN:
                 self._searched = None
                 break
         self._listed = {row["id"] for row in newest}
-        self._own, self._others = _newest(own, self._own), _newest(others, self._others)
+        self._own, self._others = _newest(self._own | own), _newest(self._others | others)
 
     def _new_rows(self, page: list[JobRow]) -> Iterator[tuple[int, JobRow]]:
         """Yield the jobs that the last search did not see, each with the number of newer jobs."""
         n_rows, limit = 0, _FIRST_PAGE
         while True:
-            yield from ((n, row) for n, row in enumerate(page, n_rows) if row["id"] not in self._listed)
+            # Concurrent submits may become visible out of order, so a new job can follow a listed one.
+            seen = [n for n, row in enumerate(page) if row["id"] in self._listed]
+            rows = enumerate(page[: seen[-1]] if seen else page, n_rows)
+            yield from ((n, row) for n, row in rows if row["id"] not in self._listed)
             n_rows += len(page)
-            if len(page) < limit or page[-1]["id"] in self._listed:
+            if seen or len(page) < limit:
                 return
             if n_rows >= MAX_ROWS:
                 self._searched = n_rows
@@ -236,11 +247,8 @@ def _unplaced(rows: Iterator[tuple[int, JobRow]], placed: set[str]) -> Iterator[
     return (each for each in rows if each[1]["id"] not in placed)
 
 
-def _newest(
-    new: dict[str, tuple[Submission, list[str]]], old: dict[str, tuple[Submission, list[str]]]
-) -> dict[str, tuple[Submission, list[str]]]:
-    """Return the newest `SHOWN` of the new and the old submissions."""
-    return dict([*new.items(), *(item for item in old.items() if item[0] not in new)][:SHOWN])
+def _newest(found: dict[str, _Found]) -> dict[str, _Found]:
+    return dict(sorted(found.items(), key=lambda item: (item[1].at, item[0]), reverse=True)[:SHOWN])
 
 
 def _submission(id: str, envelope: wire.Envelope | None, members: Members | None) -> Submission:

@@ -10,12 +10,15 @@ from lakeshore.notebook import jobs
 from lakeshore.notebook.recent import render
 from lakeshore.notebook.render.panel import report_html
 from lakeshore.operations.recent import Listing, RecentJobs, Submission
+from lakeshore.operations.why import Why
 from lakeshore.planes.contract import Plane
 from lakeshore.states import State
 from lakeshore.wire.origin import Origin
 
-_NEEDS_ACTION = ("no_worker", "paused")
-"""The causes of `Why` for which a queued job waits until the user acts."""
+_OBSTACLES = ("no_worker", "paused", "allocation")
+"""The causes of `Why` that are shown as a note."""
+_WHY_SECONDS = 5.0
+"""How long a cause is reused, since finding it takes several requests."""
 
 
 class RecentFeed:
@@ -45,6 +48,8 @@ class RecentFeed:
         self._name = Origin(path=notebook or "").notebook
         self.listing, self.notes = Listing([], is_own=True, searched=None), list[str]()
         self._read_at = time.time()
+        self._reasons: dict[str, Why] = {}
+        self._next_why = 0.0
         self.confirming = ""
         self.reports: dict[str, list[str]] = {}
         self.opened: dict[str, Any] = {}
@@ -57,15 +62,23 @@ class RecentFeed:
             self.notes = [f"cannot read the jobs: {error}"]
 
     def _read(self) -> None:
-        listing = self._jobs.read()
+        listing, now = self._jobs.read(), time.time()
+        notes = [*self._obstacles(listing), *render.search_notes(listing)]
+        self.listing, self.notes, self._read_at = listing, notes, now
+
+    def _obstacles(self, listing: Listing) -> list[str]:
+        """Return for each queue what keeps its jobs from starting, unless they only wait for their turn."""
         rows = (row for each in listing.submissions for row in each.rows if row["state"] == State.QUEUED)
-        reasons = [jobs.why(self.plane, row) for row in {row["queue"]: row for row in rows}.values()]
-        notes = [
+        oldest = {row["queue"]: row for row in rows}
+        if time.monotonic() >= self._next_why:
+            self._next_why, self._reasons = time.monotonic() + _WHY_SECONDS, {}
+        for queue in oldest.keys() - self._reasons.keys():
+            self._reasons[queue] = jobs.why(self.plane, oldest[queue])
+        return [
             f"{why.text.removesuffix('.')}. Run `{why.command}`" if why.command else why.text
-            for why in reasons
-            if why.cause in _NEEDS_ACTION
+            for queue in oldest
+            if (why := self._reasons[queue]).cause in _OBSTACLES
         ]
-        self.listing, self.notes, self._read_at = listing, notes + render.search_notes(listing), time.time()
 
     def find(self, key: str) -> Submission | None:
         """Return the submission of a row, or None if it is no longer listed."""
@@ -83,7 +96,9 @@ class RecentFeed:
         """Return the static HTML record."""
         return render.record_html(self.listing, self._title, self.notes, self._read_at)
 
-    opening = record
+    def opening(self) -> str:
+        """Return the line above the saved record, for front ends that cannot show widgets."""
+        return render.OPENING
 
     def text(self) -> str:
         """Return the record as plain text."""

@@ -31,6 +31,7 @@ CSS: Final = (
 MORE: Final = (
     "`%lakeshore ls` lists all jobs, `%lakeshore status` the queues, and `%lakeshore help` the commands."
 )
+OPENING: Final = f'<div class="{PANEL}">For a live list of these jobs, run <code>%lakeshore</code>.</div>'
 _EMPTY: Final = "To submit one, start a cell with `%%lakeshore run` or `%%lakeshore submit QUEUE`."
 
 

@@ -37,6 +37,8 @@ from lakeshore.text import plural
 
 BUSY_SECONDS, IDLE_SECONDS = 1.0, 3.0
 """Interval between polls while any listed job is unfinished, and otherwise."""
+DOUBLE_CLICK_SECONDS = 0.3
+"""A second click within this time does not count as a confirmation."""
 _PAUSE: Final = 30.0
 """After each poll, the list pauses for at least this multiple of the processor time that the poll took."""
 
@@ -141,7 +143,7 @@ class Screen:
         if (each := self._feed.find(key)) is None or self.over:
             return
         if action == "cancel":
-            self._later(partial(self._confirm, each))
+            self._later(partial(self._confirm, each, time.monotonic()))
         elif action == "load":
             self._report(key, "loading\u2026")
             self._report(key, *load_on_click(self._shell, self._plane, key))
@@ -155,13 +157,13 @@ class Screen:
             except LakeshoreError as error:
                 self._report(key, f"cannot open: {error}")
 
-    def _confirm(self, each: Submission) -> None:
+    def _confirm(self, each: Submission, at: float) -> None:
         """Cancel on the second click, because an accidental click could discard hours of work."""
-        if self._feed.confirming == each.key:
+        if self._feed.confirming != each.key:
+            self._feed.confirming, self._clicked_at = each.key, at
+        elif at - self._clicked_at >= DOUBLE_CLICK_SECONDS:
             self._feed.confirming = ""
             self._cancels.append(each)
-        else:
-            self._feed.confirming, self._clicked_at = each.key, time.monotonic()
 
     def _add_panel(self, key: str, panel: Panel, view: Any) -> None:
         self._close_panel(key)

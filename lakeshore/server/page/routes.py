@@ -31,7 +31,7 @@ from lakeshore.server.fields import Check, Field, Fields, choice, flag, invocati
 from lakeshore.server.http import JSON, PROTOCOL, Refusal, in_json, refused
 from lakeshore.server.openapi import TEXT, ApiRoute, Operation, content_of
 from lakeshore.server.page.entry import EntryCodes
-from lakeshore.server.page.views import SEARCHED, comparison, job, jobs, overview
+from lakeshore.server.page.views import ARRANGED, SEARCHED, comparison, job, jobs, overview
 from lakeshore.server.tokens import EVERYWHERE
 from lakeshore.states import State
 from lakeshore.text import (
@@ -94,8 +94,7 @@ VIEW: Final = Fields(
     jobs=Field((str,), TEXT, default=""),
     compare=Field((str,), _IDS_SCHEMA, _check_ids, ""),
     sweep=_ID,
-    metric=Field((str,), TEXT, default=""),
-    sort=Field((str,), TEXT, default=""),
+    **dict.fromkeys(ARRANGED, Field((str,), TEXT, default="")),
 )
 QUEUE_CHANGE: Final = Fields(name=name(), do=choice(("pause", "resume")))
 SCHEDULE_CHANGE: Final = Fields(name=name(), do=choice(actions.SCHEDULE_ACTIONS))
@@ -243,7 +242,7 @@ def html(text: str, **headers: str) -> Response:
 def link(ns: str, **names: str) -> str:
     """Return the relative URL of a view."""
     query = {"ns": ns, **{name: text for name, text in names.items() if text}}
-    return "?" + urlencode(query, quote_via=quote)
+    return "?" + urlencode(query, quote_via=quote, errors="replace")
 
 
 @cache
@@ -281,7 +280,7 @@ def _templates() -> jinja2.Environment:
         duration=precise_duration,
         cell=cell_text,
         exact=lambda value: one_line(short_text(value), 300),
-        quote=partial(quote, safe=""),
+        quote=partial(quote, safe="", errors="replace"),
     )
     return environment
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import re
 from base64 import b64encode
 from collections.abc import Mapping
 from dataclasses import replace
@@ -13,6 +14,7 @@ from lakeshore.charts.columns import argument_columns
 from lakeshore.charts.picture import key_html
 from lakeshore.charts.plot import metrics_html, plot_html
 from lakeshore.metrics.numbers import MAX_KEYS
+from lakeshore.operations.comparison import Arrangement
 from lakeshore.operations.find import stored_members
 from lakeshore.operations.members import Members
 from lakeshore.operations.metrics import status_of
@@ -42,6 +44,8 @@ SWEEP_JOBS: Final = 5000
 """The maximum number of jobs of a sweep that are compared."""
 SEARCHED: Final = ("find", "tag", "arg", "queue", "state", "since")
 """The fields of the search form."""
+ARRANGED: Final = ("metric", "by", "sort", "hide")
+"""The fields that arrange a comparison."""
 AGES: Final = {"1h": "last hour", "1d": "last day", "7d": "last 7 days", "30d": "last 30 days"}
 _SEARCHED: Final = 5000
 """Number of recent jobs that are searched for an id prefix."""
@@ -159,16 +163,18 @@ def comparison(plane: NamespaceStore, query: Mapping[str, str]) -> dict[str, Any
     else:
         ids = list(dict.fromkeys(query["compare"].split()))
         title = f"Comparison of {len(ids)} {plural(len(ids), 'job')}"
-    compared = plane.followed.compared(
-        ids, is_sweep=bool(query["sweep"]), metric=query["metric"], sort=query["sort"]
-    )
+    hidden = frozenset(map(int, re.findall("[0-9]{1,6}", query["hide"])))
+    wanted = Arrangement(query["metric"], query["by"], query["sort"], hidden)
+    compared = plane.followed.compared(ids, wanted, is_sweep=bool(query["sweep"]))
+    curves = compared.effects or list(compared.curves.values())
     return {
         "title": title,
         "compared": compared,
-        "plot": plot_html(compared.metric, list(compared.curves.values()), legend=False),
+        "plot": plot_html(compared.shown.metric, curves, legend=len(compared.effects) > 1),
         "key_html": key_html,
+        "toggled": lambda number: " ".join(map(str, sorted(hidden ^ {number}))),
         "has_errors": any(run.error for run in compared.runs),
-        "arranged": {name: query[name] for name in ("compare", "sweep", "metric", "sort")},
+        "arranged": {name: query[name] for name in ("compare", "sweep", *ARRANGED)},
     }
 
 

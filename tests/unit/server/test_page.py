@@ -219,6 +219,9 @@ def test_what_has_not_changed_is_not_sent_again(served: Served) -> None:
     [
         ("job=nothere", 404, "'nothere'"),
         ("job=a%20b", 400, "id"),
+        ("sweep=nothere", 404, "'nothere'"),
+        ("compare=a+b%2Fc", 400, "b/c"),
+        pytest.param("compare=" + "a+" * 201, 400, "201", id="too many"),
         ("state=odd", 400, "state"),
         ("before=a%20b", 400, "before"),
         ("ns=%00", 400, "namespace"),
@@ -237,6 +240,8 @@ def test_the_page_has_its_files_and_no_others(served: Served) -> None:
     for name, kind in (
         ("page.css", "text/css"),
         ("page.js", "text/javascript"),
+        ("charts.css", "text/css"),
+        ("choice.js", "text/javascript"),
         ("msgpack.js", "text/javascript"),
     ):
         answer = served.get(f"/page/{name}")

@@ -186,7 +186,7 @@ async function act(button, path, success) {
 // Downloads a job's file through a signed URL, because a plain link cannot send the token.
 async function download({ ns, key, name }) {
   try {
-    const body = JSON.stringify({ key, operation: "get" });
+    const body = JSON.stringify({ key: decodeURIComponent(key), operation: "get" });
     const answer = await fetch(`v1/namespaces/${encodeURIComponent(ns)}/storages/jobs/presign`, { method: "POST", headers: headers({ "Content-Type": "application/json" }), body });
     if (!answer.ok) { announce(await problem(answer)); return; }
     const href = "v1/files/" + (await answer.json()).url.split("/").pop();    // relative, for a proxy with a path prefix
