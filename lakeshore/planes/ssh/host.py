@@ -20,7 +20,8 @@ getconf GNU_LIBC_VERSION 2>/dev/null || echo
 if nvidia-smi -L 2>/dev/null | grep -q '^GPU '; then echo nvidia
 elif [ -e /dev/kfd ]; then echo amd
 else echo; fi
-if command -v sbatch >/dev/null || bash -lc 'command -v sbatch' </dev/null >/dev/null 2>&1; then echo slurm
+found='[ -x "$(command -v sbatch)" ]'
+if eval "$found" || bash -lc "$found" </dev/null >/dev/null 2>&1; then echo slurm
 else echo; fi
 """
 # Each step works in a temporary directory and publishes it with one rename. A directory that exists is
