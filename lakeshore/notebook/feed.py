@@ -217,7 +217,7 @@ class JobFeed:
         self._take_rate()
         if row is not None and row["state"] == State.QUEUED:
             notes += self._wait_notes.of(row)
-            if not self._worker_present():
+            if not self._wait_notes.is_about_allocation and not self._worker_present():
                 notes.append(no_worker_note(row["queue"], self.plane))
         if row is not None and (fault := absence(row, self._clock())):
             if fault == "silent":
@@ -669,7 +669,8 @@ class GroupFeed:
         present = worker_present(self._reader, queue, now)
         if absent:
             return [*notes, _absent_note(absent[0]["worker_id"], absent[1], present)]
-        return notes if present else [*notes, no_worker_note(queue, self.plane)]
+        is_explained = present or self._wait_notes.is_about_allocation
+        return notes if is_explained else [*notes, no_worker_note(queue, self.plane)]
 
 
 Feed = JobFeed | GroupFeed

@@ -141,11 +141,19 @@ class Cursor:
 
 
 class WaitNotes:
-    """Notes on why a queued job has not started: its dependencies, or a paused or limited queue."""
+    """Notes on why a queued job has not started: its dependencies, a paused or limited queue, or SLURM.
+
+    Attributes
+    ----------
+    is_about_allocation : bool
+        Whether the notes say that a SLURM allocation is pending or has failed, which explains a missing
+        worker.
+    """
 
     def __init__(self, plane: Plane) -> None:
         self._plane, self._read_at = plane, -math.inf
         self._notes: list[str] = []
+        self.is_about_allocation = False
 
     def of(self, row: Mapping[str, Any]) -> list[str]:
         """Return the notes for a queued job. They are cached for `WORKERS_SECONDS`, even across rows."""
@@ -156,6 +164,7 @@ class WaitNotes:
         return self._notes
 
     def _read(self, row: Mapping[str, Any]) -> list[str]:
+        self.is_about_allocation = False
         if needs := open_needs(self._plane, row["id"]):
             names = [
                 f"{name_of(self._plane, need.id) or need.id} ({need.state})" for need in needs[:NEEDS_SHOWN]
@@ -163,6 +172,9 @@ class WaitNotes:
             more = f" and {len(needs) - len(names)} more" if len(needs) > len(names) else ""
             return [f"waiting for {', '.join(names)}{more}"]
         why = jobs.why(self._plane, row)
+        if why.cause == "allocation":
+            self.is_about_allocation = True
+            return [why.text]
         is_of_queue = why.cause in ("paused", "limit", "rate")
         return [f"{why.text}; change this with `{why.command}`"] if is_of_queue else []
 
