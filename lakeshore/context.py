@@ -1,4 +1,4 @@
-"""`run` and `scope`: access to a job's files, progress, displays and checkpoints.
+"""`run` and `scope`: access to a job's files, progress, metrics, displays and checkpoints.
 
 A key is a POSIX path relative to the current scope, and a scope is a prefix under a root directory. Keys are
 validated before anything is written, and can never lead outside the root.
@@ -13,54 +13,74 @@ import functools
 import hashlib
 import os
 import posixpath
+import threading
 import time
 import unicodedata
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextvars import ContextVar, Token
 from pathlib import Path, PurePath
 from types import TracebackType
 from typing import Any, cast
 
 from lakeshore import hooks, settings
-from lakeshore.errors import KeyContractError
+from lakeshore.errors import ClaimLost, KeyContractError
 from lakeshore.keys import KeyNotFound, absolute, check_prefix, inside, join, mirror, normal, strings
 
 __all__ = ["RunContext", "current", "job_context", "run", "scope"]
 
 PROGRESS_INTERVAL = 0.1
 """The minimum interval between two progress reports, in seconds. The final report is always sent."""
+_LATE_INTERVALS = 5
 
 _CURRENT: ContextVar[RunContext | None] = ContextVar("lakeshore_run", default=None)
 active_context = _CURRENT.get
 """Return the context of the current job or scope, or None if there is neither."""
+log_outside_jobs: Callable[[Mapping[Any, Any]], None] | None = None
+"""Receives the values of `run.log` in the kernel of a notebook job, which has no job context."""
 
 
 class _ProgressLimiter:
     """Rate-limits the progress reports of a job, across all of its scopes."""
 
-    __slots__ = ("_send", "_sent_at", "_waiting")
+    __slots__ = ("_latest", "_send", "_sent", "_sent_at", "_timer")
 
     def __init__(self, send: Callable[[float, float | None, str | None], None]) -> None:
         self._send = send
         self._sent_at = -PROGRESS_INTERVAL
-        self._waiting: tuple[float, float | None, str | None] | None = None
+        self._latest: tuple[float, float | None, str | None] | None = None
+        self._sent: object = None
+        self._timer: threading.Timer | None = None
 
     def report(self, done: float, total: float | None, note: str | None) -> None:
-        now = time.monotonic()
-        if now - self._sent_at < PROGRESS_INTERVAL and done != total:
-            self._waiting = (done, total, note)
-            return
-        self._sent_at, self._waiting = now, None
-        self._send(done, total, note)
+        self._latest = (done, total, note)
+        if time.monotonic() - self._sent_at >= PROGRESS_INTERVAL or done == total:
+            self._send_latest()
+        elif self._timer is None or self._timer.finished.is_set():  # the job may not report again for long
+            timer = threading.Timer(_LATE_INTERVALS * PROGRESS_INTERVAL, self._send_late)
+            timer.daemon = True
+            timer.start()
+            self._timer = timer
+
+    def _send_late(self) -> None:
+        with contextlib.suppress(ClaimLost):
+            self._send_latest()
+
+    def _send_latest(self) -> None:
+        latest = self._latest
+        if latest is not None and latest is not self._sent:
+            self._sent_at = time.monotonic()
+            self._send(*latest)
+            self._sent = latest  # if another thread has overtaken this one, `flush` sends the latest again
 
     def flush(self) -> None:
-        waiting, self._waiting = self._waiting, None
-        if waiting is not None:
-            self._send(*waiting)
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer.join()
+        self._send_latest()
 
 
 class RunContext:
-    """The interface that a running job uses for files, progress, displays and checkpoints.
+    """The interface that a running job uses for files, progress, metrics, displays and checkpoints.
 
     Attributes
     ----------
@@ -82,6 +102,7 @@ class RunContext:
         "_named",
         "_on_checkpoint",
         "_on_display",
+        "_on_log",
         "_on_missing",
         "_on_resume",
         "_outer",
@@ -111,11 +132,12 @@ class RunContext:
         on_resume: Callable[[Any], Any] | None = None,
         cancelled: Callable[[], bool] | None = None,
         stopping: Callable[[], bool] | None = None,
+        on_log: Callable[[Mapping[Any, Any]], None] | None = None,
     ) -> None:
         self.prefix, self.root = prefix, root
         self.invocation_id, self.attempt, self.fence = invocation_id, attempt, fence
         self._progress = None if on_progress is None else _ProgressLimiter(on_progress)
-        self._on_display, self._on_missing = on_display, on_missing
+        self._on_display, self._on_missing, self._on_log = on_display, on_missing, on_log
         self._on_checkpoint, self._on_resume = on_checkpoint, on_resume
         self._cancelled, self._stopping = cancelled, stopping
         self._base = prefix
@@ -261,6 +283,28 @@ class RunContext:
         """
         if self._progress is not None:
             self._progress.report(float(done), None if total is None else float(total), note)
+
+    def log(self, values: Mapping[str, Any] | None = None, /, **named: Any) -> None:
+        """Add a point to the curve of each given number. Outside a job, do nothing.
+
+        After the first call, numbers in the job's output no longer become metrics. A value that is not a
+        number is ignored, with a note in the job's log.
+
+        Parameters
+        ----------
+        values : mapping, optional
+            Numbers by name, for names such as ``"val/loss"``. A job can have 64 names.
+        **named
+            More numbers. A tensor or array with no dimensions counts as a number. ``step``, or else
+            ``epoch``, is the x value of the others. Without either, each curve counts its values from 0.
+
+        Examples
+        --------
+        >>> run.log(loss=0.41, step=3)
+        """
+        log = self._on_log or log_outside_jobs
+        if log is not None:
+            log(named if values is None else {**values, **named})
 
     def display(self, obj: object) -> None:
         """Display `obj` in the job's log and panel. Outside a job, display it directly."""
@@ -452,6 +496,7 @@ def job_context(
     on_resume: Callable[[Any], Any] | None = None,
     cancelled: Callable[[], bool] | None = None,
     stopping: Callable[[], bool] | None = None,
+    on_log: Callable[[Mapping[Any, Any]], None] | None = None,
 ) -> _Entered:
     """Return a context manager that activates a job's context. The worker calls this.
 
@@ -482,6 +527,7 @@ def job_context(
             on_resume=on_resume,
             cancelled=cancelled,
             stopping=stopping,
+            on_log=on_log,
         )
     )
 

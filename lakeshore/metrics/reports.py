@@ -1,15 +1,15 @@
 """The values in a job's progress journal, and how to read them. This is a stored format.
 
-Each commit of a worker ends with a *status*, so a reader of many jobs needs only the last frames. Earlier
-releases wrote and read only its first three keys.
+Every value has the keys ``done``, ``total`` and ``note``, which are all that earlier releases wrote and read.
+``done`` is None if there is no progress. Each commit ends with a *status*, so a reader of many jobs needs
+only the last frames. A status may also have these keys:
 
-- ``done``, ``total``, ``note``: the progress. ``done`` is None if there is none.
 - ``left``: the remaining seconds or None. Only captured progress has this key.
 - ``usage``: the fields of `Usage`.
 - ``latest``: ``[key, axis, x, value]`` for each metric.
-- ``logged``: present once the job has called `run.log`, which discards the captured metrics.
+- ``logged``: whether the job has called `run.log`, which discards the captured metrics.
 
-Three other values may precede a status:
+Three other values may precede a status. The key that marks them comes first:
 
 - ``{"points": pieces}``: the new points. A piece is ``[key, axis, data, is_whole]``. The data is all x values
   and then all y values, as little-endian doubles. A whole piece replaces the curve.
@@ -29,11 +29,10 @@ from lakeshore.metrics.usage import Usage
 
 OUTLINE_POINTS: Final = 64
 _POINT_BYTES: Final = 16
-_SMALL_BYTES: Final = 3600
+_SMALL_BYTES: Final = 3800
 """The room for metrics in a status or an outline. `BasePlane.newest` omits frames above 4,096 bytes."""
 _LARGE_BYTES: Final = 512 * 1024
 """The room in any other value. It must fit into one frame, since earlier releases read frames singly."""
-_NOTE_BYTES: Final = 300
 _USAGE_TYPES: Final = frozenset({int, float, bool, type(None)})
 
 
@@ -42,29 +41,32 @@ def piece(key: str, axis: str, places: Sequence[float], points: Sequence[float],
     return [key, axis, struct.pack(f"<{2 * len(points)}d", *places, *points), is_whole]
 
 
-def points_reports(pieces: list[list[Any]], *, is_logged: bool) -> list[dict[str, Any]]:
-    """Return the values that add these pieces to the curves."""
-    return [{"points": some, "logged": is_logged} for some in _batches(pieces, _LARGE_BYTES)]
-
-
-def outline_reports(pieces: list[list[Any]], *, is_logged: bool) -> list[dict[str, Any]]:
-    """Return the values that make up an outline."""
-    return [{"outline": some, "logged": is_logged} for some in _batches(pieces, _SMALL_BYTES)]
-
-
-def status_reports(
-    progress: Progress | None, usage: Usage | None, latest: list[list[Any]], *, is_logged: bool
+def reports_of(
+    progress: Progress | None,
+    usage: Usage | None,
+    *,
+    points: list[list[Any]],
+    mark: dict[str, Any] | None,
+    outline: list[list[Any]],
+    latest: list[list[Any]],
+    is_logged: bool,
 ) -> list[dict[str, Any]]:
-    """Return a status, or several if the metrics do not fit into one."""
-    status: dict[str, Any] = {"done": None}
+    """Return the values of one commit. Metrics that do not fit into one value are spread over several."""
+    status: dict[str, Any] = {"done": None, "total": None, "note": None}
     if progress is not None:
-        status = {"done": progress.done, "total": progress.total, "note": progress.note}
+        note = progress.note and progress.note.encode("utf-8", "replace").decode()
+        status = {"done": progress.done, "total": progress.total, "note": note}
         if progress.is_captured:
             status["left"] = progress.left
-    if usage is not None:
-        status["usage"] = list(usage)
-    room = _SMALL_BYTES - max(0, len((status.get("note") or "").encode()) - _NOTE_BYTES)
-    return [{**status, "latest": some, "logged": is_logged} for some in _batches(latest, room)] or [status]
+    room = _SMALL_BYTES - len((status["note"] or "").encode())
+    parts: list[dict[str, Any]] = [{"points": some} for some in _batches(points, _LARGE_BYTES)]
+    parts += [mark] if mark else []
+    parts += [{"outline": some} for some in _batches(outline, room)]
+    more = {} if usage is None else {"usage": list(usage)}
+    parts += [{"latest": some, **more} for some in _batches(latest, room)] or [more]
+    if is_logged:
+        status["logged"] = True
+    return [part | status for part in parts]
 
 
 def _batches(entries: list[list[Any]], room: int) -> Iterator[list[list[Any]]]:

@@ -20,18 +20,21 @@ def thinned(places: Sequence[float], points: Sequence[float], most: int) -> tupl
         return list(places), list(points)
     is_finite = math.isfinite(sum(points))
     columns = (most - 2) // (2 if is_finite else 3)
-    # Measuring the distance along the axis also works for a curve that goes back.
-    distances: Sequence[float] = [0.0, *accumulate(map(abs, map(sub, places[1:], places)))]
-    if not 0 < distances[-1] < math.inf:
-        distances = range(n)
-    edges = [bisect_left(distances, distances[-1] * (column / columns)) for column in range(columns)]
+    distances = list(places)
+    if distances != sorted(distances):  # measure the way along the axis instead
+        distances = [0.0, *accumulate(map(abs, map(sub, places[1:], places)))]
+    if not 0 < distances[-1] - distances[0] < math.inf:
+        distances = list(range(n))
+    first, width = distances[0], (distances[-1] - distances[0]) / columns
+    edges = [bisect_left(distances, first + width * column) for column in range(columns)]
     kept = {0, n - 1}
     for start, stop in pairwise(dict.fromkeys((*edges, n))):
-        finite: Sequence[int] = range(start, stop)
+        finite = column = points[start:stop]
         if not is_finite:
-            kept.add(next((index for index in finite if not math.isfinite(points[index])), 0))
-            finite = [index for index in finite if math.isfinite(points[index])]
+            kept.add(next((start + k for k, point in enumerate(column) if not math.isfinite(point)), 0))
+            finite = list(filter(math.isfinite, column))
         if finite:
-            kept.update((min(finite, key=points.__getitem__), max(finite, key=points.__getitem__)))
+            kept.add(start + column.index(min(finite)))
+            kept.add(start + column.index(max(finite)))
     order = sorted(kept)
     return [places[index] for index in order], [points[index] for index in order]

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+import math
+from typing import Final, NamedTuple
 
 from lakeshore.text import size
+
+_NEAR: Final = 0.8
 
 
 class Usage(NamedTuple):
@@ -35,6 +38,15 @@ class Usage(NamedTuple):
     gpu_memory_bytes: int | None = None
     peak_gpu_memory_bytes: int | None = None
     gpu_limit_bytes: int | None = None
+
+    @property
+    def is_near_limit(self) -> bool:
+        """Whether the job was using so much memory that it could have reached the limit soon afterwards."""
+        return self.memory_bytes >= _NEAR * (self.memory_limit_bytes or math.inf)
+
+    def last_text(self) -> str:
+        """Return a sentence about the memory use of a process that has died, without its full stop."""
+        return f"Its last measured memory use was {_share(self.memory_bytes, self.memory_limit_bytes)}"
 
     def text(self, *, is_running: bool) -> str:
         """Describe the current use of a running job, or the peak of any other job, in one line."""

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import itertools
 import re
 import socket
 import tempfile
 import time
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final, Protocol
 
@@ -17,9 +18,12 @@ from nbclient import NotebookClient
 from nbclient.exceptions import CellExecutionError, DeadKernelError
 
 from lakeshore import settings, wire
+from lakeshore.metrics.memory import MemoryKills
+from lakeshore.metrics.meter import Meter
 from lakeshore.notebook_jobs.effect import check_effect
 from lakeshore.notebook_jobs.inject import inject
 from lakeshore.notebook_jobs.kernel import Kernel, find_kernel
+from lakeshore.notebook_jobs.relay import Receiver, receiving
 from lakeshore.text import first_line, size
 from lakeshore.worker import checkpoints, display, output
 from lakeshore.worker.outcome import Document, Reported, how_ended
@@ -65,7 +69,7 @@ async def run_notebook(notebook: Notebook, parameters: Mapping[str, Any]) -> Doc
         if environment.get("MPLBACKEND") == "agg":  # set for ordinary jobs; a kernel displays figures itself
             del environment["MPLBACKEND"]
         environment[settings.RUNNING_NOTEBOOK] = str(folder / notebook.__name__)
-        with kernel.ending(client) as stdin:
+        with receiving(Path(scratch), client.sink) as receiver, kernel.ending(client) as stdin:
             await client.async_start_new_kernel(cwd=str(folder), env=environment, stdin=stdin)
             try:
                 await client.async_start_new_kernel_client()
@@ -73,7 +77,12 @@ async def run_notebook(notebook: Notebook, parameters: Mapping[str, Any]) -> Doc
                 raise Reported("KernelDied", f"the notebook's kernel did not start: {error}") from None
             info = await client.async_wait_for_reply(client.kc.kernel_info())
             content.metadata.language_info = info["content"]["language_info"]
-            await client.run_cells()
+            if kernel.ipykernel:
+                await client.async_wait_for_reply(
+                    client.kc.execute(receiver.code, silent=True, stop_on_error=False)
+                )
+            with client.watching(receiver):
+                await client.run_cells()
         return client.result()
 
 
@@ -119,9 +128,32 @@ class _Client(NotebookClient):  # type: ignore[misc]
         super().__init__(notebook, timeout=None, iopub_timeout=60, **options)
         sink = output.sink()
         assert sink is not None, "a notebook runs within a job"
-        self._sink = sink
+        self.sink = sink
         self._save_at = 0.0
         self._timer: asyncio.TimerHandle | None = None
+        self._kills = MemoryKills()
+        self._meter: Meter | None = None
+
+    @contextlib.contextmanager
+    def watching(self, receiver: Receiver) -> Iterator[None]:
+        """Pass on the kernel's metrics during the block, and collect the evidence to explain its death."""
+
+        def watch_memory() -> None:
+            self._kills.watch()
+            if time.monotonic() >= meter.due_at:
+                meter.measure()
+            timers[0] = loop.call_later(1.0, watch_memory)
+
+        loop = asyncio.get_running_loop()
+        meter = self._meter = Meter(self.km.provisioner.pid, is_shared=False, is_new=True)
+        timers = [loop.call_later(1.0, watch_memory)]
+        loop.add_reader(receiver.descriptor, receiver.read)
+        try:
+            yield
+        finally:
+            timers[0].cancel()
+            loop.remove_reader(receiver.descriptor)
+            receiver.read()
 
     async def run_cells(self) -> None:
         """Run the cells one after the other; ``sys.exit(0)`` skips the rest, as it does for papermill."""
@@ -131,7 +163,7 @@ class _Client(NotebookClient):  # type: ignore[misc]
             if cell.cell_type == "code" and cell.source.strip()
         ]
         for n, (index, cell) in enumerate(cells):
-            self._sink.progress(n, len(cells), first_line(cell.source.strip()))
+            self.sink.progress(n, len(cells), first_line(cell.source.strip()), is_stage=True)
             try:
                 await self.async_execute_cell(cell, index, execution_count=n + 1)
             except CellExecutionError as error:
@@ -143,13 +175,14 @@ class _Client(NotebookClient):  # type: ignore[misc]
                 code = await self.km.provisioner.poll()
                 if code is None:  # the kernel is alive: nbclient reports a cancellation as a dead kernel
                     raise asyncio.CancelledError from None
-                death = {"ename": "KernelDied", "evalue": f"the notebook's kernel {how_ended(code)}"}
+                how = how_ended(code, self._kills, None if self._meter is None else self._meter.usage)
+                death = {"ename": "KernelDied", "evalue": f"the notebook's kernel {how}"}
                 cell.outputs.append(nbformat.v4.new_output("error", **death, traceback=[]))
                 self.save()
                 raise Reported(*death.values()) from None
             if traceback := _traceback_of(cell):  # of an error that the cell's tag allows
-                self._sink.write("stderr", f"{traceback}\n")
-        self._sink.progress(len(cells), len(cells))
+                self.sink.write("stderr", f"{traceback}\n")
+        self.sink.progress(len(cells), len(cells))
 
     def result(self) -> Document:
         """Return the notebook as a result that lists and panels display as a short description."""
@@ -164,12 +197,12 @@ class _Client(NotebookClient):  # type: ignore[misc]
                 content["text"] = _HOW_TO_EXIT.sub("", content["text"])
                 if not content["text"]:
                     return None
-            self._sink.write(content["name"], content["text"])
+            self.sink.write(content["name"], content["text"])
         elif msg["msg_type"] in ("display_data", "execute_result", "update_display_data"):
             id = (content.get("transient") or {}).get("display_id")
-            self._sink.display(display.bounded(content["data"]), id)
+            self.sink.display(display.bounded(content["data"]), id)
         elif msg["msg_type"] == "clear_output":
-            self._sink.clear(wait=content["wait"])
+            self.sink.clear(wait=content["wait"])
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_at(self._save_at, self.save)
         return super().process_message(msg, cell, cell_index)
@@ -182,7 +215,7 @@ class _Client(NotebookClient):  # type: ignore[misc]
         data = self._file()
         self._save_at = time.monotonic() + max(SAVE_EVERY, len(data) / SAVED_A_SECOND)
         # Use attempt 0: a retry starts from the top, so this checkpoint must not count as progress.
-        self._sink.checkpoint(list(checkpoints.frames_of(wire.pack_apart(data), 0, 0, None)))
+        self.sink.checkpoint(list(checkpoints.frames_of(wire.pack_apart(data), 0, 0, None)))
 
     def _file(self) -> bytes:
         """Serialize the notebook, merging consecutive stream outputs and dropping overwritten lines."""

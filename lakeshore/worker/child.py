@@ -32,6 +32,7 @@ from lakeshore.errors import ClaimLost, JobCancelled, UnknownInvocation
 from lakeshore.functions import transport
 from lakeshore.locks import Lock, RLock
 from lakeshore.planes.contract import Claimed
+from lakeshore.wire.codecs import plain_packb
 from lakeshore.worker import display, os_process, output, patches, pipe
 from lakeshore.worker.cancel import CancelScope
 from lakeshore.worker.execute import perform
@@ -252,9 +253,23 @@ class Reports:
             self._line.send("notify", *self._name, fn)
             return str(self._reply())
 
-    def progress(self, done: float, total: float | None = None, note: str | None = None) -> None:
+    def progress(
+        self, done: float, total: float | None = None, note: str | None = None, is_stage: bool = False
+    ) -> None:
         """Send a progress report."""
-        self.send("progress", done, total, None if note is None else str(note)[:1000])
+        self.send("progress", done, total, None if note is None else str(note)[:1000], is_stage)
+
+    def record(self, values: dict[str, float], axis: str, step: float, is_captured: bool) -> None:
+        """Send a point of each curve."""
+        self._send_unless_stopped("record", plain_packb([values, axis, step, is_captured]))
+
+    def observe(self, text: str) -> None:
+        """Send text that is only read for its metrics."""
+        self._send_unless_stopped("observe", text)
+
+    def _send_unless_stopped(self, kind: str, field: bytes | str) -> None:
+        if self._cancel.reason is None:  # `send` would raise in a function that is cleaning up
+            self.send(kind, field)
 
     def show(self, obj: object, id: str | None = None) -> None:
         """Format an object and send it as a display."""

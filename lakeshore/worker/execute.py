@@ -37,6 +37,7 @@ from lakeshore.functions.logs import logs_as
 from lakeshore.functions.yields import Yields, is_key_manifest
 from lakeshore.keys import join, strings
 from lakeshore.locks import Lock
+from lakeshore.metrics.logged import Logger
 from lakeshore.metrics.numbers import numbers_in
 from lakeshore.planes.content.store import Kind, StorageError
 from lakeshore.planes.contract import RESULT_SUFFIX, Claimed
@@ -112,6 +113,7 @@ class _Run:
         "_has_resumed",
         "_has_saved",
         "_keys",
+        "_logger",
         "_names",
         "_pace",
         "_published",
@@ -133,6 +135,7 @@ class _Run:
         self._has_resumed = self._has_saved = self._has_failed_to_save = self._has_earlier_values = False
         self._keys: list[Any] | None = []  # see `checkpoints.Saved`
         self._pace: checkpoints.Pace | None = None
+        self._logger: Logger | None = None
         self._saving = Lock()  # a function may save from several threads
         self.refused: LakeshoreError | None = None
         self.refused_frame: ClaimLost | None = None
@@ -233,6 +236,7 @@ class _Run:
                 on_resume=self._resume,
                 cancelled=self._cancel.stopping,
                 stopping=self._cancel.is_draining,
+                on_log=self._log,
             )
         except KeyContractError as exc:
             return failed(exc, refused=True)
@@ -591,6 +595,11 @@ class _Run:
     def _progress(self, done: float, total: float | None = None, note: str | None = None) -> None:
         if not self._is_forked():
             self._sink.progress(done, total, note)
+
+    def _log(self, values: Mapping[Any, Any]) -> None:
+        if not self._is_forked():
+            self._logger = self._logger or Logger(self._sink.record, partial(self._sink.write, "stderr"))
+            self._logger(values)
 
     def _show(self, obj: object) -> None:
         if self._is_forked():

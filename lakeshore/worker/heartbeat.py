@@ -28,6 +28,8 @@ from lakeshore.worker.outcome import Reason
 
 CHECK_EVERY: Final = 0.5
 """Seconds between two reads of a running job's row."""
+WATCH_AFTER: Final = 0.5
+"""Seconds after which a job is no longer too short to be measured."""
 RELEASE_AFTER: Final = 5.0
 """Seconds that a draining worker waits for a stopped job function before it releases the job anyway."""
 RELEASE_AT_ONCE_AFTER: Final = 1.0
@@ -75,6 +77,8 @@ class RunningJob:
         Whether the plane has a checkpoint that this attempt saved or resumed from.
     lease_until : float
         The `time.monotonic` time until which the lease is known to be valid.
+    on_check : callable or None
+        Called by the heartbeat about twice a second, once the job has run for `WATCH_AFTER`.
     released : bool
         Whether the job was released while its function was still running. Its result is then ignored.
     """
@@ -88,8 +92,10 @@ class RunningJob:
         "lapse_logged",
         "lease_until",
         "log",
+        "on_check",
         "released",
         "renew_at",
+        "started_at",
         "stop_sent_at",
         "stopped_at",
         "timeout",
@@ -108,6 +114,8 @@ class RunningJob:
         now = time.monotonic()
         self.claimed, self.worker_id, self.log = claimed, worker_id, log
         self.cancel: CancelHandle | None = None
+        self.on_check: Callable[[], None] | None = None
+        self.started_at = now
         self.timeout = math.inf if timeout is None else timeout
         self.deadline = now + self.timeout
         self.lease_until = now + lease
@@ -163,6 +171,7 @@ class Heartbeat(threading.Thread):
         """Stop monitoring the job. Return False if it has already been released."""
         with self._lock:
             self._jobs.discard(job)
+            job.on_check = None  # it refers back to the job
             return not job.released
 
     def wake(self) -> None:
@@ -222,6 +231,8 @@ class Heartbeat(threading.Thread):
             self._stop_job(job, "timeout", now)
         elif left is not None and job.cancel is not None:
             job.cancel.drain()
+        if now >= job.started_at + WATCH_AFTER and (on_check := job.on_check) is not None:
+            on_check()
         if now >= job.renew_at:
             self._renew(job, now)
         elif now >= job.check_at:

@@ -1,4 +1,4 @@
-"""The journals of a running job (values, log, progress, checkpoint), and the thread that flushes them.
+"""The journals of a running job (values, log, reports, checkpoint), and the thread that flushes them.
 
 If a job function yields slowly, its own thread commits each value immediately. A value that arrives within a
 millisecond of the last commit is buffered for at most that long, so a fast function gets group commits.
@@ -8,22 +8,26 @@ from __future__ import annotations
 
 import logging
 import math
+import os
 import threading
 import time
+import zlib
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import nullcontext, suppress
 from functools import cached_property, partial
-from itertools import groupby, zip_longest
+from itertools import chain, groupby, islice, zip_longest
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
 
 from lakeshore import wire
 from lakeshore.errors import ClaimLost, DispatchError, PlaneUnavailable
 from lakeshore.locks import Lock
+from lakeshore.metrics.numbers import Progress
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import (
     CHECKPOINT_SUFFIX,
+    PROGRESS_SUFFIX,
     RESULT_SUFFIX,
     VARIABLES_SUFFIX,
     Claimed,
@@ -36,6 +40,9 @@ from lakeshore.worker.heartbeat import RunningJob, retry_unless_full, retry_whil
 from lakeshore.worker.output import COMMIT_BYTES
 
 if TYPE_CHECKING:
+    from lakeshore.metrics.meter import Meter
+    from lakeshore.metrics.recorder import Recorder
+    from lakeshore.metrics.usage import Usage
     from lakeshore.worker.cancel import CancelScope
     from lakeshore.worker.content import JobContent
 
@@ -51,7 +58,6 @@ LOG_TAIL: Final = 1024 * 1024
 DISPLAYS_LIMIT: Final = 64 * 1024 * 1024
 """The maximum bytes of displays in one job's log."""
 DISPLAYS_WAITING: Final = 20
-PROGRESS_EVERY: Final = 0.1
 SAVE_EVERY: Final = 0.1
 """The minimum seconds between two checkpoint writes. Values yielded meanwhile are written with the next."""
 MOST_HELD: Final = 64
@@ -63,6 +69,14 @@ _CHUNK: Final = bytes((wire.FrameKind.CHUNK,))
 _log = logging.getLogger("lakeshore.worker")
 
 T = TypeVar("T")
+
+
+class _Checkpoint(NamedTuple):
+    """A buffered checkpoint, the number of pending frames that precede it, and where the curves stood."""
+
+    frames: list[bytes]
+    n_before: int
+    mark: dict[str, Any] | None
 
 
 class Flushed(Protocol):
@@ -126,7 +140,7 @@ class Flusher(threading.Thread):
 
 
 class Journals:
-    """Writes the output of one running job: values promptly, and log lines and progress at a limited rate.
+    """Writes the output of one running job: values promptly, and log lines and reports at a limited rate.
 
     Parameters
     ----------
@@ -136,7 +150,18 @@ class Journals:
         Receives a copy of everything that the function prints.
     exact : bool
         Keep every display and the order of all output, at any rate. Used if the log is a cell's output.
+
+    Attributes
+    ----------
+    measured : tuple or None
+        The id of the function's process and whether this is its first job, or None for this process.
     """
+
+    measured: tuple[int, bool] | None = None
+    _recorder: Recorder | None = None
+    _meter: Meter | None = None
+    _is_watched = False  # whether the job has run for long enough to be measured
+    _tag = 0  # identifies the latest checkpoint: the checksum of its first frame
 
     def __init__(
         self,
@@ -153,7 +178,7 @@ class Journals:
         self._lock = Lock()  # guards the buffers
         self._order = Lock()  # keeps commits in order
         self._pending: list[bytes] = []
-        self._checkpoint: tuple[list[bytes], int] | None = None  # and how many pending frames precede it
+        self._checkpoint: _Checkpoint | None = None
         self._parts = 0  # frames written of the current checkpoint; -1 after one was rejected
         self._is_stored = False  # whether the latest checkpoint was stored
         self._takes_checkpoints, self._failure_logged = True, False
@@ -162,9 +187,8 @@ class Journals:
         self._flushed_at = 0.0
         self._error: DispatchError | None = None
         self._output: _LogBuffer | None = None
-        self._progress: dict[str, Any] | None = None
-        self._progress_at = 0.0
         self._closed = self._has_lost_variables = False
+        job.on_check = self._watch
 
     @cached_property
     def content(self) -> JobContent:
@@ -223,8 +247,10 @@ class Journals:
                 try:
                     self._begin()
                     if checkpoint is not None:
-                        saved, n = checkpoint
+                        saved, n, mark = checkpoint
                         self._append(frames[:n])
+                        if mark is not None:
+                            self._report(mark=mark)
                         self._is_stored = self._save(saved)
                         self._saved_at = time.monotonic()
                         frames = frames[n:]
@@ -250,18 +276,27 @@ class Journals:
                 raise self._error
             if self._closed:
                 return False
+            mark = self._curves_at(frames, more=more)
             if more or self._parts:
                 self.flush_values()
                 with self._order:
                     self._begin()
+                    if mark is not None:
+                        self._report(mark=mark)
                     return self._save(frames, more=more)
             with self._lock:
-                self._checkpoint = frames, len(self._pending)
+                self._checkpoint = _Checkpoint(frames, len(self._pending), mark)
             if wait:
                 self.flush_values()
                 return self._is_stored
             self._flusher.at(self, self._saved_at + SAVE_EVERY)
             return False
+
+    def _curves_at(self, frames: list[bytes], *, more: bool) -> dict[str, Any] | None:
+        """Return where the curves stand, if the job has any and these frames complete a checkpoint."""
+        if not self._parts and (more or self._recorder is not None):
+            self._tag = zlib.crc32(frames[0])
+        return None if more or self._recorder is None else self._recorder.mark(self._tag)
 
     def _save(self, frames: list[bytes], *, more: bool = False) -> bool:
         """Write a checkpoint, or a part of one if `more` is set. On failure, the previous one is kept."""
@@ -311,9 +346,24 @@ class Journals:
             If the job is stopped while the plane is unavailable.
         """
         with nullcontext() if self._cancel is None else self._cancel.shield():
-            self._has_begun = True
+            is_first, self._has_begun = not self._has_begun, True
             self.flush_values()
-            return read(self._stored())
+            frames = self._stored()
+            head = list(islice(frames, 1))
+            saved = read(chain(head, frames))
+            if is_first and head:
+                self._restore_curves(zlib.crc32(head[0]))
+            return saved
+
+    def _restore_curves(self, tag: int) -> None:
+        from lakeshore.worker.earlier_reports import earlier_reports  # few jobs resume
+
+        id = self._job.claimed.id
+
+        def restore() -> None:
+            self._reports.restore(earlier_reports(self._plane, id), tag)
+
+        retry_while_unavailable(restore, f"reading the metrics of job {id}", self._give_up_reason)
 
     def result_of(self, id: str, read: Callable[[Iterable[bytes]], T]) -> T:
         """Call `read` with another job's packed result, followed by its pieces if the result is large.
@@ -449,7 +499,8 @@ class Journals:
         """Buffer text that the job function wrote to stdout or stderr."""
         if self._tee is not None:
             self._tee(text)
-        if not self._closed:
+        if not self._closed and self._job.log:
+            (self._recorder or self._reports).text(stream, text)
             self._print(stream, text)
 
     def _print(self, stream: str, text: str) -> None:
@@ -468,6 +519,8 @@ class Journals:
         """Buffer a display that is already in the form of a log item."""
         if not self._job.log or self._closed:
             return
+        if isinstance(markup := item["display"].get("text/html"), str):
+            self._reports.html(item.get("id"), markup)
         with self._lock:
             output = self._output = self._output or _LogBuffer(exact=self._exact)
             output.show(item)
@@ -482,12 +535,67 @@ class Journals:
             output.clear(wait=wait)
         self._flusher.at(self, max(output.next_at, time.monotonic() + LOG_GATHER))
 
-    def progress(self, done: float, total: float | None = None, note: str | None = None) -> None:
+    @property
+    def _reports(self) -> Recorder:
+        if self._recorder is None:
+            from lakeshore.metrics.recorder import Recorder  # most short jobs need none
+
+            with self._lock:
+                self._recorder = self._recorder or Recorder()
+        return self._recorder
+
+    def progress(
+        self, done: float, total: float | None = None, note: str | None = None, is_stage: bool = False
+    ) -> None:
         """Buffer a progress report. At most ten per second are written, always including the last one."""
         if self._closed:
             return
-        self._progress = {"done": done, "total": total, "note": None if note is None else str(note)[:1000]}
-        self._flusher.at(self, self._progress_at + PROGRESS_EVERY)
+        note = None if note is None else str(note)[:1000]
+        self._reports.progress(Progress(done, total, note), is_stage=is_stage)
+        self._flusher.at(self, self._reports.due_at)
+
+    def record(self, values: dict[str, float], axis: str, step: float, is_captured: bool) -> None:
+        """Buffer a point of each curve. The heartbeat's next check has it written."""
+        if not self._closed and (self._job.log or not is_captured):
+            self._reports.values(values, axis, step, is_captured)
+
+    def observe(self, text: str) -> None:
+        """Read metrics and progress from text that is not part of the log."""
+        if not self._closed and self._job.log:
+            self._reports.text("unseen", text)
+
+    @property
+    def usage(self) -> Usage | None:
+        """The job's resource use at the last measurement."""
+        return None if self._meter is None else self._meter.usage
+
+    def _watch(self) -> None:
+        if not self._closed:
+            self._is_watched = True
+            self._flusher.at(self, time.monotonic())
+
+    def _measure(self, *, last: bool) -> None:
+        if self._meter is None:
+            if last:
+                return
+            from lakeshore.metrics.meter import Meter  # loads psutil
+
+            pid, is_new = self.measured or (os.getpid(), False)
+            self._meter = Meter(pid, is_shared=self.measured is None, is_new=is_new)
+        if (last or time.monotonic() >= self._meter.due_at) and (usage := self._meter.measure()):
+            self._reports.use(usage)
+
+    def _report(self, *, last: bool = False, mark: dict[str, Any] | None = None) -> None:
+        """Commit the new progress, metrics and resource use. The caller must hold `_order`."""
+        reports = self._reports.take(last=last, mark=mark)
+        frames = [frame for report in reports for frame in wire.value_frames(report)]
+        if len(reports) == 1 and reports[0]["done"] is None and "latest" not in reports[0]:
+            job = self._job  # a measurement alone is no reason to wait for the plane
+            with suppress(DispatchError):
+                journal = job.claimed.id + PROGRESS_SUFFIX
+                self._plane.journal_extend(journal, frames, worker_id=job.worker_id, fence=job.claimed.fence)
+        else:
+            self._append(frames, PROGRESS_SUFFIX)
 
     def flush_due(self) -> None:
         """Commit whatever is due. The flusher calls this."""
@@ -503,18 +611,20 @@ class Journals:
     def _flush_side(self, now: float, *, last: bool) -> None:
         output = self._output
         with self._order:
-            progress = self._progress
-            if progress is not None and (last or now >= self._progress_at + PROGRESS_EVERY):
-                self._progress, self._progress_at = None, now
-                self._append(wire.value_frames(progress), ".progress")
             if output is not None and (last or (output.waits and now >= output.next_at)):
                 with self._lock:
                     items = output.take(now, last=last)
                 frames = [frame for item in items for frame in wire.value_frames(item)]
                 if frames:
                     self._append_to_log(frames, items)
-        if self._progress is not None:
-            self._flusher.at(self, self._progress_at + PROGRESS_EVERY)
+            if self._is_watched and self._closed == last:
+                self._measure(last=last)
+            recorder = self._recorder
+            if recorder is not None and (last or now >= recorder.due_at):
+                with suppress(ClaimLost):  # the heartbeat stops the job, and its completion is rejected
+                    self._report(last=last)
+        if recorder is not None and not self._closed and (due_at := recorder.due_at) < math.inf:
+            self._flusher.at(self, due_at)
         if output is not None and output.waits:
             self._flusher.at(self, output.next_at)
 
@@ -549,7 +659,7 @@ class Journals:
             self.flush_values()
         if has_result:
             self._begin()
-        if self._output is not None or self._progress is not None:
+        if self._output is not None or self._recorder is not None or self._is_watched:
             self._flush_side(time.monotonic(), last=True)
         if self._error is not None:
             raise self._error

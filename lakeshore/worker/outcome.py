@@ -13,13 +13,18 @@ import traceback as tracebacks
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final, Literal, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 
-from lakeshore import version, wire
+from lakeshore import settings, version, wire
 from lakeshore.errors import InputRefused, LakeshoreError, NotImportable, UnpackError
+from lakeshore.metrics.memory import MemoryKills, memory_limit
 from lakeshore.planes.contract import POISON_LOSSES, Claimed, Ending, Plane
+from lakeshore.text import size
 from lakeshore.wire.envelope import NewerFormat
 from lakeshore.worker import checkpoints
+
+if TYPE_CHECKING:
+    from lakeshore.metrics.usage import Usage
 
 TRACEBACK_LIMIT: Final = 64 * 1024
 MESSAGE_LIMIT: Final = 16 * 1024
@@ -206,16 +211,27 @@ def _keep_user_frames(trace: tracebacks.TracebackException, seen: set[int]) -> N
             _keep_user_frames(other, seen)
 
 
-def how_ended(code: int) -> str:
-    """Describe an unexpected process exit, given its exit code (negative for a signal)."""
+def how_ended(code: int, kills: MemoryKills | None = None, usage: Usage | None = None) -> str:
+    """Describe an unexpected process exit, given its exit code (negative for a signal) and last `usage`."""
     if code >= 0:
         return f"exited with code {code}"
     try:
         name = signal.Signals(-code).name
     except ValueError:
         name = "a signal"
-    hint = "; this often means that the system ran out of memory" if -code == signal.SIGKILL else ""
-    return f"was killed by {name} (signal {-code}{hint})"
+    if -code != signal.SIGKILL:
+        return f"was killed by {name} (signal {-code})"
+    figure = "" if usage is None else f". {usage.last_text()}"
+    if kills is not None and kills.has_risen():
+        figure = figure or f". The limit is {size(memory_limit())}"
+        return (
+            f"was killed for lack of memory ({name}){figure}. Use smaller batches, run fewer jobs at once, "
+            "or give the worker more memory"
+        )
+    if usage is not None and usage.is_near_limit:
+        return f"was killed by {name} (signal {-code}), likely for lack of memory{figure}"
+    hint = "this often means that the system ran out of memory"
+    return f"was killed by {name} (signal {-code}; {hint}){figure}"
 
 
 def _message(exc: BaseException) -> str:
@@ -346,15 +362,31 @@ def earlier_attempts(plane: Plane, claimed: Claimed) -> EarlierAttempts:
     row: Mapping[str, Any] = plane.get(claimed.id) or {}
     losses = int(row.get("losses") or 0)
     summary = _summary(claimed.attempt - 1, losses, row.get("error"))
+    memory = _memory_note(plane, claimed.id) if losses else ""
+    summary += memory
     if losses < POISON_LOSSES or checkpoints.losses_since(plane, claimed, losses) < POISON_LOSSES:
         return EarlierAttempts(losses, None, summary)
+    time_limit = (
+        ". An allocation that reaches its time limit counts as a lost worker unless the job has saved a "
+        "checkpoint. Raise --time, or call run.checkpoint"
+    )
     refusal = Failed(
         "PoisonPill",
         f"{losses} workers died while running this job (killed, crashed or out of memory), so it will not be "
-        "retried. Fix the cause, then requeue the job",
+        f"retried{memory}. Fix the cause, then requeue the job{time_limit if settings.allocation() else ''}",
         refused=True,
     )
     return EarlierAttempts(losses, refusal, summary)
+
+
+def _memory_note(plane: Plane, id: str) -> str:
+    """Return a sentence to append if the previous attempt was close to its memory limit, or else ""."""
+    from lakeshore.worker.earlier_reports import previous_usage  # few jobs lose a worker
+
+    usage = previous_usage(plane, id)
+    if usage is None or not usage.is_near_limit:
+        return ""
+    return f". The previous attempt likely ran out of memory. {usage.last_text()}"
 
 
 def _summary(attempts: int, losses: int, error: str | None) -> str:

@@ -20,7 +20,19 @@ COMMIT_BYTES: Final = 4 * 1024 * 1024
 """The approximate maximum size of the frames in one commit."""
 
 
-class Sink(Protocol):
+class Observer(Protocol):
+    """Receives the metrics of a job that are not part of its output."""
+
+    def record(self, values: dict[str, float], axis: str, step: float, is_captured: bool) -> None:
+        """Add a point to each curve. The values are from `run.log` or, if `is_captured`, from a library."""
+        ...
+
+    def observe(self, text: str) -> None:
+        """Read metrics and progress from text as if it were printed, without writing it to the log."""
+        ...
+
+
+class Sink(Observer, Protocol):
     """Receives everything that one job function produces while it runs.
 
     Attributes
@@ -78,8 +90,10 @@ class Sink(Protocol):
         """Send a notification about the jobs that this job depends on. Return an error message, or ""."""
         ...
 
-    def progress(self, done: float, total: float | None = None, note: str | None = None) -> None:
-        """Report progress."""
+    def progress(
+        self, done: float, total: float | None = None, note: str | None = None, is_stage: bool = False
+    ) -> None:
+        """Report progress. If it is only a stage, a bar that the job draws afterwards takes precedence."""
         ...
 
     def write(self, stream: str, text: str) -> None:
@@ -104,9 +118,16 @@ class Sink(Protocol):
 
 
 current: ContextVar[Sink | None] = ContextVar("lakeshore_output", default=None)
+relay: Observer | None = None
+"""The connection to the job, in the kernel of a notebook job."""
 
 
 def sink() -> Sink | None:
     """Return the sink of the job that the calling code belongs to, or None."""
     found = current.get()
     return None if found is None or found.process != process_token() else found
+
+
+def observer() -> Observer | None:
+    """Return what receives the metrics of the calling code, or None if it does not belong to a job."""
+    return sink() or relay

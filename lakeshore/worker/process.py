@@ -65,6 +65,7 @@ from typing import TYPE_CHECKING, Any, Final
 from lakeshore import posix, wire
 from lakeshore.errors import ClaimLost, DispatchError
 from lakeshore.locks import Lock
+from lakeshore.metrics.memory import MemoryKills
 from lakeshore.planes.contract import Claimed, Plane
 from lakeshore.worker import pipe
 from lakeshore.worker.heartbeat import RunningJob
@@ -112,10 +113,17 @@ _INT: Final = struct.Struct("i")
 
 
 class ChildProcess:
-    """One child process, and the socket and pipes that connect to it."""
+    """One child process, and the socket and pipes that connect to it.
+
+    Attributes
+    ----------
+    memory_kills : MemoryKills
+        Shows whether the kernel killed the child for lack of memory.
+    """
 
     def __init__(self, spawned: Spawned, *setup: Any) -> None:
         self._spawned, self._process, self._socket = spawned, spawned.process, spawned.socket
+        self.pid, self.memory_kills = spawned.process.pid, MemoryKills()
         self._line = self._socket.fileno()
         self._inbox = pipe.Inbox(self._socket)
         self._messages: list[list[Any]] = []
@@ -217,6 +225,7 @@ class ChildProcess:
         """
         if self._messages:
             return self._until_an_end([])
+        self.memory_kills.watch()
         reading = False
         if self._ahead:
             reading = bool(self._line_poll.poll(_AHEAD_WAIT))
@@ -260,9 +269,9 @@ class ChildProcess:
             printed(name, text)
         return len(data)
 
-    def drain(self, printed: Callable[[str, str], None]) -> None:
-        """Pass on the text printed so far, unless it could belong to another job."""
-        if not self._ahead:
+    def drain(self, printed: Callable[[str, str], None], *, is_waiting: bool = False) -> None:
+        """Pass on the text printed so far, unless the child could have gone on to another job."""
+        if is_waiting or not self._ahead:
             self._read_all(printed)
 
     def read_printed(self, printed: Callable[[str, str], None], then: Callable[[], object] = bool) -> None:
@@ -456,6 +465,7 @@ class ChildRunner:
         cancel = job.cancel = ChildCancelHandle(child)
         job.deadline = time.monotonic() + job.timeout  # the child's startup does not count
         journals = Journals(self._plane, job, self._flusher, tee=self._tee, exact="process" in envelope.cfg)
+        journals.measured = child.pid, not self._jobs
         claimed, keep = job.claimed, False
         try:
             outcome = _Conversation(child, cancel, journals, claimed).follow()
@@ -615,6 +625,10 @@ class _Conversation:
             self._notify(fields[0])
         elif kind == "progress":
             journals.progress(*fields)
+        elif kind == "record":
+            journals.record(*wire.unpack(fields[0]))
+        elif kind == "observe":
+            journals.observe(fields[0])
         elif kind == "display":
             journals.display(wire.unpack(fields[0]), fields[1])
         elif kind == "printed":
@@ -631,6 +645,7 @@ class _Conversation:
         """Save a checkpoint or a part of one. With `wait`, reply whether it was stored."""
         is_stored = False
         try:
+            self._child.drain(self._print, is_waiting=wait)  # earlier metrics belong to this checkpoint
             is_stored = self._journals.checkpoint(frames, more=more, wait=wait)
         finally:
             if wait:
@@ -712,7 +727,7 @@ class _Conversation:
             return Stopped(self._cancel.reason, None, self._frames)
         lines = "\n".join(line for line in self._tail.splitlines() if not _is_internal(line))
         output = f"\nLast output:\n{lines}" if lines.strip() else ""
-        how = how_ended(code)
+        how = how_ended(code, child.memory_kills, self._journals.usage)
         if lived:
             how = "closed its connection to the worker (did it close all file descriptors?) and was killed"
         return Failed("ProcessDied", f"the job's process {how}{output}", frames=self._frames)

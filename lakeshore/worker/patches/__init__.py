@@ -1,4 +1,4 @@
-"""Redirect a job's output, displays, figures and progress bars to its log, and reject its prompts for input.
+"""Redirect a job's output, displays and bars to its log, report the metrics of libraries, and reject prompts.
 
 There is one module for each patched library. `mechanism` replaces and restores attributes, and `install`
 decides which patches apply. No third-party library is imported here: each is patched once other code has
@@ -7,8 +7,22 @@ loaded it, and only while a worker is running. Calls from outside a job reach th
 Stored pickles can refer to `OutputStream` and `_clear` in this module, so both must stay importable from it.
 """
 
-from lakeshore.worker.patches.install import Installed, install_for_cells, install_permanently, renew
+from lakeshore.worker.patches.install import (
+    Installed,
+    install_for_cells,
+    install_for_kernel,
+    install_permanently,
+    renew,
+)
 from lakeshore.worker.patches.ipython import _clear
 from lakeshore.worker.patches.streams import OutputStream
 
-__all__ = ["Installed", "OutputStream", "_clear", "install_for_cells", "install_permanently", "renew"]
+__all__ = [
+    "Installed",
+    "OutputStream",
+    "_clear",
+    "install_for_cells",
+    "install_for_kernel",
+    "install_permanently",
+    "renew",
+]

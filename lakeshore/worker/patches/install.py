@@ -9,12 +9,30 @@ from typing import Final
 
 from lakeshore.locks import RLock
 from lakeshore.worker import os_process
-from lakeshore.worker.patches import ipython, ipywidgets, matplotlib, multiprocessing, prompts, streams, tqdm
+from lakeshore.worker.patches import (
+    ipython,
+    ipywidgets,
+    lightgbm,
+    lightning,
+    matplotlib,
+    multiprocessing,
+    prompts,
+    rich,
+    streams,
+    tqdm,
+)
 from lakeshore.worker.patches.mechanism import ImportHook, Patches
 
 _Patch = Callable[[Patches, ModuleType], None]
 
+_FOR_METRICS: Final[Mapping[str, _Patch]] = {
+    lightgbm.MODULE: lightgbm.patch,
+    rich.MODULE: rich.patch,
+    **dict.fromkeys(lightning.MODULES, lightning.patch),
+}
+"""The patches of libraries whose metrics or progress are not in their output."""
 _FOR_ALL_JOBS: Final[Mapping[str, _Patch]] = {
+    **_FOR_METRICS,
     "tqdm.notebook": tqdm.patch,
     ipython.OUTPUT_WIDGET_MODULE: ipywidgets.patch,
     "multiprocessing.reduction": multiprocessing.patch,
@@ -65,6 +83,12 @@ def install_for_cells() -> None:
     ipython.disable_display()
     prompts.patch(_patches, None)
     _patch_on_import(_FOR_ALL_JOBS)
+
+
+def install_for_kernel() -> None:
+    """Report metrics from the kernel of a notebook job, and leave everything else to that kernel."""
+    patches, by_module = Patches(), {**_FOR_METRICS, "tqdm.notebook": tqdm.patch_widget}
+    ImportHook({name: functools.partial(patch, patches) for name, patch in by_module.items()}).start()
 
 
 def _install(*, shared: bool) -> None:

@@ -1,4 +1,4 @@
-"""Patch `tqdm.notebook` to draw text progress bars in a job."""
+"""Patch `tqdm.notebook` to draw text progress bars in a job, or to report its widgets in a notebook job."""
 
 from __future__ import annotations
 
@@ -9,6 +9,9 @@ from typing import Any
 
 from lakeshore.worker import output
 from lakeshore.worker.patches.mechanism import Patches
+
+_UP = "\x1b[A"
+"""What tqdm prints after a bar, once for each bar around it."""
 
 
 def patch(patches: Patches, module: ModuleType) -> None:
@@ -32,3 +35,19 @@ def patch(patches: Patches, module: ModuleType) -> None:
         return make
 
     patches.add(lambda: kind, "__init__", replace)
+
+
+def patch_widget(patches: Patches, module: ModuleType) -> None:
+    """Report each update of a widget as the text that the bar would draw in a terminal."""
+
+    def replace(original: Callable[..., None]) -> Callable[..., None]:
+        @functools.wraps(original)
+        def display(self: Any, *args: Any, **kwargs: Any) -> None:
+            original(self, *args, **kwargs)
+            if (observer := output.observer()) is not None:
+                text = self.format_meter(**{**self.format_dict, "bar_format": None, "ncols": None})
+                observer.observe(f"{text}{_UP * abs(self.pos)}\n")
+
+        return display
+
+    patches.add(lambda: getattr(module, "tqdm_notebook", None), "display", replace)

@@ -25,6 +25,7 @@ from lakeshore.functions.capture import LargeCaptureWarning
 from lakeshore.notebook_jobs.files import MOST_BYTES, beside
 from lakeshore.notebook_jobs.job import submits_itself
 from lakeshore.notebook_jobs.saved import NoNotebook, read_notebook
+from lakeshore.operations.metrics import curves_of
 from lakeshore.planes.workers import exists
 
 pytestmark = pytest.mark.slow
@@ -364,3 +365,40 @@ def test_a_notebook_with_a_byte_order_mark_and_no_metadata_runs(tmp_path, q):
     cell = '{"cell_type": "code", "source": "print(7)"}'
     file.write_text(f'{{"nbformat": 4, "nbformat_minor": 4, "cells": [{cell}]}}', "utf-8-sig")
     assert printed(q.result(run(q, notebook_job(file)))) == "7\n"
+
+
+def test_a_notebook_reports_metrics_and_leaves_no_trace_of_that(make, q):
+    file = make(
+        "from tqdm.notebook import tqdm\nbar = tqdm(total=4)\nbar.set_postfix(acc=0.5)\nprint('loss=0.25')",
+        name="guessed.ipynb",
+    )
+    found = curves_of(q.plane, run(q, notebook_job(file)))
+    assert {key: curve.points for key, curve in found.items()} == {"acc": [0.5], "loss": [0.25]}
+    file = make(
+        "import threading\nfrom lakeshore import run\nfor n in range(3000):\n    run.log(loss=-n, step=n)",
+        "thread = threading.Thread(target=lambda: run.log(acc=0.5))\nthread.start()\nthread.join()",
+    )
+    job = run(q, notebook_job(file))
+    assert q.table(job)[["loss", "acc"]].values.tolist() == [[-2999, 0.5]]
+    assert [(cell.execution_count, cell.outputs) for cell in codes(q.result(job))] == [(1, []), (2, [])]
+
+
+@pytest.mark.parametrize("open_plane", [postgres, http], ids=lambda each: each.__name__)
+def test_curves_continue_from_a_checkpoint_on_other_planes(open_plane, tmp_path, home):
+    def train():
+        from lakeshore import run
+
+        for step in range(run.resume(0), 4):
+            print(f"step {step}: loss={run.attempt}")
+            if step == 2 and run.attempt == 1:
+                raise ValueError
+            run.checkpoint(step + 1)
+
+    with contextlib.ExitStack() as stack:
+        q = SyncQueue("curves", dispatch=open_plane(tmp_path, stack))
+        stack.callback(q.plane.close)
+        job = q.submit(thunk(train))
+        with q.worker(retries=1, backoff=0, allow_pickled=True):
+            q.result(job, timeout=120)
+        assert curves_of(q.plane, job)["loss"].points == [1, 1, 2, 2]
+        assert q.table(job).loss.tolist() == [2]

@@ -348,8 +348,8 @@ def test_progress_is_thinned_and_the_last_report_kept(plane, q, drain, monkeypat
     reports = [
         wire.Frame.from_bytes(data).body for _, data in plane.journal_read(f"{inv}.progress", timeout=0)
     ]
-    assert reports[-1] == {"done": 1000.0, "total": 1000.0, "note": "rows"}
-    assert len(reports) <= 2
+    assert reports[-1].items() >= {"done": 1000.0, "total": 1000.0, "note": "rows"}.items()
+    assert {report["done"] for report in reports} <= {None, 1.0, 1000.0}
 
 
 INTERNALS = ("msgpack", "_Walk", "During handling", "lakeshore/wire", "_packer")

@@ -13,6 +13,7 @@ import pytest
 from waiting import wait_until, within
 
 from lakeshore import Dispatch, SyncQueue, run_worker, thunk, wire
+from lakeshore.operations.metrics import status_of
 from lakeshore.planes.contract import Claimed
 from lakeshore.worker import inline, process
 from lakeshore.worker.heartbeat import RunningJob
@@ -155,7 +156,7 @@ def test_output_of_a_leftover_thread_is_not_in_the_next_log(q):
     for inv in second:
         assert q.result(inv) is None
         assert "".join(item["text"] for item in q.logs(inv)) == "quiet\n"
-        assert list(q.plane.journal_read(f"{inv}.progress", timeout=0)) == []
+        assert status_of(q.plane, inv).progress is None
 
 
 def test_output_of_a_leftover_process_delays_no_job(q):

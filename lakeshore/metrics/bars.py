@@ -1,0 +1,99 @@
+"""Reads progress bars: the text of tqdm and Keras, and HTML with a ``<progress>`` element."""
+
+from __future__ import annotations
+
+import html
+import re
+from typing import Final, NamedTuple
+
+_TQDM: Final = re.compile(
+    r" \[\d+:\d\d(?::\d\d)?(?:<(?P<left>[\d:]+|\?))?, *(?:[\d.]+[kMG]?|\?) ?[\w ]*/[^,\]]*"
+    r"(?:, (?P<postfix>(?:[^\[\]]++|\[[^\[\]]*+\])*+))?(?P<end>\]?)"
+)
+_COUNTS: Final = re.compile(r"(\d{1,18})(?:/(\d{1,18}|\?)|[A-Za-z]*)")
+_PERCENT: Final = re.compile(r"(\d{1,3})%$")
+_KERAS: Final = re.compile(
+    r" *(\d{1,18})/(\d{1,18}|Unknown) (?:━+ |\[[=>.]+\] )?(?:- )?(?:ETA: )?(\d+s|\d+(?::\d\d){1,2})"
+    r"(?: -)?(?: \d+[mu]?s/\w+)?(?: - (.*))? *$"
+)
+_PROGRESS: Final = re.compile(r"<progress\b([^<>]*)>([^<]*</progress>[^<]*)?")
+_ATTRIBUTE: Final = re.compile(r"\b(value|max)=['\"]?(\d{1,18})")
+_HTML_LEFT: Final = re.compile(r"(?:<|&lt;) ?(\d+(?::\d\d){1,2})")
+_CELL: Final = re.compile(r"<t[hd]\b[^<>]*>([^<]*)")
+
+
+class Bar(NamedTuple):
+    """One state of a progress bar.
+
+    Attributes
+    ----------
+    left : float or None
+        The remaining seconds that the bar shows.
+    postfix : str
+        The text that may contain metrics.
+    rest : str
+        What was printed after the bar on the same line.
+    """
+
+    done: float
+    total: float | None
+    left: float | None = None
+    description: str = ""
+    postfix: str = ""
+    rest: str = ""
+
+
+def tqdm_bar(line: str) -> Bar | None:
+    """Parse a line such as ``train:  45%|███  | 45/100 [00:03<00:04, 12.1it/s, loss=0.41]``."""
+    times = _TQDM.search(line)
+    if times is None:
+        return None
+    head, _, counts = line[: times.start()].rpartition(" ")
+    description = head.rsplit("|", 2)[0] if head.endswith("|") else head
+    percent = _PERCENT.search(description[-4:])
+    description = description.removesuffix(percent[0] if percent else "").strip(" :")
+    if exact := _COUNTS.fullmatch(counts):
+        done, total = float(exact[1]), float(exact[2]) if exact[2] not in (None, "?", "0") else None
+    elif percent:  # the counts are abbreviated, as in 1.2M/3.4M
+        done, total = int(percent[1]) / 100, 1.0
+    else:
+        return None
+    postfix = times["postfix"] or ""
+    if not times["end"]:  # the line was cut to the bar's width, possibly within a number
+        postfix = postfix.rpartition(",")[0]
+    return Bar(done, total, _seconds(times["left"]), description, postfix, line[times.end() :].strip())
+
+
+def keras_bar(line: str) -> Bar | None:
+    """Parse a line such as ``12/32 ━━━━━━ 3s 5ms/step - loss: 0.41``."""
+    found = _KERAS.match(line)
+    if found is None:
+        return None
+    total = None if found[2] in ("Unknown", "0") else float(found[2])
+    return Bar(float(found[1]), total, _seconds(found[3]) if total else None, postfix=found[4] or "")
+
+
+def html_bar(markup: str) -> Bar | None:
+    """Return the first ``<progress>`` element of a display."""
+    found = _PROGRESS.search(markup)
+    attributes = dict(_ATTRIBUTE.findall(found[1])) if found else {}
+    if found is None or len(attributes) < 2:
+        return None
+    left = _HTML_LEFT.search(markup[found.end(1) : found.end(1) + 200])
+    return Bar(float(attributes["value"]), float(attributes["max"]) or None, _seconds(left and left[1]))
+
+
+def html_rows(markup: str, start: int) -> tuple[list[str], list[list[str]]]:
+    """Return the header of a display's first table, and its other rows from the one at index `start`."""
+    rows = markup.partition("</table>")[0].split("<tr")[1:]
+    cells = [
+        [html.unescape(cell).strip() for cell in _CELL.findall(row)] for row in rows[:1] + rows[1 + start :]
+    ]
+    return (cells[0], cells[1:]) if cells else ([], [])
+
+
+def _seconds(text: str | None) -> float | None:
+    parts = (text or "").removesuffix("s").split(":")
+    if len(parts) > 3 or not all(part.isdecimal() and len(part) < 10 for part in parts):
+        return None
+    return float(sum(int(part) * 60**n for n, part in enumerate(reversed(parts))))

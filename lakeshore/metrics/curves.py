@@ -1,0 +1,233 @@
+"""The curves of a running job, and the points that have yet to be written."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any, Final
+
+from lakeshore.metrics.numbers import MAX_KEYS, MAX_POINTS, Metric, as_float, is_number
+from lakeshore.metrics.reports import OUTLINE_POINTS, piece
+from lakeshore.metrics.thinning import thinned
+
+if TYPE_CHECKING:
+    from lakeshore.metrics.lines import Pair
+
+_EXACT_POINTS: Final = 2 * MAX_POINTS
+"""The number of points of a curve that are all written. Each doubling after that adds about 1,400."""
+_MOST_WAITING: Final = 16_384
+_MOST_REPEATS: Final = 3
+
+
+@dataclass(slots=True)
+class _Curve:
+    """One curve.
+
+    Attributes
+    ----------
+    written : Metric
+        The points that are no longer in `waiting`, as a reader has them.
+    waiting : list of float
+        x and y of each new point. It is one list, so that a cancellation cannot leave half of a point.
+    step, gap, offset : float
+        The counter's latest value, its latest increase, and what its earlier runs add to x.
+    is_whole : bool
+        Whether the next piece must replace the reader's curve.
+    is_exact : bool
+        Whether the values come from a call instead of from printed text.
+    """
+
+    written: Metric
+    waiting: list[float] = field(default_factory=list)
+    place: float = 0.0
+    value: float = 0.0
+    count: int = 0
+    step: float = 0.0
+    gap: float = 1.0
+    offset: float = 0.0
+    is_whole: bool = True
+    is_exact: bool = False
+
+    def put(self, place: float, value: float) -> None:
+        self.waiting += (place, value)
+        self.place, self.value = place, value
+        self.count += 1
+        if len(self.waiting) > 2 * _MOST_WAITING:
+            self.waiting = [each for point in zip(*self.new_points(), strict=True) for each in point]
+
+    def new_points(self) -> tuple[list[float], list[float]]:
+        share = (self.count - self.written.index - 1) / self.count
+        return thinned(self.waiting[::2], self.waiting[1::2], max(5, round(_EXACT_POINTS * share)))
+
+
+class Curves:
+    """Gives each new value its x value, and encodes what a reader has yet to see.
+
+    Attributes
+    ----------
+    is_logged : bool
+        Whether the job has called `run.log`.
+    has_news : bool
+        Whether `take_pieces` would return anything.
+    """
+
+    def __init__(self) -> None:
+        self._curves: dict[str, _Curve] = {}
+        self.is_logged = self.has_news = False
+
+    def __len__(self) -> int:
+        return len(self._curves)
+
+    def __contains__(self, key: str) -> bool:
+        return key in self._curves
+
+    def log(self, key: str, value: float, axis: str, step: float) -> None:
+        """Add a value of `run.log`, at exactly its step. The first one discards the captured curves."""
+        if not self.is_logged:
+            self.is_logged, self._curves = True, {}
+        curve = self._curves.get(key)
+        if curve is not None and axis and not curve.written.axis:
+            curve.written.axis, curve.is_whole = axis, True
+        if (curve := self._curve(key, axis)) is not None:
+            unnumbered = curve.place if curve.written.axis else curve.count
+            curve.put(step if axis else float(unnumbered), value)
+
+    def add_exact(self, key: str, value: float, axis: str, step: float) -> None:
+        """Add a value that a library computed. It replaces the curve that was read from printed text."""
+        curve = self._curves.get(key)
+        if curve is None or not curve.is_exact:
+            self._curves.pop(key, None)
+            curve = self._curve(key, axis)
+        if curve is not None:
+            curve.is_exact = False
+            self.add(key, value, axis, step, may_repeat=True)
+            curve.is_exact = True
+
+    def add_line(
+        self, pairs: Iterable[Pair], numbers: Sequence[str], axis: str, step: float, period: float
+    ) -> None:
+        """Add the values of a line with a counter. This is `add` with a shortcut for the usual case."""
+        curves = self._curves
+        for key, at, _, _ in pairs:
+            curve = curves.get(key)
+            if curve is None or curve.is_exact or step <= curve.step or curve.written.axis != axis:
+                self.add(key, float(numbers[at]), axis, step, period=period, may_repeat=not step.is_integer())
+            else:
+                curve.gap, curve.step, self.has_news = step - curve.step, step, True
+                curve.put(step + curve.offset, float(numbers[at]))
+
+    def add(
+        self, key: str, value: float, axis: str, step: float, *, period: float = 0, may_repeat: bool = False
+    ) -> None:
+        """Add a printed value. If its counter starts again, the curve continues to the right.
+
+        Parameters
+        ----------
+        period : float
+            The counter's total, if it is known.
+        may_repeat : bool
+            Whether to keep an axis whose first values are all the same.
+        """
+        curve = self._curves.get(key)
+        if curve is not None and curve.is_exact:
+            return
+        if curve is None or curve.written.axis != axis:
+            curve = self._curve(key, axis)
+        if curve is None:
+            return
+        self.has_news = True
+        if not curve.written.axis:
+            curve.put(float(curve.count), value)
+            return
+        if not axis:
+            step = curve.step
+        if step > curve.step:
+            curve.gap = step - curve.step
+        elif step < curve.step and curve.count and not (axis == "trial" and step):  # trials may overtake
+            curve.offset += period if period >= curve.step else curve.step + (0 if step else curve.gap)
+        curve.step = step
+        curve.put(step + curve.offset, value)
+        if curve.count == _MOST_REPEATS and not may_repeat:
+            self._renumber_if_stuck(curve)
+
+    def axis_of(self, key: str) -> str | None:
+        """Return the axis of a curve, or None if there is no such curve."""
+        curve = self._curves.get(key)
+        return None if curve is None else curve.written.axis
+
+    def _curve(self, key: str, axis: str) -> _Curve | None:
+        """Return the curve for a new value. Values of one key on two different axes get two curves."""
+        curve = self._curves.get(key)
+        if curve is None and len(self._curves) < MAX_KEYS:
+            curve = self._curves[key] = _Curve(Metric(key, axis=axis))
+        elif curve is not None and axis and curve.written.axis not in ("", axis):
+            return self._curve(f"{axis}_{key}", axis)
+        self.has_news |= curve is not None
+        return curve
+
+    @staticmethod
+    def _renumber_if_stuck(curve: _Curve) -> None:
+        """Count the values instead if their counter does not move, like an epoch printed for each batch."""
+        metric = curve.written
+        if len({*metric.places, *curve.waiting[::2]}) == 1:
+            values = [*metric.points, *curve.waiting[1::2]]
+            curve.written, curve.waiting, curve.count, curve.is_whole = Metric(metric.key), [], 0, True
+            for value in values:
+                curve.put(float(curve.count), value)
+
+    def take_pieces(self) -> list[list[Any]]:
+        """Return the new points of each curve, and consider them written."""
+        pieces = []
+        for key, curve in self._curves.items():
+            metric, places, points = curve.written, *(curve.new_points() if curve.waiting else ([], []))
+            if points:
+                metric.extend(places, points)
+            metric.index, curve.waiting = curve.count - 1, []
+            if curve.is_whole:
+                places, points = metric.places, metric.points
+            if points:
+                pieces.append(piece(key, metric.axis, places, points, curve.is_whole))
+                curve.is_whole = False
+        self.has_news = False
+        return pieces
+
+    def outline(self) -> list[list[Any]]:
+        """Return a coarse piece for each whole curve, as of the last `take_pieces`."""
+        metrics = (curve.written for curve in self._curves.values() if curve.count)
+        return [piece(m.key, m.axis, *thinned(m.places, m.points, OUTLINE_POINTS), True) for m in metrics]
+
+    def latest(self) -> list[list[Any]]:
+        """Return the key, axis, x and value of each curve's latest point."""
+        return [[key, c.written.axis, c.place, c.value] for key, c in self._curves.items() if c.count]
+
+    def positions(self) -> dict[str, list[float]]:
+        """Return what `restore` needs to continue each curve from its latest point."""
+        return {
+            key: [c.place, c.value, c.count, c.step, c.gap, c.offset, int(c.is_exact)]
+            for key, c in self._curves.items()
+        }
+
+    def restore(
+        self, metrics: Mapping[str, Metric], positions: Mapping[str, Any], *, is_logged: bool
+    ) -> None:
+        """Continue the curves of an earlier attempt, without the points that came after `positions`."""
+        if self.is_logged and not is_logged:
+            return
+        restored = {}
+        for key, metric in metrics.items():
+            position = positions.get(key)
+            if type(position) is not list or len(position) != 7 or not all(map(is_number, position)):
+                continue
+            place, value, count, step, gap, offset, is_exact = position
+            n = len(metric.places)
+            while n and metric.places[n - 1] > place:
+                n -= 1
+            kept = Metric(key, points=metric.points[:n], places=metric.places[:n], axis=metric.axis)
+            if not n or kept.places[-1] < place:  # downsampling has dropped it
+                kept.add(value, place)
+            kept.index = int(count) - 1
+            restored[key] = _Curve(
+                kept, [], as_float(place), value, int(count), step, gap, offset, is_exact=bool(is_exact)
+            )
+        own = self._curves if is_logged == self.is_logged else {}
+        self._curves, self.is_logged, self.has_news = {**restored, **own, **restored}, is_logged, True

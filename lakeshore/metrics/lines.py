@@ -1,0 +1,264 @@
+"""Finds named numbers and counters in a printed line, such as ``epoch 3: loss=0.41 acc=0.93``.
+
+A loop prints the same line with different numbers. So a line is split into its numbers and a template, in
+which each number is a NUL character, and each template is analyzed only once.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Sequence
+from functools import lru_cache
+from itertools import pairwise, starmap
+from operator import itemgetter
+from typing import Final, NamedTuple
+
+from lakeshore.metrics.names import SPLITS, is_measure, is_never_metric, is_score, key_of
+
+LONGEST_LINE: Final = 4000
+_SHAPE: Final = bytes.maketrans(b"123456789", b"000000000")
+"""Makes lines equal if their numbers are in the same places."""
+_NUMBER: Final = re.compile(
+    rb"(?=[-+\dnNi])(?<![\w.@^])(?<![A-Za-z]-)"
+    rb"[-+]?(?:(?:\d{1,3}(?:,\d{3})+(?!\d)|\d+)(?:\.\d+)?(?:[eE][-+]?\d+)?|(?:nan|NaN|inf)\b)"
+)
+_NOISE: Final = re.compile(
+    r"Warning\b|\b(?:WARN|WARNING|ERROR|CRITICAL|FATAL)\b|\b(?i:warning):|\w(?:Error|Exception)\b|^\[[WEC] "
+    r"|^[WEF]\d{4} |^\s*File [\"']|^\[LightGBM\]|━"
+)
+_QUOTES_SOURCE: Final = re.compile(r":\0: \w*Warning: |^\s*File [\"']")
+_TOKEN: Final = re.compile(r"(\b(?:to|from|into|at) +)?([^\s,]+)")
+_PATH: Final = re.compile(
+    r"://|\\|(?:^|['\"=(])(?:~|\.\.?)?/\w|=\0/(?!\0)"
+    r"|\.(?:py|ipynb|ckpt|pth?|h5|hdf5|keras|jsonl?|csv|txt|log|pkl|bin|safetensors|png|jpg|np[yz]|cc|cpp)\b"
+)
+_SCALAR: Final = re.compile(
+    r"\b[\w.]{0,20}(?:[tT]ensor|[aA]rray|float\d+|int\d+)\((?:\0\.?|\[\0\.?\])(?=[,)])"
+)
+_ARGUMENTS: Final = re.compile(r"(?<=\w)\((?![A-Za-z]+\))(?:[^()]|\([^()]*\))*\)?")
+_COUNTER: Final = re.compile(
+    r"(?<![\w/-])(?<!best )(?<!per )"
+    r"(epoch|ep|(?:global[_ ])?step|iter(?:ation)?|batch|round|episode|trial|generation)"
+    r"['\"]?[ \t:=#\[('\"]{0,8}(\0)\]?(?: {0,8}(?:/|of) {0,8}(\0))?(?![\w%]|[.:-][\0\d])",
+    re.IGNORECASE,
+)
+_BARE_COUNTERS: Final = re.compile(
+    r"^\[(?P<iteration>\0)\]\t|^(?P<line>\0):\t|^\[(?P<epoch>\0), +(?P<batch>\0)\]"
+    r"|(?:^|[\[|]) *(?P<step>\0) */ *(?P<total>\0)(?=[\] :])"
+)
+_AXES: Final = {"ep": "epoch", "iter": "iteration", "batch": "step", "global_step": "step"}
+_WORD: Final = r"[^\W\d][\w/@^.\-]*(?:'s|\([A-Za-z]+\))?"
+_NAME: Final = re.compile(rf"(?<![\w/@.\-])({_WORD}(?: {_WORD})*)(['\"]?)[ \t]*([:=│|]|(?<=\s))\s*['\"]?$")
+_NAME_CHARACTERS: Final = 120
+_UNIT: Final = re.compile(r"%| ?(ms|us|s|sec|min|h|[KMG]i?B)\b")
+_CONTINUES: Final = re.compile(r"[\w\0/+]|[.:,-][\0\d]|[.-]\w|[-/] ?\0")
+"""Matches what follows a number that is a part of a date, a time, a version, a fraction or a name."""
+_PERCENTAGE: Final = re.compile(r"/\0 \((\0) ?%")
+_SPLIT: Final = re.compile(rf"(?<![\w/-])({'|'.join(SPLITS)})(?![\w/'-])", re.IGNORECASE)
+_FILLER: Final = re.compile(
+    r"a|after|an|and|are|at|batches|by|completed?|debug|done|ended|epochs|finished|for|from|has|in|info|is|it"
+    r"|of|on|reached|results?|set|stats|steps|summary|the|to|was|with|\w+/(?:s|sec|it|step|batch)",
+    re.IGNORECASE,
+)
+_LEVEL: Final = re.compile(r"\b(?:INFO|DEBUG)\b")
+_MOST_WORDS: Final = 3
+_TRIAL: Final = re.compile(r"\bTrial (\0) finished with values?: (\[?\0(?:, \0)*)")
+_BEST_TRIAL: Final = re.compile(r"Best is trial \0 with value: (\0)")
+_BEST_FOLLOWS: Final = re.compile(r"[Bb]est iteration(?: is)?:\s*$")
+
+
+class Pair(NamedTuple):
+    """A named number in a template.
+
+    Attributes
+    ----------
+    at : int
+        The position among the line's numbers.
+    is_sure : bool
+        Whether one value is enough to show that this is a metric. Otherwise it must also change.
+    needs_decimals : bool
+        Whether an integer is no evidence of a metric, as in ``Error: 404`` or ``Files: 3``.
+    """
+
+    key: str
+    at: int
+    is_sure: bool = True
+    needs_decimals: bool = False
+
+
+class Layout(NamedTuple):
+    """The meaning of the numbers in a template. A counter is given by its position, or -1 if it is absent.
+
+    Attributes
+    ----------
+    axis : str
+        What `step` counts.
+    next_line : str
+        ``"source"`` if the next line may quote source code, and ``"best"`` if it repeats the best values.
+    """
+
+    pairs: tuple[Pair, ...] = ()
+    epoch: int = -1
+    epochs: int = -1
+    step: int = -1
+    steps: int = -1
+    axis: str = ""
+    next_line: str = ""
+
+
+NOTHING: Final = Layout()
+
+
+def read_line(line: str) -> tuple[Layout, Sequence[str]]:
+    """Return the layout of a line that has no control characters, and its numbers as text."""
+    if len(line) > LONGEST_LINE:
+        return NOTHING, []
+    cut, layout = _analysis(line.encode("ascii", "replace").translate(_SHAPE))
+    if cut is None:
+        return layout or NOTHING, ()
+    parts = cut(line)
+    if layout is not None:
+        return layout, parts[1::2]
+    return _layout_of("\0".join(parts[::2])), [_without_commas(n) if "," in n else n for n in parts[1::2]]
+
+
+def _without_commas(number: str) -> str:
+    """Remove the commas between thousands. In ``0,125``, the comma can only be a decimal one."""
+    is_decimal = number.lstrip("+-").startswith("0,") and number.count(",") == 1 and "." not in number
+    return number.replace(",", "." if is_decimal else "")
+
+
+@lru_cache(maxsize=1024)
+def _analysis(shape: bytes) -> tuple[Callable[[str], Sequence[str]] | None, Layout | None]:
+    """Return the function that cuts such a line into text and numbers, and its layout if that is fixed."""
+    edges = [edge for number in _NUMBER.finditer(shape) for edge in number.span()]
+    if not edges:
+        return None, _layout_of(shape.decode()) if shape.endswith(b":") else None
+    cut: Callable[[str], Sequence[str]] = itemgetter(*starmap(slice, pairwise([0, *edges, len(shape)])))
+    parts = cut(shape.decode())
+    template = "\0".join(parts[::2])
+    is_fixed = "0" not in template and "?" not in template and "," not in "".join(parts[1::2])
+    return cut, _layout_of(template) if is_fixed else None
+
+
+@lru_cache(maxsize=512)
+def _layout_of(template: str) -> Layout:
+    if trial := _TRIAL.search(template):
+        return _trial_layout(template, trial)
+    if _NOISE.search(template):
+        return Layout(next_line="source" if _QUOTES_SOURCE.search(template) else "")
+    if _BEST_FOLLOWS.search(template):
+        return Layout(next_line="best")
+    text = _masked(template)
+    counters, text = _counters(template, text)
+    pairs: dict[str, Pair] = {}
+    for pair in _pairs(template, text, is_counted=counters != NOTHING):
+        key, n = pair.key, 1
+        while key in pairs:
+            n += 1
+            key = f"{pair.key}_{n}"
+        pairs[key] = pair._replace(key=key)
+    return counters._replace(pairs=tuple(pairs.values())) if pairs or counters != NOTHING else NOTHING
+
+
+def _trial_layout(template: str, trial: re.Match[str]) -> Layout:
+    """Return the layout of Optuna's line, whose parameters are not metrics."""
+    step, n = template.count("\0", 0, trial.start(1)), trial[2].count("\0")
+    pairs = [Pair(f"value_{index}" if n > 1 else "value", step + 1 + index) for index in range(n)]
+    if best := _BEST_TRIAL.search(template):
+        pairs.append(Pair("best_value", template.count("\0", 0, best.start(1))))
+    return Layout(tuple(pairs), step=step, axis="trial")
+
+
+def _masked(template: str) -> str:
+    """Overwrite paths and the arguments of calls, and unwrap ``tensor(0.4)``. Positions do not change."""
+
+    def path(token: re.Match[str]) -> str:
+        is_path = _PATH.search(token[2]) or (token[1] and "/" in token[2])
+        return "~" * len(token[0]) if is_path else token[0]
+
+    def scalar(call: re.Match[str]) -> str:
+        before, _, after = call[0].partition("\0")
+        return f"{' ' * len(before)}\0{' ' * len(after)}"
+
+    def arguments(call: re.Match[str]) -> str:
+        return "~" * len(call[0])
+
+    text = template
+    for call in _SCALAR.finditer(template):
+        end = template.find(")", call.end()) + 1 or len(template)
+        text = text[: call.start()] + scalar(call).ljust(end - call.start()) + text[end:]
+    return _TOKEN.sub(path, _ARGUMENTS.sub(arguments, text))
+
+
+def _counters(template: str, text: str) -> tuple[Layout, str]:
+    """Return a layout with the first epoch and the first other counter, and the text without any counter."""
+    found: dict[bool, tuple[str, int, int]] = {}
+
+    def note(axis: str, at: int, total_at: int) -> None:
+        total = -1 if total_at < 0 else template.count("\0", 0, total_at)
+        found.setdefault(axis == "epoch", (axis, template.count("\0", 0, at), total))
+
+    def named(counter: re.Match[str]) -> str:
+        name = key_of(counter[1])
+        note(_AXES.get(name, name), counter.start(2), counter.start(3))
+        return "|" * len(counter[0])
+
+    def bare(counter: re.Match[str]) -> str:
+        for group, axis in (("iteration",) * 2, ("line", "iteration"), ("epoch",) * 2, ("batch", "step")):
+            if counter[group]:
+                note(axis, counter.start(group), -1)
+        if counter["step"]:
+            note("step", counter.start("step"), counter.start("total"))
+        return "|" * len(counter[0])
+
+    text = _BARE_COUNTERS.sub(bare, _COUNTER.sub(named, text))
+    _, epoch, epochs = found.get(True, ("", -1, -1))
+    axis, step, steps = found.get(False, ("", -1, -1))
+    return Layout((), epoch, epochs, step, steps, axis), text
+
+
+def _pairs(template: str, text: str, *, is_counted: bool) -> list[Pair]:
+    pairs, end = [], 0
+    level = _LEVEL.search(text)  # the name of a logger says nothing about the data
+    is_arguments = text.startswith(" ") and template.endswith((",", ")"))  # of a call that spans lines
+    for number in re.finditer("\0", text):
+        at, start = number.start(), max(end, number.start() - _NAME_CHARACTERS)
+        name, end = _NAME.search(text, start, at), at + 1
+        unit = _UNIT.match(text, end)
+        if percentage := _PERCENTAGE.match(text, end):
+            at, end = percentage.start(1), percentage.end()
+        elif unit:
+            end = unit.end()
+        elif _CONTINUES.match(text, end):
+            continue
+        if name is None or (pair := _named(name, is_counted=is_counted)) is None:
+            continue
+        if is_arguments and not pair.is_sure:
+            continue
+        key = f"{pair.key}_{unit[1].lower()}" if unit and unit[1] else pair.key
+        splits = _SPLIT.findall(text, level.end() if level else 0, name.end(1))
+        if splits and is_score(key) and SPLITS.isdisjoint(re.split(r"[_/.-]", key)):
+            key = f"{splits[-1].lower()}_{key}"  # as in "val Loss: 0.4 Acc: 0.9"
+        needs_decimals = pair.needs_decimals and not (unit or percentage)
+        pairs.append(Pair(key, template.count("\0", 0, at), pair.is_sure, needs_decimals))
+    return pairs
+
+
+def _named(name: re.Match[str], *, is_counted: bool) -> Pair | None:
+    """Judge the words and the separator before a number. The result has no position."""
+    every = name[1].split()
+    n = next((n for n, word in enumerate(reversed(every)) if _FILLER.fullmatch(word)), len(every))
+    n = 1 if name[2] and not n else n
+    words = every[len(every) - n :] if n <= _MOST_WORDS else every[-1:]
+    key = key_of(" ".join(words))
+    if not key or is_never_metric(key):
+        return None
+    is_prose, separator = len(words) < len(every), name[3]
+    if separator not in (":", "="):
+        is_metric = (is_counted or not is_prose) if is_score(key) else (is_counted and is_measure(key))
+        return Pair(key, -1, needs_decimals=not is_counted) if is_metric else None
+    is_code = separator == "=" or bool(name[2])
+    if is_counted or is_score(key):
+        return Pair(key, -1, needs_decimals=not (is_counted or is_code))
+    return None if is_prose and not is_code else Pair(key, -1, False, not is_code)

@@ -1,0 +1,74 @@
+"""The memory limit of this process, and evidence that the kernel killed a process for lack of memory.
+
+https://docs.kernel.org/admin-guide/cgroup-v2.html#memory-interface-files
+https://docs.kernel.org/admin-guide/cgroup-v1/memory.html
+"""
+
+from __future__ import annotations
+
+import contextlib
+import re
+import time
+from collections import deque
+from pathlib import Path
+from typing import Final
+
+OWN_GROUPS = Path("/proc/self/cgroup")
+GROUPS = Path("/sys/fs/cgroup")
+MACHINE_COUNTERS = Path("/proc/vmstat")
+_READ_EVERY: Final = 1.0
+_RECENT_SECONDS: Final = 10.0
+"""Counts are compared over this many seconds, because a large process takes a while to die."""
+_KILLS: Final = re.compile(r"^oom_kill (\d+)$", re.MULTILINE)
+
+
+def _group_files(*names: str) -> list[Path]:
+    """Return the files with these names in this process's memory control group and its ancestors."""
+    try:
+        groups = [line.split(":", 2) for line in OWN_GROUPS.read_text().splitlines()]
+    except OSError:
+        return []
+    paths = [f"memory{path}" for _, kinds, path in groups if "memory" in kinds.split(",")]
+    paths += [path.lstrip("/") for _, kinds, path in groups if not kinds]
+    # A container sees its own group at the top, so the lower directories may not exist.
+    folders = [GROUPS / each for path in paths[:1] for each in (Path(path), *Path(path).parents)]
+    return [folder / name for folder in folders for name in names if (folder / name).exists()]
+
+
+def memory_limit() -> int:
+    """Return the bytes that this process may use: the lowest limit of its control groups, or all memory."""
+    import psutil
+
+    limits = [int(psutil.virtual_memory().total)]
+    for file in _group_files("memory.max", "memory.limit_in_bytes"):
+        with contextlib.suppress(OSError, ValueError):  # "max" means no limit
+            limits.append(int(file.read_text()))
+    return min(limits)
+
+
+class MemoryKills:
+    """Watches the number of processes in this control group that the kernel killed for lack of memory."""
+
+    def __init__(self) -> None:
+        self._file = next(iter(_group_files("memory.events", "memory.oom_control")), MACHINE_COUNTERS)
+        self._counts: deque[tuple[float, int | None]] = deque([(time.monotonic(), self._count())])
+
+    def _count(self) -> int | None:
+        try:
+            found = _KILLS.search(self._file.read_text())
+        except OSError:
+            return None
+        return None if found is None else int(found[1])
+
+    def watch(self) -> None:
+        """Read the count if that is due. Call this at least once a second while the process runs a job."""
+        now = time.monotonic()
+        if now - self._counts[-1][0] >= _READ_EVERY:
+            self._counts.append((now, self._count()))
+            while now - self._counts[0][0] > _RECENT_SECONDS:
+                self._counts.popleft()
+
+    def has_risen(self) -> bool:
+        """Return whether the kernel has killed a process in the last few seconds."""
+        before, now = self._counts[0][1], self._count()
+        return before is not None and now is not None and now > before

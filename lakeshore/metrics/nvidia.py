@@ -1,0 +1,89 @@
+"""Reads the use of NVIDIA GPUs from the driver's management library, if that is installed."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Collection
+from functools import cache
+from pathlib import Path
+from typing import Any, NamedTuple
+
+
+class GpuUse(NamedTuple):
+    """The mean utilization of some GPUs in percent, a job's memory on them, and their total memory."""
+
+    percent: float | None
+    memory_bytes: int
+    limit_bytes: int
+
+
+@cache
+def _library() -> Any:
+    try:
+        import pynvml
+
+        pynvml.nvmlInit()
+    except Exception:  # noqa: BLE001 - there is no driver, and the classes of its errors need the import
+        return None
+    return pynvml
+
+
+def gpu_use(pids: Collection[int]) -> GpuUse | None:
+    """Return the use of the GPUs that these processes run on, or None if there are none."""
+    nvml = _library()
+    if nvml is None:
+        return None
+    try:
+        busy = _busy_devices(nvml)
+        used = {
+            n: [process.usedGpuMemory for process in processes if process.pid in pids]
+            for n, (_, processes) in busy.items()
+        }
+        used = {n: amounts for n, amounts in used.items() if amounts}
+        if not used and any(map(_has_loaded_cuda, pids)):
+            # In a container, the driver reports the host's process ids. Use the figures of whole devices.
+            used = {n: [None] for n, (device, _) in busy.items() if _is_visible(nvml, n, device)}
+        return _sum(nvml, [(busy[n][0], amounts) for n, amounts in used.items()]) if used else None
+    except nvml.NVMLError:
+        return None
+
+
+def _busy_devices(nvml: Any) -> dict[int, tuple[Any, list[Any]]]:
+    """Return the handle and the processes of each device that has any, by number."""
+    busy = {}
+    for n in range(nvml.nvmlDeviceGetCount()):
+        with contextlib.suppress(nvml.NVMLError):  # it belongs to another allocation, or has failed
+            device = nvml.nvmlDeviceGetHandleByIndex(n)
+            if processes := nvml.nvmlDeviceGetComputeRunningProcesses(device):
+                busy[n] = device, processes
+    return busy
+
+
+def _sum(nvml: Any, devices: list[tuple[Any, list[int | None]]]) -> GpuUse:
+    percents, memory, limit = [], 0, 0
+    for device, amounts in devices:
+        whole = nvml.nvmlDeviceGetMemoryInfo(device)
+        memory += whole.used if None in amounts else sum(filter(None, amounts))
+        limit += whole.total
+        with contextlib.suppress(nvml.NVMLError):  # a partitioned GPU has no such figure
+            percents.append(nvml.nvmlDeviceGetUtilizationRates(device).gpu)
+    return GpuUse(sum(percents) / len(percents) if percents else None, int(memory), int(limit))
+
+
+def _has_loaded_cuda(pid: int) -> bool:
+    try:
+        return any(str(file.readlink()) == "/dev/nvidia-uvm" for file in Path(f"/proc/{pid}/fd").iterdir())
+    except OSError:
+        return False
+
+
+def _is_visible(nvml: Any, number: int, device: Any) -> bool:
+    names = os.environ.get("CUDA_VISIBLE_DEVICES")
+    if names is None:
+        return True
+    uuid = str(nvml.nvmlDeviceGetUUID(device))
+    return any(
+        name == str(number) or (name.startswith("GPU-") and uuid.startswith(name))
+        for name in names.split(",")
+    )

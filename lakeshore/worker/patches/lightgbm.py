@@ -1,0 +1,37 @@
+"""Patch LightGBM to report its evaluation results, which it prints only with a callback for that."""
+
+from __future__ import annotations
+
+import functools
+import sys
+from collections.abc import Callable
+from types import ModuleType
+from typing import Any
+
+from lakeshore.metrics.logged import numbers_of
+from lakeshore.worker import output
+from lakeshore.worker.patches.mechanism import Patches
+
+MODULE = "lightgbm.basic"
+_TRAIN = ("lightgbm.engine", "train")
+
+
+def patch(patches: Patches, module: ModuleType) -> None:
+    """Record the results that `train` computes after each iteration."""
+
+    def replace(original: Callable[..., Any]) -> Callable[..., Any]:
+        @functools.wraps(original)
+        def evaluate(self: Any, *args: Any, **kwargs: Any) -> Any:
+            results = original(self, *args, **kwargs)
+            observer, caller = output.observer(), sys._getframe(1)
+            # `cv` calls this for each fold, and those results do not form one curve.
+            is_training = (caller.f_globals.get("__name__"), caller.f_code.co_name) == _TRAIN
+            if observer is not None and results and is_training:
+                values, _ = numbers_of({f"{result[0]} {result[1]}": result[2] for result in results})
+                observer.record(values, "iteration", float(self.current_iteration()), True)
+            return results
+
+        return evaluate
+
+    for name in ("eval_train", "eval_valid"):
+        patches.add(lambda: getattr(module, "Booster", None), name, replace)

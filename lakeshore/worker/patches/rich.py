@@ -1,0 +1,53 @@
+"""Patch `rich.progress` to report its progress. Without a terminal, it draws only its final state."""
+
+from __future__ import annotations
+
+import functools
+import math
+import re
+import time
+from collections.abc import Callable
+from types import ModuleType
+from typing import Any, Final
+
+from lakeshore.worker import output
+from lakeshore.worker.patches.mechanism import Patches
+
+MODULE = "rich.progress"
+_REPORT_EVERY: Final = 0.1
+_MARKUP: Final = re.compile(r"\[[a-z#/@][^\[]*?\]|[\r\n]")
+_LAST_EPOCH: Final = re.compile(r"(?<=^Epoch )(\d+)/(\d+)")
+
+
+def patch(patches: Patches, module: ModuleType) -> None:
+    """Describe the first visible task after each update, in the words of tqdm."""
+
+    def replace(original: Callable[..., Any]) -> Callable[..., Any]:
+        @functools.wraps(original)
+        def update(self: Any, *args: Any, **kwargs: Any) -> Any:
+            result = original(self, *args, **kwargs)
+            observer = output.observer()
+            if observer is not None and not self.disable:
+                task = next((task for task in self.tasks if task.visible), None)
+                now = time.monotonic()
+                if task is not None and (task.finished or now >= vars(self).get("_lakeshore_due_at", 0.0)):
+                    self._lakeshore_due_at = now + _REPORT_EVERY
+                    observer.observe(_line(task, is_lightning="lightning" in type(self).__module__))
+            return result
+
+        return update
+
+    for name in ("update", "advance"):
+        patches.add(lambda: getattr(module, "Progress", None), name, replace)
+
+
+def _line(task: Any, *, is_lightning: bool) -> str:
+    description = _MARKUP.sub("", str(task.description))
+    if is_lightning:  # it shows the first of ten epochs as 0/9
+        description = _LAST_EPOCH.sub(lambda found: f"{int(found[1]) + 1}/{int(found[2]) + 1}", description)
+    total = f"{task.total:.0f}" if task.total and math.isfinite(task.total) else "?"
+    seconds = task.time_remaining
+    left = (
+        "?" if seconds is None or not math.isfinite(seconds) else f"{seconds // 60:.0f}:{seconds % 60:02.0f}"
+    )
+    return f"{description}: {task.completed:.0f}/{total} [00:00<{left}, ?it/s]\n"
