@@ -49,6 +49,8 @@ def quantity(key: str) -> str:
         del words[at]
         while at < len(words) - 1 and (words[at].isdigit() or words[at] == "s"):  # valid_0's l2
             del words[at]
+    if len(words) > 1 and words[0] == "best":
+        del words[0]
     if len(words) > 1 and words[-1] in ("step", "epoch") and goal(words[-2]):  # Lightning's suffixes
         del words[-1]
     return " ".join("accuracy" if word == "acc" else word for word in words) or key

@@ -20,8 +20,8 @@ WIDTH, HEIGHT = 340, 200
 """The size of a plot in pixels. The stylesheet overrides the width."""
 TOP, BOTTOM, RIGHT = 4, 18, 5
 """The margins around the lines, in percent."""
-LEFTS: Final = (11, 16, 28)
-"""The left margins for short, medium and long tick labels, in percent."""
+LEFTS: Final = (11, 16, 22, 32)
+"""The left margins for tick labels of up to 3, 5, 7 and more characters, in percent."""
 _UNITS_X, _UNITS_Y = 900, 400
 _MOST_DOTS: Final = 4
 """In a plot with at most this many lines, each ends in a dot."""
@@ -30,7 +30,7 @@ _MOST_DOTS: Final = 4
 def left_margin(y: Axis) -> int:
     """Return the margin that fits the labels of an axis, in percent."""
     longest = max(len(label) for _, label in y.ticks)
-    return LEFTS[(longest > 3) + (longest > 5)]
+    return LEFTS[sum(longest > most for most in (3, 5, 7))]
 
 
 def plot_image(

@@ -37,7 +37,7 @@ def has_curve(metric: Metric) -> bool:
 def grouped(metrics: Mapping[str, Metric], first: str = "") -> list[list[Metric]]:
     """Return the metrics of each plot of a job. Training and validation metrics share a plot.
 
-    The plot with the key `first` leads, followed by those of metrics with a `goal`.
+    The plot with the key `first` leads, followed by losses, scores, and the rest.
     """
     plottable = set(ranked(metrics))
     groups: dict[tuple[str, str], list[Metric]] = {}
@@ -50,7 +50,8 @@ def grouped(metrics: Mapping[str, Metric], first: str = "") -> list[list[Metric]
         for start in range(0, len(group), len(COLOURS))
     ]
     plots = [plot for plot in plots if any(map(has_curve, plot))]
-    return sorted(plots, key=lambda plot: (all(each.key != first for each in plot), not goal(plot[0].key)))
+    plots.sort(key=lambda plot: (-1, 1, 0).index(goal(plot[0].key)))
+    return sorted(plots, key=lambda plot: all(each.key != first for each in plot))
 
 
 def metrics_html(metrics: Mapping[str, Metric], *, most: int = PLOTS_SHOWN, first: str = "") -> str:
@@ -63,8 +64,11 @@ def groups_html(groups: Sequence[Sequence[Metric]]) -> str:
     plots = []
     for group in groups:
         splits = [split_of(metric.key) for metric in group]
-        styles = splits if len(set(splits)) == len(splits) else range(len(group))
-        curves = [Curve(metric, metric.key, style) for metric, style in zip(group, styles, strict=True)]
+        spare = (style for style in range(len(COLOURS)) if style not in splits)
+        curves = [
+            Curve(metric, metric.key, next(spare) if split in splits[:n] else split)
+            for n, (metric, split) in enumerate(zip(group, splits, strict=True))
+        ]
         plots.append(plot_html("", curves))
     return f'<div class="lk-plots">{"".join(plots)}</div>' if any(plots) else ""
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -39,15 +40,19 @@ class PlotView(View):
         self._choice = ipywidgets.Dropdown(description="Metric", layout=ipywidgets.Layout(display="none"))
         self._choice.add_class("lakeshore-choice")
         self._choices: tuple[Sequence[tuple[str, str]], str] = ([], "")
-        self._is_updating = False
+        self._updater: int | None = None
+        """The thread that is setting `choices`. Changes in any other thread come from the user."""
         return _CSS
 
     def on_gesture(self, callback: Callable[[str], Any]) -> None:
         """Call ``callback(gesture)`` on each click, in the thread that receives the widget message."""
         super().on_gesture(callback)
-        self._choice.observe(
-            lambda change: None if self._is_updating else callback(f"plot {change['new']}"), "value"
-        )
+
+        def choose(change: dict[str, Any]) -> None:
+            if self._updater != threading.get_ident():
+                callback(f"plot {change['new']}")
+
+        self._choice.observe(choose, "value")
 
     @property
     def plot(self) -> str:
@@ -66,7 +71,7 @@ class PlotView(View):
     @choices.setter
     def choices(self, choices: tuple[Sequence[tuple[str, str]], str]) -> None:
         options, key = choices
-        self._is_updating = True
+        self._updater = threading.get_ident()
         try:
             with self._choice.hold_sync():
                 if options != self._choices[0]:
@@ -74,6 +79,6 @@ class PlotView(View):
                 if options:
                     self._choice.value = key
         finally:
-            self._is_updating = False
+            self._updater = None
         self._choice.layout.display = None if options else "none"
         self._choices = choices

@@ -95,11 +95,15 @@ def test_any_points_can_be_plotted(lines: list[list[tuple[float, float]]]) -> No
         ["validation_0-logloss", "validation_1-logloss"],
         ["train_loss_epoch", "val_loss"],
         ["Train Loss", "Val Loss"],
+        ["loss", "train_loss", "eval_loss", "best_val_loss"],
     ],
 )
 def test_training_and_validation_share_a_plot(keys: list[str]) -> None:
     metrics = {key: metric(key, [2, 1]) for key in ["epoch", "lr", *keys]}
     assert [[each.key for each in group] for group in grouped(metrics)] == [keys, ["lr"]]
+    assert len(
+        {line.get("stroke") for line in picture(metrics_html(metrics, most=1)).findall(".//{*}path")}
+    ) > len(keys)
     assert grouped(metrics, first="lr")[0][0].key == "lr"
 
 
