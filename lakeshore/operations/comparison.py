@@ -132,6 +132,10 @@ def compare(jobs: Sequence[SweepJob], sources: Mapping[str, str], wanted: Arrang
     jobs = [job for job in jobs if job.row is not None]
     arguments = [argument_columns(job.arguments) for job in jobs]
     varied, shared = differing(arguments)
+    # A blank cell means that a job lacks the argument.
+    arguments = [
+        {name: "None" if value is None else value for name, value in each.items()} for each in arguments
+    ]
     keys = columns(jobs)[1]
     keys = [*ranked(keys), *(key for key in keys if not ranked([key]))]
 

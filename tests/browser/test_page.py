@@ -82,7 +82,7 @@ def test_a_job_is_watched_from_its_first_value_to_its_result(plane: Dispatch, pa
         assert values.all_inner_texts() == [f'{{loss: 0.5, pair: (1, 2), big: {2**60}, note: "{EVIL}"}}']
         page.locator(".log").get_by_text(f"bar 2 {EVIL}").wait_for()
         assert "red" not in page.locator(".log").inner_text()  # the carriage return wrote over it
-        page.get_by_text(f"1 of 4 · {EVIL}").wait_for()
+        page.locator("#progress", has_text="1 of 4").get_by_text(EVIL).wait_for()
         focused = page.locator("#to-queue")
         focused.focus()
         Steps.go.set()
@@ -155,7 +155,7 @@ def test_a_table_shows_the_newest_value_of_each_job(plane: Dispatch, page: Any) 
         id = queue.submit(thunk(told, EVIL))
         page.goto(url)
         cell = page.locator(f"td[data-job='{id}']")
-        cell.get_by_text(f'1 of 4 · loss: 0.5, pair: (1, 2), big: {2**60}, note: "{EVIL}"').wait_for()
+        cell.get_by_text(f'1 of 4, 25% · loss: 0.5, pair: (1, 2), big: {2**60}, note: "{EVIL}"').wait_for()
         Steps.go.set()
         cell.get_by_text("the last").wait_for()
         failed = queue.submit(thunk(fail).with_options(retries=0))

@@ -20,6 +20,7 @@ pytestmark = pytest.mark.browser
 def told() -> Iterator[Any]:
     print("a line")
     yield {"loss": 0.5}
+    yield {"loss": 0.25}
     yield "two"
     return {"done": True}
 
@@ -81,6 +82,7 @@ def test_axe_finds_nothing(browser: Any, served: tuple[str, str, list[str]], sch
         f"?job={ids[0]}": "section[aria-label=Result]",
         f"?job={ids[1]}": "pre[aria-label=Traceback]",
         f"?job={ids[2]}": "#cancel",
+        f"?compare={'+'.join(ids)}": "#plot img",
         "?job=none": ".problem",
     }.items():
         page.goto(f"{url}/{view}")
