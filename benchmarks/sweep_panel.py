@@ -20,6 +20,8 @@ from typing import Any, NamedTuple
 from jupyter_client.manager import KernelManager
 
 from lakeshore import Dispatch, SyncQueue, thunk, wire
+from lakeshore.metrics.reports import reports_of
+from lakeshore.metrics.usage import Usage
 from lakeshore.planes.store.engine import Transaction
 
 SHOW = """
@@ -73,8 +75,15 @@ def append(plane: Dispatch, values: Mapping[str, Any], tx: Transaction) -> None:
         plane._append(tx, id, wire.value_frames(value))
 
 
-def play(path: str, rate: float, seconds: float) -> None:
-    """Claim all jobs, let each yield `rate` values a second, and end them."""
+def status(values: Mapping[str, float]) -> dict[str, Any]:
+    """Return what a worker writes for a job that has logged these values."""
+    latest = [[key, "step", float(values["step"]), values[key]] for key in ("loss", "accuracy")]
+    usage = Usage(100.0, 2**30, 2**30, 2**34)
+    return reports_of(None, usage, points=[], mark=None, outline=[], latest=latest, is_logged=True)[-1]
+
+
+def play(path: str, rate: float, seconds: float, is_logged: bool) -> None:
+    """Claim all jobs, let each yield or log `rate` values a second, and end them."""
     plane = Dispatch(path)
     jobs = []
     while some := plane.claim_many("sweep", "player", 500, lease=3600):
@@ -85,20 +94,25 @@ def play(path: str, rate: float, seconds: float) -> None:
             {"step": step, "loss": 1 / (step + 1 + n), "accuracy": 1 - 1 / (step + 2 + n)}
             for n in range(len(jobs))
         ]
+        news = dict(zip(jobs, values, strict=True))
+        if is_logged:
+            news = {f"{id}.progress": status(value) for id, value in news.items()}
         # In one transaction: one process cannot make as many as the workers of a thousand jobs.
-        plane._write(partial(append, plane, dict(zip(jobs, values, strict=True))), durable=False)
+        plane._write(partial(append, plane, news), durable=False)
         time.sleep(max(0.0, began + (step + 1) / rate - time.monotonic()))
     for job in jobs:
         plane.ack(job, "player", frame=wire.end_frame(0))
 
 
-def measure(n_jobs: int, rate: float, seconds: float) -> Cost:
+def measure(n_jobs: int, rate: float, seconds: float, is_logged: bool = False) -> Cost:
     """Show a panel of running jobs to their end."""
     with tempfile.TemporaryDirectory() as folder:
         path = str(Path(folder) / "plane.sqlite")
         queue = SyncQueue("sweep", dispatch=Dispatch(path))
         queue.submit_many([thunk(train, n / 1000, depth=n % 7) for n in range(n_jobs)])
-        player = multiprocessing.get_context("spawn").Process(target=play, args=(path, rate, seconds))
+        player = multiprocessing.get_context("spawn").Process(
+            target=play, args=(path, rate, seconds, is_logged)
+        )
         manager = KernelManager(kernel_name="python3")
         manager.start_kernel(env={**os.environ, "LAKESHORE_HOME": folder})
         client = manager.client()
@@ -142,8 +156,9 @@ def main() -> None:
     parser.add_argument("--jobs", type=int, default=1000)
     parser.add_argument("--rate", type=float, default=10.0, help="values a second of each job (default 10)")
     parser.add_argument("--seconds", type=float, default=60.0, help="how long the jobs run (default 60)")
+    parser.add_argument("--logged", action="store_true", help="log the values instead of yielding them")
     options = parser.parse_args()
-    cost = measure(options.jobs, options.rate, options.seconds)
+    cost = measure(options.jobs, options.rate, options.seconds, options.logged)
     print(f"{options.jobs} jobs, {options.rate:g} values a second each, {cost.seconds:.0f} s")
     print(f"to appear       {cost.first:6.2f} s of processor time")
     print(f"while they run  {cost.share:6.1%} of a core")

@@ -298,10 +298,20 @@ class RunContext:
             More numbers. A tensor or array with no dimensions counts as a number. ``step``, or else
             ``epoch``, is the x value of the others. Without either, each curve counts its values from 0.
 
+        Raises
+        ------
+        TypeError
+            If `values` is not a mapping.
+
         Examples
         --------
         >>> run.log(loss=0.41, step=3)
         """
+        if values is not None and not isinstance(values, Mapping):
+            raise TypeError(
+                f"run.log: expected a mapping of names to numbers, got a {type(values).__name__}. Name the "
+                "value, as in run.log(loss=0.41). To write text to the job's log, use print."
+            )
         log = self._on_log or log_outside_jobs
         if log is not None:
             log(named if values is None else {**values, **named})

@@ -26,13 +26,13 @@ def _group_files(*names: str) -> list[Path]:
     """Return the files with these names in this process's memory control group and its ancestors."""
     try:
         groups = [line.split(":", 2) for line in OWN_GROUPS.read_text().splitlines()]
-    except OSError:
+        paths = [f"memory{path}" for _, kinds, path in groups if "memory" in kinds.split(",")]
+        paths += [path.lstrip("/") for _, kinds, path in groups if not kinds]
+        # A container sees its own group at the top, so the lower directories may not exist.
+        folders = [GROUPS / each for path in paths[:1] for each in (Path(path), *Path(path).parents)]
+        return [folder / name for folder in folders for name in names if (folder / name).exists()]
+    except (OSError, ValueError):
         return []
-    paths = [f"memory{path}" for _, kinds, path in groups if "memory" in kinds.split(",")]
-    paths += [path.lstrip("/") for _, kinds, path in groups if not kinds]
-    # A container sees its own group at the top, so the lower directories may not exist.
-    folders = [GROUPS / each for path in paths[:1] for each in (Path(path), *Path(path).parents)]
-    return [folder / name for folder in folders for name in names if (folder / name).exists()]
 
 
 def memory_limit() -> int:

@@ -30,7 +30,8 @@ _REPORTS_PER_AGE: Final = 200
 _MOST_WAITING: Final = 256 * 1024
 """The characters of output, or their equivalent, that may wait before the job's own thread reads them."""
 _EVENT_SIZE: Final = 100
-_VALUES, _HTML, _STAGE = "values", "html", "stage"
+_VALUES, _HTML, _STAGE, _END = "values", "html", "stage", "end"
+"""The kinds of event other than text, whose kind is the name of its stream."""
 
 _log = logging.getLogger("lakeshore.worker")
 
@@ -115,11 +116,15 @@ class Recorder:
 
     def _read_output(self, kind: str, items: list[Any]) -> None:
         if self._capture is None:
+            if kind in (_STAGE, _END):
+                return
             from lakeshore.metrics.capture import Capture  # its patterns take 10 ms to compile
 
             self._capture = Capture(self._curves)
         if kind == _STAGE:
             self._capture.advance.forget()
+        elif kind == _END:
+            self._capture.finish()
         elif kind == _HTML:
             for id, markup in dict(items).items():
                 self._capture.html(id, markup)
@@ -148,9 +153,9 @@ class Recorder:
         """Return the values to write, which may be none. `mark` is a value from `mark` to include."""
         with self._lock:
             self._taken_at = time.monotonic()
+            if last:
+                self._events.append((_END, None))
             self._read()
-            if last and self._capture is not None and not self._is_broken:
-                self._capture.finish()
             curves, has_news = self._curves, self._has_news
             needs_outline = self._needs_outline or (last and bool(curves))
             if not (has_news or self._has_usage_news or needs_outline or mark):

@@ -161,6 +161,7 @@ class Journals:
     _recorder: Recorder | None = None
     _meter: Meter | None = None
     _is_watched = False  # whether the job has run for long enough to be measured
+    _can_measure = True
     _tag = 0  # identifies the latest checkpoint: the checksum of its first frame
 
     def __init__(
@@ -575,15 +576,20 @@ class Journals:
             self._flusher.at(self, time.monotonic())
 
     def _measure(self, *, last: bool) -> None:
-        if self._meter is None:
-            if last:
-                return
-            from lakeshore.metrics.meter import Meter  # loads psutil
+        """Measure the job if that is due. At its end, measure it only if it has been measured before."""
+        if (self.usage is None) if last else self._closed:
+            return
+        try:
+            if self._meter is None:
+                from lakeshore.metrics.meter import Meter  # loads psutil
 
-            pid, is_new = self.measured or (os.getpid(), False)
-            self._meter = Meter(pid, is_shared=self.measured is None, is_new=is_new)
-        if (last or time.monotonic() >= self._meter.due_at) and (usage := self._meter.measure()):
-            self._reports.use(usage)
+                pid, is_new = self.measured or (os.getpid(), False)
+                self._meter = Meter(pid, is_shared=self.measured is None, is_new=is_new)
+            if (last or time.monotonic() >= self._meter.due_at) and (usage := self._meter.measure()):
+                self._reports.use(usage)
+        except Exception:  # noqa: BLE001 - measuring must never fail a job
+            self._can_measure = False
+            _log.exception("could not measure the resource use of job %s", self._job.claimed.id)
 
     def _report(self, *, last: bool = False, mark: dict[str, Any] | None = None) -> None:
         """Commit the new progress, metrics and resource use. The caller must hold `_order`."""
@@ -617,7 +623,7 @@ class Journals:
                 frames = [frame for item in items for frame in wire.value_frames(item)]
                 if frames:
                     self._append_to_log(frames, items)
-            if self._is_watched and self._closed == last:
+            if self._is_watched and self._can_measure:
                 self._measure(last=last)
             recorder = self._recorder
             if recorder is not None and (last or now >= recorder.due_at):
@@ -659,7 +665,7 @@ class Journals:
             self.flush_values()
         if has_result:
             self._begin()
-        if self._output is not None or self._recorder is not None or self._is_watched:
+        if self._output is not None or self._recorder is not None:
             self._flush_side(time.monotonic(), last=True)
         if self._error is not None:
             raise self._error

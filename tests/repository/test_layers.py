@@ -65,6 +65,7 @@ IMPORTED_IN = {
     "apsw": ("lakeshore/planes/sqlite/",),
     "psycopg": ("lakeshore/planes/postgres/",),
     "psycopg_pool": ("lakeshore/planes/postgres/",),
+    "pynvml": ("lakeshore/metrics/nvidia.py",),
     "starlette": ("lakeshore/server/",),
     "uvicorn": ("lakeshore/server/", "lakeshore/cli/"),
     "uv": ("lakeshore/planes/ssh/tools.py",),

@@ -86,6 +86,8 @@ def test_printed_logged_and_yielded_numbers(q, drain, isolation):
 def test_log_does_nothing_outside_a_job(capsys):
     assert run.log({"a": object()}, loss=1, step="x") is None
     assert capsys.readouterr() == ("", "")
+    with pytest.raises(TypeError, match="float"):
+        run.log(0.41)
 
 
 def test_curves_continue_from_the_checkpoint(q, drain, isolation):
