@@ -318,6 +318,21 @@ def plotting():
 """
 
 
+def test_a_plot_can_be_chosen_while_the_job_runs_and_afterwards(front: Front) -> None:
+    front.execute("values = [{key: n for key in ('loss', 'val_loss', 'a', 'b', '<i>c')} for n in range(9)]")
+    output = front.cell("id = submit(); panel = show_jobs(plane, id); begin(values, 0, hold=5)")
+    legend, choice = output.locator(".lakeshore-view .lk-legend").first, output.get_by_label("Metric")
+    expect(legend).to_have_text("loss 4 val_loss 4")
+    choice.select_option(label="<i>c")
+    expect(legend).to_have_text("<i>c 4")
+    front.execute("go.set()")
+    expect(output.locator(".lakeshore-view .lk-record .lk-legend")).to_have_text(
+        ["<i>c 8", "loss 8 val_loss 8", "a 8"]
+    )
+    choice.select_option(label="b")
+    expect(legend).to_have_text("b 8")
+
+
 def test_a_sweep_of_30_jobs_shows_its_whole_summary(front: Front) -> None:
     output = front.cell("ids = q.submit_many(list(range(30))); panel = show_jobs(plane, ids, name='sweep')")
     front.execute("for _ in range(9): job = plane.claim('gpu', 'w'); plane.ack(job.id, 'w')")

@@ -147,7 +147,8 @@ def test_a_training_survives_its_kernel_and_runs_once(project: Project) -> None:
     project.await_pause()
     training.get_by_text("epoch 2: loss").wait_for()
     training.locator(STATUS, has_text="running on gpu").wait_for()
-    job, before = job_in(training), re.findall(r"epoch.*", training.inner_text())
+    expect(training.get_by_alt_text("loss by epoch")).to_be_visible()
+    job, before = job_in(training), re.findall(r"epoch \d.*", training.inner_text())
 
     project.kill_kernel(pid)
     project.restart_and_run_all()
@@ -157,12 +158,13 @@ def test_a_training_survives_its_kernel_and_runs_once(project: Project) -> None:
 
     expect(evaluation).to_have_text("trained: True, steps: 48", use_inner_text=True)
     training.get_by_text("epoch 5: loss").wait_for()
-    lines = re.findall(r"epoch.*", training.inner_text())
+    lines = re.findall(r"epoch \d.*", training.inner_text())
     assert lines[:3] == before and [line[:7] for line in lines] == [f"epoch {n}" for n in range(6)]
     expect(training.locator(STATUS)).to_contain_text("succeeded on gpu")
     assert project.states() == ["succeeded"]
     saved = lab.save()["cells"][3]["outputs"]
     assert [output["output_type"] for output in saved] == ["display_data", "stream"]
+    assert 'alt="loss by epoch' in "".join(saved[0]["data"]["text/html"])
 
 
 def test_an_interrupt_detaches_and_the_button_cancels(project: Project) -> None:

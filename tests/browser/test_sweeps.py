@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 from axe_playwright_python.sync_playwright import Axe
+from playwright.sync_api import expect
 from waiting import wait_until
 
 if TYPE_CHECKING:
@@ -41,6 +42,8 @@ def sweep(rates):
 """
 CELLS = "rows => rows.map(row => [...row.children].map(cell => cell.innerText))"
 FIRST_LOSS = "loss => +document.querySelectorAll('.lk-jobs td')[4].innerText === loss"
+HOVERED = """text => [...document.querySelectorAll('.lk-hover i')].some(
+    strip => getComputedStyle(strip, '::after').content.includes(text))"""
 RECORD = """
 from IPython.display import HTML
 from lakeshore.notebook.feed import GroupFeed
@@ -98,6 +101,17 @@ def test_a_click_on_a_heading_sorts_and_the_saved_table_has_that_order(front: Fr
     ended(output, "8 of 8 finished")
 
 
+def test_a_metric_can_be_chosen_and_hover_gives_its_values(front: Front) -> None:
+    front.execute(SWEEP)
+    output = front.cell("ids = sweep([0.1, 0.25])")
+    ended(output, "4 of 4 finished")
+    output.get_by_label("Metric").select_option(label="accuracy")
+    expect(output.locator(".lk-live .lk-legend")).to_have_text(["accuracy", "loss"])
+    expect(output.locator(".lk-live[role=status]")).to_contain_text("best accuracy 0.25")
+    last = output.locator(".lk-live .lk-plot").last.locator("[data-values^='epoch 4']")
+    wait_until(lambda: last.hover() or front.page.evaluate(HOVERED, "lr=0.25, depth=4: 0.2"))
+
+
 def test_the_keyboard_alone_is_enough(front: Front) -> None:
     front.execute(SWEEP)
     output = front.cell("ids = sweep([n / 100 for n in range(1, 16)])")
@@ -121,7 +135,9 @@ def test_nothing_is_wrong_for_readers_of_any_kind(front: Front, width: int) -> N
     front.execute(SWEEP)
     live = front.cell("ids = sweep([0.1, 0.5, 3.0])")
     ended(live, "4 of 6 finished")
-    front.cell("show_jobs(plane, ids[2]); show_jobs(plane, ids[0])").locator(".lk-record").wait_for()
+    both = front.cell("show_jobs(plane, ids[2]); show_jobs(plane, ids[0])")
+    both.locator(".lk-record[data-state=succeeded]").wait_for()
+    both.get_by_role("button", name="Cancel").wait_for()
     front.cell("show_jobs(plane, ids[4])").get_by_role("button", name="Run again").wait_for()
     front.cell(RECORD).locator(".lk-record").wait_for()
     wrong = {}

@@ -86,11 +86,10 @@ def test_a_record_reads_well_where_it_is_not_trusted(lab: Front, theme: str) -> 
 
     text = job.inner_text().replace("\u00a0", " ")
     assert "● succeeded · squares(5) · start · on localhost-1 · 0.5 s · 5 frames, 9.6/s · " + ID in text
-    assert re.search(r"^loss 0\.025 *$", text, re.MULTILINE) and "result 55" in text
+    assert re.search(r"^ *loss 0\.025 *$", text, re.MULTILINE) and "result 55" in text
     sizes = [image.bounding_box() for image in job.locator("img").all()]
-    assert [box["height"] for box in sizes if box] == [15, 100]
-    label, picture = job.get_by_text("loss", exact=True).first.bounding_box(), sizes[0]
-    assert label and picture and abs(label["y"] - picture["y"]) < 12, "the line stands beside its number"
+    assert [box["height"] for box in sizes if box] == [8, 200], "the legend's key and the plot"
+    assert sizes[1] and sizes[1]["width"] == 340
     assert job.locator("td").first.inner_text() == "0"
     assert job.locator("td").nth(1).evaluate("cell => getComputedStyle(cell).textAlign") == "left"
 
@@ -118,5 +117,5 @@ def test_the_first_notebooks_are_small_pictures_and_whole_words_where_not_truste
         output.wait_for()
         assert not lab.page.evaluate(TRUSTED)
         heights = output.locator("img[src^='data:image/svg']").evaluate_all("all => all.map(i => i.height)")
-        assert heights and set(heights) <= {15, 100}
+        assert heights and set(heights) <= {8, 15, 100, 200}
         assert "succeeded ·" in output.inner_text()

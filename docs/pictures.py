@@ -1,0 +1,89 @@
+"""Take the screenshots of the README and the guide, from real jobs in JupyterLab.
+
+The README's picture shows the README's own cells. They train on scikit-learn's copy of "Optical Recognition
+of Handwritten Digits" by E. Alpaydin and C. Kaynak (https://doi.org/10.24432/C50P49, CC BY 4.0).
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import sys
+import tempfile
+from pathlib import Path
+
+from playwright.sync_api import sync_playwright
+
+DOCS = Path(__file__).parent
+sys.path.insert(0, str(DOCS.parent))
+
+from tests.browser.conftest import CHROMIUM_ARGS, Front, jupyter_server  # noqa: E402 - needs the path
+
+TRAIN = """\
+def train(lr, width):
+    model = MLPClassifier([width], learning_rate_init=lr, random_state=0)
+    for epoch in range(1, 31):
+        model.partial_fit(X, y, classes=range(10))
+        val_loss, val_acc = log_loss(y_val, model.predict_proba(X_val)), model.score(X_val, y_val)
+        print(f"epoch {epoch}: loss={model.loss_:.4f} val_loss={val_loss:.4f} val_acc={val_acc:.4f}")
+"""
+SWEEP = """\
+%%lakeshore submit gpu --name digits
+sweep = [train(lr, width) for lr in (0.001, 0.003, 0.01, 0.03) for width in (16, 128)]
+"""
+HOLD = """output => {
+    if (!(output.querySelector('[role=progressbar]')?.ariaValueNow >= 50)) return false;
+    output.after(output.cloneNode(true));
+    output.style.display = 'none';
+    return true }"""
+"""Replaces a cell's output with a copy once its job is well under way, since a screenshot takes time."""
+STYLE = """
+.jp-cell-toolbar, .jp-Collapser, .jp-InputPrompt, .jp-OutputPrompt { display: none !important }
+.jp-Cell { outline: none !important; box-shadow: none !important; padding: 10px !important }
+.jp-RenderedText pre { max-height: 3lh; overflow: hidden }"""
+"""Hides JupyterLab's controls, and all but the first lines of printed text."""
+
+
+def take(front: Front) -> None:
+    """Run the cells, and save their pictures."""
+    readme = (DOCS.parent / "README.md").read_text("utf-8")
+    setup, training, *_ = re.findall(r"```ipython\n(.*?)```", readme, re.DOTALL)
+    page = front.page
+    cell = page.locator(".jp-Notebook .jp-Cell").last
+    front.write("digits.ipynb", setup)
+    front.open("digits.ipynb")
+    page.add_style_tag(content=STYLE)
+    front.run(0)
+    try:
+        output = front.cell(training, wait=False)
+        page.wait_for_function(HOLD, arg=output.element_handle())
+        front.wait_idle(600)
+        cell.screenshot(path=DOCS / "panel.png")
+        front.clear()
+        front.execute(TRAIN)
+        front.cell(SWEEP).locator(".lk-live").get_by_text("8 of 8 finished").wait_for()
+        page.locator(".lakeshore-ended").wait_for()
+        cell.screenshot(path=DOCS / "sweep.png")
+    finally:
+        front.execute("%lakeshore worker stop")
+
+
+def main() -> None:
+    """Start JupyterLab and a browser, and take the pictures."""
+    with (
+        tempfile.TemporaryDirectory() as root,
+        tempfile.TemporaryDirectory() as home,
+        jupyter_server(Path(root), Path(home)) as url,
+        sync_playwright() as driver,
+    ):
+        path = os.environ.get("CHROMIUM") or shutil.which("chromium")
+        browser = driver.chromium.launch(executable_path=path, args=CHROMIUM_ARGS)
+        page = browser.new_page(viewport={"width": 1040, "height": 1000}, device_scale_factor=2)
+        page.set_default_timeout(120_000)
+        take(Front(page, url, Path(root)))
+        browser.close()
+
+
+if __name__ == "__main__":
+    main()
