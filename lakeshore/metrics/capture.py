@@ -5,13 +5,14 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from functools import lru_cache
 from typing import Final
 
 from lakeshore.metrics.advance import Advance
 from lakeshore.metrics.bars import Bar, html_bar, html_rows, keras_bar, tqdm_bar
 from lakeshore.metrics.curves import Curves
 from lakeshore.metrics.lines import LONGEST_LINE, NOTHING, Layout, Pair, read_line
-from lakeshore.metrics.names import SPLITS, is_never_metric, is_score, key_of
+from lakeshore.metrics.names import SPLITS, is_never_metric, key_of, with_split
 
 _UP: Final = "\x1b[A"
 """tqdm moves the cursor up once for each bar around the one that it has drawn."""
@@ -175,18 +176,13 @@ class Capture:
 
     def _tqdm(self, bar: Bar, depth: int) -> None:
         """Read a bar. Its postfix stays until it is set again, so only a changed value is a new point."""
-        heading, numbers = read_line(bar.description)
-        epoch, epochs = _count(numbers, heading.epoch), _count(numbers, heading.epochs)
-        counts_epochs = epochs == bar.total if epochs else key_of(bar.description) in ("epoch", "epochs")
+        epoch, epochs, is_named_epochs, split, described = _read_description(bar.description)
+        counts_epochs = epochs == bar.total if epochs else is_named_epochs
         if epoch is not None and not counts_epochs and not depth:
             self.advance.epoch(epoch, epochs, is_finished=False)
         if not depth:
             self.advance.bar(bar)
-        values = (
-            {} if bar.description.startswith("Best trial") else _texts(heading, numbers)
-        )  # as Optuna logs
-        values |= _texts(*read_line(bar.postfix))
-        split = next((word for word in key_of(bar.description).split("_") if word in SPLITS), "")
+        values = described | _texts(*read_line(bar.postfix))
         if len(self._loops) >= _MOST_REMEMBERED:
             self._loops.clear()
         loop = self._loops.setdefault((depth, bar.total), _Loop())
@@ -197,8 +193,7 @@ class Capture:
         loop.done, loop.has_values = bar.done, bool(values)
         loop.reached = max(loop.reached, bar.done)
         for name, text in values.items():
-            is_unsplit = is_score(name) and SPLITS.isdisjoint(re.split(r"[_/.-]", name))
-            key = f"{split}_{name}" if is_unsplit and split and not split.startswith("train") else name
+            key = with_split(split, name) if split else name
             before, place = loop.shown.get(key, ("", -1.0))
             if text != before and (key in loop.shown or len(loop.shown) < _MOST_REMEMBERED):
                 # In a fast loop, tqdm's count lags behind the postfix.
@@ -251,6 +246,22 @@ class Capture:
                     seen.add(key)
                     self._add(Pair(key, -1), text, axis, step, may_repeat=True)
         self._tables[id] = start + max(0, len(rows) - 1), seen
+
+
+@lru_cache(maxsize=64)
+def _read_description(text: str) -> tuple[float | None, float | None, bool, str, dict[str, str]]:
+    """Return a bar's epoch and their total, whether it is named "epochs", its split, and its values."""
+    layout, numbers = read_line(text)
+    name = key_of(text)
+    split = next((word for word in name.split("_") if word in SPLITS and not word.startswith("train")), "")
+    values = {} if text.startswith("Best trial") else _texts(layout, numbers)  # Optuna also logs that value
+    return (
+        _count(numbers, layout.epoch),
+        _count(numbers, layout.epochs),
+        name in ("epoch", "epochs"),
+        split,
+        values,
+    )
 
 
 def _count(numbers: Sequence[str], at: int) -> float | None:

@@ -13,7 +13,7 @@ from itertools import pairwise, starmap
 from operator import itemgetter
 from typing import Final, NamedTuple
 
-from lakeshore.metrics.names import SPLITS, is_measure, is_never_metric, is_score, key_of
+from lakeshore.metrics.names import SPLITS, is_measure, is_never_metric, is_score, key_of, with_split
 
 LONGEST_LINE: Final = 4000
 _SHAPE: Final = bytes.maketrans(b"123456789", b"000000000")
@@ -22,6 +22,11 @@ _NUMBER: Final = re.compile(
     rb"(?=[-+\dnNi])(?<![\w.@^])(?<![A-Za-z]-)"
     rb"[-+]?(?:(?:\d{1,3}(?:,\d{3})+(?!\d)|\d+)(?:\.\d+)?(?:[eE][-+]?\d+)?|(?:nan|NaN|inf)\b)"
 )
+_MOST_SHAPES: Final = 2048
+_WORDS_ONLY: Final = bytes(ord(chr(n).lower()) if n < 128 and chr(n).isalpha() else 32 for n in range(256))
+_CUE: Final = re.compile(rb"[:=](?<!0:)\s*['\"]?(?:[-+0nNi]|[\w.]+\()|/ *0+[] :]|0\]|0:\t|[A-Za-z]\^?0+[\s:]")
+"""Matches the shape of a named number, of a bare counter, and of a name that ends in a digit."""
+_ID: Final = re.compile(r"(?<![\w.])(?=[a-f-]*\d)(?=[\de-]*[a-df])[\da-f-]{8,}(?!\w)")
 _NOISE: Final = re.compile(
     r"Warning\b|\b(?:WARN|WARNING|ERROR|CRITICAL|FATAL)\b|\b(?i:warning):|\w(?:Error|Exception)\b|^\[[WEC] "
     r"|^[WEF]\d{4} |^\s*File [\"']|^\[LightGBM\]|━"
@@ -107,19 +112,41 @@ class Layout(NamedTuple):
 
 
 NOTHING: Final = Layout()
+_Cut = Callable[[str], Sequence[str]]
+_shapes: dict[bytes, tuple[_Cut, Layout | None]] = {}
 
 
 def read_line(line: str) -> tuple[Layout, Sequence[str]]:
     """Return the layout of a line that has no control characters, and its numbers as text."""
     if len(line) > LONGEST_LINE:
-        return NOTHING, []
-    cut, layout = _analysis(line.encode("ascii", "replace").translate(_SHAPE))
-    if cut is None:
-        return layout or NOTHING, ()
+        return NOTHING, ()
+    shape = line.encode("ascii", "replace").translate(_SHAPE)
+    known = _shapes.get(shape)
+    if known is None:
+        if not _has_cue(shape):
+            return NOTHING, ()
+        if (shorter := _ID.sub("~", line)) != line:
+            return read_line(shorter)
+        if len(_shapes) >= _MOST_SHAPES:
+            _shapes.clear()
+        known = _shapes[shape] = _analysis(line, shape)
+    cut, layout = known
     parts = cut(line)
     if layout is not None:
         return layout, parts[1::2]
     return _layout_of("\0".join(parts[::2])), [_without_commas(n) if "," in n else n for n in parts[1::2]]
+
+
+def _has_cue(shape: bytes) -> bool:
+    """Return whether a line may have a layout. This is much faster than finding the layout."""
+    words = shape.translate(_WORDS_ONLY).split()
+    return bool(_CUE.search(shape)) or any(map(_is_cue, words))
+
+
+@lru_cache(maxsize=4096)
+def _is_cue(word: bytes) -> bool:
+    name = word.decode()
+    return is_score(name) or bool(_COUNTER.match(f"{name} \0")) or name == "file" or name.endswith("warning")
 
 
 def _without_commas(number: str) -> str:
@@ -128,17 +155,16 @@ def _without_commas(number: str) -> str:
     return number.replace(",", "." if is_decimal else "")
 
 
-@lru_cache(maxsize=1024)
-def _analysis(shape: bytes) -> tuple[Callable[[str], Sequence[str]] | None, Layout | None]:
-    """Return the function that cuts such a line into text and numbers, and its layout if that is fixed."""
+def _analysis(line: str, shape: bytes) -> tuple[_Cut, Layout | None]:
+    """Return the function that cuts such lines into text and numbers, and their layout if they share it."""
     edges = [edge for number in _NUMBER.finditer(shape) for edge in number.span()]
-    if not edges:
-        return None, _layout_of(shape.decode()) if shape.endswith(b":") else None
-    cut: Callable[[str], Sequence[str]] = itemgetter(*starmap(slice, pairwise([0, *edges, len(shape)])))
-    parts = cut(shape.decode())
-    template = "\0".join(parts[::2])
-    is_fixed = "0" not in template and "?" not in template and "," not in "".join(parts[1::2])
-    return cut, _layout_of(template) if is_fixed else None
+    cut: _Cut = (
+        itemgetter(*starmap(slice, pairwise([0, *edges, len(shape)]))) if edges else lambda line: (line,)
+    )
+    parts = cut(line)
+    layout = _layout_of("\0".join(parts[::2]))
+    has_digits = any(character.isdigit() for pair in layout.pairs for character in pair.key)
+    return cut, None if has_digits or b"?" in shape or "," in "".join(parts[1::2]) else layout
 
 
 @lru_cache(maxsize=512)
@@ -238,8 +264,7 @@ def _pairs(template: str, text: str, *, is_counted: bool) -> list[Pair]:
             continue
         key = f"{pair.key}_{unit[1].lower()}" if unit and unit[1] else pair.key
         splits = _SPLIT.findall(text, level.end() if level else 0, name.end(1))
-        if splits and is_score(key) and SPLITS.isdisjoint(re.split(r"[_/.-]", key)):
-            key = f"{splits[-1].lower()}_{key}"  # as in "val Loss: 0.4 Acc: 0.9"
+        key = with_split(splits[-1].lower(), key) if splits else key  # as in "val Loss: 0.4 Acc: 0.9"
         needs_decimals = pair.needs_decimals and not (unit or percentage)
         pairs.append(Pair(key, template.count("\0", 0, at), pair.is_sure, needs_decimals))
     return pairs

@@ -38,6 +38,11 @@ def is_score(key: str) -> bool:
     return is_first or bool(words and _SCORE.fullmatch(words[-1]))
 
 
+def with_split(split: str, key: str) -> str:
+    """Put the part of the data before the key of a score, unless the key already names one."""
+    return f"{split}_{key}" if is_score(key) and SPLITS.isdisjoint(_WORDS.findall(key)) else key
+
+
 def is_measure(key: str) -> bool:
     """Return whether a key names another quantity that training loops commonly print, such as ``lr``."""
     return bool(_MEASURE.fullmatch(key.rpartition("_")[2]))

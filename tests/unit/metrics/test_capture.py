@@ -62,6 +62,8 @@ def curves(*writes):
         ("2024-01-05 12:00:00,123 test INFO epoch 2 loss=1 n=1,234", "epoch", 2, {"loss": 1, "n": 1234}),
         ("\x1b[32mMean squared error: 2548.07\x1b[0m", "", 0, {"mean_squared_error": 2548.07}),
         ("R^2: 0.5, top-1 accuracy: 70%", "", 0, {"r2": 0.5, "top-1_accuracy": 70}),
+        ("sample 0f3a9c1e-77b2 loss=0.5", "", 0, {"loss": 0.5}),
+        ("F1 0.5", "", 0, {"f1": 0.5}),
         ("époque → loss=inf", "", 0, {"loss": math.inf}),
     ],
 )
@@ -103,6 +105,10 @@ def test_other_numbers_are_not_metrics(line):
 def test_an_unknown_name_becomes_a_curve_once_it_changes():
     assert curves("energy=3\n", "energy=3\n") == {}
     assert curves("energy=3\n", "energy=3\n", "energy=2\n") == {"energy": ("", [(0, 3), (1, 3), (2, 2)])}
+
+
+def test_names_that_differ_only_in_digits_are_different_metrics():
+    assert list(curves("loss_1=0.5\n", "loss_2=0.5\n")) == ["loss_1", "loss_2"]
 
 
 def test_a_counter_that_restarts_continues_to_the_right():
