@@ -11,6 +11,7 @@ from collections.abc import Collection, Mapping
 from types import FunctionType, ModuleType
 from typing import Any, Final
 
+from lakeshore.cells import arrays
 from lakeshore.cells.table import ATOMS
 from lakeshore.metrics.numbers import is_number
 from lakeshore.text import one_line, plural
@@ -26,11 +27,11 @@ def descriptions(
     variables: Mapping[str, Any], assigned: Collection[str], changed: Collection[object] = ()
 ) -> dict[str, str]:
     """Describe the `assigned` variables, and those that contain one of the `changed` objects."""
-    wanted = set(map(id, changed))
+    wanted, memory = set(map(id, changed)), arrays.Anchors(filter(arrays.is_array, changed))
     return {
         name: one_line(_describe(value), 80)
         for name, value in variables.items()
-        if name in assigned or (wanted and _holds(value, wanted))
+        if name in assigned or (wanted and _holds(value, wanted, memory))
     }
 
 
@@ -51,15 +52,24 @@ def _describe(value: Any) -> str:
     return kind.__name__
 
 
-def _holds(value: object, wanted: set[int]) -> bool:
-    """Return whether a value contains one of the objects with these ids. Code is not searched."""
+def _holds(value: object, wanted: set[int], memory: arrays.Anchors) -> bool:
+    """Return whether a value contains an object with one of these ids, or a view of this memory."""
     seen, todo = set[int](), deque([value])
     while todo and len(seen) < _MOST_SEARCHED:
         obj = todo.popleft()
-        if id(obj) in wanted:
+        if id(obj) in wanted or _is_view(obj, memory):
             return True
-        if id(obj) not in seen and not issubclass(type(obj), (*_CODE,)):
+        if id(obj) not in seen and not issubclass(type(obj), tuple(_CODE)):
             seen.add(id(obj))
             if len(todo) < _MOST_SEARCHED:
                 todo += (part for part in gc.get_referents(obj)[:_MOST_SEARCHED] if type(part) not in ATOMS)
     return False
+
+
+def _is_view(obj: Any, memory: arrays.Anchors) -> bool:
+    """Return whether an array or a tensor lies in this memory. A change to a view is one to its anchor."""
+    if next(iter(memory), None) is None:
+        return False
+    if arrays.is_tensor(obj) and obj.is_cpu and (address := obj.data_ptr()):
+        obj = arrays.Span(address, address + 1, obj, writable=False).array()
+    return arrays.is_array(obj) and memory.around(obj) is not None

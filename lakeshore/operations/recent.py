@@ -206,7 +206,8 @@ class RecentJobs:
             read = dict(changed_rows(self._plane, {row["id"]: None for row in batch.values()}))
             size = min(2 * size, 128)
             for row in batch.values():
-                data = (read[row["id"]][1] or {}).get("envelope") or b""
+                whole = read[row["id"]][1]  # None if the job has just been pruned
+                data = b"" if whole is None else whole.get("envelope") or b""
                 n_jobs, n_bytes = n_jobs + 1, n_bytes + len(data)
                 if row["id"] in placed:  # the batch had several jobs of one sweep
                     size = 1

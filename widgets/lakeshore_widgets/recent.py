@@ -120,9 +120,9 @@ class RecentView(View):
     def rows(self, rows: list[tuple[str, str, Mapping[str, str], str, Any]]) -> None:
         # A row keeps its widgets, so a click never reaches a job that has just moved to that position.
         old, self._widgets, self._rows = self._widgets, {}, rows
-        for key, *content in rows:
-            self._widgets[key] = old.pop(key, None) or self._new_row(key)
-            self._widgets[key].show(*content)
+        for key, html, labels, report, opened in rows:
+            self._widgets[key] = old.pop(key) if key in old else self._new_row(key)
+            self._widgets[key].show(html, labels, report, opened)
         self._list.children = list(self._widgets.values())
         for row in old.values():
             row.close()

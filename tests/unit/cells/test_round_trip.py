@@ -372,3 +372,18 @@ def test_random_changes_to_a_graph_of_objects(seed):
     """
     setup = f"{textwrap.dedent(steps)}\nchange(nodes, {seed}); held_ = list(nodes)"
     same_as_plain(setup, f"change(nodes, -1 - {seed})", "change(nodes, 99), shown([held_, nodes], {})")
+
+
+def test_variables_that_changed_in_place_are_described():
+    pytest.importorskip("torch")
+    trip = Trip(
+        "import torch, numpy as np\n"
+        "model, x, a, same = torch.nn.Linear(2, 2), torch.ones(3, 2), np.zeros(4), [1]\nparts = {'v': a[1:]}",
+        "model.weight.data.add_(1); a += 1; y = x * 2",
+    )
+    assert trip.ending["descriptions"] == {
+        "model": "Linear",
+        "a": "ndarray, shape (4,)",
+        "parts": "dict, 1 item",
+        "y": "Tensor, shape (3, 2)",
+    }
