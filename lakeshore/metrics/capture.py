@@ -65,6 +65,9 @@ class _Loop:
     ----------
     offset, done : float
         The steps of the earlier bars, and of the current one.
+    first_keys : frozenset of str
+        The keys of the first postfix, which get a point whenever any value changes. A later key, such as a
+        validation loss, is usually set less often, so it gets a point only when it changes itself.
     shown : dict
         The text and the x value of each key's latest value.
     """
@@ -73,6 +76,7 @@ class _Loop:
     done: float = 0.0
     reached: float = 0.0
     has_values: bool = False
+    first_keys: frozenset[str] = frozenset()
     shown: dict[str, tuple[str, float]] = field(default_factory=dict)
 
 
@@ -175,7 +179,7 @@ class Capture:
             curves.add(key, *point, may_repeat=may_repeat)
 
     def _tqdm(self, bar: Bar, depth: int) -> None:
-        """Read a bar. Its postfix stays until it is set again, so only a changed value is a new point."""
+        """Read a bar. Its postfix stays until it is set again, so only a change gives new points."""
         epoch, epochs, is_named_epochs, split, described = _read_description(bar.description)
         counts_epochs = epochs == bar.total if epochs else is_named_epochs
         if epoch is not None and not counts_epochs and not depth:
@@ -192,12 +196,14 @@ class Capture:
             loop.offset, loop.reached = loop.offset + (bar.total or 0 if is_complete else loop.reached), 0.0
         loop.done, loop.has_values = bar.done, bool(values)
         loop.reached = max(loop.reached, bar.done)
-        for name, text in values.items():
-            key = with_split(split, name) if split else name
-            before, place = loop.shown.get(key, ("", -1.0))
-            if text != before and (key in loop.shown or len(loop.shown) < _MOST_REMEMBERED):
-                # In a fast loop, tqdm's count lags behind the postfix.
-                step = min(max(bar.done, place - loop.offset + 1), max(bar.done, bar.total or _LARGEST_COUNT))
+        values = {with_split(split, name) if split else name: text for name, text in values.items()}
+        loop.first_keys = loop.first_keys or frozenset(values)
+        changed = {key for key, text in values.items() if key not in loop.shown or loop.shown[key][0] != text}
+        for key, text in values.items() if changed and len(loop.shown) < _MOST_REMEMBERED else ():
+            place = loop.shown[key][1] if key in loop.shown else -1.0
+            # In a fast loop, tqdm's count lags behind the postfix.
+            step = min(max(bar.done, place - loop.offset + 1), max(bar.done, bar.total or _LARGEST_COUNT))
+            if key in changed or (key in loop.first_keys and loop.offset + step > place):
                 loop.shown[key], loop.reached = (text, loop.offset + step), max(loop.reached, step)
                 axis = "epoch" if counts_epochs else "step"
                 self._add(Pair(key, -1), text, axis, loop.offset + step, may_repeat=True)

@@ -172,6 +172,11 @@ def test_a_number_that_was_cut_off_with_the_bar_is_dropped():
     assert curves(line) == {"acc": ("step", [(1, 0.5)])}
 
 
+def test_a_value_that_stays_the_same_in_a_postfix_is_a_plateau():
+    found = curves(*(bar(n, 9, postfix=f"acc=0.5, loss={n}") for n in (1, 2, 2)))
+    assert found == {"acc": ("step", [(1, 0.5), (2, 0.5)]), "loss": ("step", [(1, 1), (2, 2)])}
+
+
 def test_a_fast_loop_counts_the_values_of_its_postfix():
     file = io.StringIO()
     for epoch in range(2):
