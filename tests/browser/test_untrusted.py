@@ -117,5 +117,5 @@ def test_the_first_notebooks_are_small_pictures_and_whole_words_where_not_truste
         output.wait_for()
         assert not lab.page.evaluate(TRUSTED)
         heights = output.locator("img[src^='data:image/svg']").evaluate_all("all => all.map(i => i.height)")
-        assert heights and set(heights) <= {8, 15, 100, 200}
+        assert heights and set(heights) <= {8, 15, 200}
         assert "succeeded ·" in output.inner_text()
