@@ -11,6 +11,7 @@ import functools
 import io
 import math
 import pickle
+import sys
 import warnings
 from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, field
@@ -29,6 +30,9 @@ from lakeshore.text import first_line, size
 from lakeshore.wire.codecs import Buffer
 
 _CODE = (type, FunctionType, ModuleType)
+
+PROGRESS_BAR = "a progress bar belongs to the process that draws it"
+"""Why a tqdm bar cannot be pickled."""
 
 
 class Record(NamedTuple):
@@ -241,6 +245,8 @@ def _reason(name: str, value: object, culprit: object, error: Exception) -> str:
     """Return why a value cannot be pickled, including the path to the offending part."""
     if isinstance(error, RecursionError):
         return "it is nested too deeply to be pickled"
+    if isinstance(value, getattr(sys.modules.get("tqdm.std"), "tqdm", ())):
+        return PROGRESS_BAR
     path = None
     if isinstance(error, (Culprit, TypeError)) and culprit is not None:
         try:

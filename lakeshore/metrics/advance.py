@@ -6,7 +6,7 @@ import time
 from typing import Final
 
 from lakeshore.metrics.bars import Bar
-from lakeshore.metrics.numbers import Progress
+from lakeshore.metrics.numbers import EPOCHS, Progress
 
 _LEAST_SECONDS: Final = 1.0
 """How long a counter must have been watched before its speed is used for an estimate."""
@@ -30,6 +30,7 @@ class Advance:
         self._epochs: float | None = None
         self._epoch = self._finished = 0.0
         self._starts_at_zero = False
+        self._bar_done, self._is_bar_over = 0.0, False
 
     def epoch(self, number: float, total: float | None, *, is_finished: bool) -> None:
         """Take an epoch's counter, which may count from 0 or from 1."""
@@ -43,14 +44,16 @@ class Advance:
         if total and self._epochs is None:
             self._epochs, self._progress = total, None
         if self._epochs is not None:
-            self._finished = finished
+            self._finished, self._is_bar_over = finished, is_finished and self._bar_done > 0
             self._epochs = max(self._epochs, number + self._starts_at_zero)
             self._within_epoch(0.0)
 
     def bar(self, bar: Bar) -> None:
         """Take the outermost bar, or a counter of steps."""
+        # The last update of an epoch's bar may be read after the line that ends the epoch.
+        self._is_bar_over, self._bar_done = self._is_bar_over and bar.done >= self._bar_done, bar.done
         if self._epochs is not None and self._finished < self._epochs and self._progress is not None:
-            self._within_epoch(min(1.0, bar.done / bar.total) if bar.total else 0.0)
+            self._within_epoch(min(1.0, bar.done / bar.total) if bar.total and not self._is_bar_over else 0.0)
         else:
             self._set(
                 Progress(bar.done, bar.total, bar.description[:_NOTE_CHARACTERS] or None, bar.left, True)
@@ -63,7 +66,7 @@ class Advance:
     def _within_epoch(self, fraction: float) -> None:
         before = 0.0 if self._progress is None else self._progress.done  # a validation bar starts at 0 again
         done = max(before, int((self._finished + fraction) * 100) / 100)
-        self._set(Progress(done, self._epochs, "epochs", None, True))
+        self._set(Progress(done, self._epochs, EPOCHS, None, True))
         if self._epochs is not None and done >= self._epochs:
             self._epochs = None
 

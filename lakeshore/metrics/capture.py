@@ -11,8 +11,9 @@ from typing import Final
 from lakeshore.metrics.advance import Advance
 from lakeshore.metrics.bars import Bar, html_bar, html_rows, keras_bar, tqdm_bar
 from lakeshore.metrics.curves import Curves
+from lakeshore.metrics.labels import Labels
 from lakeshore.metrics.lines import LONGEST_LINE, NOTHING, Layout, Pair, read_line
-from lakeshore.metrics.names import SPLITS, is_never_metric, key_of, with_split
+from lakeshore.metrics.names import is_never_metric, key_of, split_in, with_split
 
 _UP: Final = "\x1b[A"
 """tqdm moves the cursor up once for each bar around the one that it has drawn."""
@@ -20,6 +21,7 @@ _CONTROL: Final = re.compile(r"\x1b\[[0-9;:?]*[A-Za-z]|[\x00\x08]+")
 _LARGEST_COUNT: Final = 2.0**53
 _MOST_REMEMBERED: Final = 256
 _MOST_DOUBTED: Final = 100
+_PLATEAU_STEPS: Final = 2
 
 _Point = tuple[float, str, float]
 """A value, an axis and a step."""
@@ -37,6 +39,8 @@ class _Stream:
         Whether the line before that text was a tqdm bar.
     next_line : str
         See `Layout.next_line`.
+    split : str
+        The `Layout.heading` of the line before, or of the line above the indented ones.
     axis, step
         The latest counter, which also applies to the following lines that have none.
     epoch : float or None
@@ -50,6 +54,7 @@ class _Stream:
     unfinished: str = ""
     follows_bar: bool = False
     next_line: str = ""
+    split: str = ""
     axis: str = ""
     step: float = 0.0
     epoch: float | None = None
@@ -91,8 +96,9 @@ class Capture:
 
     def __init__(self, curves: Curves) -> None:
         self._curves, self.advance = curves, Advance()
+        self._labels = Labels(curves)
         self._streams: dict[str, _Stream] = {}
-        self._loops: dict[tuple[int, float | None], _Loop] = {}
+        self._loops: dict[tuple[int, float | None, str], _Loop] = {}
         self._doubted: dict[str, list[_Point]] = {}
         self._tables: dict[str | None, tuple[int, set[str]]] = {}  # the last row read, and its keys
 
@@ -130,16 +136,23 @@ class Capture:
                 return
         layout, numbers = read_line(line)
         announced, stream.next_line = stream.next_line, layout.next_line
-        if layout is NOTHING or (announced == "source" and line.startswith(" ")):
+        split, stream.split = stream.split, layout.heading or (stream.split if line[:1].isspace() else "")
+        if layout is NOTHING or layout.heading or (announced == "source" and line.startswith(" ")):
             return
         if announced == "best":
             for pair in layout.pairs:
                 self._add(pair._replace(key=f"best_{pair.key}"), numbers[pair.at], "", 0.0)
-        else:
-            self._counted(stream, layout, numbers)
+            return
+        if split and layout.epoch < 0:
+            layout = layout._replace(
+                pairs=tuple(p._replace(key=with_split(split, p.key)) for p in layout.pairs)
+            )
+        if layout.label or self._labels.has_any:
+            layout = layout._replace(pairs=self._labels.pairs_of(layout.label, layout.pairs))
+        self._counted(stream, layout, numbers)
 
     def _counted(self, stream: _Stream, layout: Layout, numbers: Sequence[str]) -> None:
-        pairs, epoch_at, epochs_at, step_at, steps_at, axis, _ = layout
+        pairs, epoch_at, epochs_at, step_at, steps_at, axis, _, _, _ = layout
         step = total = epoch = None
         if epoch_at >= 0 and (epoch := _count(numbers, epoch_at)) is not None:
             epochs = None if epochs_at < 0 else _count(numbers, epochs_at)
@@ -189,7 +202,7 @@ class Capture:
         values = described | _texts(*read_line(bar.postfix))
         if len(self._loops) >= _MOST_REMEMBERED:
             self._loops.clear()
-        loop = self._loops.setdefault((depth, bar.total), _Loop())
+        loop = self._loops.setdefault((depth, bar.total, split), _Loop())
         if bar.done < loop.done or (loop.has_values and not values and not bar.done):
             # The last steps of a bar that is erased are never drawn.
             is_complete = bar.total is not None and bar.total <= 2 * loop.reached
@@ -199,13 +212,15 @@ class Capture:
         values = {with_split(split, name) if split else name: text for name, text in values.items()}
         loop.first_keys = loop.first_keys or frozenset(values)
         changed = {key for key, text in values.items() if key not in loop.shown or loop.shown[key][0] != text}
-        for key, text in values.items() if changed and len(loop.shown) < _MOST_REMEMBERED else ():
+        is_end = bar.total is not None and bar.done >= bar.total
+        for key, text in values.items() if (changed or is_end) and len(loop.shown) < _MOST_REMEMBERED else ():
             place = loop.shown[key][1] if key in loop.shown else -1.0
             # In a fast loop, tqdm's count lags behind the postfix.
             step = min(max(bar.done, place - loop.offset + 1), max(bar.done, bar.total or _LARGEST_COUNT))
-            if key in changed or (key in loop.first_keys and loop.offset + step > place):
+            gap = loop.offset + step - place  # without a change, only a plateau at the bar's end gets a point
+            if key in changed or (key in loop.first_keys and gap > (0 if changed else _PLATEAU_STEPS)):
                 loop.shown[key], loop.reached = (text, loop.offset + step), max(loop.reached, step)
-                axis = "epoch" if counts_epochs else "step"
+                axis = "epoch" if counts_epochs else f"{split} step".lstrip()  # validation has its own count
                 self._add(Pair(key, -1), text, axis, loop.offset + step, may_repeat=True)
 
     def _keras(self, stream: _Stream, bar: Bar) -> None:
@@ -258,8 +273,7 @@ class Capture:
 def _read_description(text: str) -> tuple[float | None, float | None, bool, str, dict[str, str]]:
     """Return a bar's epoch and their total, whether it is named "epochs", its split, and its values."""
     layout, numbers = read_line(text)
-    name = key_of(text)
-    split = next((word for word in name.split("_") if word in SPLITS and not word.startswith("train")), "")
+    name, split = key_of(text), split_in(text)
     values = {} if text.startswith("Best trial") else _texts(layout, numbers)  # Optuna also logs that value
     return (
         _count(numbers, layout.epoch),

@@ -69,10 +69,13 @@ class Curves:
         Whether the job has called `run.log`.
     has_news : bool
         Whether `take_pieces` would return anything.
+    renamed : set of str
+        The former keys of curves, which a reader must drop.
     """
 
     def __init__(self) -> None:
         self._curves: dict[str, _Curve] = {}
+        self.renamed: set[str] = set()
         self.is_logged = self.has_news = False
 
     def __len__(self) -> int:
@@ -150,6 +153,13 @@ class Curves:
         if curve.count == _MOST_REPEATS and not may_repeat:
             self._renumber_if_stuck(curve)
 
+    def rename(self, key: str, new: str) -> None:
+        """Give a printed curve another key, if it exists."""
+        if (curve := self._curves.get(key)) is not None and not curve.is_exact and new not in self._curves:
+            self._curves[new] = self._curves.pop(key)
+            curve.written.key, curve.is_whole, self.has_news = new, True, True
+            self.renamed.add(key)
+
     def axis_of(self, key: str) -> str | None:
         """Return the axis of a curve, or None if there is no such curve."""
         curve = self._curves.get(key)
@@ -160,6 +170,7 @@ class Curves:
         curve = self._curves.get(key)
         if curve is None and len(self._curves) < MAX_KEYS:
             curve = self._curves[key] = _Curve(Metric(key, axis=axis))
+            self.renamed.discard(key)
         elif curve is not None and axis and curve.written.axis not in ("", axis):
             return self._curve(f"{axis}_{key}", axis)
         self.has_news |= curve is not None

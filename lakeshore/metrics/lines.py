@@ -13,7 +13,15 @@ from itertools import pairwise, starmap
 from operator import itemgetter
 from typing import Final, NamedTuple
 
-from lakeshore.metrics.names import SPLITS, is_measure, is_never_metric, is_score, key_of, with_split
+from lakeshore.metrics.names import (
+    SPLITS,
+    is_measure,
+    is_never_metric,
+    is_score,
+    key_of,
+    split_in,
+    with_split,
+)
 
 LONGEST_LINE: Final = 4000
 _SHAPE: Final = bytes.maketrans(b"123456789", b"000000000")
@@ -59,13 +67,18 @@ _UNIT: Final = re.compile(r"%| ?(ms|us|s|sec|min|h|[KMG]i?B)\b")
 _CONTINUES: Final = re.compile(r"[\w\0/+]|[.:,-][\0\d]|[.-]\w|[-/] ?\0")
 """Matches what follows a number that is a part of a date, a time, a version, a fraction or a name."""
 _PERCENTAGE: Final = re.compile(r"/\0 \((\0) ?%")
-_SPLIT: Final = re.compile(rf"(?<![\w/-])({'|'.join(SPLITS)})(?![\w/'-])", re.IGNORECASE)
+_SPLIT: Final = re.compile(rf"(?<![\w/-])({'|'.join(SPLITS)})(?![\w/-]|'s)", re.IGNORECASE)
 _FILLER: Final = re.compile(
     r"a|after|an|and|are|at|batches|by|completed?|debug|done|ended|epochs|finished|for|from|has|in|info|is|it"
     r"|of|on|reached|results?|set|stats|steps|summary|the|to|was|with|\w+/(?:s|sec|it|step|batch)",
     re.IGNORECASE,
 )
 _LEVEL: Final = re.compile(r"\b(?:INFO|DEBUG)\b")
+_BEFORE_LABEL: Final = re.compile(r".*(?:\b(?:INFO|DEBUG)\b|\0:\0)")
+"""Matches the time and the level at the start of a log record."""
+_HEADING: Final = re.compile(r"[\s=*#-]*[A-Za-z]+(?: (?:results|metrics|set))?[\s:.=*#-]*", re.IGNORECASE)
+_SERIES_ROW: Final = re.compile(r"\S+(?: \S+)? {3,}\0\s*")
+"""Matches a row of a printed pandas Series, whose names are usually those of a table's columns."""
 _MOST_WORDS: Final = 3
 _TRIAL: Final = re.compile(r"\bTrial (\0) finished with values?: (\[?\0(?:, \0)*)")
 _BEST_TRIAL: Final = re.compile(r"Best is trial \0 with value: (\0)")
@@ -100,6 +113,10 @@ class Layout(NamedTuple):
         What `step` counts.
     next_line : str
         ``"source"`` if the next line may quote source code, and ``"best"`` if it repeats the best values.
+    label : str
+        The words before the numbers, such as the name of a model.
+    heading : str or None
+        If the line is only a heading such as ``Validation:``, its `split_in`.
     """
 
     pairs: tuple[Pair, ...] = ()
@@ -109,6 +126,8 @@ class Layout(NamedTuple):
     steps: int = -1
     axis: str = ""
     next_line: str = ""
+    label: str = ""
+    heading: str | None = None
 
 
 NOTHING: Final = Layout()
@@ -146,7 +165,8 @@ def _has_cue(shape: bytes) -> bool:
 @lru_cache(maxsize=4096)
 def _is_cue(word: bytes) -> bool:
     name = word.decode()
-    return is_score(name) or bool(_COUNTER.match(f"{name} \0")) or name == "file" or name.endswith("warning")
+    is_noise = name == "file" or name.endswith("warning")
+    return is_score(name) or bool(_COUNTER.match(f"{name} \0") or split_in(name)) or is_noise
 
 
 def _without_commas(number: str) -> str:
@@ -163,7 +183,7 @@ def _analysis(line: str, shape: bytes) -> tuple[_Cut, Layout | None]:
     )
     parts = cut(line)
     layout = _layout_of("\0".join(parts[::2]))
-    has_digits = any(character.isdigit() for pair in layout.pairs for character in pair.key)
+    has_digits = any(map(str.isdigit, layout.label + "".join(pair.key for pair in layout.pairs)))
     return cut, None if has_digits or b"?" in shape or "," in "".join(parts[1::2]) else layout
 
 
@@ -175,6 +195,10 @@ def _layout_of(template: str) -> Layout:
         return Layout(next_line="source" if _QUOTES_SOURCE.search(template) else "")
     if _BEST_FOLLOWS.search(template):
         return Layout(next_line="best")
+    if _SERIES_ROW.fullmatch(template):
+        return NOTHING
+    if _HEADING.fullmatch(template) and (split := split_in(template)):
+        return Layout(heading=split)
     text = _masked(template)
     counters, text = _counters(template, text)
     pairs: dict[str, Pair] = {}
@@ -184,7 +208,20 @@ def _layout_of(template: str) -> Layout:
             n += 1
             key = f"{pair.key}_{n}"
         pairs[key] = pair._replace(key=key)
-    return counters._replace(pairs=tuple(pairs.values())) if pairs or counters != NOTHING else NOTHING
+    if not pairs:
+        return counters if counters != NOTHING else NOTHING
+    return counters._replace(
+        pairs=tuple(pairs.values()), label=_label(template, text, next(iter(pairs.values())))
+    )
+
+
+def _label(template: str, text: str, first: Pair) -> str:
+    """Return the words before the first metric that are not a part of its name."""
+    head = text[: [number.start() for number in re.finditer("\0", template)][first.at]]
+    head = head[prefix.end() :] if (prefix := _BEFORE_LABEL.match(head)) else head
+    known = {*SPLITS, *re.split(r"[\W_]+", first.key), first.key}
+    words = [word for word in re.findall(r"(?<![\w~])[^\W\d]\w*", head.lower()) if word not in known]
+    return "_".join([word for word in words if not _FILLER.fullmatch(word)][:_MOST_WORDS])
 
 
 def _trial_layout(template: str, trial: re.Match[str]) -> Layout:
@@ -260,7 +297,7 @@ def _pairs(template: str, text: str, *, is_counted: bool) -> list[Pair]:
             continue
         if name is None or (pair := _named(name, is_counted=is_counted)) is None:
             continue
-        if is_arguments and not pair.is_sure:
+        if (is_arguments and not pair.is_sure) or (level and at < level.start()):
             continue
         key = f"{pair.key}_{unit[1].lower()}" if unit and unit[1] else pair.key
         splits = _SPLIT.findall(text, level.end() if level else 0, name.end(1))
@@ -284,6 +321,6 @@ def _named(name: re.Match[str], *, is_counted: bool) -> Pair | None:
         is_metric = (is_counted or not is_prose) if is_score(key) else (is_counted and is_measure(key))
         return Pair(key, -1, needs_decimals=not is_counted) if is_metric else None
     is_code = separator == "=" or bool(name[2])
-    if is_counted or is_score(key):
-        return Pair(key, -1, needs_decimals=not (is_counted or is_code))
+    if is_counted or is_score(key):  # an integer precision is a setting, as in precision=16
+        return Pair(key, -1, needs_decimals=not (is_counted or (is_code and key != "precision")))
     return None if is_prose and not is_code else Pair(key, -1, False, not is_code)

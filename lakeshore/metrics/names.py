@@ -11,6 +11,13 @@ SPLITS: Final = frozenset(
     {"train", "training", "val", "valid", "validation", "dev", "eval", "test", "testing"}
 )
 """The words for a part of the data."""
+_SPLIT_FORMS: Final = {
+    "validating": "validation",
+    "validate": "validation",
+    "evaluating": "eval",
+    "evaluation": "eval",
+    "evaluate": "eval",
+}
 _SCORE: Final = re.compile(
     r"[a-z]*(?:loss|error)|err|[rm]?mse|mae|mape|rmsle|nll|perplexity|ppl|[wc]er|fid|cost|regret|bp[bc]|elbo"
     r"|acc(?:uracy)?\d?|score|auc|auroc|aucpr|f1|precision|recall|reward|m?iou|map\d*|bleu|rouge\w*|r2|psnr"
@@ -23,7 +30,7 @@ _NEVER: Final = re.compile(
     r"|eta|remaining"
 )
 _WORDS: Final = re.compile(r"[a-z][a-z0-9]*")
-_NOT_IN_KEY: Final = re.compile(r"(?:'s)?[\s()]+")
+_NOT_IN_KEY: Final = re.compile(r"(?:'s|\.+)?[\s()]+")
 
 
 def key_of(name: str) -> str:
@@ -38,6 +45,12 @@ def is_score(key: str) -> bool:
     return is_first or bool(words and _SCORE.fullmatch(words[-1]))
 
 
+def split_in(text: str) -> str:
+    """Return the part of the data that a heading names, or an empty string for the training data."""
+    words = (_SPLIT_FORMS.get(word, word) for word in _WORDS.findall(text.lower()))
+    return next((word for word in words if word in SPLITS and not word.startswith("train")), "")
+
+
 def with_split(split: str, key: str) -> str:
     """Put the part of the data before the key of a score, unless the key already names one."""
     return f"{split}_{key}" if is_score(key) and SPLITS.isdisjoint(_WORDS.findall(key)) else key
@@ -49,5 +62,7 @@ def is_measure(key: str) -> bool:
 
 
 def is_never_metric(key: str) -> bool:
-    """Return whether a key names an identifier or a version, such as ``job_id``."""
-    return bool(_NEVER.fullmatch(key) or _NEVER.fullmatch(re.split(r"[_./-]", key)[-1]))
+    """Return whether a key names an identifier, a version or a goal, such as ``job_id``."""
+    return key.startswith(("target_", "goal_")) or bool(
+        _NEVER.fullmatch(key) or _NEVER.fullmatch(re.split(r"[_./-]", key)[-1])
+    )

@@ -16,6 +16,8 @@ MAX_KEYS = 64
 """The maximum number of metrics per job. Additional keys are ignored."""
 LONGEST_KEY = 100
 """The key of a logged or captured metric is cut to this many characters."""
+EPOCHS = "epochs"
+"""The note of a progress that counts epochs."""
 AXES = ("step", "epoch")
 """The keys that give the x value of the other numbers in a dict, in order of preference."""
 

@@ -172,6 +172,7 @@ class Recorder:
                 outline=curves.outline() if needs_outline else [],
                 latest=curves.latest(),
                 is_logged=curves.is_logged,
+                renamed=sorted(curves.renamed),
             )
             if points and not self._has_written_points:
                 self._has_written_points = True

@@ -9,12 +9,13 @@ only the last frames. A status may also have these keys:
 - ``latest``: ``[key, axis, x, value]`` for each metric.
 - ``logged``: whether the job has called `run.log`, which discards the captured metrics.
 
-Three other values may precede a status. The key that marks them comes first:
+Four other values may precede a status. The key that marks them comes first:
 
 - ``{"points": pieces}``: the new points. A piece is ``[key, axis, data, is_whole]``. The data is all x values
   and then all y values, as little-endian doubles. A whole piece replaces the curve.
 - ``{"outline": pieces}``: a coarse version of each whole curve, for readers of many jobs.
 - ``{"saved": tag, "curves": positions}``: where the curves stood when the checkpoint with this tag was saved.
+- ``{"drop": keys}``: the former keys of curves that were renamed.
 """
 
 from __future__ import annotations
@@ -50,6 +51,7 @@ def reports_of(
     outline: list[list[Any]],
     latest: list[list[Any]],
     is_logged: bool,
+    renamed: Sequence[str] = (),
 ) -> list[dict[str, Any]]:
     """Return the values of one commit. Metrics that do not fit into one value are spread over several."""
     status: dict[str, Any] = {"done": None, "total": None, "note": None}
@@ -61,6 +63,7 @@ def reports_of(
     room = _SMALL_BYTES - len((status["note"] or "").encode())
     parts: list[dict[str, Any]] = [{"points": some} for some in _batches(points, _LARGE_BYTES)]
     parts += [mark] if mark else []
+    parts += [{"drop": list(renamed)}] if renamed else []
     parts += [{"outline": some} for some in _batches(outline, room)]
     more = {} if usage is None else {"usage": list(usage)}
     parts += [{"latest": some, **more} for some in _batches(latest, room)] or [more]
@@ -121,6 +124,8 @@ class Reported:
             return
         if report.get("logged") is True and not self.is_logged:
             self.is_logged, self.curves = True, {}
+        if type(dropped := report.get("drop")) is list:
+            self.curves = {key: metric for key, metric in self.curves.items() if key not in dropped}
         for key, axis, data, is_whole in _entries(report.get("outline" if self.is_coarse else "points")):
             if type(data) is bytes and data and not len(data) % _POINT_BYTES:
                 n = len(data) // _POINT_BYTES

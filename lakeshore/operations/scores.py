@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple
 
 from lakeshore.charts.names import goal, ranked
 from lakeshore.charts.numbers import cell_text, number
-from lakeshore.metrics.numbers import Metric, Progress
+from lakeshore.metrics.numbers import EPOCHS, Metric, Progress
 from lakeshore.text import one_line, precise_duration
 
 _LEADING: Final = 3
@@ -55,19 +55,22 @@ def metrics_text(metrics: Mapping[str, Metric]) -> str:
 
 def progress_text(progress: Progress, elapsed: float | None = None) -> str:
     """Describe progress. `elapsed` is the job's run time, from which the remaining time may be estimated."""
-    fraction = progress.fraction
+    fraction, unit = (
+        progress.fraction,
+        f" {EPOCHS}" if progress.is_captured and progress.note == EPOCHS else "",
+    )
     done = number(round(progress.done, 1) if progress.is_captured else progress.done)
     if fraction is None:
         words = [done]
     elif progress.total == 1:
         words = [f"{fraction:.0%}"]
     else:
-        words = [f"{done} of {number(progress.total)}, {fraction:.0%}"]
+        words = [f"{done} of {number(progress.total)}{unit}, {fraction:.0%}"]
     left = progress.left
     if not progress.is_captured and fraction and 0.01 <= fraction < 1 and elapsed and elapsed > 1:
         left = elapsed * (1 - fraction) / fraction
     if left:
         words.append(f"about {precise_duration(math.ceil(left))} left")
-    if progress.note:
+    if progress.note and not unit:
         words.append(one_line(progress.note, 120))
     return " · ".join(words)

@@ -86,7 +86,8 @@ def test_globals_of_functions_and_deleted_names(k):
         "%matplotlib inline\nimport pandas as pd\npd.DataFrame([range(30)])",
         "a, b = 1, 2\nprint(eval('a + outer'), globals()['outer'], __name__)",
         "import pandas as pd\npd.DataFrame({'a': [1, 9]}).query('a > @outer')",
-        "class Twice:\n    def __repr__(self): return str(outer)\nimport pickle\npickle.loads(pickle.dumps(Twice()))",
+        "class Twice:\n    def __repr__(self): return str(outer)\nimport "
+        "pickle\npickle.loads(pickle.dumps(Twice()))",
     ],
 )
 def test_outputs_are_those_of_the_plain_cell(k, cell):
@@ -133,8 +134,8 @@ def test_a_crash_of_the_process_is_reported(k):
 
 def test_a_variable_that_cannot_come_back_is_named_and_the_others_come(k):
     k.ok("guard = 'stale'")
-    seen = k.run(RUN + "import threading\nguard = threading.Lock()\nscore = 0.9")
-    assert (seen.error, "`guard`" in seen.text) == (None, True)
+    seen = k.run(RUN + "import threading, tqdm\nguard = threading.Lock()\nbar = tqdm.trange(1)\nscore = 0.9")
+    assert (seen.error, "`guard`" in seen.text, "`bar`" in seen.text) == (None, True, False)
     assert k.ok("score, 'guard' in globals()") == "(0.9, False)"
 
 
@@ -307,7 +308,8 @@ def test_load_gives_what_a_job_changed(k):
 def test_a_submitted_cell_keeps_its_variables(k, flag, kept):
     k.ok(RUN + "seen, same, start = [], [], 1")
     k.run(
-        f"%%lakeshore submit q --wait --retries 0 {flag}\nbig = bytes(9999); seen.append(same); start += 1\n1 / 0"
+        f"%%lakeshore submit q --wait --retries 0 {flag}\nbig = bytes(9999); seen.append(same); start += "
+        "1\n1 / 0"
     )
     assert k.ok("seen, start") == "([], 1)"
     with Dispatch(k.home / "dispatch.sqlite") as plane:
@@ -324,7 +326,8 @@ def test_keep_none_stores_nothing_and_says_so(k):
 
 def test_large_variables_are_stored_once_and_changed_in_place(k):
     k.ok(
-        "import numpy as np\ndata = np.zeros(1_000_000)\nhalf = data[::2]\nmany = [np.ones(60_000) for _ in range(5)]"
+        "import numpy as np\ndata = np.zeros(1_000_000)\nhalf = data[::2]\nmany = [np.ones(60_000) for _ in "
+        "range(5)]"
     )
     names = "len(__import__('lakeshore').SyncQueue('q').plane.content_store.folder.names())"
     k.ok(RUN + "first = data.sum()")

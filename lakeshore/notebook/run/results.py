@@ -18,7 +18,7 @@ from lakeshore.cells.changes import Watch, names_holding
 from lakeshore.cells.ending import Applied, apply, pack_changes, variables_in
 from lakeshore.cells.job import BESIDE, apply_settings
 from lakeshore.cells.load import inputs_of, is_input
-from lakeshore.cells.parcel import Parcel
+from lakeshore.cells.parcel import PROGRESS_BAR, Parcel
 from lakeshore.cells.stored import Stored
 from lakeshore.cells.table import ATOMS, MISSING, Table, without_collections
 from lakeshore.notebook.run.earlier import Earlier
@@ -212,7 +212,8 @@ def take(shell: Any, stored: Stored, table: Table, imports: list[str]) -> tuple[
         names = [name for name, reason in applied.missing.items() if reason == why]
         old = [name for name in names if name in had]
         deleted = f". The old value of {listed(old)} was deleted" if old else ""
-        notes.append(f"{listed(names)} could not be returned from the job: {why}{deleted}")
+        if why != PROGRESS_BAR:  # nobody uses a bar after its loop
+            notes.append(f"{listed(names)} could not be returned from the job: {why}{deleted}")
     if applied.stale:
         stale = names_holding(applied.stale, _numbered(namespace, table), table)
         notes.append(

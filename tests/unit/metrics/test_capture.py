@@ -63,6 +63,10 @@ def curves(*writes):
         ("\x1b[32mMean squared error: 2548.07\x1b[0m", "", 0, {"mean_squared_error": 2548.07}),
         ("R^2: 0.5, top-1 accuracy: 70%", "", 0, {"r2": 0.5, "top-1_accuracy": 70}),
         ("sample 0f3a9c1e-77b2 loss=0.5", "", 0, {"loss": 0.5}),
+        ("root:5 INFO epoch 0 loss 1.5", "epoch", 0, {"loss": 1.5}),
+        ("{'train': {'acc': 0.5}, 'val': {'acc': 0.25}}", "", 0, {"train_acc": 0.5, "val_acc": 0.25}),
+        ("Norm: 1, Avg. loss: 0.5", "", 0, {"avg_loss": 0.5}),
+        ("Validation:\n  loss: 0.5\n  acc: 0.25", "", 0, {"validation_loss": 0.5, "validation_acc": 0.25}),
         ("F1 0.5", "", 0, {"f1": 0.5}),
         ("époque → loss=inf", "", 0, {"loss": math.inf}),
     ],
@@ -94,6 +98,8 @@ def test_a_line_gives_its_numbers(line, axis, place, values):
         "pid=# job_id=# seed=#",
         "learning_rate=0.1 batch_size=32",
         "Epoch #: val_loss improved from inf to 0.#, saving model to a.keras",
+        "loss        0.#\naccuracy    #\ndtype: float64",
+        '{\n  "precision": 16,\n  "target_accuracy": 0.9#\n}',
         "loss: #,41",
         "loss=0x7#",
     ],
@@ -109,6 +115,27 @@ def test_an_unknown_name_becomes_a_curve_once_it_changes():
 
 def test_names_that_differ_only_in_digits_are_different_metrics():
     assert list(curves("loss_1=0.5\n", "loss_2=0.5\n")) == ["loss_1", "loss_2"]
+
+
+def test_lines_with_different_labels_get_different_curves():
+    lines = [
+        f"[{name}] epoch {n} loss={n * k}\n" for n in (1, 2) for name, k in (("net18", 1), ("net34", 10))
+    ]
+    assert curves(*lines) == {
+        "net18_loss": ("epoch", [(1, 1), (2, 2)]),
+        "net34_loss": ("epoch", [(1, 10), (2, 20)]),
+    }
+    assert list(curves(*lines[::2])) == ["loss"]
+    models = ["Logistic Regression: accuracy = 0.9\n", "SVM: accuracy = 0.8\n"]
+    assert set(curves(*models)) == {"logistic_regression_accuracy", "svm_accuracy"}
+    stopped = curves(
+        "epoch 1 val_loss=0.5\n", "epoch 2 val_loss=0.8\n", "Early stopping. Best epoch: 1, val_loss: 0.5\n"
+    )
+    assert stopped["val_loss"] == ("epoch", [(1, 0.5), (2, 0.8)])
+    folds = curves("Fold 1/2 accuracy: 0.5\n", "Fold 2/2 accuracy: 0.7\n", "Accuracy: 0.6 (+/- 0.1)\n")
+    assert folds == {"fold_accuracy": ("", [(0, 0.5), (1, 0.7)]), "accuracy": ("", [(0, 0.6)])}
+    days = [f"{day} Jan 5 23:59:59 INFO epoch {n} loss=1\n" for n, day in enumerate(("Mon", "Tue"))]
+    assert list(curves(*days)) == ["loss"]
 
 
 def test_a_counter_that_restarts_continues_to_the_right():
@@ -159,6 +186,8 @@ def test_the_outer_bar_drives_the_progress_until_it_is_complete():
         ([bar(25, 100, prefix="Epoch 3/10")], 2.25),
         ([bar(2, 10, prefix="Epoch 3/10")], 2),
         (["epoch 3/10 loss=1\n"], 3),
+        ([bar(90, 100), "epoch 3/10 loss=1\n", bar(100, 100)], 3),
+        ([bar(90, 100), "epoch 3/10 loss=1\n", bar(100, 100), bar(50, 100)], 3.5),
         (["epoch 0/10 loss=1\n", "epoch 1/10 loss=1\n"], 2),
     ],
 )
@@ -175,6 +204,24 @@ def test_a_number_that_was_cut_off_with_the_bar_is_dropped():
 def test_a_value_that_stays_the_same_in_a_postfix_is_a_plateau():
     found = curves(*(bar(n, 9, postfix=f"acc=0.5, loss={n}") for n in (1, 2, 2)))
     assert found == {"acc": ("step", [(1, 0.5), (2, 0.5)]), "loss": ("step", [(1, 1), (2, 2)])}
+
+
+def test_a_plateau_reaches_the_end_of_its_bar():
+    assert curves(*(bar(n, 9, postfix="acc=0.5") for n in range(1, 10))) == {
+        "acc": ("step", [(1, 0.5), (9, 0.5)])
+    }
+
+
+def test_a_validation_bar_has_its_own_curve_and_steps():
+    bars = [
+        bar(n, 2, prefix=name, postfix=f"loss={n * k}")
+        for name, k in (("Training", 1), ("Validating", 5))
+        for n in (1, 2)
+    ]
+    assert curves(*bars) == {
+        "loss": ("step", [(1, 1), (2, 2)]),
+        "validation_loss": ("validation step", [(1, 5), (2, 10)]),
+    }
 
 
 def test_a_fast_loop_counts_the_values_of_its_postfix():

@@ -1,0 +1,56 @@
+"""Keeps metrics of the same name apart if their lines have different labels, such as the names of models."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from lakeshore.metrics.curves import Curves
+from lakeshore.metrics.lines import Pair
+from lakeshore.metrics.numbers import LONGEST_KEY
+
+_MOST_LABELS: Final = 8
+_MOST_KEYS: Final = 1024
+
+
+class Labels:
+    """The labels that each key has had. A label becomes a part of a key only once there is a second one.
+
+    Attributes
+    ----------
+    has_any : bool
+        Whether any line has had a label. Until then, lines without one need not be passed.
+    """
+
+    def __init__(self, curves: Curves) -> None:
+        self._curves, self.has_any = curves, False
+        self._labels: dict[str, list[str]] = {}
+
+    def pairs_of(self, label: str, pairs: tuple[Pair, ...]) -> tuple[Pair, ...]:
+        """Return the pairs of a line with their final keys. A key that has too many labels is left out."""
+        keys = [self._key_of(label, pair.key) for pair in pairs]
+        self.has_any = True
+        return tuple(
+            pair if key == pair.key else pair._replace(key=key)
+            for pair, key in zip(pairs, keys, strict=True)
+            if key
+        )
+
+    def _key_of(self, label: str, key: str) -> str:
+        labels = self._labels.get(key)
+        if labels is None:
+            if len(self._labels) >= _MOST_KEYS:
+                return key
+            # A curve may be from lines without a label, or from the attempt that saved a checkpoint.
+            is_known = key in self._curves or (label and _joined(label, key) in self._curves)
+            labels = self._labels[key] = [""] if is_known else [label]
+        if label not in labels:
+            if len(labels) >= _MOST_LABELS:
+                return ""
+            if len(labels) == 1:
+                self._curves.rename(key, _joined(labels[0], key))
+            labels.append(label)
+        return key if len(labels) == 1 else _joined(label, key)
+
+
+def _joined(label: str, key: str) -> str:
+    return f"{label[: LONGEST_KEY // 2]}_{key}"[:LONGEST_KEY] if label else key
