@@ -86,8 +86,7 @@ def test_globals_of_functions_and_deleted_names(k):
         "%matplotlib inline\nimport pandas as pd\npd.DataFrame([range(30)])",
         "a, b = 1, 2\nprint(eval('a + outer'), globals()['outer'], __name__)",
         "import pandas as pd\npd.DataFrame({'a': [1, 9]}).query('a > @outer')",
-        "class Twice:\n    def __repr__(self): return str(outer)\nimport "
-        "pickle\npickle.loads(pickle.dumps(Twice()))",
+        "class Twice:\n    def __repr__(self): return str(outer)\nimport pickle\npickle.loads(pickle.dumps(Twice()))",
     ],
 )
 def test_outputs_are_those_of_the_plain_cell(k, cell):
@@ -308,8 +307,7 @@ def test_load_gives_what_a_job_changed(k):
 def test_a_submitted_cell_keeps_its_variables(k, flag, kept):
     k.ok(RUN + "seen, same, start = [], [], 1")
     k.run(
-        f"%%lakeshore submit q --wait --retries 0 {flag}\nbig = bytes(9999); seen.append(same); start += "
-        "1\n1 / 0"
+        f"%%lakeshore submit q --wait --retries 0 {flag}\nbig = bytes(9999); seen.append(same); start += 1\n1 / 0"
     )
     assert k.ok("seen, start") == "([], 1)"
     with Dispatch(k.home / "dispatch.sqlite") as plane:
@@ -326,8 +324,7 @@ def test_keep_none_stores_nothing_and_says_so(k):
 
 def test_large_variables_are_stored_once_and_changed_in_place(k):
     k.ok(
-        "import numpy as np\ndata = np.zeros(1_000_000)\nhalf = data[::2]\nmany = [np.ones(60_000) for _ in "
-        "range(5)]"
+        "import numpy as np\ndata = np.zeros(1_000_000)\nhalf = data[::2]\nmany = [np.ones(60_000) for _ in range(5)]"
     )
     names = "len(__import__('lakeshore').SyncQueue('q').plane.content_store.folder.names())"
     k.ok(RUN + "first = data.sum()")
