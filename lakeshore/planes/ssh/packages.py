@@ -45,6 +45,7 @@ _METADATA: Final = ("METADATA", "entry_points.txt", "top_level.txt")
 _NATIVE: Final = (".so", ".dylib", ".pyd")
 _OF_CUDA_BUILDS: Final = ("nvidia-", "cuda-", "triton")
 """Prefixes of the packages whose versions depend on the CUDA version of a PyTorch build."""
+_NVML: Final = "nvidia-ml-py"
 
 
 @dataclass(frozen=True)
@@ -272,7 +273,7 @@ class Environment:
                 there.add(name)
         left = {NAME, "uv", *(here - there)}  # such as appnope, which only macOS needs
         if "torch" in self.packages:
-            left |= {name for name in here if name.startswith(_OF_CUDA_BUILDS)}
+            left |= {name for name in here if name.startswith(_OF_CUDA_BUILDS) and name != _NVML}
         for requirement in self.own_requirements():
             package = self.packages.get(canonicalize_name(requirement.name))
             if package is not None and not requirement.specifier.contains(package.version, prereleases=True):

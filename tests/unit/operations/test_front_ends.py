@@ -70,9 +70,9 @@ def test_ls_is_identical_in_the_shell_and_the_notebook(jobs, cli, nb):
 
 def test_the_web_page_lists_the_same_values(jobs, cli, web):
     for shell, page in zip(parse(cli("ls")), web.table("jobs", "jobs=1"), strict=True):
-        for heading in ("id", "state", "queue", "key"):
+        for heading in ("state", "queue", "key"):
             assert page[heading] == shell[heading]
-        assert page["job"] == f"{shell['job'] or 'payload'} {shell['notebook']}".strip()
+        assert page["job"] == f"{shell['job'] or 'payload'} {shell['id']} {shell['notebook']}".strip()
         assert page["tags"] == shell["tags"].replace(",", "")
         assert page["latest value"] == shell["error"]
         for heading in ("took", "due"):
