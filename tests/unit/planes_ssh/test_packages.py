@@ -53,9 +53,10 @@ def test_a_package_for_this_system_only_is_left_out(add):
 
 def test_the_host_chooses_its_own_build_of_pytorch_and_its_libraries(add):
     add("torch", "2.9.0+cu118", "nvidia-cublas-cu11==11.1", "triton==3.0", "sympy")
-    for name in ("nvidia-cublas-cu11", "triton", "sympy", "nvidia-ml-py"):
+    for name in ("nvidia-cublas-cu11", "triton", "sympy"):
         add(name, "1.0")
-    assert Environment().pins(LINUX) == {"nvidia-ml-py": "1.0", "sympy": "1.0", "torch": "2.9.0"}
+    add("nvidia-ml-py", "13.0")
+    assert Environment().pins(LINUX) == {"nvidia-ml-py": "13.0", "sympy": "1.0", "torch": "2.9.0"}
 
 
 def test_a_version_that_the_agent_cannot_use_is_not_pinned(add):
