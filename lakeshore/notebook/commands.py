@@ -654,6 +654,8 @@ def parse(command: str, words: list[str]) -> argparse.Namespace:
     if unknown:
         word = unknown[0].partition("=")[0]
         hint = nearest(word, flags(command))
+        if getattr(namespace, "slurm", None) is not None:
+            hint = ' Put all options of sbatch in one pair of quotes: --slurm "--gres=gpu:1 --time=8:00:00"'
         if not hint and not word.startswith("-"):
             program = f"{command_parser.prog} {getattr(namespace, 'action', '')}"
             used = next((p for p in _with_actions(command_parser) if p.prog == program), command_parser)

@@ -157,9 +157,8 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
         plane, ids = self._find_all(options.ref, names)
         with jobs.interruptible(plane, ids):
             jobs.outcomes_of(plane, ids, results=False)
-        for id in ids:
-            for line in fetch(plane, id, options.files, force=options.force):
-                sys.stdout.write(f"lakeshore: {line}\n")
+        for line in fetch(plane, ids, options.files, force=options.force) if ids else ():
+            sys.stdout.write(f"lakeshore: {line}\n")
 
     def _without_frames(self, error: SyntaxError, header: str, body: str, number: str) -> SyntaxError:
         if str(error.filename).startswith(("<lakeshore ", "<tokenize>")):

@@ -18,7 +18,7 @@ from typing import Any, Literal
 
 from IPython.core.getipython import get_ipython
 
-from lakeshore.errors import Detached, PlaneUnavailable, WaitTimeout
+from lakeshore.errors import Detached, DispatchError, PlaneUnavailable, WaitTimeout
 from lakeshore.locks import Lock
 from lakeshore.notebook.feed import Feed, GroupFeed, JobFeed, queue_state
 from lakeshore.notebook.reader import recover, thread_of
@@ -256,7 +256,8 @@ class Panel:
                     self._thread.run(self._poll_in_thread)
             return self._draw(now)
         except Exception as error:  # one broken panel must not stop the thread that all panels share
-            log.exception("the panel of %s stopped", self.id)
+            if not isinstance(error, DispatchError):  # such as a closed plane, which the note explains
+                log.exception("the panel of %s stopped", self.id)
             if not self._settled.is_set():
                 self._feed.note(f"the panel stopped updating: {type(error).__name__}: {error}")
                 self._settle("frozen")

@@ -208,7 +208,7 @@ def _slurm_options(
         given["setup"] = setup
     if slurm is None:
         if given:
-            raise ValueError(f"--{next(iter(given))} only applies to SLURM. Add --slurm, or remove it.")
+            raise ValueError(f"--{next(iter(given))} must be given together with --slurm and its options.")
         return None
     for name, text in (("slurm", slurm), ("setup", setup or "")):
         if not isinstance(text, str):
@@ -217,10 +217,11 @@ def _slurm_options(
 
 
 def _slurm_text(queue: str, options: SlurmOptions) -> str:
+    setup = ", with --setup" if options.setup else ""
     count = f"{options.allocations} SLURM {plural(options.allocations, 'allocation')}"
     return (
-        f"queue {queue!r} uses up to {count} ({options.sbatch.strip() or 'default options'}), which end "
-        f"after {duration(options.idle)} without a job"
+        f"queue {queue!r} uses up to {count} ({options.sbatch.strip() or 'default options'}{setup}), which "
+        f"end after {duration(options.idle)} without a job"
     )
 
 

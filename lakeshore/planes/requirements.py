@@ -77,8 +77,10 @@ class Requirements(NamedTuple):
     @classmethod
     def like(cls, inventory: Inventory) -> Requirements:
         """Return the requirements of a job that uses everything in an inventory."""
-        packages = (Package("", name, version, True) for name, version in sorted(inventory.packages.items()))
-        return cls(inventory.python, tuple(packages))
+        versions = sorted(
+            each for each in inventory.packages.items() if each[0] != "uv"
+        )  # only for `connect`
+        return cls(inventory.python, tuple(Package("", name, version, True) for name, version in versions))
 
     def unmet(self, inventory: Inventory) -> list[Difference]:
         """Return what an inventory lacks, or has in an incompatible version."""

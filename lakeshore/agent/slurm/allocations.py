@@ -9,7 +9,7 @@ import math
 import shlex
 import time
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import asdict, dataclass, field
 from typing import Final
 
@@ -32,7 +32,8 @@ _FIRST_POLL_SECONDS: Final = 1.0
 _LAST_POLL_SECONDS: Final = 60.0
 """squeue is called less and less often while nothing changes, as https://slurm.schedmd.com/squeue.html asks
 under PERFORMANCE."""
-_STOP_SECONDS: Final = 30.0
+_OBEY_SECONDS: Final = 25.0
+"""Less than the time for which a client waits for a response."""
 _SETTLE_SECONDS: Final = 2.5
 """Reports lag, so an allocation must seem full for this long before another one is requested."""
 _LOG_LINES: Final = 3
@@ -134,11 +135,25 @@ class Allocations:
             raise ValueError(f"SLURM did not accept --slurm {options.sbatch!r}: {error}") from None
 
     def configure(self, queue: str, options: SlurmOptions | None) -> None:
-        """Set the options of a queue, unless they are None, and give all queues another try."""
+        """Set the options of a queue, unless they are None, and give all queues another try.
+
+        This returns when the allocations with other options take no more jobs.
+        """
         with self._lock:
             self._state.options = self.options | ({} if options is None else {queue: options})
             self._state.failures, self.problems = {}, {}
             self._save()
+        self._wait_for(
+            lambda report: report.is_draining or report.request == self._options_of(report.queue).digest
+        )
+
+    def _wait_for(self, condition: Callable[[Report], bool]) -> None:
+        """Wait for a limited time until the latest report of each allocation meets a condition."""
+        deadline = time.monotonic() + _OBEY_SECONDS
+        while time.monotonic() < deadline and not all(
+            condition(each) for _, each in self._reports.copy().values()
+        ):
+            time.sleep(0.05)
 
     def _request(self, namespace: str, queue: str, options: SlurmOptions) -> tuple[list[str], str]:
         """Return the options and the script for sbatch. Later options override earlier ones."""
@@ -363,11 +378,7 @@ class Allocations:
             ids = set(self._state.live)
             with contextlib.suppress(SlurmFailed):
                 commands.cancel_pending(ids)
-        deadline = time.monotonic() + _STOP_SECONDS
-        while time.monotonic() < deadline:
-            if all(report is None or report.is_done for report in map(self._report_of, ids)):
-                break
-            time.sleep(0.05)
+        self._wait_for(lambda report: report.is_done)
         with self._lock:
             try:
                 commands.cancel(ids)

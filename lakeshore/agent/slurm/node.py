@@ -165,9 +165,9 @@ class _Node:
             return False
         if not self._report.is_draining and (reason := self._reason_to_drain(orders, now)):
             _log.info("taking no more jobs, because %s", reason)
-            self._report = replace(self._report, is_draining=True)
             if self._killed_at == math.inf:  # SLURM signals every process, and a second signal stops a job
                 self._workers.drain()
+            self._report = replace(self._report, is_draining=True)
         if self._report.is_draining:
             self._workers.adjust({}, {})
             return bool(running)

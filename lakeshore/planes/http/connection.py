@@ -145,6 +145,8 @@ class HttpxConnection:
         }
 
     def _check_open(self) -> None:
+        if self._closed and self.tunnel is not None:
+            raise DispatchError(f"the connection to {self._address.url} is closed. Connect again.")
         if self._closed:
             raise DispatchError("this HttpDispatch is closed. Create a new one.")
 

@@ -179,7 +179,7 @@ class _Packages:
         if self._torch_build and ("pytorch.org" in output or culprit in _OF_TORCH):
             self._uses_torch_index = False
         elif _OFFLINE.search(output):
-            if self.is_offline:
+            if self.is_offline or self.host.is_local:
                 return False
             self.report(
                 "the host cannot reach the package index, so this machine is downloading the packages"

@@ -19,7 +19,7 @@ from lakeshore.planes.http.connection import ConnectionFailure
 from lakeshore.planes.ssh import prompts
 from lakeshore.planes.ssh.command import Session, Ssh, SshFailed
 from lakeshore.planes.ssh.multiplex import Multiplexer
-from lakeshore.planes.ssh.protocol import NOT_INSTALLED, READY
+from lakeshore.planes.ssh.protocol import NOT_INSTALLED, READY, STOPPED
 from lakeshore.planes.workers import exists
 
 _RETRY_SECONDS: Final = 1.0
@@ -30,11 +30,12 @@ _SILENT_SECONDS: Final = 10.0
 _STEP_SECONDS: Final = 0.005
 
 
-def agent_script(arguments: str) -> str:
-    """Return the script that runs ``python -m lakeshore.agent`` on the host."""
+def agent_script(arguments: str, before: str = "") -> str:
+    """Return the script that runs ``python -m lakeshore.agent`` on the host, after the commands `before`."""
     return f"""\
 [ -x "$home/current/bin/python" ] || exit {NOT_INSTALLED}
 cd "$home"
+{before}
 exec "$(cd current && pwd -P)/bin/python" -P -m lakeshore.agent {arguments} "$home"
 """
 
@@ -46,10 +47,13 @@ class Link:
     ----------
     take_over : bool
         Whether the next start of the agent takes the store from an owner that may still be running.
+    resumes : bool
+        Whether the next attempt may start an agent that the user has stopped. Otherwise a panel or a command
+        in another process would undo the stop.
     """
 
     def __init__(self, ssh: Ssh) -> None:
-        self._ssh, self.take_over = ssh, False
+        self._ssh, self.take_over, self.resumes = ssh, False, False
         self._reset()
 
     def _reset(self) -> None:
@@ -81,9 +85,10 @@ class Link:
             return ConnectionFailure("the link is offline, and ssh is reconnecting", maybe_applied=False)
         except SshFailed as error:
             host = self._ssh.address.name
-            if error.status == NOT_INSTALLED:
+            if error.status in (NOT_INSTALLED, STOPPED):
+                problem = "the agent was stopped" if error.status == STOPPED else "lakeshore is not installed"
                 reason = (
-                    f"lakeshore is not installed on {host}. Run `%lakeshore connect {host}` in a notebook, "
+                    f"{problem} on {host}. Run `%lakeshore connect {host}` in a notebook, "
                     f"or `lakeshore connect {host}` in a terminal"
                 )
             elif self._was_open and error.is_refused and not prompts.can_ask():
@@ -92,7 +97,7 @@ class Link:
                 reason = f"the link is offline: {error.output.rpartition(chr(10))[2] or error}"
             else:
                 reason = str(error)
-            is_final = not self._was_open or error.is_refused or error.status == NOT_INSTALLED
+            is_final = not self._was_open or error.is_refused or error.status in (NOT_INSTALLED, STOPPED)
             if not (is_final or self._has_told) and timeout > _SILENT_SECONDS and prompts.can_ask():
                 self._has_told = True
                 self._ssh.report("the link is offline; trying to reconnect")
@@ -132,7 +137,8 @@ class Link:
             can_ask = prompts.can_ask()
             if self._failure and self._was_open and not can_ask and time.monotonic() < self._retry_at:
                 raise self._failure.with_traceback(None)
-            script = agent_script("relay --take-over" if self.take_over else "relay")
+            before = "rm -f stopped" if self.resumes else f"[ ! -e stopped ] || exit {STOPPED}"
+            script = agent_script("relay --take-over" if self.take_over else "relay", before)
             self._opening = self._ssh.start(script, unattended=self._was_open and not can_ask)
         session = self._opening
         try:
@@ -151,7 +157,7 @@ class Link:
                 self._retry_at = time.monotonic() + (_REFUSED_SECONDS if error.is_refused else _RETRY_SECONDS)
             raise
         self._opening = self._failure = None
-        self._was_open, self._has_told, self.take_over = True, False, False
+        self._was_open, self._has_told, self.take_over, self.resumes = True, False, False, False
         return True
 
     def _carry(self, session: Session, path: Path) -> None:

@@ -47,7 +47,7 @@ _WITHOUT_SLURM: Final = (
 )
 _REMOVE: Final = """\
 cd "$home" 2>/dev/null || exit 0
-rm -rf current environments.json slurm.json environments packages tools cache tmp logs worker-home
+rm -rf current environments.json slurm.json stopped environments packages tools cache tmp logs worker-home
 """
 
 
@@ -162,7 +162,7 @@ class SshDispatch(HttpDispatch):
 
         Return the host's copy of this environment, and `Status.slurm`.
         """
-        self._link.take_over = take_over
+        self._link.take_over, self._link.resumes = take_over, True
         try:
             self._link.open()
             status = self._status()
@@ -254,9 +254,11 @@ class SshDispatch(HttpDispatch):
         self.close()
         try:
             if stop:
-                self._ssh.run(agent_script("stop --workers"))
+                self._ssh.run(agent_script("stop --workers", ": >stopped"))
         except SshFailed as error:
             if error.status != NOT_INSTALLED:
+                if error.is_of_script:
+                    self._ssh.run('rm -f "$home/stopped"')
                 raise
         if remove:
             self._ssh.report("deleting the installed files")

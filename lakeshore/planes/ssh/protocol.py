@@ -17,6 +17,8 @@ READY: Final = "ready"
 NOT_INSTALLED: Final = 90
 NOT_STARTED: Final = 91
 """The exit statuses of a relay if there is no agent to start, and if the agent exited while starting."""
+STOPPED: Final = 92
+"""The exit status of a relay between ``disconnect --stop`` and the next ``connect``."""
 STATUS: Final = Route("GET", "/v1/agent")
 REGISTER: Final = Route("POST", "/v1/agent/environments")
 GPUS_WITH_SLURM: Final = (

@@ -159,6 +159,31 @@ def test_written_files_are_listed_kept_and_fetched(notebook, connect):
     assert notebook.value("found") == "edited"
 
 
+OVERLAPPING = """\
+def write(name):
+    import os, time, lakeshore
+    def wait(condition):
+        while not condition():
+            time.sleep(0.05)
+    if name == "quick":
+        open("begun", "w").close()
+        wait(lambda: os.path.exists("slow" + ".log") and os.path.getsize("slow" + ".log"))
+        return
+    wait(lambda: os.path.exists("begun"))
+    with open(name + ".log", "w", buffering=1) as file:
+        file.write("first\\n")
+        wait(lambda: lakeshore.SyncQueue("overlap").count(state="succeeded"))
+        file.write("second\\n")
+"""
+
+
+def test_a_sweep_gives_the_newest_version_of_a_file_that_two_jobs_stored(notebook):
+    notebook.ok(OVERLAPPING)
+    notebook.ok("%%lakeshore submit overlap --quiet\nsweep = [write(name) for name in ('quick', 'slow')]")
+    assert "--force" not in notebook.ok("%lakeshore fetch sweep slow.log")
+    assert (notebook.folder / "slow.log").read_text() == "first\nsecond\n"
+
+
 def test_jobs_run_in_the_given_directory_and_leave_its_files_alone(notebook, lab, connect):
     lab.run("mkdir -p given && printf theirs >given/a.csv")
     notebook.write({"a.csv": "mine", "b.csv": "b", "large/x.bin": ""})

@@ -121,6 +121,7 @@ def test_simultaneous_connects_start_one_agent(lab, connect):
             return True
 
     for _ in range(10 if os.environ.get("LONG_TESTS") else 1):
+        (lab.agent / "stopped").unlink()  # as each connect does first
         with ThreadPoolExecutor(4) as threads:
             outcomes = list(threads.map(reaches, HOSTS * 2))
         assert outcomes in ([True, False] * 2, [False, True] * 2)

@@ -122,8 +122,10 @@ def test_repeated_failures_stop_with_the_log_until_the_next_connect(lab, queue):
     failed = lab.jobs("failed").keys() - before
     assert len(failed) == 3 and Path(re.search(r"\(see (\S+)\)", why.text)[1]).stem[6:] in failed
     assert not lab.jobs("pending,running")
-    queue(idle=0)
-    assert all(q.result(id, timeout=SECONDS)[0] in ("n1", "n2") for id in ids)
+    queue()
+    old = {q.result(id, timeout=SECONDS)[1] for id in ids}
+    queue(setup="true", idle=0)
+    assert q.result(q.submit(where()), timeout=SECONDS)[1] not in old, "the next job has the new options"
 
 
 def test_a_time_limit_resumes_a_checkpoint_and_counts_against_a_job_without_one(lab, queue):
@@ -172,6 +174,8 @@ def test_a_cancelled_allocation_returns_its_job_and_stop_ends_everything(lab, qu
     assert next(q.stream(id, timeout=SECONDS)) != first
     lakeshore.disconnect("login2", stop=True)
     until(lambda: not (lab.jobs() or lab.agents() or lab.workers()))
+    with pytest.raises(lakeshore.PlaneUnavailable, match="connect cluster"):
+        until(lambda: not q.status(id))  # another client does not undo the stop
     lab.admin("scontrol update PartitionName=gpu State=DOWN")
     q = SyncQueue(q.name, dispatch=lakeshore.connect("cluster", python=SYSTEM_PYTHON))
     assert (q.status(id)["state"], q.status(id)["losses"]) == ("queued", 0)
