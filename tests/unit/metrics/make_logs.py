@@ -145,6 +145,7 @@ def main(names: list[str]) -> None:
             text = json.dumps({"truth": json.loads(Path("truth.json").read_text()), "log": items}, indent=0)
             text = re.sub(r"/[\w./-]+/site-packages", "/env/site-packages", text).replace(folder, "/project")
             text = re.sub(r"srun python .*? \.\.\.", "srun python ...", text)  # it has this machine's paths
+            text = re.sub(r"https://[\w.]+/project/", "https://example.org/project/", text)
             (logs / f"{name}.json").write_text(f"{text}\n")
             print(name)
             for key, curve in curves_of(queue.plane, id).items():
