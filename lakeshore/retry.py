@@ -6,13 +6,19 @@
 from __future__ import annotations
 
 import math
-import random
+import os
+import random  # noqa: TID251 - for `JITTER`
 import time
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
+from typing import Final, TypeVar
 
 T = TypeVar("T")
 E = TypeVar("E", bound=Exception)
+
+JITTER: Final = random.Random()  # noqa: S311 - not for security
+"""lakeshore's own generator. Drawing from the global one would change the numbers of a seeded program."""
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=JITTER.seed)
 
 
 class Backoff:
@@ -53,7 +59,7 @@ class Backoff:
         """Return the seconds to wait before the next attempt: the next delay plus `at_least`."""
         pause = min(self._longest, self._first * 2.0 ** min(self.failures, 30))
         self.failures += 1
-        return at_least + pause * random.uniform(1.0 - self._jitter, 1.0)  # noqa: S311 - jitter
+        return at_least + pause * JITTER.uniform(1.0 - self._jitter, 1.0)
 
 
 def retry(

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import math
 import os
-import random
 import signal
 import traceback as tracebacks
 from collections.abc import Mapping
@@ -19,6 +18,7 @@ from lakeshore import settings, version, wire
 from lakeshore.errors import InputRefused, LakeshoreError, NotImportable, UnpackError
 from lakeshore.metrics.memory import MemoryKills, memory_limit
 from lakeshore.planes.contract import POISON_LOSSES, Claimed, Ending, Plane
+from lakeshore.retry import JITTER
 from lakeshore.text import size
 from lakeshore.wire.envelope import NewerFormat
 from lakeshore.worker import checkpoints
@@ -455,4 +455,4 @@ def retry_delay(attempt: int, base: float) -> float:
     """
     if attempt <= 2 or base <= 0:
         return 0.0
-    return random.uniform(0.0, min(DELAY_CAP, base * 2.0 ** min(attempt - 3, 60)))  # noqa: S311 - jitter
+    return JITTER.uniform(0.0, min(DELAY_CAP, base * 2.0 ** min(attempt - 3, 60)))

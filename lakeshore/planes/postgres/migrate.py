@@ -6,7 +6,6 @@ retried. Each step is one transaction, so an interrupted migration can be resume
 
 from __future__ import annotations
 
-import random
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -21,6 +20,7 @@ from lakeshore.planes.postgres import connection, schema
 from lakeshore.planes.postgres.connection import Connection, Database, PostgresAddress, unavailable
 from lakeshore.planes.store import engine
 from lakeshore.planes.store.engine import RECENT_SECONDS, WORKER_COLUMNS, Migration, Say, Standing, named
+from lakeshore.retry import JITTER
 
 T = TypeVar("T")
 PATIENCE = 600.0
@@ -113,7 +113,7 @@ def _take(tx: Connection, address: PostgresAddress, step: Migration, say: Say, p
                     "pg_stat_activity, then run the command again."
                 ) from error
             say(f"{step.version}: the tables are in use; retrying")
-            time.sleep(random.uniform(*_PAUSE))  # noqa: S311 - jitter, not security
+            time.sleep(JITTER.uniform(*_PAUSE))
 
 
 def _transact(tx: Connection, work: Callable[[], T]) -> T:

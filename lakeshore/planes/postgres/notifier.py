@@ -13,7 +13,6 @@ from __future__ import annotations
 import contextlib
 import logging
 import os
-import random
 import select
 import threading
 import time
@@ -27,6 +26,7 @@ import psycopg
 from lakeshore.locks import Lock
 from lakeshore.planes.notifier import MemoryNotifier, MemorySubscription, Subscription, digest
 from lakeshore.planes.postgres import statements
+from lakeshore.retry import JITTER
 
 _READY_SECONDS = 2.0
 _POLL = (0.05, 0.15)
@@ -83,7 +83,7 @@ class PostgresSubscription(MemorySubscription):
         if not self._notifier.is_listening:
             timeout = min(timeout, self._notifier.pause())
         elif timeout > _LONG:
-            timeout *= random.uniform(0.8, 1.0)  # noqa: S311 - jitter, not security
+            timeout *= JITTER.uniform(0.8, 1.0)
         super().wait(timeout)
 
     def wake(self) -> None:
@@ -164,7 +164,7 @@ class PostgresNotifier(MemoryNotifier):
 
     def pause(self) -> float:
         """Return the seconds that a waiter sleeps between two polls. It grows with the number of waiters."""
-        return max(1.0, len(self._subscriptions) / _OFTEN) * random.uniform(*_POLL)  # noqa: S311 - as above
+        return max(1.0, len(self._subscriptions) / _OFTEN) * JITTER.uniform(*_POLL)
 
     def notify(self, topics: list[str]) -> None:
         """Wake the subscribers of these topics: immediately in this process, and shortly in others."""
@@ -222,7 +222,7 @@ class PostgresNotifier(MemoryNotifier):
                 self._ready.set()  # subscribers must not wait for a connection that has failed
             if not self._closed:
                 self._wake_all()
-                select.select([], [], [], random.uniform(0.5, 1) * _RETRY_SECONDS)  # noqa: S311 - as above
+                select.select([], [], [], JITTER.uniform(0.5, 1) * _RETRY_SECONDS)
         with self._lock:
             wake, self._wake = self._wake, None
         for end in wake:

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import random
 import time
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
@@ -25,6 +24,7 @@ from lakeshore.planes.postgres.connection import CONFLICTS, Connection, Database
 from lakeshore.planes.store.engine import Row, Transaction
 from lakeshore.planes.store.jobs import INLINE_BYTES, Store, Vanished, _EndingStep
 from lakeshore.planes.store.sentinels import BATCHED
+from lakeshore.retry import JITTER
 from lakeshore.wire.envelope import content_in
 
 if TYPE_CHECKING:
@@ -294,7 +294,7 @@ class PostgresDispatch(Store):
                 return bool(fate == "committed" and not crashed and broken.span)
             if time.monotonic() > end:
                 raise unavailable(self._address, lost) from lost
-            time.sleep(random.uniform(*_PAUSE))  # noqa: S311 - jitter, not cryptography
+            time.sleep(JITTER.uniform(*_PAUSE))
 
     def _retry(self, attempt: Callable[[Database], T]) -> T:
         """Call `attempt` until it succeeds. A failed attempt has changed nothing."""
@@ -318,13 +318,13 @@ class PostgresDispatch(Store):
                 conflicts += 1
                 if conflicts > _MAX_CONFLICTS:
                     raise unavailable(self._address, error) from error
-                time.sleep(random.uniform(0, 0.001 * min(conflicts, 20)))  # noqa: S311 - jitter
+                time.sleep(JITTER.uniform(0, 0.001 * min(conflicts, 20)))
             except psycopg.Error as error:
                 end = min(end, time.monotonic() + connection.RIDE_OUT)
                 if not is_transient(error) or time.monotonic() > end:
                     raise unavailable(self._address, error) from error
                 database.drop_dead(began)
-                time.sleep(random.uniform(*_PAUSE))  # noqa: S311 - jitter
+                time.sleep(JITTER.uniform(*_PAUSE))
 
     # -- clocks ---------------------------------------------------------------
 

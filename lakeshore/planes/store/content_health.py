@@ -5,7 +5,6 @@ They cover all namespaces and never write. Each engine runs the statements in ``
 
 from __future__ import annotations
 
-import random
 import time
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
@@ -16,6 +15,7 @@ from lakeshore.planes.health import Finding
 from lakeshore.planes.store.base import StoreBase
 from lakeshore.planes.store.content import StoredContent
 from lakeshore.planes.store.engine import Row
+from lakeshore.retry import JITTER
 from lakeshore.states import State
 from lakeshore.text import plural, size
 from lakeshore.wire.content import size_of
@@ -89,7 +89,7 @@ def was_dropped(query: Query, ns: str, name: str) -> bool:
 
 
 def _soundness(store: StoreBase, query: Query, entries: list[Row]) -> Finding:
-    random.shuffle(entries)
+    JITTER.shuffle(entries)
     until = time.monotonic() + HASH_SECONDS
     faulty, incomplete, total, read = [], [], 0, 0
     for entry in entries:
