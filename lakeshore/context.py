@@ -57,7 +57,7 @@ class _ProgressLimiter:
             self._send_latest()
         elif self._timer is None or self._timer.finished.is_set():  # the job may not report again for long
             timer = threading.Timer(_LATE_INTERVALS * PROGRESS_INTERVAL, self._send_late)
-            timer.daemon = True
+            timer.name, timer.daemon = "lakeshore-progress", True
             timer.start()
             self._timer = timer
 

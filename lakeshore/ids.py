@@ -7,11 +7,14 @@ to generate each id.
 from __future__ import annotations
 
 import os
+import sys
 import time
 from typing import Final
 
 from lakeshore.locks import Lock
 
+NEW_ID_EVENT: Final = "lakeshore.new_id"
+"""The audit event that shows that the running code submits a job."""
 _DIGITS: Final = "0123456789ABCDEFGHJKMNPQRSTVWXYZ"
 _PAIRS: Final = [one + other for one in _DIGITS for other in _DIGITS]
 _SHIFTS: Final = tuple(range(120, -1, -10))
@@ -22,6 +25,7 @@ _last = _maker = 0
 def new_id(reserve: int = 0) -> str:
     """Return a ULID greater than all earlier ones from this process, and reserve the next `reserve` ids."""
     global _last, _maker
+    sys.audit(NEW_ID_EVENT)
     now, process = time.time_ns() // 1_000_000, os.getpid()
     with _lock:
         value = _last + 1

@@ -20,17 +20,18 @@ from typing import Any, Final, Literal
 from blake3 import blake3
 
 from lakeshore import settings
+from lakeshore.ids import NEW_ID_EVENT
 
 Access = Literal["read", "write", "append", "look", "name", "outside", "setting", "import's setting"]
 """The kind of an access.
 
 ``look`` checks whether a file exists. ``name`` expands a path, which pandas, pyarrow and polars do before
-they open it in C. ``outside`` is an input that is not a file: the network, another program, or `input`.
-``setting`` sets an environment variable, and ``import's setting`` does so while a module is imported."""
+they open it in C. ``outside`` is an input that is not a file: the network, another program, a job, or
+`input`. ``setting`` sets an environment variable, and ``import's setting`` does so during an import."""
 Stamp = list[Any]
 """A file's size, modification time and digest (which may be None), or ``[]`` for a missing file."""
 
-_OUTSIDE: Final = frozenset({"socket.connect", "builtins.input"})
+_OUTSIDE: Final = frozenset({"socket.connect", "builtins.input", NEW_ID_EVENT})
 _COMMANDS: Final = {"subprocess.Popen": 1, "os.system": 0, "os.exec": 1, "os.posix_spawn": 1}
 """The events that start a program, each with the index of the command among its arguments."""
 _READS: Final = frozenset({"os.listdir", "os.scandir", "sqlite3.connect"})
@@ -148,7 +149,8 @@ def _not_the_users() -> tuple[str, ...]:
     home = Path.home()
     caches = (home / name for name in (".cache", ".config", ".ipython", ".matplotlib", "Library"))
     libraries = (Path(os.__file__).parent, *site.getsitepackages(), site.getusersitepackages())
-    own = (Path(__file__).parents[1], settings.read().home, *filter(None, map(os.getenv, ("MPLCONFIGDIR",))))
+    configured = filter(None, map(os.getenv, ("IPYTHONDIR", "MPLCONFIGDIR")))
+    own = (Path(__file__).parents[1], settings.read().home, *configured)
     system = ("/proc", "/sys", "/dev", "/etc", "/usr/share", "/usr/lib", "/System")
     return tuple(f"{folder}".rstrip(os.sep) + os.sep for folder in (*caches, *libraries, *own, *system))
 

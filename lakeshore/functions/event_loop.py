@@ -110,7 +110,8 @@ def _in_thread(loop: _Loop, body: Coroutine[Any, Any, Any]) -> Any:
         finally:
             ended.set()
 
-    thread = threading.Thread(target=work, name="lakeshore-body", daemon=True)
+    # The prefix "lakeshore-" is reserved for background threads, and this one works for its caller.
+    thread = threading.Thread(target=work, name="async-function", daemon=True)
     # Wait on an event instead of `join`. In Python 3.11, an asynchronous exception during `join` marks the
     # joined thread as stopped although it is still running.
     try:

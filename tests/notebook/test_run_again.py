@@ -41,6 +41,45 @@ def test_after_a_kill_the_same_cell_attaches_to_its_job(start):
     assert runs(second) == 2
 
 
+def test_what_a_worker_thread_does_during_a_statement_is_not_its_input(start):
+    submit = """
+import lakeshore, os, random, subprocess
+from time import sleep
+def wait_for(name):
+    while not os.path.exists(name): sleep(0.01)
+def other_work(side):
+    wait_for(f'started{side}'); subprocess.run(['true']); os.listdir(); open(f'ended{side}', 'w').close()
+def meet():
+    side = os.getsid(0); open(f'started{side}', 'w').close(); wait_for(f'ended{side}')
+lakeshore.SyncQueue('other').submit(lakeshore.thunk(other_work, os.getsid(0)))
+"""
+    cells = (
+        "%lakeshore worker start other",
+        submit,
+        "model = [meet(), random.random()]",
+        RUN + COUNT + "model",
+    )
+    first = start()
+    model = first.ok(*cells)
+    first.close()
+    second = start()
+    assert (second.ok(*cells), runs(second)) == (model, 1)
+
+
+def test_a_changed_result_of_a_job_is_not_taken_for_a_random_draw(start):
+    setup = """
+import lakeshore
+q = lakeshore.SyncQueue('other')
+job = q.submit(lakeshore.thunk(lambda: [open('d' + str('ata')).read()]))
+"""
+    for content in "ab":
+        k = start()
+        (k.folder / "data").write_text(content)
+        k.ok("%lakeshore worker start other --process", setup, "data = q.result(job, 90)")
+        assert k.ok(RUN + "data") == f"['{content}']"
+        k.close()
+
+
 def test_pytorch_trains_once_and_keeps_its_test_set(start):
     pytest.importorskip("torch")
     setup = """

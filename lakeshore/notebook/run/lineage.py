@@ -13,7 +13,7 @@ import functools
 import inspect
 import os
 import pkgutil
-import random
+import random  # noqa: TID251 - to observe its seeding
 import re
 import sys
 import threading
@@ -27,6 +27,7 @@ from blake3 import blake3
 
 from lakeshore.cells import environment, files, generators
 from lakeshore.cells.files import Access, Stamp
+from lakeshore.ids import NEW_ID_EVENT
 
 _SMALL_FILE: Final = 1 << 20
 """A file up to this size is compared by content, and a larger one by size and time."""
@@ -91,7 +92,7 @@ class Entry:
     draws : frozenset of bytes
         The origins of the statements with unseeded random numbers that it depends on.
     is_opaque : bool
-        Whether it depends on the network, another program, user input, or data without a record.
+        Whether it depends on the network, another program, a job, user input, or data without a record.
     sources : dict
         The entries of the variables without random numbers that those statements read, by name.
     reads, texts, traits
@@ -204,6 +205,8 @@ class _Seen:
             self.set_by_imports.add(path)
         elif access == "setting":
             self.set_by_imports.discard(path)
+        elif path != NEW_ID_EVENT and _is_in_background():
+            return
         elif access in ("write", "append"):
             self.written.add(path)
         if (
@@ -217,6 +220,14 @@ class _Seen:
             self.is_opaque = True
         else:
             self.files[path] = _stamp(path)
+
+
+def _is_in_background() -> bool:
+    """Return whether this is one of lakeshore's threads, such as a worker, which run beside any statement.
+
+    Other threads may work for the statement, so their accesses count as its own.
+    """
+    return threading.current_thread().name.startswith("lakeshore-")
 
 
 def _stamp(path: str) -> files.Stamp:
