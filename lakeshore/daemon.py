@@ -113,7 +113,7 @@ def parser() -> _Parser:
         action="append",
         default=[],
         metavar="M",
-        help="allow jobs to call functions that are imported from module M (repeatable)",
+        help="allow jobs to call the functions of module M. This option can be repeated.",
     )
     add(
         "--no-code-mounts", action="store_true", help="with --url: do not run code that is uploaded with jobs"
@@ -154,12 +154,14 @@ def parser() -> _Parser:
         help="process id of a worker that has died; its jobs are released immediately",
     )
     add(
-        "--drain-on-eof", action="store_true", help="stop when standard input closes (used by the supervisor)"
+        "--drain-on-eof",
+        action="store_true",
+        help="stop when standard input closes (used when another process manages this worker)",
     )
     add(
         "--no-run-cells",
         action="store_true",
-        help="do not accept jobs submitted with %%%%lakeshore run (SQLite planes only)",
+        help="do not accept jobs submitted with %%%%lakeshore run (only with a SQLite file)",
     )
     add(
         "--detached",
@@ -359,7 +361,9 @@ def _open_file(file: Path, namespace: str) -> Plane:
     from lakeshore.planes.sqlite import Dispatch
 
     if not file.expanduser().is_file():
-        raise ValueError(f"--file {str(file)!r}: file not found. Pass the SQLite file of an existing plane")
+        raise ValueError(
+            f"--file {str(file)!r}: file not found. Pass the path of an existing lakeshore SQLite file"
+        )
     return Dispatch(file, ns=namespace)
 
 
@@ -431,7 +435,10 @@ def _end_in_time(worker: Worker) -> None:
         threading.Thread(target=ask, name="lakeshore-probe", daemon=True).start()
         if not answered.wait(PLANE_PATIENCE):
             break
-    _log.warning("the plane is not responding, so this worker is exiting; the leases of its jobs will expire")
+    _log.warning(
+        "the store or control plane is not responding, so this worker is exiting. The leases of the "
+        "worker's jobs will expire"
+    )
     os._exit(0)
 
 

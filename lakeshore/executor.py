@@ -104,7 +104,10 @@ class Executor(concurrent.futures.Executor):
             If the job does not exist on this plane.
         """
         if self.queue.plane.get(check_id(id)) is None:
-            raise UnknownInvocation(f"job {id!r} not found. Check the id and the plane.")
+            raise UnknownInvocation(
+                f"job {id!r} not found. Check the id, and check that you are using the store or control "
+                "plane that the job was submitted to."
+            )
         return self._watcher.follow(id)
 
     def map(

@@ -127,7 +127,8 @@ def gpu_environments(text: str, group: int = 1) -> list[dict[str, str]]:
             raise ValueError(f"{text!r}: GPU {name} is not visible. Visible GPUs: {', '.join(visible)}")
     if len(names) % group:
         raise ValueError(
-            f"{text!r}: expected a multiple of {group} GPUs for --gpus-per-worker, got {len(names)}"
+            f"{text!r}: the number of GPUs must be a multiple of {group} (--gpus-per-worker), got "
+            f"{len(names)}"
         )
     return [devices.environment(names[start : start + group]) for start in range(0, len(names), group)]
 

@@ -75,8 +75,8 @@ class Inventory:
                 if len(texts) <= _MOST and all(map(is_plain_text, texts)):
                     return cls(python, system, packages, frozenset(modules), tuple(paths), tuple(gpus))
         raise ValueError(
-            "inventory: expected a map of python, platform, packages, modules, paths and gpus, with at most "
-            f"{_MOST:,} printable strings, got {data!r:.100}."
+            "inventory: expected a map with the keys python, platform, packages, modules, paths and gpus. "
+            f"Its values may hold at most {_MOST:,} strings in total, all printable. Got {data!r:.100}."
         )
 
     @functools.cached_property

@@ -128,8 +128,8 @@ class Backend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
         for name in ("queue", "study", "dispatch"):
             if name in options:  # the options of `Parallel` arrive after the backend has been created
                 raise TypeError(
-                    f"Parallel does not accept {name}=. "
-                    f"Use: with joblib.parallel_config('lakeshore', {name}=...):"
+                    f"Parallel does not accept {name}=. Set it in a "
+                    f"`with joblib.parallel_config('lakeshore', {name}=...):` block instead."
                 )
         job = current().invocation_id if self.nesting_level else None
         if job is not None and (row := self._queue.status(job)) and row["queue"] == self._queue.name:

@@ -135,5 +135,8 @@ def _expression(typed: Callable[[Reader], Any], reader: Reader, text: str, names
             except BareText as bare:
                 fix = f". To pass a string, write {str(bare)!r}"
             except ValueError as refusal:
-                fix = f". Reading it as a plain value also failed: {refusal}"
+                fix = (
+                    ". Reading the text as a plain value instead of a Python expression also failed: "
+                    f"{refusal}"
+                )
         raise ValueError(f"{type(error).__name__}: {error}{fix}") from error

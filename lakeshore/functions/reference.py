@@ -227,13 +227,13 @@ def _check_before_import(module: str, qualname: str) -> None:
         )
     if top in sys.stdlib_module_names or top in sys.builtin_module_names or module in _DYNAMIC:
         raise NotImportable(
-            f"jobs from this plane may not call functions in the standard library, such as {name!r}. To run "
-            f"this function, {permit}"
+            "jobs from a shared store or control plane may not call functions in the standard library, such "
+            f"as {name!r}. To run this function, {permit}"
         )
     if "." in qualname:
         raise NotImportable(
-            f"jobs from this plane may only call top-level functions, and {name!r} is an attribute of a "
-            f"class or object. To run this function, {permit}"
+            f"jobs from a shared store or control plane may only call top-level functions, and {name!r} is "
+            f"an attribute of a class or object. To run this function, {permit}"
         )
     spec = importlib.machinery.PathFinder.find_spec(top)
     places = [] if spec is None else [spec.origin or "", *(spec.submodule_search_locations or ())]
@@ -244,9 +244,9 @@ def _check_before_import(module: str, qualname: str) -> None:
         )
     if sys.modules.get(module) is None and qualname not in _udfs_of(module):
         raise NotImportable(
-            f"jobs from this plane may only call @udf functions, and {name!r} is not a @udf in the source "
-            f"code of {module}. Add lakeshore's @udf decorator to the function. To run the function without "
-            f"the decorator, {permit}"
+            f"jobs from a shared store or control plane may only call @udf functions, and {name!r} is not a "
+            f"@udf in the source code of {module}. Add lakeshore's @udf decorator to the function. To run "
+            f"the function without the decorator, {permit}"
         )
 
 
@@ -360,13 +360,14 @@ def _check_imported(module: str, qualname: str, value: object, allowed: bool) ->
     name, owner = _name(module, qualname), getattr(value, "__module__", None)
     if owner != module:
         raise NotImportable(
-            f"jobs from this plane may only call a function through the module that defines it, and {name!r} "
-            f"is defined in {owner}, not in {module}"
+            "jobs from a shared store or control plane may only call a function through the module that "
+            f"defines it. {name!r} is defined in {owner}, not in {module}"
         )
     if not (allowed or isinstance(value, BodyWrapper)):
         raise NotImportable(
-            f"jobs from this plane may only call @udf functions, and {name!r} is not a @udf. Decorate it "
-            "with @udf. To run it without the decorator, " + _PERMIT.format(name=name, module=module)
+            f"jobs from a shared store or control plane may only call @udf functions, and {name!r} is not a "
+            "@udf. Decorate it with @udf. To run it without the decorator, "
+            + _PERMIT.format(name=name, module=module)
         )
 
 
@@ -374,8 +375,8 @@ def _import(module: str, qualname: str, *, trusted: bool) -> Any:
     name = _name(module, qualname)
     if module in _DYNAMIC:
         raise NotImportable(
-            f"{name!r} is defined in the script or notebook that submitted the job, which a worker cannot "
-            "import. Submit it by value with transport='pickle'."
+            f"a worker cannot import {name!r}, because it is defined in the script or notebook that "
+            "submitted the job. Submit the function by value with transport='pickle'."
         )
     try:
         value: Any = importlib.import_module(module)
@@ -387,8 +388,8 @@ def _import(module: str, qualname: str, *, trusted: bool) -> Any:
     for part in qualname.split("."):
         if isinstance(value, ModuleType) and value.__name__ != module and not trusted:
             raise NotImportable(
-                "jobs from this plane may only call a function through the module that defines it. "
-                f"{name!r} goes through {value.__name__!r}, which {module!r} only imports"
+                f"this job may only call a function through the module that defines it. {name!r} refers to "
+                f"something in {value.__name__!r}, a separate module that {module!r} imports"
             )
         try:
             # For an untrusted plane, bypass the module's __getattr__, which could import other modules.

@@ -79,7 +79,9 @@ class Reader:
             return self._untyped(text, literal)
         if self.is_python and literal is not _NO_VALUE and self._is_as_meant(word):
             if isinstance(expected.example, str) and type(literal) in (int, float):
-                self.note(f"{word} is passed as a number, although the default is {expected.example!r}")
+                self.note(
+                    f"{word} is passed as a number, although the parameter's default is {expected.example!r}"
+                )
             return literal
         for read in (self._choice, self._scalar, self._parsed, self._sequence, self._text):
             if (value := read(text, literal)) is not _NO_VALUE:
@@ -227,7 +229,9 @@ class Reader:
             return literal
         if not expected.is_strict and not expected.takes(bool) and _WORD.fullmatch(word):
             value = self._bare(text)
-            self.note(f"{word} is passed as a string, although the default is {expected.example!r}")
+            self.note(
+                f"{word} is passed as a string, although the parameter's default is {expected.example!r}"
+            )
             return value
         forms = dict.fromkeys(form for kind, form in _FORMS.items() if expected.takes(kind))
         choices = [f"one of {', '.join(map(_spelling, expected.choices))}"] if expected.choices else []

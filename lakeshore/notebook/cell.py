@@ -343,7 +343,7 @@ class _Planner:
             other = next((stmt for stmt in self.body if not _is_definition(stmt)), last)
             yield (
                 f"the whole cell is submitted because of line {other.lineno}, but the cell never calls "
-                f"{last.name}. Call it on the last line, or add --fn {last.name}"
+                f"{last.name}. Call {last.name} on the last line, or add --fn {last.name}"
             )
 
 

@@ -206,7 +206,8 @@ def _allow_variables(p: Parser) -> None:
     p.add_argument(
         "--allow-pickled",
         action="store_true",
-        help="load variables even if other users can write to the plane (remembered for this plane)",
+        help="load variables even if other users can write to the store or control plane. You need to pass "
+        "this option only once for each store or control plane.",
     )
 
 
@@ -220,7 +221,14 @@ def _run(p: Parser) -> None:
         help="reuse JOB, an earlier run of this cell, even if the cell's inputs have changed",
     )
     add("-n", "--name", type=_text, help="job name")
-    add("--tag", metavar="TAG", action="append", default=[], dest="tags", help="tag the job (repeatable)")
+    add(
+        "--tag",
+        metavar="TAG",
+        action="append",
+        default=[],
+        dest="tags",
+        help="tag the job. This option can be repeated.",
+    )
     add("-p", "--priority", type=_finite, default=0.0, help="higher priorities run first (default: 0)")
     add("--retries", type=int, default=0, metavar="N", help="retries after an exception (default: 0)")
     add("--timeout", type=_seconds, metavar="SECONDS", help="time limit for each attempt")
@@ -229,16 +237,18 @@ def _run(p: Parser) -> None:
         metavar="NAME",
         action="append",
         default=[],
-        help="store this environment variable with the job, even if it looks like a credential (repeatable)",
+        help="store this environment variable with the job, even if it looks like a credential. This option "
+        "can be repeated.",
     )
     add(
         "--on-interrupt",
         choices=("detach", "cancel"),
         default="detach",
-        help="on interrupt, leave the job running or cancel it (default: detach)",
+        help="what to do when you interrupt the cell: 'detach' leaves the job running, and 'cancel' cancels "
+        "it (default: detach)",
     )
     _allow_variables(p)
-    add("--plane", metavar="PATH|URL", help="use this plane for this cell only")
+    add("--plane", metavar="PATH|URL", help="store or control plane to use for this cell only")
 
 
 def _load(p: Parser) -> None:
@@ -278,24 +288,27 @@ def _submit(p: Parser) -> None:
         action="append",
         default=[],
         dest="tags",
-        help="tag the job, so that you can find it later (repeatable)",
+        help="tag the job, so that you can find it later. This option can be repeated.",
     )
-    for flag, condition in (("--after", " has succeeded"), ("--after-any", ", even if it fails")):
-        what = f"start after this job{condition} (repeatable)"
+    for flag, condition in (
+        ("--after", " has succeeded"),
+        ("--after-any", " has finished, even if JOB failed"),
+    ):
+        what = f"start the new job after JOB{condition}. This option can be repeated."
         add(flag, metavar="JOB", action="append", default=[], help=what)
     add(
         "--notify",
         action="store_true",
-        help="when all jobs have finished, send a notification to the browser and to the webhook or "
-        "command in the worker's LAKESHORE_NOTIFY variable",
+        help="when all jobs have finished, show a browser notification. Also notify the webhook or command "
+        "that is set in the worker's LAKESHORE_NOTIFY variable.",
     )
     add("--cron", metavar="TIMES", help="submit on a cron schedule, such as '0 3 * * *' for 03:00 daily")
     add("--tz", metavar="ZONE", help="with --cron: time zone, such as Europe/Berlin (default: UTC)")
     add(
         "--missed",
         metavar="once|skip|all",
-        help="with --cron: if scheduled times were missed, run once, skip them, or run them all "
-        "(default: once)",
+        help="with --cron: what to do if scheduled times were missed. 'once' submits a single job, 'skip' "
+        "submits none, and 'all' submits one for each missed time (default: once)",
     )
     add("--overlap", action="store_true", help="with --cron: submit even if the previous job is unfinished")
     add(
@@ -305,7 +318,7 @@ def _submit(p: Parser) -> None:
         type=_assignment,
         action="append",
         default=[],
-        help="pass an argument to the cell's function or to the notebook (repeatable)",
+        help="pass an argument to the cell's function or to the notebook. This option can be repeated.",
     )
     add(
         "--grid",
@@ -313,7 +326,8 @@ def _submit(p: Parser) -> None:
         type=_assignment,
         action="append",
         default=[],
-        help="submit one job per value in a list, such as lr=[0.1, 0.2] (repeatable)",
+        help="submit one job per value in a list, such as lr=[0.1, 0.2]. Repeat this option to submit all "
+        "combinations.",
     )
     add("--fn", metavar="NAME", help="run the cell in the kernel, then submit this function")
     add("--cell", action="store_true", help="submit the whole cell as one job")
@@ -321,8 +335,8 @@ def _submit(p: Parser) -> None:
         "--keep",
         type=_kept,
         metavar="NAMES|SIZE|none",
-        help="which variables a whole-cell job stores: a list of names such as model,losses; a total "
-        "size limit such as 100M; or 'none' (default: all variables)",
+        help="the variables to store when the whole cell runs as one job: a list of names such as "
+        "model,losses; a total size limit such as 100M; or 'none' (default: all variables)",
     )
     add(
         "--retries",
@@ -344,7 +358,8 @@ def _submit(p: Parser) -> None:
         "--on-interrupt",
         choices=("detach", "cancel"),
         default="detach",
-        help="on Ctrl-C during --wait, leave the job running or cancel it (default: detach)",
+        help="what to do on Ctrl-C during --wait: 'detach' leaves the job running, and 'cancel' cancels it "
+        "(default: detach)",
     )
     add("-q", "--quiet", action="store_true", help="display nothing; the job id is assigned to _lakeshore")
     add("--text", action="store_true", help="display plain text instead of a widget")
@@ -360,7 +375,7 @@ def _submit(p: Parser) -> None:
         help="show what would be sent, without submitting it (the part of the cell that runs in the kernel "
         "is still executed)",
     )
-    add("--plane", metavar="PATH|URL", help="use this plane for this submission only")
+    add("--plane", metavar="PATH|URL", help="store or control plane to use for this submission only")
 
 
 def _state(p: Parser, allowed: Collection[State]) -> None:
@@ -369,7 +384,8 @@ def _state(p: Parser, allowed: Collection[State]) -> None:
         type=_type(lambda text: parse_states(text, allowed)),
         action="extend",
         metavar="STATE",
-        help=f"filter by state: {', '.join(sorted(allowed))} (repeatable or comma-separated)",
+        help=f"filter by state: {', '.join(sorted(allowed))}. For several states, repeat this option or "
+        "separate them with commas.",
     )
 
 
@@ -377,9 +393,15 @@ def _ls(p: Parser) -> None:
     p.add_argument("queue", nargs="?", metavar="QUEUE", help="filter by queue")
     _state(p, tuple(State))
     add = p.add_argument
-    add("--tag", metavar="TAG", action="append", dest="tags", help="filter by tag (repeatable)")
+    add(
+        "--tag",
+        metavar="TAG",
+        action="append",
+        dest="tags",
+        help="filter by tag. This option can be repeated.",
+    )
     add("--name", metavar="NAME", help="filter by job name or function name")
-    what = "filter by argument value (repeatable)"
+    what = "filter by argument value. This option can be repeated."
     add("-a", "--arg", metavar="NAME=EXPR", type=_assignment, action="append", default=[], help=what)
     what = "show only jobs submitted since this time, given as an age (2d, 3h) or a date (2026-05-04)"
     add("--since", metavar="AGE", type=_type(parse_moment), help=what)
@@ -464,7 +486,9 @@ def _requeue(p: Parser) -> None:
 def _tag(p: Parser) -> None:
     _one(p)
     p.add_argument("tags", nargs="*", metavar="TAG", help="tags to add")
-    p.add_argument("--remove", metavar="TAG", action="append", help="remove this tag (repeatable)")
+    p.add_argument(
+        "--remove", metavar="TAG", action="append", help="remove this tag. This option can be repeated."
+    )
 
 
 def _queue(p: Parser) -> None:
@@ -507,11 +531,11 @@ def _worker(p: Parser) -> None:
         "--detach", action="store_true", help="use a process that keeps running after the kernel exits"
     )
     start.add_argument("--root", metavar="P", help="directory for job files (default: current directory)")
-    start.add_argument("--plane", metavar="PATH|URL", help="take jobs from this plane")
+    start.add_argument("--plane", metavar="PATH|URL", help="store or control plane to take jobs from")
     start.add_argument(
         "--allow-pickled",
         action="store_true",
-        help="run cells and pickled functions even though others can write to the plane",
+        help="run cells and pickled functions even if other users can write to the store or control plane",
     )
     for name, what in (
         ("stop", "stop after the running jobs finish"),
@@ -526,7 +550,10 @@ def _workers(p: Parser) -> None:
 
 def _plane(p: Parser) -> None:
     p.add_argument(
-        "where", nargs="?", metavar="PATH|URL", help="switch to this plane; 'default' restores the default"
+        "where",
+        nargs="?",
+        metavar="PATH|URL",
+        help="store or control plane to switch to; pass 'default' to switch back to the default one",
     )
 
 
@@ -553,7 +580,9 @@ def _connect(p: Parser) -> None:
 
 
 def _disconnect(p: Parser) -> None:
-    p.add_argument("host", nargs="?", metavar="HOST", help="the host (default: the connected one)")
+    p.add_argument(
+        "host", nargs="?", metavar="HOST", help="host to disconnect from (default: the connected host)"
+    )
     p.add_argument("--stop", action="store_true", help=HELP["stop"])
     p.add_argument("--remove", action="store_true", help=HELP["remove"])
 
@@ -615,7 +644,7 @@ COMMANDS: Mapping[str, tuple[Callable[[Parser], None], str]] = {
     "worker": (_worker, "start, stop or show this kernel's workers"),
     "workers": (_workers, "list the active workers on all machines"),
     "open": (_no_arguments, "open the web page that shows queues, jobs and workers"),
-    "plane": (_plane, "show or change the plane that stores the jobs"),
+    "plane": (_plane, "show or change where jobs are kept (a store or a control plane)"),
     "queues": (_no_arguments, "list queues with their job counts by state"),
     "prune": (_prune, "delete old finished jobs"),
     "doctor": (_no_arguments, "check the setup and suggest fixes"),

@@ -87,8 +87,8 @@ def start(plane: Plane, queue: str, *, root: str | None, allow_pickled: bool) ->
     posix.require("worker start --detach", THREAD_INSTEAD)
     if not capabilities(plane).variables():
         raise DispatchError(
-            f"cannot start a detached worker, because another process cannot open the plane {plane!r}. Omit "
-            "--detach, or use a plane stored in a file"
+            f"cannot start a detached worker, because another process cannot open the store {plane!r}. Omit "
+            "--detach, or keep the jobs in a SQLite file"
         )
     path, deadline = record.path_of(plane, queue, None), time.monotonic() + _FORK_SECONDS
     while time.monotonic() < deadline:

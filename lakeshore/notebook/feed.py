@@ -188,8 +188,8 @@ class JobFeed:
         """Raise `UnknownInvocation` if there is neither such a job nor a non-empty topic with this name."""
         if not self._is_job and not self.panel.frames and not self.ended:
             raise UnknownInvocation(
-                f"job {self.id!r} not found. List the jobs with `%lakeshore ls`, "
-                "and check the current plane with `%lakeshore plane`"
+                f"job {self.id!r} not found. List the jobs with `%lakeshore ls`, and check the current "
+                "store or control plane with `%lakeshore plane`"
             )
 
     def poll(self) -> bool:
@@ -206,7 +206,7 @@ class JobFeed:
             changed |= self._take_log(deadline) | self._take_progress(deadline)
             finished = finished and self._log.finished and self._progress.finished
             finished = row is None or (finished and row["state"] in TERMINAL)
-            notes = ["the job was deleted from the plane (pruned)"] if row is None else []
+            notes = ["the job was deleted (pruned)"] if row is None else []
         if not finished or row is None:
             self._variables, self.has_variables = None, False
         elif self._offers_load and not self._take_variables(row):
@@ -514,7 +514,9 @@ def worker_present(plane: Plane | BatchReader, queue: str, now: float) -> bool:
 
 def _absent_note(worker: str, fault: str, taken_over: bool) -> str:
     """Return the note for a running job whose worker is silent or gone."""
-    follows = "another worker will run the job again" if taken_over else "no other worker serves its queue"
+    follows = (
+        "another worker will run the job again" if taken_over else "no other worker serves the job's queue"
+    )
     return f"worker {worker} is {fault}, and {follows}"
 
 

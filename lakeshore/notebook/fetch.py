@@ -32,8 +32,8 @@ def describe(stored: Stored) -> Iterator[str]:
     """Yield the notes about a job's files for its status line."""
     if stored.found:
         yield (
-            f"used {some(stored.found)}, which an earlier job left on the host. To start afresh, delete it "
-            "in a %%lakeshore run cell"
+            f"used {some(stored.found)}, which an earlier job left on the host. To start afresh, use a "
+            "%%lakeshore run cell to delete what that job left"
         )
     if _is_here(stored):
         return
@@ -52,7 +52,8 @@ def _limits(stored: Stored, written: list[Written]) -> Iterator[str]:
     if names := [each.name for each in written if not each.content]:
         yield (
             f"only on the host, in {stored.folder}: {some(names)}. A job stores up to {STORED_FILES} files "
-            f"and {size(STORED_BYTES)}, and none if it is stopped. Copy the others with scp or rsync"
+            f"for download, {size(STORED_BYTES)} in total. A job that is stopped stores none. Copy the "
+            "listed files with scp or rsync"
         )
     if written and stored.is_shared:
         yield _SHARED
@@ -73,8 +74,9 @@ def fetch(plane: Plane, ids: list[str], patterns: list[str], *, force: bool) -> 
     """
     if capabilities(plane).placement() is None:
         raise NotSupported(
-            f"%lakeshore fetch needs a job on a host of `%lakeshore connect`, but the plane is {plane!r}. "
-            "To get a file that the job wrote with run.write, use q.fetch(ID, KEY)."
+            "%lakeshore fetch only works for jobs on a host that you connected to with "
+            f"`%lakeshore connect`, but this job is in {plane!r}. To get a file that the job wrote with "
+            "run.write, use q.fetch(ID, KEY)."
         )
     finished = sorted(((row["finished_at"] or 0.0) if (row := plane.get(id)) else 0.0, id) for id in ids)
     jobs = [Stored(plane, id) for _, id in finished]

@@ -82,7 +82,7 @@ def chosen(
         variable = f" (the variable {ref} does not hold a job id)"
     raise UnknownInvocation(
         f"job {ref!r} not found{variable}. You can refer to a job by id, id prefix, variable, key or name. "
-        "Use %lakeshore ls to list jobs, or %lakeshore plane to show or change the plane."
+        "Use %lakeshore ls to list jobs, or %lakeshore plane to show or change where jobs are kept."
     )
 
 

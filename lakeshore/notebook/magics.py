@@ -286,7 +286,8 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
         plane, ids = groups[0][0], [id for _, ids in groups for id in ids]
         if any(other is not plane for other, _ in groups):
             raise UsageError(
-                "%lakeshore wait: these jobs are on different planes. Wait for each plane's jobs separately."
+                "%lakeshore wait: these jobs are kept on different planes (stores or control planes). Run a "
+                "separate %lakeshore wait for each store or control plane."
             )
         with jobs.interruptible(plane, ids):
             results = jobs.wait(plane, ids, timeout=math.inf if options.timeout is None else options.timeout)
@@ -448,7 +449,9 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
         findings = examine(
             lambda: impatient(default_plane()),
             render=lambda suggestion: jobs.as_magic(default_plane(), suggestion),
-            another_plane="fix the error above, or select another plane with %lakeshore plane PATH",
+            another_plane=(
+                "fix the error above, or select another store or control plane with %lakeshore plane PATH"
+            ),
         )
         return Table((finding._asdict() for finding in findings), ("check", "state", "found", "fix"))
 

@@ -47,8 +47,9 @@ def switch_to(where: str) -> None:
     except (LakeshoreError, ValueError) as error:
         if "://" in where:
             block_default_plane(
-                "no plane is selected, because the last `%lakeshore plane` failed: "
-                f"{str(error).rstrip('.')}. Fix that and run it again, or run `%lakeshore plane default`."
+                "no store or control plane is selected, because the last `%lakeshore plane` failed: "
+                f"{str(error).rstrip('.')}. Fix the problem and run that command again, or run "
+                "`%lakeshore plane default`."
             )
         raise
 

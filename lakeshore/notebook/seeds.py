@@ -44,7 +44,7 @@ def hint(shell: Any, states: dict[str, Any], source: str) -> str | None:
         )
     if names and states == earlier:
         return (
-            f"the job starts from the same state of {names} as the previous job, so it may draw the same "
-            "numbers. To get different numbers, set another seed"
+            f"the job starts with the same random state for {names} as the previous job, so both may draw "
+            "the same numbers. To get different numbers, set another seed"
         )
     return None

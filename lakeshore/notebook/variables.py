@@ -25,7 +25,10 @@ def require_consent(shell: Any, plane: Plane, id: str | None = None, *, is_given
     """
     if has_consent(plane, id):
         return
-    risk = f"other users can write to {plane!r}, so loading its variables could run their code in this kernel"
+    risk = (
+        f"other users can write to {plane!r}, so loading variables from it could run their code in this "
+        "kernel"
+    )
     if not is_given and can_ask(shell):
         is_given = input(f"lakeshore: {risk}. Allow this from now on? [y/N] ").strip().lower() in ("y", "yes")
     if not is_given:
@@ -48,7 +51,10 @@ def load_into(
     namespace.update(loaded.values)
     lines = [f"loaded {listed(loaded.values) or 'no variables'} from job {id}"]
     lines += [f"`{name}` is not available: {why}" for name, why in loaded.missing.items()]
-    return [*lines, *filter(None, [old_holders(replaced, namespace, "was replaced by a loaded one")])]
+    return [
+        *lines,
+        *filter(None, [old_holders(replaced, namespace, "was replaced by the object loaded from the job")]),
+    ]
 
 
 def load_on_click(shell: Any, plane: Plane, id: str) -> list[str]:
@@ -57,8 +63,9 @@ def load_on_click(shell: Any, plane: Plane, id: str) -> list[str]:
     def check_trust() -> None:
         if not has_consent(plane, id):
             raise PickleRefused(
-                "other users can write to this plane, so loading its variables could run their code in "
-                f"this kernel. If you trust those users, run `%lakeshore load {id} --allow-pickled`"
+                "other users can write to this store or control plane, so loading the job's variables could "
+                "run their code in this kernel. If you trust those users, run "
+                f"`%lakeshore load {id} --allow-pickled`"
             )
 
     try:

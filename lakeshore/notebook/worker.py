@@ -251,8 +251,8 @@ def _environment(plane: Plane) -> dict[str, str]:
         return dict(os.environ)
     if path is None or path.name != environment.database.name:
         raise DispatchError(
-            "cannot start a worker with --process, because another process cannot open the plane "
-            f"{plane!r}. Omit --process, or use a plane stored in a file named {environment.database.name}"
+            f"cannot start a worker with --process, because another process cannot open {plane!r}. Omit "
+            f"--process, or keep the jobs in a SQLite file named {environment.database.name}"
         )
     return {**os.environ, "LAKESHORE_HOME": str(path.parent)}
 
@@ -436,8 +436,9 @@ def difference(
     article = "" if what.endswith("threads") else "a "
     folder = f" in {worker.root}" if worker.root is not None else ""
     return (
-        f"the worker for {worker.queue!r} is already running as {article}{what}{folder} and was not changed. "
-        f"To change it, run %lakeshore worker stop {queue}, then worker start {' '.join([queue, *flags])}"
+        f"the worker for {worker.queue!r} is already running as {article}{what}{folder} and was not "
+        f"changed. To change it, run %lakeshore worker stop {queue}, then %lakeshore worker start "
+        f"{' '.join([queue, *flags])}"
     )
 
 
@@ -491,7 +492,11 @@ def table_of_all(plane: Plane, queue: str | None) -> Table:
         columns += inventory_cells(None)
     columns += [name for name in ("error", "note") if any(row.get(name) for row in rows.values())]
     others = [] if rows or queue is None else table_of_all(plane, None)
-    advice = "The agent starts them for jobs" if agent_url(plane) else "Use %lakeshore worker start QUEUE"
+    advice = (
+        "The agent on the host starts workers when jobs need them"
+        if agent_url(plane)
+        else "Use %lakeshore worker start QUEUE"
+    )
     empty = none_for(queue, others) or f"no active workers. {advice}"
     return Table(rows.values(), columns, empty=empty)
 
@@ -622,7 +627,7 @@ class WorkerPanel:
                     self.hint = (
                         f"the kernel was blocked for {duration(late)} because {job} held the GIL. To keep "
                         f"the notebook responsive, run %lakeshore worker stop {self._queue}, then "
-                        f"worker start {self._queue} --process"
+                        f"%lakeshore worker start {self._queue} --process"
                     )
                     self._next = 0.0
                 del worker

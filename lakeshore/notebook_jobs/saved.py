@@ -33,7 +33,10 @@ def read_notebook(plane: Plane, id: str) -> bytes:
     saved = checkpoints.read(frame for _, frame in checkpoints.stored(plane, id))
     row = plane.get(id)  # read the checkpoint first, since a job deletes it when it succeeds
     if row is None:
-        raise UnknownInvocation(f"job {id!r} not found. Check the id and the plane.")
+        raise UnknownInvocation(
+            f"job {id!r} not found. Check the id, and check that you are using the store or control plane "
+            "that the job was submitted to."
+        )
     data = None if saved is None else saved.value
     if row["state"] == State.SUCCEEDED:
         data = decode(plane.result(id, timeout=0), plane, id)

@@ -109,8 +109,8 @@ class ParentPipe:
         """
         if os_process.process_token() != self.process:
             raise ClaimLost(
-                "a process forked from a job cannot communicate with the worker. Only the job's own "
-                "process can"
+                "a process forked from a job cannot communicate with the worker. Only the process that runs "
+                "the job function can do that"
             )
         with self._lock:
             try:

@@ -60,7 +60,7 @@ class JobContent:
         if store is None:
             raise ContentError(
                 "cannot load the job's data: the data was saved in a content store (separate storage for "
-                "large values), but this worker's plane has no content store."
+                "large values), but the store or control plane that this worker uses does not provide one."
             )
         return store
 

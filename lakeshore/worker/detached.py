@@ -106,7 +106,7 @@ class Detached:
             with contextlib.suppress(OSError):
                 cut_log(sys.stderr.fileno())
             time.sleep(_LOOK_SECONDS)
-        _log.warning("exiting, because the SQLite file of the plane %r was deleted or replaced", worker.plane)
+        _log.warning("exiting, because the SQLite file of %r was deleted or replaced", worker.plane)
         self.give_way()
         worker.drain(at_once=True)
         time.sleep(_LAST_SECONDS)

@@ -181,7 +181,7 @@ class _Run:
             return Failed(
                 type(exc).__name__,
                 f"the job cannot run in the directory {exc.filename!r} on the host ({exc.strerror}). Create "
-                "the directory, or connect again with another --cd",
+                "the directory, or connect again and pass another directory to --cd",
                 refused=True,
             )
 
@@ -273,9 +273,9 @@ class _Run:
         if "address" in fn and not self._rules.allow_pickled:
             return Failed(
                 "PickleRefused",
-                "this worker does not let jobs on this plane choose their own notification address. Submit "
-                "with notify=True to use the address in the worker's LAKESHORE_NOTIFY, or start the worker "
-                "with --allow-pickled",
+                "this worker does not let jobs from this store or control plane choose their own "
+                "notification address. Submit with notify=True to use the address in the worker's "
+                "LAKESHORE_NOTIFY, or start the worker with --allow-pickled",
                 refused=True,
             )
         problem = self._sink.notify(fn)

@@ -259,9 +259,9 @@ class Heartbeat(threading.Thread):
             elif not job.lapse_logged:
                 job.lapse_logged = True
                 _log.warning(
-                    "the lease of job %s has expired, because the plane is unavailable. The job is still "
-                    "running here, but another worker may now claim it. If no other worker does, this "
-                    "worker will renew the lease once the plane is available again",
+                    "the lease of job %s has expired, because the store or control plane is unavailable. "
+                    "The job is still running here, but another worker may now claim it. If no other worker "
+                    "does, this worker will renew the lease when the outage ends",
                     job.claimed.id,
                 )
             job.renew_at = now + max(0.05, min(2.0, self._lease / 10))
@@ -365,9 +365,9 @@ def retry_while_unavailable(call: Callable[[], T], what: str, give_up_reason: Ca
             reason = f"the outage has lasted {RETRY_FOR / 86400:g} days"
         if reason is not None:
             raise ClaimLost(
-                f"the plane became unavailable while the worker was {what}. The worker stopped retrying "
-                f"because {reason}. Another worker will run the job after its lease expires. Last error: "
-                f"{exc}"
+                f"the store or control plane became unavailable while the worker was {what}. The worker "
+                f"stopped retrying because {reason}. Another worker will run the job after its lease "
+                f"expires. Last error: {exc}"
             ) from exc
         if now >= logged_at + _LOG_EVERY:
             logged_at = now

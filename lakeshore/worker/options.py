@@ -175,7 +175,9 @@ class WorkerOptions:
         if made.isolation not in ("inline", "process"):
             raise ValueError(f"isolation: expected 'inline' or 'process', got {made.isolation!r}.")
         if made.jobs_per_process is not None and made.isolation != "process":
-            raise ValueError("jobs_per_process: this option requires process isolation.")
+            raise ValueError(
+                "jobs_per_process: this option requires process isolation (isolation='process')."
+            )
         if made.isolation == "process":
             posix.require("a worker with process isolation", THREAD_INSTEAD)
         return made

@@ -68,7 +68,7 @@ class Postponed(Declined):
     def __init__(self) -> None:
         super().__init__(
             "NotSent",
-            "the notification is postponed because a job that it reports on was requeued",
+            "the notification is postponed, because one of the jobs that it waits for was requeued",
             retry_after=0.0,
         )
 
@@ -367,8 +367,8 @@ def earlier_attempts(plane: Plane, claimed: Claimed) -> EarlierAttempts:
     if losses < POISON_LOSSES or checkpoints.losses_since(plane, claimed, losses) < POISON_LOSSES:
         return EarlierAttempts(losses, None, summary)
     time_limit = (
-        ". An allocation that reaches its time limit counts as a lost worker unless the job has saved a "
-        "checkpoint. Raise --time, or call run.checkpoint"
+        ". When a SLURM allocation reaches its time limit, that counts as a worker dying unless the job has "
+        "saved a checkpoint. Raise --time, or call run.checkpoint"
     )
     refusal = Failed(
         "PoisonPill",

@@ -252,7 +252,7 @@ class Slot:
             except PlaneUnavailable as again:
                 if is_permanent(again):
                     raise
-                _log.debug("the plane is still unavailable: %s", again)
+                _log.debug("the store or control plane is still unavailable: %s", again)
             else:
                 worker.report(Event("plane_back", queue=worker.queue.name))
                 return
@@ -450,7 +450,9 @@ class Slot:
                     return end
         if end.verb == "ack":  # a retry would produce the same result
             frames = 0 if end.frame is None else wire.Frame.from_bytes(end.frame).seq
-            error = DispatchError(f"the job function returned, but the plane rejected its result: {refusal}")
+            error = DispatchError(
+                f"the job function returned, but the store or control plane rejected the result: {refusal}"
+            )
             outcome = failed(error, refused=True, frames=frames)
             end = ending(outcome, claimed, NO_OPTIONS, retries=0, backoff=0.0)
             refused = self._deliver([(claimed, end)], None, 1, retrying=True).refused
@@ -459,8 +461,8 @@ class Slot:
                 return end
             refusal = refused[claimed.id]
         _log.warning(
-            "job %s (attempt %d): the plane refused to record how the job ended, so the job will run again "
-            "after its lease expires. Reason: %s",
+            "job %s (attempt %d): the store or control plane refused to record how the job ended, so the "
+            "job will run again after its lease expires. Reason: %s",
             claimed.id,
             claimed.attempt,
             refusal,

@@ -29,7 +29,8 @@ CSS: Final = (
 )
 """The rules that the live list needs in addition to those of a panel."""
 MORE: Final = (
-    "`%lakeshore ls` lists all jobs, `%lakeshore status` the queues, and `%lakeshore help` the commands."
+    "`%lakeshore ls` lists all jobs, `%lakeshore status` shows the queues, and `%lakeshore help` lists the "
+    "commands."
 )
 OPENING: Final = f'<div class="{PANEL}">For a live list of these jobs, run <code>%lakeshore</code>.</div>'
 _EMPTY: Final = "To submit one, start a cell with `%%lakeshore run` or `%%lakeshore submit QUEUE`."
@@ -40,13 +41,15 @@ def heading(listing: Listing, notebook: str) -> str:
     name = one_line(notebook, 80) or "this directory"
     if listing.is_own:
         return f"Recent jobs of {name}"
-    return f"No jobs of {name}; these are the newest on the plane" if listing.submissions else "No jobs yet"
+    return (
+        f"No jobs of {name}; showing the newest of all jobs instead" if listing.submissions else "No jobs yet"
+    )
 
 
 def search_notes(listing: Listing) -> list[str]:
     """Return the notes about an empty or incomplete list."""
     if listing.searched is not None:
-        return [f"only the newest {listing.searched:,} jobs on the plane were searched"]
+        return [f"only the newest {listing.searched:,} jobs were searched"]
     return [] if listing.submissions else [_EMPTY]
 
 
