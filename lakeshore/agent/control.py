@@ -90,9 +90,9 @@ def _refusal(owner: Owner, gate: GateAddress | None) -> str:
         return owner.refusal()
     return (
         f"{socket.gethostname()} cannot reach the agent on {owner.host} (port {gate.port}), and cannot "
-        "confirm that it has stopped. If a firewall blocks that port, set LAKESHORE_AGENT_PORT on the "
-        f"cluster to an open one, run `lakeshore disconnect {owner.host} --stop`, and connect again. If you "
-        "are sure that the agent no longer runs, connect with --take-over"
+        "confirm that the agent has stopped. If a firewall blocks that port, set LAKESHORE_AGENT_PORT on "
+        f"the cluster to an open port, run `lakeshore disconnect {owner.host} --stop`, and connect again. "
+        "If you are sure that the agent no longer runs, connect with --take-over"
     )
 
 

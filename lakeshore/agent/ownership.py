@@ -123,11 +123,11 @@ class Owner:
     def refusal(self) -> str:
         """Explain why an agent on this machine cannot open the store."""
         return (
-            f"the store belongs to an agent on {self.host}, which shares this home directory (process "
-            f"{self.pid}, started {timestamp(self.started_at)}). Two agents would lose jobs, so none was "
-            f"started on {socket.gethostname()}. Connect to {self.host} instead, or stop its agent with "
-            f"`lakeshore disconnect {self.host} --stop`. If you are sure that this agent no longer runs, "
-            "connect with --take-over"
+            f"the store belongs to an agent on {self.host} (process {self.pid}, started "
+            f"{timestamp(self.started_at)}). That host shares this home directory. Running two agents on "
+            f"one store would lose jobs, so no agent was started on {socket.gethostname()}. Connect to "
+            f"{self.host} instead, or stop its agent with `lakeshore disconnect {self.host} --stop`. If you "
+            "are sure that the agent no longer runs, connect with --take-over"
         )
 
 

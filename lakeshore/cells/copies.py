@@ -29,11 +29,12 @@ from lakeshore.wire.content import size_of
 _LOOK_SECONDS: Final = 0.2
 _KEPT: Final = (
     "the job uses the host's version of {}, which differs from yours. lakeshore never overwrites a file in "
-    "the --cd directory. To use your version, copy it there or delete the host's"
+    "the --cd directory. To use your version, copy it to that directory or delete the host's version"
 )
 _NEWER: Final = (
-    "the job uses the host's version of {}, which a job wrote after your version was saved. To get it, run "
-    "`%lakeshore fetch` for that job. To use your version instead, save it again"
+    "the job uses the host's version of {}, which a job wrote after your version was saved. To download the "
+    "host's version, run `%lakeshore fetch` for the job that wrote it. To use your version instead, save it "
+    "again"
 )
 _REPLACED: Final = (
     "the job uses your version of {}, which is newer than the one that a job wrote on the host. The host's "

@@ -104,7 +104,11 @@ def _load(shell: JobShell, cell: dict[str, Any], parcel: Parcel, table: Table) -
             (settings if ":" in name else table.namespace)[name] = value
         elif name in cell["required"]:
             kind = NotImportable if isinstance(error, ImportError) else TransportError
-            fix = "Install the package there." if kind is NotImportable else "Create it in the cell instead."
+            fix = (
+                "Install the package on the worker."
+                if kind is NotImportable
+                else "Create it in the cell instead."
+            )
             if (
                 isinstance(error, ImportError)
                 and (top := (error.name or "").partition(".")[0]) in sys.modules
@@ -175,8 +179,8 @@ def _execute(
     )
     if private:
         notes.append(
-            f"the cell set {', '.join(private)}, which may contain credentials, so the values were not "
-            "stored or set in the kernel"
+            f"the cell set {', '.join(private)}, which may contain credentials. These environment variables "
+            "were not stored with the job, and were not set in the notebook's kernel"
         )
     ending |= {"environment": stored, "notes": notes, "traceback": [_text(line) for line in shell.traceback]}
     ending |= {

@@ -80,7 +80,10 @@ def load(
     """
     row, stored = plane.get(id), Stored(plane, id)
     if row is None:
-        raise UnknownInvocation(f"job {id!r} not found. Check the id and the plane.")
+        raise UnknownInvocation(
+            f"job {id!r} not found. Check the id, and check that you are using the store or control plane "
+            "that the job was submitted to."
+        )
     if row["state"] not in TERMINAL:
         raise DispatchError(
             f"job {id} is still {row['state']}. Wait for the job to finish, because its variables are not "
@@ -147,7 +150,8 @@ def variables(plane: Plane, id: str, names: Collection[str], *, allow_pickled: b
         if not (allow_pickled or has_consent(plane, id)):
             raise PickleRefused(
                 "variables are stored as pickles, and loading a pickle can run arbitrary code. Other users "
-                "can write to this plane, so pass allow_pickled=True only if you trust those users."
+                "can write to this store or control plane, so pass allow_pickled=True only if you trust "
+                "those users."
             )
 
     loaded = load(plane, id, names, vars(sys.modules["__main__"]), check_trust)

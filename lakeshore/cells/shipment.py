@@ -26,7 +26,8 @@ JOB_BYTES: Final = 200 * 1024 * 1024
 _APART_BYTES: Final = 64 * 1024
 """Smaller files are stored inside the manifest, and a smaller manifest inside the envelope."""
 _TOO_LARGE: Final = (
-    f"a job takes at most {MOST_FILES:,} files, {size(FILE_BYTES)} per file and {size(JOB_BYTES)} in total"
+    f"at most {MOST_FILES:,} files can be sent with a job, up to {size(FILE_BYTES)} per file and "
+    f"{size(JOB_BYTES)} in total"
 )
 
 

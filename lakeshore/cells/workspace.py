@@ -64,7 +64,7 @@ def workspace(
             if _is_missing_file(error):
                 note(
                     "the job ran on another machine. If the missing file is beside your notebook, "
-                    f"{_NAME_IT}, so that it is sent. If it is large, {_COPY_IT}"
+                    f"{_NAME_IT}, so that the file is sent with the job. If the file is large, {_COPY_IT}"
                 )
             raise
         finally:
@@ -122,8 +122,8 @@ class _Accesses:
         if self._listed:
             note(
                 f"the job listed the directory {some([repr(name) for name in sorted(self._listed)])}, but "
-                "only some of its files were sent. Name the files with a pattern such as 'data/*.csv', or "
-                f"{_COPY_IT}"
+                "only some of its files were sent. To send the files, write a pattern such as 'data/*.csv' "
+                f"in the cell. Alternatively, {_COPY_IT}"
             )
         if self._foreign:
             note(
@@ -141,9 +141,9 @@ def _note_left(left: Mapping[str, list[Any]], copies: Copies, note: Callable[[st
         if all(map(copies.has_created, found)):
             by_reason[f"was not sent, because {why}. If the job needs it, {_COPY_IT}"].append(name)
         elif n_bytes is not None and Path(path).is_file() and Path(path).stat().st_size != n_bytes:
-            by_reason[f"on the host differs from your version, which was not sent, because {why}"].append(
-                name
-            )
+            by_reason[
+                f"on the host differs from your version. Your version was not sent, because {why}"
+            ].append(name)
     for text, names in by_reason.items():
         note(f"{some(names)} {text}")
 

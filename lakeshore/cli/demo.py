@@ -35,7 +35,10 @@ def demo(json: Json = False) -> None:
     with tempfile.TemporaryDirectory(prefix="lakeshore-demo-") as folder:
         outcome = _run(Path(folder), report)
     seconds = outcome["seconds"] = round(time.monotonic() - start, 3)
-    text = f"\nThe demo took {seconds:.1f} s and removed its files. To check your own plane: lakeshore doctor"
+    text = (
+        f"\nThe demo took {seconds:.1f} s and removed its files. "
+        "To check your own setup, run: lakeshore doctor"
+    )
     answer(outcome, text, json=json)
 
 

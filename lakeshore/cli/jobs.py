@@ -55,7 +55,9 @@ from lakeshore.text import (
     visible,
 )
 
-Since = Annotated[int, Option(help="Continue reading after the entry with this sequence number.")]
+Since = Annotated[
+    int, Option(help="Skip the values or log entries up to and including this sequence number.")
+]
 _REFRESH_SECONDS = 0.5
 _OUTAGE_SECONDS = 300.0
 """How long a waiting command tolerates an unavailable control plane, for example during a restart."""
@@ -78,18 +80,28 @@ def list_jobs(
     name: Annotated[str | None, Option(help="Only jobs with this name or function name.")] = None,
     arg: Annotated[
         list[str] | None,
-        Option("--arg", "-a", metavar="NAME=VALUE", help="Only jobs called with this argument (repeatable)."),
+        Option(
+            "--arg",
+            "-a",
+            metavar="NAME=VALUE",
+            help="Only jobs called with this argument. This option can be repeated.",
+        ),
     ] = None,
     since: Annotated[
         str | None,
-        Option(metavar="AGE", help="Only jobs submitted since this time, such as 2d, 3h or 2026-05-04."),
+        Option(
+            metavar="AGE",
+            help="Only jobs submitted since this time: an age such as 2d or 3h, or a date such as "
+            "2026-05-04.",
+        ),
     ] = None,
     until: Annotated[str | None, Option(metavar="AGE", help="Only jobs submitted before this time.")] = None,
     limit: Annotated[int, Option("-n", "--limit", min=1, help="Maximum number of jobs.")] = 20,
     before: Annotated[
         str | None,
         Option(
-            metavar="ID", help="Only jobs older than this job. For the next page, pass the last id shown."
+            metavar="ID",
+            help="Only jobs older than the job with this id. For the next page, pass the last id shown.",
         ),
     ] = None,
     json: Json = False,
@@ -401,7 +413,7 @@ def requeue(
 ) -> None:
     """Queue failed or cancelled jobs again.
 
-    Jobs that failed because they depend on these jobs are queued again too.
+    If other jobs failed because they depend on a requeued job, they are queued again too.
     """
     ids = _choose(plane, "requeue", refs, state, queue, everything=everything, yes=yes)
     outcomes = actions.requeue(plane, ids, resume=resume)
@@ -469,7 +481,9 @@ def tag(
     ] = None,
     remove: Annotated[
         list[str] | None,
-        Option(metavar="TAG", help="Remove this tag (repeatable).", autocompletion=complete_tags),
+        Option(
+            metavar="TAG", help="Remove this tag. This option can be repeated.", autocompletion=complete_tags
+        ),
     ] = None,
     json: Json = False,
 ) -> None:

@@ -65,8 +65,8 @@ def run(
 ) -> None:
     """Run a notebook as a job and save the executed copy.
 
-    The output is shown while the notebook runs. On a local plane, a worker is started for the job if the
-    queue has none.
+    The output is shown while the notebook runs. If you use a local SQLite store and the queue has no
+    worker, a worker is started for the job.
     """
     from lakeshore.notebook_jobs.job import Notebook  # imported here to save other commands 10 ms
     from lakeshore.notebook_jobs.saved import NoNotebook, exporter, save_notebook, writable

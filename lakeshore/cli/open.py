@@ -22,7 +22,7 @@ _BROWSER_SECONDS: Final = 5.0
 
 @with_plane
 def open_page(plane: Plane, json: Json = False) -> None:
-    """Open the web page of the plane in your browser.
+    """Open the web page that shows your jobs in a browser.
 
     The command also prints a single-use link to the page. For a local store, it serves the page until you
     press Ctrl-C, and only you can access it.

@@ -38,7 +38,7 @@ def list_queues(plane: Plane, json: Json = False) -> None:
 
 @with_made_plane
 def pause(plane: Plane, queue: QueueName, json: Json = False) -> None:
-    """Stop starting a queue's jobs until `resume`.
+    """Pause a queue, so that none of its jobs start until you run `resume`.
 
     Running jobs continue, and submissions are still accepted.
     """
@@ -119,8 +119,8 @@ def schedules(
         str,
         Argument(
             metavar="|".join(_ACTIONS),
-            help="What to do with the schedule NAME: run, pause, resume or remove. By default, all "
-            "schedules are listed.",
+            help="What to do with the schedule NAME: run, pause, resume or remove. If you omit the action, "
+            "all schedules are listed.",
             autocompletion=lambda: list(_ACTIONS),
             show_default=False,
         ),
@@ -132,7 +132,7 @@ def schedules(
 ) -> None:
     """List schedules, or run, pause, resume or remove one.
 
-    Create a schedule with `lakeshore submit ... --cron`. Its jobs are only submitted while a worker or a
+    Create a schedule with `lakeshore submit ... --cron`. A schedule only submits jobs while a worker or a
     server is running on the store.
     """
     if action not in _ACTIONS:

@@ -54,7 +54,10 @@ def serve(
     ssl_keyfile: Annotated[Path | None, Option(metavar="FILE", help="The TLS private key (PEM).")] = None,
     allow_host: Annotated[
         list[str] | None,
-        Option(metavar="NAME", help="An additional host name to accept in the Host header (repeatable)."),
+        Option(
+            metavar="NAME",
+            help="An additional host name to accept in the Host header. This option can be repeated.",
+        ),
     ] = None,
     legacy_lease: Annotated[
         str,
@@ -62,7 +65,7 @@ def serve(
             "--legacy-lease",
             "--field-lease",
             metavar="S",
-            help="Lease duration for legacy workers, which cannot renew their leases.",
+            help="How long an older worker that cannot renew its lease may hold a job.",
         ),
     ] = "6h",
     max_body: Annotated[str, Option(metavar="BYTES", help="Maximum size of a request body.")] = "64M",
@@ -85,8 +88,8 @@ def serve(
 ) -> None:
     """Serve a store to other machines over HTTP.
 
-    Several servers can share a store, including a SQLite file if they run on the same machine. The exit code
-    is 0 after Ctrl-C or SIGTERM, 2 for an invalid option, and 3 if the port or the store is unavailable.
+    Several servers can share a store. To share a SQLite file, they must run on the same machine. The exit
+    code is 0 after Ctrl-C or SIGTERM, 2 for an invalid option, and 3 if the port or the store is unavailable.
     """
     from lakeshore.planes.http.access import is_loopback
     from lakeshore.server.tokens import EVERYWHERE, Tokens, first_token

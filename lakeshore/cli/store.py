@@ -177,8 +177,8 @@ def migrate(
         bool,
         Option(
             "--again",
-            help="Move SOURCE again, after TARGET was emptied or recreated. Jobs that finished in TARGET "
-            "after the first move will run again.",
+            help="Repeat an earlier move. Use this if TARGET has since been emptied or recreated. Jobs that "
+            "finished in TARGET after the first move will run again.",
         ),
     ] = False,
     dry_run: Annotated[bool, Option("--dry-run", help="Only check whether the move is possible.")] = False,
@@ -345,8 +345,8 @@ def _summary(source: str, target: str, moved: transfer.Transferred) -> str:
     )
     if moved.closed:
         lines.append(
-            f"{source} is now closed, and directs its users to {target}. You can delete it once you have "
-            "checked the new store. To move back, swap the arguments."
+            f"{source} is now closed, and directs its users to {target}. You can delete the old store once "
+            "you have checked the new one. To move the data back, swap SOURCE and TARGET."
         )
     else:
         lines.append(
@@ -430,8 +430,8 @@ def doctor(options: PlaneOptions, json: Json = False) -> None:
             findings = list(
                 checks.examine(
                     lambda: stack.enter_context(options.opened()),
-                    another_plane="fix the error, or select another plane with --plane, LAKESHORE_HOME or "
-                    "LAKESHORE_URL",
+                    another_plane="fix the error, or select another store or control plane with --plane, "
+                    "LAKESHORE_HOME or LAKESHORE_URL",
                     explain=output.explain,
                 )
             )
@@ -443,13 +443,16 @@ def doctor(options: PlaneOptions, json: Json = False) -> None:
 @with_options
 def check_rules(
     options: PlaneOptions,
-    only: Annotated[list[str] | None, Option(metavar="RULE", help="Run only this rule (repeatable).")] = None,
+    only: Annotated[
+        list[str] | None, Option(metavar="RULE", help="Run only this rule. This option can be repeated.")
+    ] = None,
     json: Json = False,
 ) -> None:
-    """Check that a plane follows the rules of the plane contract.
+    """Check that a store or control plane behaves as lakeshore requires.
 
-    By default the rules run on a temporary SQLite file. If --plane names a store, they run in a separate
-    namespace, which is emptied afterwards. On a control plane, their jobs remain in queues named q-….
+    Each check is called a rule. By default, the rules run on a temporary SQLite file. If --plane names a
+    store, they run in a separate namespace, which is emptied afterwards. On a control plane, the jobs that
+    the rules submit remain in queues named q-….
     """
     rules = conformance.rules()
     names = only or list(rules)

@@ -45,20 +45,26 @@ from lakeshore.text import nearest, parse_assignment, parse_duration
 if TYPE_CHECKING:
     from lakeshore.functions.thunk import Thunk
 
-Key = Annotated[str, Argument(metavar="KEY", help="The file's key, as passed to run.read or run.write.")]
+Key = Annotated[
+    str,
+    Argument(
+        metavar="KEY", help="The file's key: the relative path that a job passes to run.read or run.write."
+    ),
+]
 Root = Annotated[
     Path | None,
     Option(
         metavar="DIR",
-        help="The root directory for job files. Use the same value as the worker's --root. Applies only to "
-        "local planes. Default: LAKESHORE_ROOT, or the current directory.",
+        help="The root directory for job files. Use the same value as the worker's --root. Applies only if "
+        "you use a store directly, not through a server. Default: LAKESHORE_ROOT, or the current directory.",
     ),
 ]
 After = Annotated[
     list[str] | None,
     Option(
         metavar="JOB",
-        help="Wait for the given job to succeed. If that job fails, the new job fails too (repeatable).",
+        help="Start the new job after JOB has succeeded. If JOB fails, the new job fails too. This option "
+        "can be repeated.",
         autocompletion=complete_ids,
     ),
 ]
@@ -66,7 +72,8 @@ AfterAny = Annotated[
     list[str] | None,
     Option(
         metavar="JOB",
-        help="Wait for the given job to finish, even if it fails or is cancelled (repeatable).",
+        help="Start the new job after JOB has finished, even if JOB failed or was cancelled. This option "
+        "can be repeated.",
         autocompletion=complete_ids,
     ),
 ]
@@ -76,7 +83,8 @@ Arguments = Annotated[
         "--arg",
         "-a",
         metavar="NAME=VALUE",
-        help="An argument for the function, converted to the type of its parameter (repeatable).",
+        help="An argument for the function. VALUE is converted to the type of the parameter NAME. This "
+        "option can be repeated.",
     ),
 ]
 
@@ -94,7 +102,11 @@ def submit(
     arg: Arguments = None,
     grid: Annotated[
         list[str] | None,
-        Option(metavar="NAME=LIST", help="Submit one job per value, such as lr=0.1,0.2 (repeatable)."),
+        Option(
+            metavar="NAME=LIST",
+            help="Submit one job per value in LIST, as in lr=0.1,0.2. Repeat this option to submit one job "
+            "per combination of values.",
+        ),
     ] = None,
     queue: Annotated[
         str | None, Option(help="The queue (default: LAKESHORE_QUEUE).", autocompletion=complete_queues)
@@ -102,7 +114,9 @@ def submit(
     name: Annotated[str | None, Option(help="The job's name (default: the function's name).")] = None,
     tag: Annotated[
         list[str] | None,
-        Option(help="A tag for finding the job later (repeatable).", autocompletion=complete_tags),
+        Option(
+            help="A tag for finding the job later. This option can be repeated.", autocompletion=complete_tags
+        ),
     ] = None,
     priority: Annotated[float, Option(metavar="N", help="Jobs with a higher priority run first.")] = 0.0,
     delay: Annotated[
@@ -139,9 +153,9 @@ def submit(
         str | None,
         Option(
             metavar="TIMES",
-            help="Create a schedule that submits the job at these times (minute, hour, day, month, "
-            "weekday). For example, '0 3 * * *' is daily at 03:00. If you pass --name, an "
-            "existing schedule with that name is replaced.",
+            help="Create a schedule that submits the job repeatedly. TIMES is a cron expression: minute, "
+            "hour, day, month and weekday. For example, '0 3 * * *' is daily at 03:00. If you pass --name, "
+            "an existing schedule with that name is replaced.",
         ),
     ] = None,
     tz: Annotated[

@@ -35,8 +35,8 @@ worker_app = typer.Typer(help="Run, list and stop workers.", no_args_is_help=Tru
 _DAEMON_FLAGS: dict[str, Any] = {
     "context_settings": {"allow_extra_args": True, "ignore_unknown_options": True},
     "epilog": (
-        "Select the queue with QUEUE, --queue QUEUE or LAKESHORE_QUEUE. Select the plane with "
-        "--plane DIR|URL (alias: --store), or with --store-file FILE to read its address from a file. All "
+        "Select the queue with QUEUE, --queue QUEUE or LAKESHORE_QUEUE. Select the store or control plane "
+        "with --plane DIR|URL (alias: --store), or read its address from a file with --store-file FILE. All "
         "other flags are passed to the worker process; see python -m lakeshore.daemon --help."
     ),
 }
@@ -45,7 +45,9 @@ _DAEMON_FLAGS: dict[str, Any] = {
 @worker_app.command(**_DAEMON_FLAGS)
 def start(
     context: typer.Context,
-    workers: Annotated[int, Option(min=1, help="Number of worker processes (per GPU with --gpus).")] = 1,
+    workers: Annotated[
+        int, Option(min=1, help="Number of worker processes. With --gpus, this is the number per GPU.")
+    ] = 1,
     gpus: Annotated[
         str | None,
         Option(

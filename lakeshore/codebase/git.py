@@ -382,8 +382,9 @@ def _too_large(fault: str, sizes: list[tuple[str, int]]) -> TransportError:
     largest = sorted(sizes, key=lambda item: -item[1])[:5]
     names = ", ".join(f"{path!r} ({size:,} bytes)" for path, size in largest)
     return TransportError(
-        f"push_code: {fault}. The largest files are {names}. List the files that the job does not need in "
-        f"{IGNORE_FILE} (same syntax as .gitignore), or submit with transport='pickle'."
+        f"push_code: {fault}. The largest files are {names}. To exclude files that the job does not need, "
+        f"list them in {IGNORE_FILE} (same syntax as .gitignore). Alternatively, submit with "
+        "transport='pickle'."
     )
 
 

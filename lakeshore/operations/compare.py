@@ -106,5 +106,5 @@ def job_mismatch(plane: Plane, row: Mapping[str, Any]) -> str | None:
     if (text := mismatch(needed, lacking)) is None:
         return None
     if len(lacking) < len(places):
-        return f"It is left for a worker that has everything that it uses, because {text}"
+        return f"The job is waiting for a worker that meets all of its requirements, because {text}"
     return f"The job uses a different environment: {text}"

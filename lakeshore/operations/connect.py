@@ -24,17 +24,17 @@ HELP: Final = {
     "--slurm if this machine is part of the cluster",
     "queue": "start the workers of this queue now; other queues get workers when they have a job",
     "python": "use this interpreter or environment on the host, instead of copying the local environment",
-    "cd": "run jobs in this directory on the host, for data that is already there",
+    "cd": "run jobs in this directory on the host; use this if your data is already there",
     "gpus": "use only these GPUs, such as 0,1 (default: all)",
     "workers": "number of workers per GPU, or in total on a host without GPUs",
     "gpus_per_worker": "number of GPUs that each worker, and therefore each job, can use",
     "slurm": "run the queue's jobs in SLURM allocations with these sbatch options, such as "
     '"--gres=gpu:1 --time=8:00:00"',
     "allocations": "with --slurm: maximum number of allocations for the queue (default: 4)",
-    "idle": "with --slurm: end an allocation after this time without a job (default: 5m)",
+    "idle": "with --slurm: end an allocation after it has been idle for this long (default: 5m)",
     "setup": 'with --slurm: shell commands that each allocation runs first, such as "module load cuda"',
-    "take_over": "take the store from an agent that has stopped working, on this host or on one that shares "
-    "its home directory",
+    "take_over": "take over the stored jobs from an agent that has stopped working; that agent may be on "
+    "this host, or on another host with the same home directory",
     "stop": "also stop the agent, its workers and its allocations; running jobs return to their queues",
     "remove": "like --stop, but also delete what was installed on the host; stored jobs are kept",
 }
@@ -126,9 +126,9 @@ def connect(
 def block_local_plane() -> None:
     """Make the default plane unusable until a connection succeeds, so that no job runs here by accident."""
     default.block_default_plane(
-        "the last attempt to connect to another machine has not succeeded, so there is no plane for jobs. "
-        "Connect again, or run `%lakeshore disconnect` (in Python: `lakeshore.disconnect()`) to use this "
-        "machine."
+        "the last attempt to connect to another machine has not succeeded, so there is nowhere to send "
+        "jobs. Connect again, or run `%lakeshore disconnect` (in Python: `lakeshore.disconnect()`) to use "
+        "this machine."
     )
 
 
@@ -208,7 +208,9 @@ def _slurm_options(
         given["setup"] = setup
     if slurm is None:
         if given:
-            raise ValueError(f"--{next(iter(given))} must be given together with --slurm and its options.")
+            raise ValueError(
+                f"--{next(iter(given))} must be given together with --slurm and its sbatch options."
+            )
         return None
     for name, text in (("slurm", slurm), ("setup", setup or "")):
         if not isinstance(text, str):
@@ -261,7 +263,9 @@ def close_connection(host: str | None, *, stop: bool, remove: bool) -> str:
     if host is not None and (plane is None or plane.host != SshAddress.read(host).name):
         plane = SshDispatch(host)
     if plane is None and (stop or remove):
-        raise DispatchError("there is no connection, so specify the host whose agent should stop.")
+        raise DispatchError(
+            "there is no current connection, so specify the host whose agent you want to stop."
+        )
     if chosen is None or chosen is plane:
         default.set_default_plane(None)
     if plane is None:
@@ -269,8 +273,8 @@ def close_connection(host: str | None, *, stop: bool, remove: bool) -> str:
     plane._leave(stop=stop or remove, remove=remove)
     if remove:
         return (
-            f"removed lakeshore from {plane.host}. The stored jobs and their files remain in the agent's "
-            "directory there (by default ~/.lakeshore/agent), which you can delete"
+            f"removed lakeshore from {plane.host}. The stored jobs and their files remain on that host, in "
+            "the agent's directory (by default ~/.lakeshore/agent). You can delete that directory"
         )
     if stop:
         return f"stopped the agent on {plane.host}. Its jobs wait until you connect again"

@@ -94,15 +94,15 @@ def _cache(plane: BasePlane) -> Iterator[Finding]:
 
 def _trust(plane: BasePlane) -> Finding:
     """Report who else can make workers run code, and how to allow or prevent that."""
-    found = "other users can write to this plane, so workers reject pickled (by-value) functions"
-    fix = "if you trust all of them to run code on the workers, start the workers with --allow-pickled"
+    found = "other users can write to this store, so workers reject pickled (by-value) functions"
+    fix = "if you trust all of those users to run code on the workers, start the workers with --allow-pickled"
     if plane.remote is not None:
         found = (
             "anyone with a token can submit jobs, so workers reject pickled (by-value) functions by default"
         )
     elif plane.path is not None:
         chmod = f"chmod go-w {shlex.quote(str(plane.path))} {shlex.quote(str(plane.path.parent))}"
-        fix = f"to make the plane private, run: {chmod}; to share it, start the workers with --allow-pickled"
+        fix = f"to make the store private, run: {chmod}; to share it, start the workers with --allow-pickled"
     return Finding("trust", "note", found, fix)
 
 
@@ -212,7 +212,10 @@ def _unfit(plane: Plane, queue: str, waiting: int) -> Finding | None:
             found = f"{waiting} queued, and no worker has everything that job {row['id']} uses"
             return Finding(f"queue {queue}", "fault", found, text)
     if (text := mismatch(Requirements(platform.python_version()), places)) is not None:
-        found = f"{waiting} queued; cells and other functions that this Python sends by value will fail"
+        found = (
+            f"{waiting} queued; cells and pickled (by-value) functions submitted from this Python version "
+            "will fail"
+        )
         return Finding(f"queue {queue}", "note", found, text)
     return None
 
@@ -229,7 +232,10 @@ def environments(plane: Plane) -> Iterator[Finding]:
             found = f"{len(workers)} {plural(len(workers), 'worker')} with {inventory}"
             if differences := sorted(here.unmet(inventory), key=lambda each: each.found is None):
                 found += f"; compared with this environment, {listed(differences)}"
-                fix = "this only affects jobs that use these packages. A submit warns you, and gives the fix"
+                fix = (
+                    "this only affects jobs that use these packages. When you submit such a job, a warning "
+                    "gives the fix"
+                )
                 yield Finding(f"workers {queue}", "note", found, fix)
             else:
                 yield Finding(f"workers {queue}", "ok", found)
@@ -244,7 +250,7 @@ def clock(plane: Plane) -> Iterator[Finding]:
         yield Finding(
             "clock",
             "fault",
-            f"the plane contains timestamps that are {ahead:.0f} s in the future",
+            f"the store contains timestamps that are {ahead:.0f} s in the future",
             "correct the clock on this machine or on the machine that wrote the timestamps (timedatectl "
             "set-ntp true)",
         )

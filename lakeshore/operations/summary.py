@@ -259,7 +259,7 @@ def describe(plane: Plane, row: Mapping[str, Any]) -> JobDetails:
     except NotSupported:  # an older control plane does not return envelopes
         job = summarize(plane, row, row_only=True)
     except UnpackError:
-        call = {"transport": "a plain payload, for a program that claims jobs itself"}
+        call = {"transport": "a plain payload (not a function call), for a program that claims jobs itself"}
     else:
         fn = envelope.fn
         origin, source = Origin.of(envelope), fn.get("source")

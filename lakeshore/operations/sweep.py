@@ -323,7 +323,8 @@ def table(plane: Plane, ids: str | Iterable[str | Mapping[str, Any]]) -> pandas.
     for job in jobs:
         if job.row is None:
             raise UnknownInvocation(
-                f"cannot build the table: job {job.id!r} not found. Check the id and the plane."
+                f"cannot build the table: job {job.id!r} not found. Check the id, and check that you are "
+                "using the store or control plane that the job was submitted to."
             )
     arguments, metrics = columns(jobs)
     table: dict[str, list[Any]] = {}

@@ -127,7 +127,10 @@ def explain(plane: Plane, id: str) -> Why:
     """
     row = plane.get(id)
     if row is None:
-        raise UnknownInvocation(f"job {id!r} not found. Check the id and the plane.")
+        raise UnknownInvocation(
+            f"job {id!r} not found. Check the id, and check that you are using the store or control plane "
+            "that the job was submitted to."
+        )
     return explain_row(plane, row)
 
 
@@ -138,8 +141,8 @@ def explain_row(plane: Plane, row: Mapping[str, Any], render: Render | None = No
     # `PRESENT_SECONDS`. Panels and waits ask again and correct themselves, but a single answer cannot.
     if reason.cause == "rate" and not plane.count(queue, State.RUNNING):
         text = (
-            f"{reason.text}. Its worker may also have stopped: no job is running, and the queue was last "
-            f"polled {_since_poll(plane, queue)} ago"
+            f"{reason.text}. The queue's worker may also have stopped: no job is running, and the queue was "
+            f"last polled {_since_poll(plane, queue)} ago"
         )
         reason = replace(reason, text=text)
     if reason.cause in ("turn", "failed") and (difference := job_mismatch(plane, row)):
@@ -223,8 +226,8 @@ def _of_queued(plane: Plane, row: Mapping[str, Any]) -> Iterator[Why]:
     if note is None and not _is_served(plane, row):
         text = (
             f"no worker of queue {queue!r} accepts this job. Workers that a notebook started automatically "
-            "only run cells from the same Python environment. Workers that stop with their kernel do not "
-            "run `%%lakeshore run` jobs"
+            "only run cells from that notebook's Python environment. Workers that stop when the notebook's "
+            "kernel stops do not run `%%lakeshore run` jobs"
         )
         yield _suggesting("no_worker", text, Suggestion("worker start", queue))
     if note is not None and note.is_delayed:

@@ -45,9 +45,9 @@ def open_mapped(machine: str, inode: int, kind: type, file: str, *place: Any) ->
     """Map the caller's file on the worker. Stored pickles refer to this function by name."""
     if machine != machine_id():
         raise TransportError(
-            f"writes to the numpy.memmap of {file!r} would be lost, because the file is on a different "
-            "machine than this worker. Open the file with mode='r' and return the results instead of "
-            "writing them. If you need to write to the file, use a worker on the machine that has the file."
+            f"writes to the numpy.memmap of {file!r} would be lost, because the file and this worker are on "
+            "different machines. Open the file with mode='r' and return the results instead of writing "
+            "them. If you need to write to the file, use a worker on the machine that has the file."
         )
     if not Path(file).is_file() or Path(file).stat().st_ino != inode:
         raise TransportError(

@@ -198,8 +198,8 @@ class FileStore:
         if sum(parts.values()) + size > total:
             self.blobs.drop(upload)
             raise ValueError(
-                "Content-Range: the uploaded parts overlap and add up to more than the file's size of "
-                f"{total:,} bytes, so they were removed. Restart the upload."
+                "Content-Range: the uploaded parts overlap and add up to more than the file's size "
+                f"({total:,} bytes). The parts were removed. Restart the upload."
             )
         self.blobs.put(f"{upload}/{first:020d}-{size}", file)
 

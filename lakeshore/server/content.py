@@ -27,7 +27,8 @@ _NAME: Final = Field(
 _START: Final = whole("The byte offset of the chunk.", 0, 2**63 - 1)
 USE: Final = Fields(
     kind=choice(
-        ("upload", "job", "checkpoint"), "What uses the content: a submit in progress, a job or a checkpoint."
+        ("upload", "job", "checkpoint"),
+        "What uses the content: an upload for a job that is being submitted, a job, or a checkpoint.",
     ),
     owner=name("The job id or, for an upload, an id chosen by the submitter."),
     worker_id=name("The worker that holds the job's claim.", default=None),

@@ -206,7 +206,7 @@ class ServerContext:
             except DispatchError as exc:  # each request reports an unavailable store itself
                 _log.debug("schedules are delayed: %s", exc)
             except Exception:  # noqa: BLE001 - for example, a time zone that this machine does not know
-                _log.exception("could not submit the jobs of due schedules")
+                _log.exception("could not submit the scheduled jobs that are due")
             await asyncio.sleep(max(_LEAST_PAUSE, pause))
 
     def plane(self, ns: str, presence: Presence | None = None, token: Token | None = None) -> NamespaceStore:

@@ -338,8 +338,8 @@ class FileRoutes:
             if holder is not None and row not in (None, holder.row):
                 now = "another job has reused its id"
             raise ClaimLost(
-                f"the file was not stored, because job {id!r} is not claimed by this caller ({now}). "
-                f"The upload was sent with fence {fence}. Stop sending data for this job."
+                f"the file was not stored, because job {id!r} is not claimed by this caller ({now}). The "
+                f"upload was sent with fence (claim number) {fence}. Stop sending data for this job."
             )
         return id, fence, holder.row
 
@@ -354,7 +354,10 @@ class FileRoutes:
             await self._context.read(self._check_token, grant)
             operation = "put" if request.method == "PUT" else "get"
             if grant.operation != operation:
-                message = f"the URL was signed for {grant.operation}. Presign a new URL for {operation}."
+                message = (
+                    f"the URL was signed for {grant.operation} requests. Request a new presigned URL for "
+                    f"{operation}."
+                )
                 raise Refusal("forbidden", message)
             return await (self._put if operation == "put" else self._get)(request, files, grant)
         except (Refusal, ValueError, LakeshoreError) as exc:
@@ -564,7 +567,9 @@ def _stored(key: ObjectKey, record: FileRecord) -> Response:
 
 
 def _too_large(limit: int) -> Refusal:
-    return Refusal("too_large", f"the file exceeds the limit of {limit:,} bytes that its URL allows.")
+    return Refusal(
+        "too_large", f"the file exceeds the limit of {limit:,} bytes that the presigned URL allows."
+    )
 
 
 @dataclass(frozen=True, slots=True)

@@ -93,7 +93,7 @@ INVOCATIONS: Final = Fields(
     queue=name("Only jobs of this queue.", default=None),
     state=choice(_STATE, "Only jobs in this state.", default=None),
     limit=whole("Maximum number of jobs to return.", 0, default=100),
-    before=invocation_id("Only jobs submitted before this one.", default=None),
+    before=invocation_id("Only jobs submitted before the job with this id.", default=None),
 )
 
 
@@ -137,7 +137,9 @@ PRUNE: Final = Fields(
 TRIM: Final = Fields(keep_last=whole("How many frames to keep.", 0, _SIZE_LIMIT, default=0))
 STREAM: Final = Fields(
     since=whole("Only frames after this sequence number.", -1, SEQ_LIMIT - 1, default=-1),
-    wait=choice(("0",), "0 returns only the existing frames instead of following the journal.", default=None),
+    wait=choice(
+        ("0",), "Pass 0 to get only the existing frames, instead of waiting for new ones.", default=None
+    ),
 )
 WATCH: Final = Fields(
     journals=several(
@@ -197,14 +199,22 @@ SCHEDULE: Final = Fields(
     tz=name("The time zone of `cron`.", format="time-zone", default="UTC"),
     envelope=data("The serialized function, arguments and options to submit on each run."),
     tags=several(_TAG, "The tags of the schedule's jobs.", maximum=MOST_TAGS, default=[]),
-    missed=choice(MISSED, "How to make up for runs missed while no worker or server ran.", default="once"),
+    missed=choice(
+        MISSED,
+        "What to do about runs that were missed while no worker or server was running.",
+        default="once",
+    ),
     overlap=flag("Whether to submit a job even if the previous one has not finished.", default=False),
     paused=flag("Whether the schedule is paused.", default=False),
     priority=number("The priority of the schedule's jobs.", default=0.0),
-    next_at=number("The next run time as last listed, or 0 for a new schedule.", default=0.0),
+    next_at=number(
+        "The next run time that the client last read from the list of schedules, or 0 for a new schedule.",
+        default=0.0,
+    ),
 )
 SWAP_SCHEDULE: Final = Fields(
-    **SCHEDULE.fields, expected=data("The schedule's current envelope, or null if it is new.", default=None)
+    **SCHEDULE.fields,
+    expected=data("The schedule's current envelope, or null for a new schedule.", default=None),
 )
 _NEED: Final = Fields(
     id=invocation_id("The job."),

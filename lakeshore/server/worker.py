@@ -60,8 +60,8 @@ _REPEATABLE: Final = {
 _NEXT: Final = {
     "queue": name("The queue to claim from."),
     "kind": choice(KINDS, "Which of the ready jobs is claimed first.", default="fifo"),
-    "temperature": number("The temperature, if kind is boltzmann.", 0, default=1.0),
-    "lease": span("Seconds until the claim expires (default: the server's legacy lease).", default=None),
+    "temperature": number("The temperature, if `kind` is `boltzmann`.", 0, default=1.0),
+    "lease": span("Seconds until the claim expires (default: the server's --legacy-lease).", default=None),
 }
 _CLAIM: Final = {
     "namespace": name("The job's namespace (default: the token's namespace).", default=None),
@@ -129,7 +129,7 @@ END_MANY: Final = Fields(
                 fence=_CLAIM["fence"],
                 state=choice(
                     (State.SUCCEEDED, State.FAILED, State.QUEUED),
-                    "The job's outcome; queued returns an unfinished job to its queue.",
+                    "The job's outcome. Pass `queued` to return an unfinished job to its queue.",
                 ),
             )
         ),

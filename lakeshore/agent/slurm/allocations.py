@@ -40,8 +40,8 @@ _LOG_LINES: Final = 3
 _REASONS: Final = {
     "Priority": "other jobs have a higher priority",
     "Resources": "the requested resources are in use",
-    "PartitionTimeLimit": "--time exceeds the partition's limit, so it will not start. Connect with a lower "
-    "one",
+    "PartitionTimeLimit": "--time exceeds the partition's limit, so the allocation will not start. Connect "
+    "again with a lower --time",
     "PartitionDown": "the partition is down",
     "JobHeldUser": "you have put it on hold",
     "JobHeldAdmin": "an administrator has put it on hold",
@@ -260,7 +260,7 @@ class Allocations:
     def _autopsy(self, id: str) -> str:
         """Describe an allocation that ended before it ran a job."""
         job, log = self._listed.get(id), self._layout.folder("logs") / f"slurm-{id}.log"
-        subject = f"SLURM job {id} ended{f' as {job.state}' if job else ''} before it ran a job"
+        subject = f"SLURM job {id} ended{f' as {job.state}' if job else ''} before it ran a lakeshore job"
         if job is not None and job.state == "CANCELLED":
             return subject
         if not log.exists():
@@ -368,7 +368,9 @@ class Allocations:
         elif len(own) >= (limit := self._options_of(queue).allocations):
             reports = [report for id in own if (report := self._report_of(id))]
             if all(report.is_draining or report.n_busy >= report.n_slots for report in reports):
-                parts.append(f"all allocations are busy, and the limit is --allocations {limit}")
+                parts.append(
+                    f"all allocations are busy, and no more can be requested (--allocations {limit})"
+                )
         return ". ".join(parts) or None
 
     def stop(self) -> None:

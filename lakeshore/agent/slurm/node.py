@@ -180,9 +180,9 @@ class _Node:
         if now >= self._drain_at:
             return "the time limit is near"
         if orders.action == "drain":
-            return "the queue has other SLURM options now"
+            return "the queue's SLURM options have changed"
         if now > self._needed_at + orders.idle:
-            return f"there has been none for {duration(orders.idle)}"
+            return f"the allocation has been idle for {duration(orders.idle)}"
         return None
 
     def _provide_workers(self, orders: Orders, now: float) -> None:
