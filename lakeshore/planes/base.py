@@ -237,8 +237,9 @@ class BasePlane(Plane):
         claim = check_held(inv_id, worker_id, fence)
         if retry and frame is not None:
             raise ValueError(
-                "nack() only accepts the frame argument with retry=False, because the frame would end the "
-                "journal of a job that may run again. Omit frame, or pass retry=False."
+                "nack() only accepts the frame argument with retry=False, because that frame ends the job's "
+                "journal, and a retry needs the journal to stay open. Omit the frame argument, or pass "
+                "retry=False."
             )
         if not isinstance(error, (str, dict)):
             raise ValueError(f"error: expected a str or a dict, got {type(error).__name__}.")
@@ -779,8 +780,8 @@ class BasePlane(Plane):
 
 def _not_supported(method: str) -> NotSupported:
     return NotSupported(
-        f"this plane does not support the method {method}. "
-        f"Upgrade its server: {install_command(upgrade=True)}"
+        f"this store or control plane does not support the method {method}. Upgrade its server: "
+        f"{install_command(upgrade=True)}"
     )
 
 

@@ -82,8 +82,8 @@ def open_postgres(dsn: str, ns: str) -> Store:
         from lakeshore.planes.postgres import PostgresDispatch  # its driver is an optional package
     except ModuleNotFoundError as exc:
         raise NotSupported(
-            f"a postgresql:// plane requires {exc.name}, which is not installed. "
-            f"Run: {install_command('postgres')}"
+            f"a postgresql:// store requires {exc.name}, which is not installed. Run: "
+            f"{install_command('postgres')}"
         ) from None
     return PostgresDispatch(dsn, ns=ns)
 

@@ -95,7 +95,7 @@ def bring(plane: RemotePlane, full: str, path: Path) -> bool:
         return fetch(plane, FILES, full, path, copy=True)
     aside = path.with_name(f".changed-{path.name[:50]}")
     _log.warning(
-        "the local copy of key %r at %r was modified after it was downloaded. The modified copy was "
+        "the local copy of the file %r at %r was modified after it was downloaded. The modified copy was "
         "renamed to %r, and the original is being downloaded again. Write only to paths that run.write "
         "returns.",
         full,
@@ -135,8 +135,8 @@ def fetch(plane: RemotePlane, storage: str, key: str, target: Path, *, copy: boo
     except OSError as exc:
         why = exc.strerror or str(exc)
         raise DispatchError(
-            f"cannot download key {key!r} to the directory {str(target.parent)!r} ({why}). "
-            "Choose another location."
+            f"cannot download the file {key!r} to the directory {str(target.parent)!r} ({why}). Choose "
+            "another location."
         ) from None
     try:
         with (begun / "file").open("w+b") as file:
@@ -222,7 +222,8 @@ def _plain(path: Path, full: str) -> BinaryIO:
         file.close()
         why = "it is a pipe, a socket or a device"
     raise KeyContractError(
-        f"cannot store {str(path)!r} under key {full!r}: {why}. Write a regular file or a directory."
+        f"cannot store the job's output {str(path)!r} under key {full!r}: {why}. Write a regular file or a "
+        "directory."
     )
 
 

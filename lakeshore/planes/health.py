@@ -68,12 +68,18 @@ MEANINGS: Final[Mapping[str, tuple[str, tuple[str, ...]]]] = {
     "connections_limit": ("Maximum number of connections that the database server accepts.", ()),
     "open_transaction_seconds": ("Age of the oldest open transaction.", ("by",)),
     "held_transactions": (
-        "Number of transactions started since the oldest open one. Their dead rows cannot be vacuumed.",
+        (
+            "Number of transactions that started after the oldest open transaction. Their dead rows cannot "
+            "be vacuumed."
+        ),
         ("by",),
     ),
     "lock_waits": ("Number of sessions that are waiting for a lock held by another session.", ()),
     "wraparound_transactions": (
-        "Age of the oldest unfrozen transaction. The database server stops at two billion.",
+        (
+            "Age of the oldest unfrozen transaction, counted in transactions. The database server stops "
+            "accepting writes when this age reaches two billion."
+        ),
         (),
     ),
     "notify_queue_ratio": ("Fraction of the notification queue that is in use.", ()),

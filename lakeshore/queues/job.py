@@ -258,11 +258,10 @@ def submissions(payloads: Iterable[Any], batch: Batch, **options: Any) -> list[S
         for id in (*item.after, *item.after_any):
             if id in replaced and id not in items:
                 raise ValueError(
-                    f"submit_many: the call {replaced[id]!r} was already submitted as job {id}, and this "
-                    "batch would submit it again as a new job. Another call in the batch still depends on "
-                    "the earlier job. To depend on the earlier job, submit the two calls separately. To "
-                    "depend on the new job, pass the calls to submit_many() as a list. Also apply any "
-                    ".with_options() or .after() to the call before result_of() refers to it."
+                    f"submit_many: this batch would give {replaced[id]!r} a new job id, but another call in "
+                    f"the batch depends on the old id, {id}. To keep the old id as the dependency, submit "
+                    "the dependent call separately. To use the new id, pass the batch as a list, not an "
+                    "iterator. If you use .with_options() or .after(), apply them before result_of()."
                 )
     return list(items.values())
 

@@ -117,8 +117,8 @@ class Stream:
         """Raise `UnknownInvocation` unless the job exists."""
         if not self._exists and self.plane.get(self.id) is None:
             raise UnknownInvocation(
-                f"cannot stream job {self.id!r}: job not found. Check the id, the namespace and the plane "
-                "(LAKESHORE_HOME, LAKESHORE_URL)."
+                f"cannot stream job {self.id!r}: job not found. Check the id, the namespace, and which "
+                "store or control plane you are using (LAKESHORE_HOME, LAKESHORE_URL)."
             )
         self._exists = True
 

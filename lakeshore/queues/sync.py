@@ -254,7 +254,10 @@ class SyncQueue:
         """
         data = self.plane.envelope(check_id(id))
         if data is None:
-            raise UnknownInvocation(f"fetch: job {id!r} not found. Check the id and the plane.")
+            raise UnknownInvocation(
+                f"fetch: job {id!r} not found. Check the id, and that you are using the right store or "
+                "control plane."
+            )
         try:
             prefix = wire.Envelope.from_bytes(data).prefix
         except UnpackError:  # a plain payload, for a program that uses `claim`
@@ -677,9 +680,10 @@ def _fetch_local(inv_id: str, key: str, full: str, dest: str | os.PathLike[str] 
     path = inside(root, full, "key", key)
     if not path.exists():
         raise KeyNotFound(
-            f"key {key!r} of job {inv_id!r} not found at {str(path)!r}. With a local plane, a job's files "
-            "stay in the worker's root directory. If the worker uses a different root directory, call "
-            "fetch() inside `with scope('', root=WORKER_ROOT):`, where WORKER_ROOT is that directory."
+            f"key {key!r} of job {inv_id!r} not found at {str(path)!r}. Without a control plane, a job's "
+            "output files stay in the worker's root directory. If this process uses a different root "
+            "directory, call fetch() inside `with scope('', root=WORKER_ROOT):`, where WORKER_ROOT is the "
+            "worker's root directory."
         )
     if dest is None:
         return path

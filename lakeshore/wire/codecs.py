@@ -311,14 +311,14 @@ class Pickled:
             return load_pickle(self.data, [bytearray(view) if copy else view for view in self.buffers])
         except Exception as error:
             raise UnpackError(
-                f"cannot load the pickled {self.type} ({type(error).__name__}: {error}). "
-                "Install the packages that it needs, in the same versions as on the worker. "
-                "`lakeshore doctor` lists the versions that differ."
+                f"cannot load the pickled {self.type} ({type(error).__name__}: {error}). Install the "
+                "packages that this value needs, with the same versions as on the worker. `lakeshore "
+                "doctor` lists the versions that differ."
             ) from error
 
     def __repr__(self) -> str:
         size = len(self.data) + sum(view.nbytes for view in self.buffers)
-        return f"<Pickled {self.type}, {size:,} bytes: {self.text}. .load() runs its code>"
+        return f"<Pickled {self.type}, {size:,} bytes: {self.text}. Calling .load() runs its code>"
 
 
 def load_pickle(data: bytes, buffers: list[Any]) -> Any:

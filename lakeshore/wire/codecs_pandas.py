@@ -136,9 +136,7 @@ def decode_pandas(body: bytes) -> Any:
 
     level = getattr(_nesting, "level", 0)
     if level >= _MAX_NESTED:  # labels and attrs may contain DataFrames, and each level uses C stack
-        raise ValueError(
-            "the labels or attrs of a pandas object contain other pandas objects that are nested too deeply"
-        )
+        raise ValueError("pandas objects are nested too deeply inside one another's labels or attrs")
     _nesting.level = level + 1
     try:
         table = decode_arrow(body)
@@ -241,7 +239,7 @@ def _children(kind: Any) -> list[Any]:
 def _difference(a: Any, b: Any) -> str | None:
     """Describe how the round-tripped value `b` differs from `a`, or return None if they are the same."""
     if type(a) is not type(b):
-        return f"it would be a {type(b).__name__}"
+        return f"it would become a {type(b).__name__}"
     if isinstance(a, pd.Index):
         return _index_difference(a, b)
     index = _index_difference(a.index, b.index)

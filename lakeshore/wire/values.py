@@ -756,7 +756,8 @@ def outgrows(value: Any, limit: int, *, depth: int) -> bool:
 def oversize(what: str, size: int | None, limit: int) -> PackError:
     """Return the error for a `size` that exceeds `limit`. None means that the exact size is unknown."""
     reason = (
-        "it contains the same items many times, so its packed size would be"
+        "it refers to the same items many times, and each reference is packed as a full copy, so its size "
+        "would be"
         if size is None
         else f"its size is {_size(size)},"
     )

@@ -199,7 +199,7 @@ def unusable(name: str) -> ContentError:
     """Return the error for content that is missing from a store or damaged."""
     return ContentError(
         f"{shown(name)} is missing from the store or damaged. To repair it, submit the same data again or "
-        "restore a backup. Run `lakeshore doctor` to check the other content."
+        "restore a backup. Run `lakeshore doctor` to check the rest of the stored data."
     )
 
 

@@ -96,7 +96,7 @@ class Address:
         if "@" in parts.netloc:
             raise _refused(
                 "the URL contains a user or password, which would be exposed to logs and proxies.",
-                fix="Remove it from the URL, and {pass_token}.",
+                fix="Remove the credentials from the URL, and {pass_token}.",
             )
         if parts.query or parts.fragment or "?" in base_url or "#" in base_url:
             raise _refused("the URL contains a query or fragment. Expected https://HOST[:PORT][/PREFIX].")
@@ -117,8 +117,10 @@ class Address:
         if not (secure or loopback or insecure):
             raise _refused(
                 f"{text!r} uses plain http, which would expose the token and every job to the network.",
-                fix="Use https://, or, if you trust the network, allow plain http with {insecure} or "
-                "LAKESHORE_INSECURE=1.",
+                fix=(
+                    "Use https:// instead. If you trust the network, you can allow plain http with "
+                    "{insecure} or LAKESHORE_INSECURE=1."
+                ),
             )
         return cls(f"{parts.scheme}://{parts.netloc.lower()}{parts.path.rstrip('/')}", loopback, secure)
 

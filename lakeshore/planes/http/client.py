@@ -413,7 +413,9 @@ class HttpClient:
                 f"{self.address.url} is temporarily unavailable: {error.message}", subject=verb
             )
         if self.connection.tunnel is not None:
-            return PlaneUnavailable(f"cannot reach {self.address.url} ({error.reason}). Its jobs are kept.")
+            return PlaneUnavailable(
+                f"cannot reach {self.address.url} ({error.reason}). The jobs on that host are kept."
+            )
         wait = f", retry after {error.retry_after:g} s" if error.retry_after else ""
         large = (
             f" The request body has {size:,} bytes, which may be too large." if size > BODY_LIMIT // 8 else ""

@@ -722,7 +722,7 @@ def refuse_compressed(head: ResponseHead) -> ConnectionFailure | None:
         return None
     reason = (
         f"the response (status {head.status}) is compressed with {coding[:40]}, which the client did not "
-        "request. A proxy is the likely cause. Turn off its compression for application/x-msgpack and "
-        "application/octet-stream"
+        "request. A proxy is the likely cause. Turn off the proxy's compression for application/x-msgpack "
+        "and application/octet-stream"
     )
     return ConnectionFailure(reason, maybe_applied=True, permanent=True)

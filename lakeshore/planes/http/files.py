@@ -307,7 +307,8 @@ class FileTransfers:
             wanted = None
         if wanted is not None and wanted != hashed.hexdigest():
             raise DispatchError(
-                f"get_file: the download of {key!r} does not match the stored digest. Download it again."
+                f"get_file: the download of {key!r} does not match the file's stored digest (checksum). "
+                "Download it again."
             )
         return media_type(stream.headers)
 

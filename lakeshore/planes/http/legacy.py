@@ -45,7 +45,7 @@ class LegacyProtocol:
         """Raise `NotSupported` if the control plane would ignore this claim order."""
         if kind not in _ORDERS and await self._client.is_legacy(transport, "claim"):
             raise self._client.not_supported(
-                "claim", f"The server cannot hand out jobs in {kind!r} order. Use fifo instead."
+                "claim", f"The server cannot hand out jobs in {kind!r} order. Use 'fifo' order instead."
             )
 
     def request(

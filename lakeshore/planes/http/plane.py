@@ -349,8 +349,8 @@ class HttpDispatch(FileTransfers, HttpRules):
         if state is None:
             raise UnknownInvocation(
                 f"result: job {inv_id!r} not found in namespace {self.namespace!r} at "
-                f"{self._client.address.url}. "
-                "Check the id, the namespace and the plane (LAKESHORE_HOME, LAKESHORE_URL)."
+                f"{self._client.address.url}. Check the id, the namespace, and which store or control plane "
+                "you are using (LAKESHORE_HOME, LAKESHORE_URL)."
             )
         return None
 

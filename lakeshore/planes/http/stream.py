@@ -88,7 +88,7 @@ def _pair(item: list[Any]) -> list[Any]:
 
 
 def _no_pair() -> ValueError:
-    return ValueError("invalid rows: expected pairs of a seq and bytes")
+    return ValueError("invalid rows: expected each row to be a pair of a sequence number and bytes")
 
 
 class ChunkParser:

@@ -444,9 +444,9 @@ PROBLEMS: Final = (
         "transactions",
         "transactions",
         _transaction_severity,
-        "session {pid} ({application}, role {role}, {state}) has had a transaction open for {ago}. It holds "
-        "a connection and locks, and vacuum cannot remove the dead rows of {held:,} later transactions, so "
-        "claiming jobs gets slower",
+        "session {pid} ({application}, role {role}, {state}) has had a transaction open for {ago}. The "
+        "transaction holds a connection and locks. It also keeps vacuum from removing the dead rows of "
+        "{held:,} later transactions, so claiming jobs gets slower",
         "SELECT pg_terminate_backend({pid}); then, to prevent this in future, run: ALTER ROLE {role} SET "
         "idle_in_transaction_session_timeout = '5min';",
     ),
@@ -454,9 +454,9 @@ PROBLEMS: Final = (
         "prepared",
         "prepared",
         lambda prepared: 2 * (prepared.seconds >= OPEN_SECONDS[0]),
-        "role {role} prepared transaction {gid} {ago} ago and has not finished it. The transaction holds "
-        "locks, even across restarts, and keeps vacuum from removing the dead rows of {held:,} later "
-        "transactions",
+        "the prepared transaction {gid}, which role {role} created {ago} ago, is still unfinished. The "
+        "transaction holds locks, even across restarts, and keeps vacuum from removing the dead rows of "
+        "{held:,} later transactions",
         "ROLLBACK PREPARED {gid};  (or COMMIT PREPARED {gid};)",
     ),
     Problem(
@@ -513,8 +513,8 @@ PROBLEMS: Final = (
         "wraparound",
         "wraparound",
         lambda oldest: _severity(oldest.age, WRAPAROUND),
-        "the oldest transaction id in database '{database}' is {age:,} transactions old; at two billion the "
-        "server stops accepting writes",
+        "the oldest transaction id in database '{database}' is {age:,} transactions old; when that age "
+        "reaches two billion, the server stops accepting writes",
         "end old transactions (see the 'transactions' check), then run vacuumdb --freeze {database}",
     ),
     Problem(

@@ -321,8 +321,8 @@ def unavailable(address: PostgresAddress, error: Exception) -> DispatchError:
         )
     if isinstance(error, errors.RaiseException):
         return PlaneUnavailable(
-            f"{start}. A trigger that does not belong to lakeshore rejected the write. Look for it on the "
-            "tables of the schema 'lakeshore'."
+            f"{start}. A trigger that does not belong to lakeshore rejected the write. Look for that "
+            "trigger on the tables in the schema 'lakeshore'."
         )
     if isinstance(error, errors.DiskFull):
         return PlaneUnavailable(f"{start}. Free some disk space and retry. No committed data was lost.")

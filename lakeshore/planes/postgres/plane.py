@@ -92,8 +92,9 @@ class PostgresDispatch(Store):
 
     def __reduce__(self) -> NoReturn:
         raise CaptureError(
-            f"{self!r} cannot be pickled or copied, because a plane and its password must stay in the "
-            "process that created them. Create a new plane where it is needed: PostgresDispatch(dsn)."
+            f"{self!r} cannot be pickled or copied, because it holds the database password and must stay in "
+            "the process that created it. Create a new one in the process that needs it: "
+            "PostgresDispatch(dsn)."
         )
 
     @property

@@ -190,8 +190,8 @@ class PostgresEndpoint(Endpoint):
             if "unsupported startup parameter" not in str(error):
                 raise
             raise PlaneUnavailable(
-                f"{self._address} is a connection pooler, but a migration needs dedicated sessions. "
-                "Use the address of the database itself."
+                f"{self._address} is a connection pooler, but a migration needs connections that are not "
+                "shared. Use the address of the database itself."
             ) from error
         self._database._set_up(raw)
         raw.prepare_threshold = None  # some entries have several statements

@@ -169,9 +169,9 @@ def _verify(part: Path) -> None:
         made.close()
     if found != ["ok"]:
         raise PlaneUnavailable(
-            f"backup: the new backup is damaged ({'; '.join(found)}), so it was deleted. Either the plane's "
-            "database file or the disk is damaged. Keep the database file for recovery, and restore an "
-            "older backup."
+            f"backup: the new backup is damaged ({'; '.join(found)}), so it was deleted. Either the "
+            "original database file or the disk is damaged. Keep the original file for recovery, and "
+            "restore an older backup."
         )
 
 
@@ -366,8 +366,8 @@ def _wal(path: Path) -> Finding:
     found = f"{size / _MIB:,.1f} MiB"
     if size > WAL_LIMIT_BYTES:
         fix = (
-            "an open reader keeps the write-ahead log from being truncated: end any backup, database viewer "
-            "or suspended process that has the file open"
+            "the write-ahead log cannot shrink while another process is reading the database: end any "
+            "backup, database viewer or suspended process that has the file open"
         )
         return Finding("wal", "fault", found, fix)
     return Finding("wal", "ok", found)
@@ -378,13 +378,18 @@ def _notifier(folder: Path) -> Finding:
     stale = total = 0
     try:
         if not is_own_folder(folder):
-            found = f"{folder} is not a private directory of yours, so waiting processes poll instead"
+            found = (
+                f"{folder} is not a private directory of yours, so waiting processes poll instead of being "
+                "notified"
+            )
             return Finding(_PIPES, "fault", found, f"remove it: rm -r {folder}")
         pipes = list(folder.iterdir())
     except FileNotFoundError:
         pipes = []
     except OSError as error:
-        found = f"{folder} cannot be read ({error.strerror}), so waiting processes poll instead"
+        found = (
+            f"{folder} cannot be read ({error.strerror}), so waiting processes poll instead of being notified"
+        )
         return Finding(_PIPES, "fault", found, f"make yourself its owner, or remove it: rm -r {folder}")
     for pipe in pipes:
         try:
@@ -396,6 +401,6 @@ def _notifier(folder: Path) -> Finding:
             stale += error.errno == errno.ENXIO  # ENXIO: no reader. Other errors: the pipe was just removed
     if stale:
         found = f"{stale} of {total} pipes were left behind by killed processes"
-        fix = "no action needed: the next waiting process removes them"
+        fix = "no action needed: the next process that waits for a job or result removes them"
         return Finding(_PIPES, "note", found, fix)
     return Finding(_PIPES, "ok", f"{total} in use; no stale pipes")

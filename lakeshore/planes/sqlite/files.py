@@ -72,7 +72,7 @@ def content_folder(path: Path) -> Path:
         if not posix.is_mine(found) and found.st_uid != path.stat().st_uid:
             raise PlaneUnavailable(
                 f"cannot store large data in the directory {str(folder)!r}, because it belongs to another "
-                "user. Remove that directory, or keep the plane's database file in a directory of your own."
+                "user. Remove that directory, or keep the database file in a directory of your own."
             )
     return folder
 
@@ -146,9 +146,9 @@ def refuse_network(path: Path) -> None:
     if kind in _NETWORK or (kind.startswith("fuse") and kind not in _LOCAL_FUSE):
         local = _local_home()
         raise PlaneUnavailable(
-            f"{str(path)!r} is on {kind}, where processes cannot safely share a SQLite database. On a SLURM "
-            "cluster, run `%lakeshore connect --slurm OPTIONS` first. Otherwise, use a "
-            f"directory on a local disk: `export LAKESHORE_HOME={local}`, or in a notebook "
+            f"{str(path)!r} is on a file system of type {kind}, where processes cannot safely share a "
+            "SQLite database. On a SLURM cluster, run `%lakeshore connect --slurm OPTIONS` first. "
+            f"Otherwise, use a directory on a local disk: `export LAKESHORE_HOME={local}`, or in a notebook "
             f"`%env LAKESHORE_HOME={local}`. Other machines can connect through `lakeshore serve` and "
             "LAKESHORE_URL. If only one machine uses the file, you can skip this check with "
             "LAKESHORE_ALLOW_NETWORK_FS=1."
@@ -264,8 +264,8 @@ def refuse_foreign(path: Path) -> None:
             return
         if fault:
             raise PlaneUnavailable(
-                f"the file {str(beside)!r} {fault}, so another user could inject jobs into this plane. "
-                "Remove that file, or keep the plane in a directory of your own. If you trust the file's "
+                f"the file {str(beside)!r} {fault}, so another user could inject jobs into this database. "
+                "Remove that file, or keep the database in a directory of your own. If you trust the file's "
                 "contents, take ownership of it instead (chown, chmod 600)."
             )
 
@@ -344,6 +344,7 @@ def _inode(found: os.stat_result) -> tuple[int, int]:
 def _moved(name: str, why: str) -> PlaneUnavailable:
     return PlaneUnavailable(
         f"the database {name!r} was moved or deleted while open ({why}). Nothing was written, because no "
-        "other process would see the change. The old file still contains its jobs: to keep using it, move it "
-        "back. To use the file that is now at this path, restart this program or create a new Dispatch."
+        "other process would see the change. If the file was moved, it still contains the jobs, and you can "
+        "move it back to keep using it. To use the file that is now at this path, restart this program or "
+        "create a new Dispatch."
     )

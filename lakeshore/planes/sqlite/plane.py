@@ -143,8 +143,8 @@ class Dispatch(Store):
 
     def __reduce__(self) -> NoReturn:
         raise CaptureError(
-            f"{self!r} cannot be pickled or copied, because a plane belongs to one process. Create a new "
-            "one where it is needed: Dispatch(path)."
+            f"{self!r} cannot be pickled or copied, because it belongs to the process that created it. "
+            "Create a new one in the process that needs it: Dispatch(path)."
         )
 
     @property
@@ -509,7 +509,7 @@ class Dispatch(Store):
     def _after_fork(self, *, child: bool) -> None:
         if self._path is None:
             if child:
-                self._closed = "a :memory: plane does not exist in a forked child"
+                self._closed = "a :memory: store does not exist in a forked child process"
                 self._notifier.renew()
             return
         if child:

@@ -123,8 +123,8 @@ def version_of(path: Path) -> Version:
         try:
             if not is_plane(raw, path):
                 raise PlaneUnavailable(
-                    f"{str(path)!r} is empty, so it has no schema version. Its tables are created when it is "
-                    "first opened as a plane."
+                    f"{str(path)!r} is empty, so it has no schema version. The tables are created when "
+                    "lakeshore first uses the file as a store."
                 )
             found = raw.pragma("user_version")
         finally:

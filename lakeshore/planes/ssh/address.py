@@ -40,10 +40,11 @@ class SshAddress:
         if match is None or not 0 < int(match["port"] or 22) < 2**16:
             if isinstance(text, str) and re.search(r":[^/]*@", text.removeprefix("ssh://")):
                 raise AddressError(
-                    "an ssh address cannot contain a password. Remove it: ssh will ask for it."
+                    "an ssh address cannot contain a password. Remove the password; ssh will prompt you for "
+                    "it."
                 )
             raise AddressError(
-                "expected a host as ssh accepts it, such as gpubox or me@gpubox.example.org:2222, got "
+                "expected a host in ssh format, such as gpubox or me@gpubox.example.org:2222, got "
                 f"{text!r}. Put other ssh options in ~/.ssh/config or LAKESHORE_SSH."
             )
         path = unquote(match["path"] or "")

@@ -41,8 +41,9 @@ _DEFAULT_TORCH: Final = (
     "newer GPU driver"
 )
 _CLUSTER_TORCH: Final = (
-    "the login node has no GPU to choose a build of torch by, so the cluster has the default build for "
-    "NVIDIA GPUs. For another build, prepare an environment there and connect with --python PATH"
+    "the login node has no GPU, so lakeshore cannot tell which build of torch the cluster needs. It "
+    "installed the default build for NVIDIA GPUs. For another build, prepare an environment on the cluster "
+    "and connect with --python PATH"
 )
 _SHOWN_CHARACTERS: Final = 4000
 _OF_TORCH: Final = ("torch", "torchvision", "torchaudio")
@@ -189,7 +190,9 @@ class _Packages:
             return False
         elif culprit in self._needed:
             version = self._pins.pop(culprit)
-            self.notes.append(f"{culprit} {version} is not available for the host, which has another version")
+            self.notes.append(
+                f"{culprit} {version} is not available for the host, so another version is used there"
+            )
         else:
             del self._pins[culprit]
             self.unavailable.append(culprit)

@@ -82,7 +82,7 @@ class Link:
         try:
             self.open(timeout)
         except TimeoutError:
-            return ConnectionFailure("the link is offline, and ssh is reconnecting", maybe_applied=False)
+            return ConnectionFailure("the ssh connection is offline and is reconnecting", maybe_applied=False)
         except SshFailed as error:
             host = self._ssh.address.name
             if error.status in (NOT_INSTALLED, STOPPED):
@@ -92,15 +92,18 @@ class Link:
                     f"or `lakeshore connect {host}` in a terminal"
                 )
             elif self._was_open and error.is_refused and not prompts.can_ask():
-                reason = "the link is offline, and ssh needs you to log in again. Run a cell that uses it"
+                reason = (
+                    "the ssh connection is offline, and you need to log in again. To get a login prompt, "
+                    "run a cell that uses the connection"
+                )
             elif self._was_open and not error.is_of_script:
-                reason = f"the link is offline: {error.output.rpartition(chr(10))[2] or error}"
+                reason = f"the ssh connection is offline: {error.output.rpartition(chr(10))[2] or error}"
             else:
                 reason = str(error)
             is_final = not self._was_open or error.is_refused or error.status in (NOT_INSTALLED, STOPPED)
             if not (is_final or self._has_told) and timeout > _SILENT_SECONDS and prompts.can_ask():
                 self._has_told = True
-                self._ssh.report("the link is offline; trying to reconnect")
+                self._ssh.report("the ssh connection is offline; trying to reconnect")
             return ConnectionFailure(reason.removesuffix("."), maybe_applied=False, permanent=is_final)
         return None
 

@@ -178,8 +178,8 @@ class Environment:
                 self.packages.setdefault(name, Package(name, fields["Version"], distribution))
         if NAME not in self.packages:
             raise NotSupported(
-                "cannot copy lakeshore to another machine, because it is on the import path but is not "
-                f"installed. Run: {install_command()}"
+                "cannot copy lakeshore to another machine, because lakeshore is not installed on this "
+                f"machine; it is only on the import path. Run: {install_command()}"
             )
         self._editable = [each for each in self.packages.values() if each.name != NAME and each.is_editable]
         self._sources = self._sources_modified()

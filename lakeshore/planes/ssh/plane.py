@@ -42,8 +42,8 @@ if TYPE_CHECKING:
 _PROBLEMS_SECONDS: Final = 2.0
 """How long the agent's problems are cached, since every panel asks for them."""
 _WITHOUT_SLURM: Final = (
-    "this host has SLURM, but your jobs will run on the host itself. If it is a login node, connect with "
-    "--slurm instead"
+    "this host has SLURM, but your jobs will run directly on the host, without SLURM. If the host is a "
+    "login node, connect with --slurm instead"
 )
 _REMOVE: Final = """\
 cd "$home" 2>/dev/null || exit 0
@@ -268,8 +268,8 @@ class SshDispatch(HttpDispatch):
     def page_link(self) -> str:
         """Raise `NotSupported`, because the agent has no port that a browser could open."""
         raise NotSupported(
-            f"the agent on {self.host} has no web page, because it has no port for browsers. Use `lakeshore "
-            "ls` or `%lakeshore ls` instead."
+            f"the agent on {self.host} has no web page, because it does not listen on a port that a browser "
+            "could open. Use `lakeshore ls` or `%lakeshore ls` instead."
         )
 
 
@@ -294,11 +294,12 @@ def _advice(own: Registration, differences: Sequence[Difference]) -> str:
         if all(not each.wanted for each in differences):
             return "To fix this, install the package on this machine. The next submit copies it to the host"
         return (
-            "To fix this, install a version on this machine that the package index also has for the host, "
-            "or prepare an environment on the host and connect with --python PATH"
+            "To fix this, switch this machine to a version that the package index also offers for the "
+            "host's platform. Alternatively, prepare an environment on the host and connect with --python "
+            "PATH"
         )
     if any(each.name == PYTHON for each in differences):
-        return "To fix this, connect without --python, which copies this environment to the host"
+        return "To fix this, connect without --python, so that lakeshore copies this environment to the host"
     pins = [f"{each.name}=={each.wanted}" if each.wanted else each.name for each in differences]
     return (
         f"To fix this, run `pip install {shlex.join(pins)}` in the environment {own.choices.python} on the "

@@ -25,12 +25,18 @@ GPUS_WITH_SLURM: Final = (
     "--gpus cannot be used with SLURM, which chooses the GPUs. Request them with --slurm '--gres=gpu:1'"
 )
 _UNUSABLE: Final = {
-    ("--array", "-a"): "lakeshore requests each allocation itself. Set their number with --allocations",
+    ("--array", "-a"): (
+        "lakeshore requests each allocation itself. Set the number of allocations with --allocations"
+    ),
     ("--wrap",): "lakeshore writes the batch script. To run commands before the workers start, use --setup",
-    ("--wait", "-W", "--test-only"): "lakeshore needs sbatch to submit the job and return",
-    ("--clusters", "--cluster", "-M"): "lakeshore only follows the jobs of the cluster that it connects to",
-    ("--output", "-o", "--error", "-e"): "lakeshore reads the log, which is in ~/.lakeshore/agent/logs",
-    ("--chdir", "-D"): "the option --cd of connect sets the directory of jobs",
+    ("--wait", "-W", "--test-only"): "lakeshore needs sbatch to submit the SLURM job and return immediately",
+    ("--clusters", "--cluster", "-M"): (
+        "lakeshore can only track SLURM jobs on the cluster that it is connected to"
+    ),
+    ("--output", "-o", "--error", "-e"): (
+        "lakeshore needs to read the SLURM job's log from ~/.lakeshore/agent/logs"
+    ),
+    ("--chdir", "-D"): "the working directory of jobs is set with `connect --cd`",
 }
 
 
@@ -82,8 +88,8 @@ class SlurmOptions:
         for word in self.words:
             if not word.startswith("-") and ("=" in previous or not previous.startswith("-")):
                 raise ValueError(
-                    "slurm: expected options of sbatch, such as '--gres=gpu:1 --time=8:00:00', got "
-                    f"{word!r}. To run commands before the workers start, use --setup."
+                    f"slurm: expected sbatch options, such as '--gres=gpu:1 --time=8:00:00', got {word!r}. "
+                    "To run commands before the workers start, use --setup."
                 )
             name = word.partition("=")[0] if word.startswith("--") else word[:2]
             if reason := next((text for names, text in _UNUSABLE.items() if name in names), None):

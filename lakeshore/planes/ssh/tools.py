@@ -125,8 +125,8 @@ if [ -d "$python" ]; then python=$python/bin/python; fi
     if version is None or (int(version[1]), int(version[2])) < (3, 11):
         problem = f"Python {version[0]}" if version else " ".join(found).strip()
         raise NotSupported(
-            f"expected {path} on {host.name} to be Python 3.11 or newer, got: {problem}. Pass the path that "
-            "`which python` prints there while the environment is active."
+            f"expected {path} on {host.name} to be Python 3.11 or newer, got: {problem}. Activate the "
+            "environment on the host, run `which python`, and pass the path that it prints."
         )
     return found[-2]
 
@@ -161,8 +161,9 @@ def matching_python(host: Host, report: Report) -> str:
                 raise
             problems.append(error.output.rpartition("\n")[2])
     raise NotSupported(
-        f"{host.name} has no Python {PYTHON}, and none could be sent there ({'; '.join(problems)}). Install "
-        f"Python {PYTHON} on the host, or select an existing environment there with --python PATH."
+        f"{host.name} has no Python {PYTHON}, and lakeshore could not copy one to it "
+        f"({'; '.join(problems)}). Install Python {PYTHON} on the host, or select an existing environment "
+        "there with --python PATH."
     )
 
 

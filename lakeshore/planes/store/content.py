@@ -119,8 +119,8 @@ class StoredContent(ContentStore):
             if not tx.rows("usable_content", params | _KINDS):
                 raise ContentError(
                     f"submit: the job needs {shown(name)}, which is not stored in this namespace. Nothing "
-                    "was submitted. A serialized copy of a call does not include its large data, so if you "
-                    "submitted such a copy, submit the original call instead."
+                    "was submitted. If you submitted a serialized copy of a call, submit the original call "
+                    "instead, because a copy does not include the call's large data."
                 )
             tx.rows("add_use", params)
 

@@ -30,8 +30,8 @@ _ROW_RATE: Final = 100e6
 """The assumed read rates in bytes per second, for skipping content that would take too long."""
 _NAMED: Final = 3
 REPAIR: Final = (
-    "submit the same data again, which repairs it for all jobs that use it, then requeue the jobs that "
-    "failed. Alternatively, restore an earlier backup, or cancel and prune the affected jobs"
+    "submit the same data again to repair the stored copy for all jobs that use it. Then requeue the jobs "
+    "that failed. Alternatively, restore an earlier backup, or cancel and prune the affected jobs"
 )
 
 

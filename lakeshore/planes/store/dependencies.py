@@ -121,9 +121,12 @@ def requeue(tx: Transaction, ns: str, id: str, requeue_row: Callable[[str], obje
     for needs, state in open_needs.items():
         if _blocks(state):
             problem = (
-                "was deleted. Submit the job again instead"
+                "was deleted. Submit the call again as a new job instead"
                 if state is None
-                else f"{_ENDINGS[state]}. Requeue the dependency instead, which also requeues this job"
+                else (
+                    f"{_ENDINGS[state]}. Requeue the dependency instead; that also requeues the jobs that "
+                    "failed because of it"
+                )
             )
             raise DispatchError(f"requeue: job {id!r} depends on {needs!r}, which {problem}.")
     if open_needs:

@@ -273,6 +273,6 @@ def closed_error(shown: str, file: str, execute: Callable[[str], Any]) -> PlaneU
 def without_note(shown: str) -> PlaneUnavailable:
     """Return the error for a closed store whose note is missing."""
     return PlaneUnavailable(
-        f"{shown} was closed by `lakeshore migrate`, but the address of the new store is missing from it. "
-        "This means that the database was modified manually. Restore a backup."
+        f"{shown} was closed by `lakeshore migrate`, but the record of where its jobs were moved is "
+        "missing. This means that the database was modified manually. Restore a backup."
     )

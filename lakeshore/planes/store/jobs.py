@@ -164,8 +164,8 @@ class Store(JournalStore, ChangeStore, RuleStore, ListStore):
         found = tx.rows("find_id", params)
         if not found:
             raise Vanished(
-                f"submit: job {job.id!r} conflicted with another job, which has just been deleted. Submit "
-                "it again."
+                f"submit: job {job.id!r} conflicted with another job, which has just been deleted. Retry "
+                "the submission."
             )
         if found[0].queue == queue and found[0].envelope == job.envelope:
             return str(job.id)
@@ -674,7 +674,8 @@ class Store(JournalStore, ChangeStore, RuleStore, ListStore):
             if not rows:
                 raise UnknownInvocation(
                     f"result: job {inv_id!r} not found in namespace {self._ns!r}. Check the id, the "
-                    "namespace and the plane (LAKESHORE_HOME, LAKESHORE_URL)."
+                    "namespace, and which store or control plane you are using (LAKESHORE_HOME, "
+                    "LAKESHORE_URL)."
                 )
             return rows[0] if rows[0].state in TERMINAL else None
 

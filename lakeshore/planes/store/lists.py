@@ -33,7 +33,10 @@ class ListStore(StoreBase):
         def work(tx: Transaction) -> list[str]:
             place = tx.rows("place", params)
             if not place:
-                raise UnknownInvocation(f"tag: job {inv_id!r} not found. Check the id and the plane.")
+                raise UnknownInvocation(
+                    f"tag: job {inv_id!r} not found. Check the id, and that you are using the right store "
+                    "or control plane."
+                )
             seq = place[0].seq
             if remove:
                 tx.run_many("remove_tag", [{"seq": seq, "name": tag} for tag in remove])

@@ -448,7 +448,8 @@ def transfer(
                     f"migrate: {source.shown} is in use ({told(busy)}), so nothing was moved. Stop the "
                     "workers (lakeshore worker stop), or pass --wait SECONDS. A worker on another machine "
                     f"counts as active for {PRESENT_SECONDS:g} s after it last polled for jobs. To migrate "
-                    "now and restart the running jobs in the target, pass `--running lapse`."
+                    "without waiting, pass `--running lapse`; jobs that are running now will run again in "
+                    "the target."
                 )
             show(f"waiting for {told(busy)}", 0, None)
             time.sleep(0.2)
@@ -488,15 +489,15 @@ def _refuse(
     if source_note is not None:
         if source_note.kind == "from":
             raise DispatchError(
-                f"migrate: the source {source.shown} holds an unfinished copy of {source_note.other}. First "
-                "finish that earlier migration by running it again."
+                f"migrate: the source {source.shown} is an unfinished copy of {source_note.other}, left by "
+                "an earlier migration. Run that migration again to finish it first."
             )
         if (source_note.other, source_note.ns) != (target.shown, ns):
             raise DispatchError(f"migrate: {source.shown}: {source_note.message}")
     if target_note is not None and (target_note.other, target_note.ns) != (source.shown, ns):
         raise DispatchError(
-            f"migrate: the target {target.shown} belongs to another migration. Choose another target. "
-            f"The target reports: {target_note.message}"
+            f"migrate: the target {target.shown} is part of another migration, so choose another target. "
+            f"Details: {target_note.message}"
         )
     if target_note is None and source_note is None:
         rows, wanted = target.counts(None), source.counts(None)
@@ -546,8 +547,8 @@ def _was_moved(
         return False
     raise DispatchError(
         f"migrate: {source.shown} was already moved to {target.shown}, but the target has since been "
-        "replaced or restored. The source has no record of the jobs that finished after the move, so "
-        "migrating now would rerun them. To migrate anyway, pass --again."
+        "replaced or restored. The source does not know which jobs finished after the move, so migrating "
+        "now would run those jobs again. To migrate anyway, pass --again."
     )
 
 
