@@ -451,8 +451,8 @@ def check_rules(
     """Check that a store or control plane behaves as lakeshore requires.
 
     Each check is called a rule. By default, the rules run on a temporary SQLite file. If --plane names a
-    store, they run in a separate namespace, which is emptied afterwards. On a control plane, the jobs that
-    the rules submit remain in queues named q-….
+    store, they run in a separate namespace, which is emptied afterwards. On a control plane, or with
+    --namespace, the jobs that the rules submit remain in queues named q-….
     """
     rules = conformance.rules()
     names = only or list(rules)
