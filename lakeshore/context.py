@@ -190,8 +190,8 @@ class RunContext:
         full = join(self.prefix, key, "key")
         if full in ("", self.prefix):
             raise KeyContractError(
-                f"key {key!r} refers to a scope's directory, not to a file. Pass the name of a file in that "
-                "directory, such as 'model.bin'."
+                f"key {key!r} refers to the directory that keys are relative to, not to a file. Pass the "
+                "name of a file in that directory, such as 'model.bin'."
             )
         path = inside(self.root, full, "key", key)
         try:
@@ -386,15 +386,14 @@ class RunContext:
                     continue
                 if str(path) in given or str(path) in strings(result, kind=PurePath):
                     raise KeyContractError(
-                        f"the job must return the key {key!r} that it passed to run.write, but it returned "
-                        "the file's path instead. Return the key, and call `run.read(key)` wherever you "
-                        "need the path."
+                        f"the job returned a file's path instead of its key, {key!r}. Return the key that "
+                        "you passed to run.write, and call `run.read(key)` wherever you need the path."
                     )
                 compose = functools.partial(unicodedata.normalize, "NFC")
                 if compose(key) in map(compose, given):
                     raise KeyContractError(
-                        f"the job returned a file key that looks like {key!r} but uses different Unicode "
-                        f"characters. The job passed {key!a} to run.write and returned "
+                        "the job returned a different file key than it passed to run.write. Both look like "
+                        f"{key!r}, but their Unicode characters differ: the job passed {key!a} and returned "
                         f"{min(each for each in given if compose(each) == compose(key))!a}. Return exactly "
                         "the string that you passed to run.write."
                     )
@@ -410,8 +409,9 @@ class RunContext:
             inside(path.parents[full.count("/")], full, "key", key)
             if not (path.is_file() or path.is_dir()):
                 raise KeyContractError(
-                    f"the job's output file {str(path)!r}, from run.write({key!r}), is a pipe, a socket or "
-                    "a device. Write a regular file there. To write a directory, pass dir=True to run.write."
+                    f"the job called run.write({key!r}), but the output file {str(path)!r} is a pipe, a "
+                    "socket or a device. Write a regular file there. To write a directory, pass dir=True "
+                    "to run.write."
                 )
 
 

@@ -75,8 +75,9 @@ class Inventory:
                 if len(texts) <= _MOST and all(map(is_plain_text, texts)):
                     return cls(python, system, packages, frozenset(modules), tuple(paths), tuple(gpus))
         raise ValueError(
-            "inventory: expected a map with the keys python, platform, packages, modules, paths and gpus. "
-            f"Its values may hold at most {_MOST:,} strings in total, all printable. Got {data!r:.100}."
+            "inventory: expected a map with the keys python, platform, packages, modules, paths and gpus, "
+            f"got {data!r:.100}. The map may contain at most {_MOST:,} strings, and every string must be "
+            "printable."
         )
 
     @functools.cached_property

@@ -80,9 +80,10 @@ def check(command: str, cell: str | None = "") -> None:
         raise UsageError(f"%lakeshore: {problem}{hint} Available commands: {', '.join(COMMANDS)}")
     if command == "submit" and cell is None:
         raise UsageError(
-            "submit requires a cell or a notebook. For a cell, write %%lakeshore submit QUEUE as its first "
-            "line. For a notebook, use %lakeshore submit train.ipynb QUEUE (quote a path that contains "
-            "spaces). To convert a script or a text notebook, run: jupytext --to ipynb FILE"
+            "submit requires a cell or a notebook. To submit a cell, start it with %%lakeshore submit "
+            "QUEUE. To submit a notebook, use %lakeshore submit train.ipynb QUEUE (quote a path that "
+            "contains spaces). To submit a script or a notebook saved as text, first convert it with: "
+            "jupytext --to ipynb FILE"
         )
     if command == "run" and cell is None:
         raise UsageError(
@@ -206,8 +207,9 @@ def _allow_variables(p: Parser) -> None:
     p.add_argument(
         "--allow-pickled",
         action="store_true",
-        help="load variables even if other users can write to the store or control plane. You need to pass "
-        "this option only once for each store or control plane.",
+        help="load variables even if other users can write to the store or control plane. Those users "
+        "could then run their own code in this kernel. You need to pass this option only once for each "
+        "store or control plane.",
     )
 
 
@@ -218,7 +220,8 @@ def _run(p: Parser) -> None:
     add(
         "--attach",
         metavar="JOB",
-        help="reuse JOB, an earlier run of this cell, even if the cell's inputs have changed",
+        help="reuse the earlier job JOB instead of starting a new one, even if the cell's inputs have "
+        "changed",
     )
     add("-n", "--name", type=_text, help="job name")
     add(
@@ -237,8 +240,8 @@ def _run(p: Parser) -> None:
         metavar="NAME",
         action="append",
         default=[],
-        help="store this environment variable with the job, even if it looks like a credential. This option "
-        "can be repeated.",
+        help="store the environment variable NAME with the job, even if it looks like a credential. This "
+        "option can be repeated.",
     )
     add(
         "--on-interrupt",
@@ -299,8 +302,8 @@ def _submit(p: Parser) -> None:
     add(
         "--notify",
         action="store_true",
-        help="when all jobs have finished, show a browser notification. Also notify the webhook or command "
-        "that is set in the worker's LAKESHORE_NOTIFY variable.",
+        help="show a browser notification when all jobs have finished. If LAKESHORE_NOTIFY is set on the "
+        "worker, the notification also goes to the webhook or command in that variable.",
     )
     add("--cron", metavar="TIMES", help="submit on a cron schedule, such as '0 3 * * *' for 03:00 daily")
     add("--tz", metavar="ZONE", help="with --cron: time zone, such as Europe/Berlin (default: UTC)")
@@ -329,20 +332,21 @@ def _submit(p: Parser) -> None:
         help="submit one job per value in a list, such as lr=[0.1, 0.2]. Repeat this option to submit all "
         "combinations.",
     )
-    add("--fn", metavar="NAME", help="run the cell in the kernel, then submit this function")
+    add("--fn", metavar="NAME", help="run the cell in the kernel, then submit the function called NAME")
     add("--cell", action="store_true", help="submit the whole cell as one job")
     add(
         "--keep",
         type=_kept,
         metavar="NAMES|SIZE|none",
-        help="the variables to store when the whole cell runs as one job: a list of names such as "
-        "model,losses; a total size limit such as 100M; or 'none' (default: all variables)",
+        help="which variables to store when the whole cell runs as one job. Pass names such as "
+        "model,losses to store only those, a size such as 100M to store the smallest variables up to that "
+        "total, or 'none' (default: all variables)",
     )
     add(
         "--retries",
         type=int,
         metavar="N",
-        help="retries after a failure (default: the worker's setting, normally 1)",
+        help="retries after a failure (default: the worker's own retries setting, which defaults to 1)",
     )
     add("--timeout", type=_seconds, metavar="SECONDS", help="time limit for each attempt")
     add(
@@ -361,7 +365,12 @@ def _submit(p: Parser) -> None:
         help="what to do on Ctrl-C during --wait: 'detach' leaves the job running, and 'cancel' cancels it "
         "(default: detach)",
     )
-    add("-q", "--quiet", action="store_true", help="display nothing; the job id is assigned to _lakeshore")
+    add(
+        "-q",
+        "--quiet",
+        action="store_true",
+        help="display nothing. The job id is still assigned to the variable _lakeshore.",
+    )
     add("--text", action="store_true", help="display plain text instead of a widget")
     add(
         "--max-size",
@@ -372,8 +381,8 @@ def _submit(p: Parser) -> None:
     add(
         "--dry-run",
         action="store_true",
-        help="show what would be sent, without submitting it (the part of the cell that runs in the kernel "
-        "is still executed)",
+        help="show what would be submitted, without submitting it. Code that normally runs in the kernel "
+        "before submission, such as the arguments of a call, still runs.",
     )
     add("--plane", metavar="PATH|URL", help="store or control plane to use for this submission only")
 
@@ -419,7 +428,11 @@ def _ls(p: Parser) -> None:
         metavar="N",
         help="maximum number of jobs (default: 20)",
     )
-    add("--before", metavar="ID", help="show the next page: pass the last job id of the previous page")
+    add(
+        "--before",
+        metavar="ID",
+        help="show the next page of jobs; ID is the id of the last job on the current page",
+    )
 
 
 def _stream(p: Parser) -> None:
@@ -429,7 +442,8 @@ def _stream(p: Parser) -> None:
         type=int,
         default=-1,
         metavar="N",
-        help="show only the stream entries after sequence number N (default: all entries)",
+        help="show only the entries of the job's stream that are numbered higher than N (default: all "
+        "entries)",
     )
     p.add_argument("--wait", action="store_true", help="block until the job finishes")
     p.add_argument("--text", action="store_true", help="display plain text instead of a widget")
@@ -441,11 +455,20 @@ def _logs(p: Parser) -> None:
 
 
 def _one(p: Parser) -> None:
-    p.add_argument("ref", metavar="REF", help="job id, unique id prefix, variable or key")
+    p.add_argument(
+        "ref",
+        metavar="REF",
+        help="job id, unique id prefix, idempotency key, or variable that holds a job id",
+    )
 
 
 def _wait(p: Parser) -> None:
-    p.add_argument("refs", nargs="+", metavar="REF", help="job ids, unique id prefixes, variables or keys")
+    p.add_argument(
+        "refs",
+        nargs="+",
+        metavar="REF",
+        help="job ids, unique id prefixes, idempotency keys, or variables that hold job ids",
+    )
     p.add_argument(
         "--timeout", type=_seconds, metavar="SECONDS", help="maximum time to wait (the jobs keep running)"
     )
@@ -465,7 +488,12 @@ def _notebook(p: Parser) -> None:
 
 
 def _jobs_or_queue(p: Parser, verb: str, states: str) -> None:
-    p.add_argument("refs", nargs="*", metavar="REF", help="job ids, unique id prefixes, variables or keys")
+    p.add_argument(
+        "refs",
+        nargs="*",
+        metavar="REF",
+        help="job ids, unique id prefixes, idempotency keys, or variables that hold job ids",
+    )
     p.add_argument("--queue", metavar="Q", help=f"queue in which to {verb} all jobs (requires --all)")
     p.add_argument(
         "--all", action="store_true", help=f"{verb} all {states} jobs in the queue given by --queue"
@@ -508,7 +536,7 @@ def _limit(p: Parser) -> None:
     p.add_argument(
         "--none",
         action="store_true",
-        help="remove the queue's limits; with --name, remove the limits for that job name instead",
+        help="remove the queue's limits. With --name, remove only the limits on jobs with that name.",
     )
 
 
@@ -535,7 +563,8 @@ def _worker(p: Parser) -> None:
     start.add_argument(
         "--allow-pickled",
         action="store_true",
-        help="run cells and pickled functions even if other users can write to the store or control plane",
+        help="run cells and pickled functions even if other users can write to the store or control plane. "
+        "Those users could then run their own code in this worker.",
     )
     for name, what in (
         ("stop", "stop after the running jobs finish"),

@@ -286,8 +286,8 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
         plane, ids = groups[0][0], [id for _, ids in groups for id in ids]
         if any(other is not plane for other, _ in groups):
             raise UsageError(
-                "%lakeshore wait: these jobs are kept on different planes (stores or control planes). Run a "
-                "separate %lakeshore wait for each store or control plane."
+                "%lakeshore wait: these jobs are on different planes: they were not all submitted to the "
+                "same store or control plane. Run a separate %lakeshore wait for each store or control plane."
             )
         with jobs.interruptible(plane, ids):
             results = jobs.wait(plane, ids, timeout=math.inf if options.timeout is None else options.timeout)
@@ -546,8 +546,9 @@ def _jobs_to_change(
     if bool(options.refs) == options.all or options.all != (queue is not None):
         given = [*options.refs, *(["--queue", queue] if queue else []), *(["--all"] if options.all else [])]
         raise UsageError(
-            f"specify which jobs to {verb}; got {repr(' '.join(given)) if given else 'no arguments'}. Use "
-            f"`%lakeshore {verb} REF ...` with job ids or names, or `%lakeshore {verb} --queue Q --all`."
+            f"expected either the jobs to {verb} or --queue with --all, got "
+            f"{repr(' '.join(given)) if given else 'no arguments'}. Use `%lakeshore {verb} REF ...`, where "
+            f"each REF is a job id or name, or `%lakeshore {verb} --queue Q --all`."
         )
     if not options.all:
         return _find_by_plane(options.refs, names)

@@ -329,7 +329,7 @@ class BatchReader:
             yield from frames
             if finished:
                 return
-            raise WaitTimeout(f"the journal of job {inv_id!r} has no new entries yet")
+            raise WaitTimeout(f"job {inv_id!r} has no new output yet")
         try:
             for seq, data in self._plane.journal_read(inv_id, since=since, timeout=0):
                 since = seq

@@ -33,8 +33,8 @@ def require_consent(shell: Any, plane: Plane, id: str | None = None, *, is_given
         is_given = input(f"lakeshore: {risk}. Allow this from now on? [y/N] ").strip().lower() in ("y", "yes")
     if not is_given:
         raise PickleRefused(
-            f"{risk}. If you trust those users, add --allow-pickled. You only need to do so once, because "
-            f"your choice is saved in {consent_file()}."
+            f"{risk}. If you trust those users, add --allow-pickled. Your choice is saved in "
+            f"{consent_file()}, so you need to pass the option only once."
         )
     give_consent(plane)
 

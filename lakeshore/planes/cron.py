@@ -101,9 +101,10 @@ def check_meaning(cron: str, tz: str) -> None:
         for step in map(int, re.findall(r"/(\d+)", part)):
             if step > len(field.values):
                 raise ValueError(
-                    f"cron {cron!r}: cannot repeat every {step} {field.unit}, because cron restarts its "
-                    f"count after {len(field.values)} {field.unit}. List the times instead. For example, to "
-                    "run every 90 minutes, create two schedules: '0 0-21/3 * * *' and '30 1-22/3 * * *'"
+                    f"cron {cron!r}: cannot repeat every {step} {field.unit}, because a step in this field "
+                    f"can be at most {len(field.values)} {field.unit}. Specify the exact times instead, "
+                    "which may take more than one schedule. For example, to run every 90 minutes, create "
+                    "two schedules: '0 0-21/3 * * *' and '30 1-22/3 * * *'"
                 )
     if tz.lower() in _OF_ONE_MACHINE:
         raise ValueError(

@@ -172,7 +172,7 @@ class _TaskProbe(Probe):
     def reducer_override(self, obj: Any) -> Any:
         if arrays.mapping_of(obj) is not None:
             if writes_to_file(obj):
-                raise Unidentified("it can write to a numpy.memmap")
+                raise Unidentified("the task can write to a numpy.memmap")
             return rebuild.cell, (type(obj), arrays.unmapped(obj))
         if isinstance(obj, PurePath):
             self._note(str(obj))
@@ -191,7 +191,7 @@ class _TaskProbe(Probe):
         if is_installed(module) and not goes_by_value(module.__name__):
             return rebuild.module, (module.__name__,)
         if module.__name__ == "__main__":
-            raise Unidentified("it uses the module __main__")
+            raise Unidentified("the task uses the module __main__")
         content = sorted(item for item in vars(module).items() if item[0] not in _NOT_CONTENT)
         return rebuild.module, (module.__name__, content)
 

@@ -375,8 +375,8 @@ class ServerContext:
         holder = call.plane.holder(claimed.id)
         if holder is None or not self.is_maker(call.token, holder.row, claimed.fence):
             raise ClaimLost(
-                f"end_many: job {claimed.id!r} is not claimed by this caller, so its result was not "
-                "accepted. Do not send the result again."
+                f"end_many: this client does not hold the claim on job {claimed.id!r}, so the result was "
+                "not accepted. Do not send the result again."
             )
         self._note_writer(holder)
 
@@ -411,7 +411,8 @@ class ServerContext:
             if holder.state == State.RUNNING:
                 now = f"attempt {holder.attempt} is running under another claim"
             raise ClaimLost(
-                f"{verb}: job {id!r} is not claimed by this caller ({now}). Stop sending data for this job."
+                f"{verb}: this client does not hold the claim on job {id!r} ({now}). Stop sending data for "
+                "this job."
             )
         self._note_writer(holder)
         if worker is None:

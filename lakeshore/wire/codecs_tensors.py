@@ -30,7 +30,10 @@ def encoder(kind: type) -> tuple[int, Callable[[Any], bytes | Parts]] | None:
     if kind is torch.Tensor:
         return 2, encode_tensor
     if issubclass(kind, torch.Tensor):
-        raise Refused(f"a {kind.__name__} would be unpacked as a plain tensor; use value.detach() instead")
+        raise Refused(
+            f"a {kind.__name__} cannot be sent because it would arrive as a plain tensor; use "
+            "value.detach() instead"
+        )
     if issubclass(kind, torch.nn.Module):
         raise Refused(
             f"a torch module ({kind.__name__}) cannot be sent because it contains code; use "

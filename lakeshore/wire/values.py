@@ -341,7 +341,9 @@ def _plain(value: Any, path: list[tuple[str, Any]], above: set[int], split: Spli
             path.pop()
         above.discard(id(value))
         if len(table) != len(value):
-            raise Refused("two of its keys are identical when serialized; check whether the keys contain NaN")
+            raise Refused(
+                "two keys of the dict become the same key when serialized; check whether the keys contain NaN"
+            )
         return table
     items = []
     for index, item in enumerate(_items(value)):

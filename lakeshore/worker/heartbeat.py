@@ -260,8 +260,8 @@ class Heartbeat(threading.Thread):
                 job.lapse_logged = True
                 _log.warning(
                     "the lease of job %s has expired, because the store or control plane is unavailable. "
-                    "The job is still running here, but another worker may now claim it. If no other worker "
-                    "does, this worker will renew the lease when the outage ends",
+                    "The job is still running here. This worker will renew the lease when the outage ends, "
+                    "unless another worker claims the job first",
                     job.claimed.id,
                 )
             job.renew_at = now + max(0.05, min(2.0, self._lease / 10))

@@ -303,7 +303,9 @@ class HttpxConnection:
                 stream.close()
             return refused or stream
         self._own_transport()  # raises, because another thread has closed the connection
-        raise AssertionError("expected the client to be closed")
+        raise AssertionError(
+            "internal error: the request was abandoned as if the connection were closed, but it is still open"
+        )
 
     def _parsed(self, url: str) -> httpx.URL:
         """Return a URL parsed by httpx. Results are cached because parsing is slow."""
@@ -409,7 +411,7 @@ def run(work: Awaitable[T]) -> T:
     except StopIteration as end:
         result: T = end.value
         return result
-    raise AssertionError("a blocking transport must not suspend")
+    raise AssertionError("internal error: a synchronous request tried to await an asynchronous operation")
 
 
 class AsyncTransport:

@@ -403,4 +403,4 @@ def _notifier(folder: Path) -> Finding:
         found = f"{stale} of {total} pipes were left behind by killed processes"
         fix = "no action needed: the next process that waits for a job or result removes them"
         return Finding(_PIPES, "note", found, fix)
-    return Finding(_PIPES, "ok", f"{total} in use; no stale pipes")
+    return Finding(_PIPES, "ok", f"{total} in use; none left behind by killed processes")

@@ -147,10 +147,11 @@ def refuse_network(path: Path) -> None:
         local = _local_home()
         raise PlaneUnavailable(
             f"{str(path)!r} is on a file system of type {kind}, where processes cannot safely share a "
-            "SQLite database. On a SLURM cluster, run `%lakeshore connect --slurm OPTIONS` first. "
-            f"Otherwise, use a directory on a local disk: `export LAKESHORE_HOME={local}`, or in a notebook "
-            f"`%env LAKESHORE_HOME={local}`. Other machines can connect through `lakeshore serve` and "
-            "LAKESHORE_URL. If only one machine uses the file, you can skip this check with "
+            "SQLite database. If you are on a SLURM cluster, run `%lakeshore connect --slurm OPTIONS` "
+            "before you submit jobs. If you are not, use a directory on a local disk: run `export "
+            f"LAKESHORE_HOME={local}` in a shell, or `%env LAKESHORE_HOME={local}` in a notebook. To share "
+            "that local database with other machines, run `lakeshore serve` and set LAKESHORE_URL on those "
+            "machines. If only one machine uses the database, you can skip this check with "
             "LAKESHORE_ALLOW_NETWORK_FS=1."
         )
 
@@ -265,8 +266,8 @@ def refuse_foreign(path: Path) -> None:
         if fault:
             raise PlaneUnavailable(
                 f"the file {str(beside)!r} {fault}, so another user could inject jobs into this database. "
-                "Remove that file, or keep the database in a directory of your own. If you trust the file's "
-                "contents, take ownership of it instead (chown, chmod 600)."
+                "If you trust the file's contents, make the file yours and private (chown, then chmod "
+                "600). Otherwise, remove the file, or keep the database in a directory of your own."
             )
 
 

@@ -178,8 +178,9 @@ class Environment:
                 self.packages.setdefault(name, Package(name, fields["Version"], distribution))
         if NAME not in self.packages:
             raise NotSupported(
-                "cannot copy lakeshore to another machine, because lakeshore is not installed on this "
-                f"machine; it is only on the import path. Run: {install_command()}"
+                "cannot copy lakeshore to another machine, because lakeshore was imported from a directory "
+                "on sys.path and is not installed as a package. To install it on this machine, run: "
+                f"{install_command()}"
             )
         self._editable = [each for each in self.packages.values() if each.name != NAME and each.is_editable]
         self._sources = self._sources_modified()

@@ -164,8 +164,8 @@ class Store(JournalStore, ChangeStore, RuleStore, ListStore):
         found = tx.rows("find_id", params)
         if not found:
             raise Vanished(
-                f"submit: job {job.id!r} conflicted with another job, which has just been deleted. Retry "
-                "the submission."
+                f"submit: job {job.id!r} was not submitted, because another job had the same id or key. "
+                "That other job has since been deleted, so retry the submission."
             )
         if found[0].queue == queue and found[0].envelope == job.envelope:
             return str(job.id)
@@ -379,9 +379,9 @@ class Store(JournalStore, ChangeStore, RuleStore, ListStore):
             check_id(id)
         except ValueError as error:
             raise PlaneUnavailable(
-                f"claim: no job in queue {row.queue!r} can be claimed, because another program modified "
-                f"row {row.seq} of the database. The row has an invalid {str(error).rstrip('.')}. Delete "
-                "that row or restore a backup."
+                f"claim: no job in queue {row.queue!r} can be claimed, because another program wrote an "
+                f"invalid id to row {row.seq} of the database ({str(error).rstrip('.')}). Delete that row "
+                "or restore a backup."
             ) from error
         if envelope is None:
             envelope = self._large_envelope(tx, row.seq)
