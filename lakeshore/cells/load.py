@@ -86,14 +86,15 @@ def load(
         )
     if row["state"] not in TERMINAL:
         raise DispatchError(
-            f"job {id} is still {row['state']}. Wait for the job to finish, because its variables are not "
-            "stored until then."
+            f"job {id} is still {row['state']}. Its variables are not stored until it finishes. Wait for "
+            "the job, then try again."
         )
     stored.read_all(row)
     if stored.ending is None or not stored.is_complete:
         raise DispatchError(
-            f"job {id} ({row['state']}) has no stored variables. Variables are stored only when a job "
-            "finishes running a whole cell. A job that calls a function stores a result instead."
+            f"job {id} ({row['state']}) has no stored variables. A job stores variables only if it runs a "
+            "single notebook cell, and only when that cell ends. A job that calls a function stores a "
+            "result instead."
         )
     check_trust()
     if stored.ending["format"] != FORMAT:
@@ -149,9 +150,9 @@ def variables(plane: Plane, id: str, names: Collection[str], *, allow_pickled: b
     def check_trust() -> None:
         if not (allow_pickled or has_consent(plane, id)):
             raise PickleRefused(
-                "variables are stored as pickles, and loading a pickle can run arbitrary code. Other users "
-                "can write to this store or control plane, so pass allow_pickled=True only if you trust "
-                "those users."
+                "the variables were not loaded, because other users can write to this store or control "
+                "plane. Variables are stored as pickles, and loading a pickle can run arbitrary code. If "
+                "you trust those users, pass allow_pickled=True."
             )
 
     loaded = load(plane, id, names, vars(sys.modules["__main__"]), check_trust)

@@ -271,7 +271,7 @@ class _Loader(Unpickler):
         obj = self._table.objects[number]
         if obj is MISSING:
             raise pickle.UnpicklingError(
-                "this variable contains an object from another variable, and that variable failed to load"
+                "this variable shares an object with another variable that failed to load"
             )
         return obj
 

@@ -55,9 +55,7 @@ from lakeshore.text import (
     visible,
 )
 
-Since = Annotated[
-    int, Option(help="Skip the values or log entries up to and including this sequence number.")
-]
+Since = Annotated[int, Option(help="Start after the value or log entry that has this sequence number.")]
 _REFRESH_SECONDS = 0.5
 _OUTAGE_SECONDS = 300.0
 """How long a waiting command tolerates an unavailable control plane, for example during a restart."""
@@ -101,7 +99,7 @@ def list_jobs(
         str | None,
         Option(
             metavar="ID",
-            help="Only jobs older than the job with this id. For the next page, pass the last id shown.",
+            help="Only jobs submitted before job ID. To see the next page, pass the last id shown.",
         ),
     ] = None,
     json: Json = False,
@@ -373,7 +371,7 @@ def warnings_as_messages() -> Iterator[None]:
 
 Yes = Annotated[bool, Option("--yes", "-y", help="Do not ask for confirmation before changing several jobs.")]
 OfQueue = Annotated[
-    str | None, Option("--queue", help="With --all or --state, select the jobs in this queue.")
+    str | None, Option("--queue", help="Select only jobs in this queue. Requires --all or --state.")
 ]
 
 
@@ -439,8 +437,9 @@ def _choose(
         given = [*(refs or ()), *(f"{flag} {value}" for flag, value in options_given.items() if value)]
         given += ["--all"] if everything else []
         raise typer.BadParameter(
-            f"specify which jobs to {verb}; got {repr(' '.join(given)) if given else 'no arguments'}. Pass "
-            f"job ids or names, or --queue Q --all, or --state {','.join(sources)} (optionally with --queue)."
+            f"specify which jobs to {verb}; got {repr(' '.join(given)) if given else 'no arguments'}. Use "
+            "exactly one of these forms: (1) job ids or names; (2) --queue Q --all; (3) --state "
+            f"{','.join(sources)} [--queue Q]."
         )
     if refs:
         ids = []

@@ -51,8 +51,8 @@ def open_page(plane: Plane, json: Json = False) -> None:
             typer.echo("In VS Code, click the link to forward its port.", err=True)
         if not is_open or browser.is_remote():
             typer.echo(
-                "If your browser is on another machine, first run this command there to forward the port: "
-                f"{browser.tunnel_to(client)}",
+                "If your browser is on another machine, forward the port before you open the link. Run this "
+                f"command on that machine: {browser.tunnel_to(client)}",
                 err=True,
             )
         typer.echo("Press Ctrl-C to stop serving the page.", err=True)

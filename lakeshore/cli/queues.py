@@ -66,7 +66,12 @@ def limit(
         float | None, Option(metavar="N", help="Maximum number of jobs that start per minute.")
     ] = None,
     name: Annotated[
-        str | None, Option("--name", metavar="NAME", help="Limit only the jobs with this name.")
+        str | None,
+        Option(
+            "--name",
+            metavar="NAME",
+            help="Apply the limits to the jobs with this name instead of the whole queue.",
+        ),
     ] = None,
     none: Annotated[
         bool, Option("--none", help="Remove the queue's limits. With --name, remove that job name's limits.")
@@ -84,8 +89,8 @@ def limit(
             typer.echo(f"lakeshore: {visible(note)}", err=True)
         if none and name is None and SyncQueue(queue, dispatch=plane).limits().names:
             typer.echo(
-                "lakeshore: the limits for individual job names still apply. To remove the limits for a "
-                "name, use --name NAME --none",
+                "lakeshore: the queue's own limits were removed, but limits that were set with --name still "
+                "apply. To remove those too, run this command with --name NAME --none for each job name.",
                 err=True,
             )
     _answer_limits(plane, queue, json=json)
@@ -97,8 +102,9 @@ def _check_queue(plane: Plane, name: str) -> None:
         with contextlib.suppress(ValueError):  # a queue name may contain characters that are invalid in an id
             if (row := plane.get(name)) is not None:
                 raise typer.BadParameter(
-                    f"expected a queue name, but {name!r} is a job in queue {row['queue']!r}. To resume the "
-                    f"job from its checkpoint, run: lakeshore requeue {name} --resume"
+                    f"expected a queue name, but {name!r} is a job in queue {row['queue']!r}. This command "
+                    "applies to a whole queue. If you meant to resume the job from its checkpoint, run: "
+                    f"lakeshore requeue {name} --resume"
                 )
         typer.echo(f"lakeshore: {visible(note)}", err=True)
 
@@ -119,8 +125,8 @@ def schedules(
         str,
         Argument(
             metavar="|".join(_ACTIONS),
-            help="What to do with the schedule NAME: run, pause, resume or remove. If you omit the action, "
-            "all schedules are listed.",
+            help="The action to apply to the named schedule: run, pause, resume or remove. If you omit the "
+            "action, all schedules are listed.",
             autocompletion=lambda: list(_ACTIONS),
             show_default=False,
         ),

@@ -65,7 +65,8 @@ def serve(
             "--legacy-lease",
             "--field-lease",
             metavar="S",
-            help="How long an older worker that cannot renew its lease may hold a job.",
+            help="The lease duration for workers that run an older version of lakeshore and cannot renew "
+            "their leases.",
         ),
     ] = "6h",
     max_body: Annotated[str, Option(metavar="BYTES", help="Maximum size of a request body.")] = "64M",

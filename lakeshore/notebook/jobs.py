@@ -81,8 +81,9 @@ def chosen(
     elif ref in namespace:
         variable = f" (the variable {ref} does not hold a job id)"
     raise UnknownInvocation(
-        f"job {ref!r} not found{variable}. You can refer to a job by id, id prefix, variable, key or name. "
-        "Use %lakeshore ls to list jobs, or %lakeshore plane to show or change where jobs are kept."
+        f"job {ref!r} not found{variable}. Pass a job's id, id prefix, key or name, or a variable that "
+        "holds its id. To list jobs, run %lakeshore ls. To show or change which store or control plane is "
+        "in use, run %lakeshore plane."
     )
 
 

@@ -203,8 +203,8 @@ def submission(
         elif inspect.isgenerator(payload) or inspect.iscoroutine(payload) or inspect.isasyncgen(payload):
             name, kind = payload.__name__, type(payload).__name__
             raise PackError(
-                f"cannot submit the {kind} that {name}(...) returned, because it cannot be serialized. "
-                f"Let the worker call the function instead: q.submit(thunk({name}, ...))"
+                f"cannot submit the result of {name}(...), because {kind} objects cannot be serialized. Let "
+                f"the worker call the function instead: q.submit(thunk({name}, ...))"
             )
         elif isinstance(payload, (list, tuple)) and any(map(is_call, payload)):
             raise PackError("submit: expected one call, got several. Submit them with q.submit_many([...])")
@@ -258,10 +258,10 @@ def submissions(payloads: Iterable[Any], batch: Batch, **options: Any) -> list[S
         for id in (*item.after, *item.after_any):
             if id in replaced and id not in items:
                 raise ValueError(
-                    f"submit_many: this batch would give {replaced[id]!r} a new job id, but another call in "
-                    f"the batch depends on the old id, {id}. To keep the old id as the dependency, submit "
-                    "the dependent call separately. To use the new id, pass the batch as a list, not an "
-                    "iterator. If you use .with_options() or .after(), apply them before result_of()."
+                    f"submit_many: {replaced[id]!r} would be submitted as a new job, but another call in "
+                    f"the batch still depends on its earlier job, {id}. To depend on the earlier job, "
+                    "submit the dependent call separately. To depend on the new job, pass the batch as a "
+                    "list, not an iterator, and call any .with_options() or .after() before result_of()."
                 )
     return list(items.values())
 

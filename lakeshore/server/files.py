@@ -282,7 +282,10 @@ class FileRoutes:
         if body["operation"] == "put":
             if body["invocation_id"] is not None:
                 if body["fence"] is None:
-                    raise ValueError("fence: this field is required when invocation_id is given.")
+                    raise ValueError(
+                        "fence: this field is required when invocation_id is given. Send the fence number "
+                        "that you received when you claimed the job."
+                    )
                 claim = body["invocation_id"], body["fence"], None
                 claim = await self._context.read(self._check_claim, call.ns, claim, body["worker_id"], call)
             if storage == JOBS:
@@ -315,8 +318,8 @@ class FileRoutes:
         if id is None or holder is None:
             raise Refusal(
                 "forbidden",
-                f"storage {JOBS!r} only accepts files of running jobs, and key {key[:80]!r} does not belong "
-                "to a running job. Use another storage.",
+                f"key {key[:80]!r} does not belong to a running job, and the storage named {JOBS!r} is "
+                "reserved for the files of running jobs. Upload the file to a storage with another name.",
             )
         return self._check_claim(call.ns, (id, holder.fence, holder.row), None, call)
 
@@ -334,12 +337,17 @@ class FileRoutes:
             or worker not in (None, holder.worker_id)
             or (call is not None and not self._context.is_maker(call.token, holder.row, fence))
         ):
-            now = "it was deleted" if holder is None else f"it is {holder.state} at fence {holder.fence}"
+            now = (
+                "the job was deleted"
+                if holder is None
+                else f"the job is {holder.state} with fence {holder.fence}"
+            )
             if holder is not None and row not in (None, holder.row):
-                now = "another job has reused its id"
+                now = "another job has reused the id"
             raise ClaimLost(
-                f"the file was not stored, because job {id!r} is not claimed by this caller ({now}). The "
-                f"upload was sent with fence (claim number) {fence}. Stop sending data for this job."
+                "the file was not stored, because the caller does not hold the current claim on job "
+                f"{id!r}. The upload was sent with fence {fence}, but {now}. (The fence is a number that "
+                "increases each time the job is claimed.) Stop sending data for this job."
             )
         return id, fence, holder.row
 
@@ -643,7 +651,9 @@ class CodeRoutes:
         row = await self._context.read(self._find, f"code-{id}")
         if row is None:
             raise Refusal(
-                "not_found", "no code is stored for this Git remote and commit. Register the code first."
+                "not_found",
+                "no code is stored for this Git remote and commit. Register the code first with "
+                f"{REGISTER.method} {REGISTER.template}.",
             )
         return in_json(row)
 

@@ -39,11 +39,13 @@ def encoder(kind: type) -> tuple[int, Callable[[Any], bytes | Parts]] | None:
         )
     if issubclass(kind, np.recarray):
         raise Refused(
-            "a recarray would be unpacked as a plain array; use value.view(value.dtype.descr, "
+            "a recarray would become a plain array when serialized; use value.view(value.dtype.descr, "
             "numpy.ndarray) instead"
         )
     if issubclass(kind, np.ndarray):
-        raise Refused(f"a {kind.__name__} would be unpacked as a plain array; use np.array(value) instead")
+        raise Refused(
+            f"a {kind.__name__} would become a plain array when serialized; use np.array(value) instead"
+        )
     if issubclass(kind, np.dtype):
         raise Refused(
             "a numpy dtype object cannot be serialized; use value.str instead (value.descr for a "
@@ -139,7 +141,7 @@ def encode_scalar(value: Any) -> bytes | Parts:
     array = np.asarray(value)
     if type(array[()]) is not type(value) or (array.dtype.kind in "SU" and array[()] != value):
         raise Refused(
-            f"this numpy.{type(value).__name__} would change when unpacked; use value.item() instead"
+            f"this numpy.{type(value).__name__} would change when serialized; use value.item() instead"
         )
     return encode_array(array)
 
@@ -166,8 +168,8 @@ def _dtype_text(dtype: np.dtype[Any]) -> Any:
         decoded = None
     if decoded is None or decoded != dtype or type(decoded) is not type(dtype) or dtype.type is np.record:
         raise Refused(
-            f"an array of dtype {dtype} cannot be serialized exactly; convert it with value.astype(...). For "
-            "a structured array, use numpy.lib.recfunctions.repack_fields(value)"
+            f"an array of dtype {dtype} cannot be serialized exactly; convert it to a standard dtype with "
+            "value.astype(...). For a structured array, use numpy.lib.recfunctions.repack_fields(value)"
         )
     return text
 

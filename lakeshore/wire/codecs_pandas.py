@@ -68,7 +68,7 @@ def encode_pandas(value: Any) -> bytes:
             f"{what} cannot be converted to Arrow exactly ({type(error).__name__}: {error}); {_FIX}"
         ) from error
     if difference:
-        raise Refused(f"{what} would change when unpacked ({difference}); {_FIX}")
+        raise Refused(f"{what} would change when serialized ({difference}); {_FIX}")
     return body
 
 
@@ -136,7 +136,10 @@ def decode_pandas(body: bytes) -> Any:
 
     level = getattr(_nesting, "level", 0)
     if level >= _MAX_NESTED:  # labels and attrs may contain DataFrames, and each level uses C stack
-        raise ValueError("pandas objects are nested too deeply inside one another's labels or attrs")
+        raise ValueError(
+            "pandas objects are nested too deeply: the labels or attrs of one object contain another, for "
+            f"more than {_MAX_NESTED} levels"
+        )
     _nesting.level = level + 1
     try:
         table = decode_arrow(body)

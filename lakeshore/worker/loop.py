@@ -354,8 +354,8 @@ class Worker:
             self.drain(at_once=again)
             if self.running and not again:
                 _log.warning(
-                    "draining: waiting for %s to finish (up to %g s); "
-                    "interrupt again to return running jobs to the queue now",
+                    "draining: taking no new jobs and waiting for %s to finish (up to %g s). To stop "
+                    "waiting and return the running jobs to the queue, interrupt again (Ctrl-C)",
                     ", ".join(job.claimed.id for job in self.running),
                     self.options.grace,
                 )
@@ -436,8 +436,8 @@ def expire_leases_of(plane: Plane, queue: str, pid: int | None = None) -> list[s
                 expired.append(row["id"])
     except DispatchError as exc:  # the plane is unavailable, or this token lacks the permission
         _log.warning(
-            "could not release the jobs of dead workers, so those jobs will run again after their leases "
-            "expire: %s",
+            "could not return the jobs of dead workers to the queue. Those jobs will run again after their "
+            "leases expire. Reason: %s",
             exc,
         )
     return expired

@@ -176,7 +176,11 @@ class Slot:
         finally:
             self._send(release=True, retrying=False)
             for claimed in self._waiting:
-                _log.warning("could not release job %s, so it will run after its lease expires", claimed.id)
+                _log.warning(
+                    "could not release job %s back to the queue. Another worker can run it after its lease "
+                    "expires",
+                    claimed.id,
+                )
             self._inventory.close()
             self._runner.close()
             if worker.remote is not None:
@@ -461,8 +465,8 @@ class Slot:
                 return end
             refusal = refused[claimed.id]
         _log.warning(
-            "job %s (attempt %d): the store or control plane refused to record how the job ended, so the "
-            "job will run again after its lease expires. Reason: %s",
+            "job %s (attempt %d): the job's outcome was not saved, so the job will run again after its "
+            "lease expires. The store or control plane rejected the outcome: %s",
             claimed.id,
             claimed.attempt,
             refusal,

@@ -63,7 +63,9 @@ class EventParser:
         try:
             self._items.feed(data)
         except msgpack.BufferFull:
-            raise ValueError("invalid rows: a row is larger than LAKESHORE_MAX_PAYLOAD") from None
+            raise ValueError(
+                "invalid rows: one row exceeds the size limit set by LAKESHORE_MAX_PAYLOAD"
+            ) from None
         self._fed += len(data)
         while True:
             self.partial = self._whole < self._fed
@@ -105,7 +107,9 @@ class ChunkParser:
         try:
             self._scan.feed(data)
         except msgpack.BufferFull:
-            raise ValueError("invalid frames: a frame is larger than LAKESHORE_MAX_PAYLOAD") from None
+            raise ValueError(
+                "invalid frames: one frame exceeds the size limit set by LAKESHORE_MAX_PAYLOAD"
+            ) from None
         self._bytes += data
         while True:
             self.partial = bool(self._bytes)

@@ -91,8 +91,9 @@ class PostgresEndpoint(Endpoint):
             version = schema.version_of(tx, self._address)
         if version.found and version.pending:
             raise PlaneUnavailable(
-                f"{self._address} has schema {version.found}, but this version of lakeshore requires schema "
-                f"{version.newest}. Run: lakeshore db migrate."
+                f"the lakeshore tables in {self._address} are out of date: they have schema "
+                f"{version.found}, but this version of lakeshore requires schema {version.newest}. "
+                "Run: lakeshore db migrate."
             )
         if not version.found:
             if not self._is_target:

@@ -77,8 +77,9 @@ class SqliteEndpoint(Endpoint):
                 raise PlaneUnavailable(f"{str(self._path)!r} is empty, so there is nothing to move.")
             if version != newest:
                 raise PlaneUnavailable(
-                    f"{str(self._path)!r} has schema {version}, but this version of lakeshore requires "
-                    f"schema {newest}. Run: lakeshore db migrate."
+                    f"the lakeshore tables in {str(self._path)!r} are out of date: they have schema "
+                    f"{version}, but this version of lakeshore requires schema {newest}. "
+                    "Run: lakeshore db migrate."
                 )
         return None
 

@@ -119,8 +119,9 @@ class StoredContent(ContentStore):
             if not tx.rows("usable_content", params | _KINDS):
                 raise ContentError(
                     f"submit: the job needs {shown(name)}, which is not stored in this namespace. Nothing "
-                    "was submitted. If you submitted a serialized copy of a call, submit the original call "
-                    "instead, because a copy does not include the call's large data."
+                    "was submitted. Large values, such as arrays, are stored separately and are not "
+                    "included in a serialized call. If you submitted a serialized call, submit the original "
+                    "call instead."
                 )
             tx.rows("add_use", params)
 

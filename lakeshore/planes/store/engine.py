@@ -220,7 +220,9 @@ def known(engine: str) -> tuple[Migration, ...]:
             )
         steps.append(Migration(int(match[1]), match[3], sql, int(match[2]) if match[2] else None))
     if [step.version for step in steps] != list(range(2, 2 + len(steps))):
-        raise RuntimeError(f"migrations: the versions in {engine}_migrations.sql must be consecutive from 2.")
+        raise RuntimeError(
+            f"migrations: the versions in {engine}_migrations.sql must be consecutive, starting at 2."
+        )
     return tuple(steps)
 
 

@@ -154,7 +154,8 @@ def comparison(plane: NamespaceStore, query: Mapping[str, str]) -> dict[str, Any
         row = _row_of(plane, query["sweep"])
         if (members := Members.of(listed_envelope(plane, row["id"]))) is None:
             raise Refusal(
-                "not_found", f"job {row['id']!r} is not part of a sweep. Select jobs to compare them."
+                "not_found",
+                f"job {row['id']!r} is not part of a sweep. Select the jobs that you want to compare.",
             )
         first = replace(members, size=min(members.size, SWEEP_JOBS))
         ids = stored_members(plane, first, row["queue"]) if members.key else first.ids()
