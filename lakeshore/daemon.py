@@ -94,7 +94,8 @@ def parser() -> _Parser:
     add("--queue", help="the queue (default: LAKESHORE_QUEUE)")
     add(
         "--root",
-        help="root directory for run.write and run.read (default: LAKESHORE_ROOT, or the current directory)",
+        help="directory for the files that jobs access with run.write() and run.read() (default: "
+        "LAKESHORE_ROOT, or the current directory)",
     )
     add("--once", action="store_true", help="run at most one job, then exit")
     add("--file", type=Path, help="use this existing SQLite file instead of the one in LAKESHORE_HOME")
@@ -116,18 +117,21 @@ def parser() -> _Parser:
         help="allow jobs to call the functions of module M. This option can be repeated.",
     )
     add(
-        "--no-code-mounts", action="store_true", help="with --url: do not run code that is uploaded with jobs"
+        "--no-code-mounts",
+        action="store_true",
+        help="do not run the source code that is uploaded with a job (applies only to a control plane)",
     )
     add(
         "--no-job-folders",
         action="store_true",
-        help="run notebook cells in the worker's directory instead of the notebook's directory",
+        help="run jobs that come from a notebook in the worker's working directory (by default, they run in "
+        "the notebook's directory)",
     )
     add(
         "--runtime-policy",
         type=str.lower,
         choices=settings.RUNTIME_POLICIES,
-        help="how closely the submitter's and the worker's Python versions must match",
+        help="how closely the worker's Python version must match the version that submitted a job",
     )
     add("--concurrency", type=_count, default=1, metavar="N", help="number of concurrent jobs (default: 1)")
     add(
@@ -138,7 +142,12 @@ def parser() -> _Parser:
         help="where job functions run: in a child process (default), or inline in the worker process",
     )
     add("--jobs-per-process", type=_count, metavar="N", help="restart the child process after N jobs")
-    add("--lease", **seconds, default=30.0, help="seconds until a dead worker's job is retried (default: 30)")
+    add(
+        "--lease",
+        **seconds,
+        default=30.0,
+        help="if this worker dies, its jobs are retried after this many seconds (default: 30)",
+    )
     add("--retries", type=_count, default=1, metavar="N", help="retries for a failed job (default: 1)")
     add(
         "--backoff",
@@ -151,7 +160,8 @@ def parser() -> _Parser:
         "--after",
         type=_count,
         metavar="PID",
-        help="process id of a worker that has died; its jobs are released immediately",
+        help="process id of a worker that has died. The jobs that it was running can then run again "
+        "immediately, without waiting for their leases to expire",
     )
     add(
         "--drain-on-eof",
@@ -271,8 +281,9 @@ def main(argv: Sequence[str] | None = None) -> int:
     try:
         if environment.url is None and not plane.trusted:
             _log.warning(
-                "other users can write to %r, so they can submit jobs that run under your account. "
-                "To prevent that, run `chmod go-w` on the SQLite file and its directory",
+                "other users can write to %r. They could submit jobs, and this worker would run those jobs "
+                "under your account. To remove their write access, run `chmod go-w` on the SQLite file and "
+                "its directory",
                 plane,
             )
         code = 1
@@ -436,8 +447,8 @@ def _end_in_time(worker: Worker) -> None:
         if not answered.wait(PLANE_PATIENCE):
             break
     _log.warning(
-        "the store or control plane is not responding, so this worker is exiting. The leases of the "
-        "worker's jobs will expire"
+        "the store or control plane is not responding, so this worker is exiting. Another worker can take "
+        "over its jobs when their leases expire"
     )
     os._exit(0)
 

@@ -76,8 +76,8 @@ def module_global(home: str, name: str, kind: str) -> Any:
     value = getattr(module(home), name, None)
     if type(value).__name__ != kind:
         raise pickle.UnpicklingError(
-            f"cannot restore {home}.{name}: expected a {kind}, got {type(value).__name__}. Check that the "
-            f"notebook and the worker use the same version of {home}"
+            f"cannot unpickle a reference to {home}.{name}: expected a {kind}, got {type(value).__name__}. "
+            f"Check that the notebook and the worker use the same version of {home}"
         )
     return value
 

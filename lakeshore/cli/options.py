@@ -76,8 +76,8 @@ class PlaneOptions:
             "--plane",
             "--store",
             metavar="PATH|URL",
-            help="A SQLite file, its directory, postgresql://…, ssh://HOST, or a control plane's URL. "
-            "Default: the SQLite file in LAKESHORE_HOME.",
+            help="A SQLite file, the directory that contains it, a PostgreSQL URL (postgresql://…), "
+            "ssh://HOST, or a control plane's URL. Default: the SQLite file in LAKESHORE_HOME.",
         ),
     ] = None
     store_file: StoreFile = None
@@ -322,10 +322,10 @@ def find_store(command: str, address: str | None, file: Path | None) -> str | Pa
     if not is_file(address):
         origin = "" if named else " (LAKESHORE_URL)"
         raise NotSupported(
-            f"the {command} command needs direct access to the database, but "
-            f"{address.partition('://')[0]}://…{origin} is a server URL. Run the command on a machine that "
-            "can access the database, and pass --store postgresql://… or "
-            f"--store PATH (for example, {default_file(environment)})"
+            f"the {command} command needs direct access to the database, but it was given a server URL, "
+            f"{address.partition('://')[0]}://…{origin}. Run the command on a machine that can access the "
+            "database. There, pass --store postgresql://… for PostgreSQL, or --store PATH for a SQLite file "
+            f"(for example, {default_file(environment)})"
         )
     return path_of(address, environment)
 

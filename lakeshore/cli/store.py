@@ -161,24 +161,24 @@ def migrate(
         str,
         Option(
             metavar="refuse|lapse",
-            help="What to do if jobs are still running. 'refuse' stops without moving any data. 'lapse' "
-            "moves the data, and the running jobs run again in TARGET.",
+            help="What to do if jobs are still running. With 'refuse', the command exits without moving any "
+            "data. With 'lapse', it moves the data anyway, and those jobs run again in TARGET.",
         ),
     ] = "refuse",
     keep: Annotated[
         bool,
         Option(
             "--keep",
-            help="Keep SOURCE usable after the move. Queued jobs are then in both stores and could run "
-            "twice.",
+            help="Keep SOURCE usable after the move (by default, it then rejects all clients). Queued jobs "
+            "will be in both stores and could run twice.",
         ),
     ] = False,
     again: Annotated[
         bool,
         Option(
             "--again",
-            help="Repeat an earlier move. Use this if TARGET has since been emptied or recreated. Jobs that "
-            "finished in TARGET after the first move will run again.",
+            help="Move the data even if TARGET was used before and then emptied or recreated. SOURCE does "
+            "not know which jobs finished in the old TARGET, so those jobs will run again.",
         ),
     ] = False,
     dry_run: Annotated[bool, Option("--dry-run", help="Only check whether the move is possible.")] = False,
@@ -195,8 +195,9 @@ def migrate(
         check_name(namespace, "namespace")
         if not (keep or dry_run):
             raise typer.BadParameter(
-                "--namespace requires --keep, because the other namespaces in SOURCE must remain usable. "
-                "After the move, connect the moved namespace's workers only to TARGET."
+                "--namespace requires --keep. Without --keep, the move would close all of SOURCE, including "
+                "its other namespaces. After the move, make sure that the workers for this namespace use "
+                "TARGET and not SOURCE."
             )
     moved = None
     try:
@@ -265,8 +266,8 @@ def _endpoint(address: str, name: str) -> transfer.Endpoint:
     if scheme in ("http", "https"):
         raise NotSupported(
             f"{name} {scheme}://…: this is a server URL, not a database. Run this command on a machine that "
-            "can access the server's database, and pass the server's --store value (a SQLite file or "
-            "postgresql://…)."
+            f"can access the server's database. As {name}, pass the SQLite file or postgresql://… URL that "
+            "the server was started with (its --store option)."
         )
     if not is_file(address):
         raise typer.BadParameter(f"{name}: expected a SQLite file or postgresql://…, got {scheme}://…")
@@ -282,8 +283,8 @@ def _delay_interrupt() -> Iterator[None]:
     def handle(number: int, frame: FrameType | None) -> None:
         signal.signal(signal.SIGINT, old)
         typer.echo(
-            "lakeshore: the copy has been verified and the move is almost complete; press Ctrl-C again to "
-            "abort",
+            "lakeshore: Ctrl-C was ignored, because the copy has been verified and the move is almost "
+            "complete. Press Ctrl-C again to abort anyway",
             err=True,
         )
 
@@ -373,9 +374,9 @@ def backup(
     """Back up a SQLite store, even while it is in use."""
     if options.path is None:
         raise NotSupported(
-            "only SQLite files can be backed up with this command. To back up a control plane, run the "
-            "command on its server with --plane PATH. To back up PostgreSQL, run: "
-            "pg_dump --schema=lakeshore --format=custom --file=FILE"
+            "only SQLite files can be backed up with this command. To back up a control plane's SQLite "
+            "file, run `lakeshore backup FILE --plane PATH` on the machine that has the file. To back up "
+            "PostgreSQL, run: pg_dump --schema=lakeshore --format=custom --file=FILE"
         )
     with options.opened() as plane, progress_bar("copying", quiet=json) as show:
         assert isinstance(plane, Dispatch)

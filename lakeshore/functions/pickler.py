@@ -326,8 +326,8 @@ class Unpickler(pickle.Unpickler):
             owner = sys.modules.get(module)
             if module == "__main__" or (owner is not None and not is_installed(owner)):
                 raise Unportable(
-                    f"{name!r} is in the module {module!r}, which only this process can import, so a worker "
-                    "cannot load it"
+                    f"a worker cannot load {name!r}, because its module {module!r} is not part of an "
+                    "installed package"
                 )
         return super().find_class(module, name)
 

@@ -211,9 +211,10 @@ def _refuse_program(module: str, qualname: str) -> None:
     name, last = _name(module, qualname), module.rpartition(".")[2]
     if last in _DYNAMIC:
         raise NotImportable(
-            f"cannot import {name!r}, because importing a {last} module would start a program. Move the "
-            "function to a separate module and allow that module with --allow-module. Alternatively, "
-            f"register the function with run_worker(registry={{{name!r}: ...}})"
+            f"cannot import {name!r}: a module named {last} is a program's entry point, so importing it "
+            "would run the program. Move the function to a separate module and allow that module with "
+            "--allow-module. Alternatively, register the function with "
+            f"run_worker(registry={{{name!r}: ...}})"
         )
 
 
@@ -232,21 +233,21 @@ def _check_before_import(module: str, qualname: str) -> None:
         )
     if "." in qualname:
         raise NotImportable(
-            f"jobs from a shared store or control plane may only call top-level functions, and {name!r} is "
-            f"an attribute of a class or object. To run this function, {permit}"
+            f"jobs from a shared store or control plane may only call top-level functions, but {name!r} is "
+            f"a method or another attribute of a class or object. To run this function, {permit}"
         )
     spec = importlib.machinery.PathFinder.find_spec(top)
     places = [] if spec is None else [spec.origin or "", *(spec.submodule_search_locations or ())]
     if not any(is_among_packages(place) for place in places if place) and not _by_editable_finder(top):
         raise NotImportable(
-            f"{name!r} is not in a package installed on this worker. Install its package on the worker. To "
-            f"run the function without installing the package, {permit}"
+            f"the package that contains {name!r} is not installed on this worker. Install it there. To run "
+            f"the function without installing the package, {permit}"
         )
     if sys.modules.get(module) is None and qualname not in _udfs_of(module):
         raise NotImportable(
-            f"jobs from a shared store or control plane may only call @udf functions, and {name!r} is not a "
-            f"@udf in the source code of {module}. Add lakeshore's @udf decorator to the function. To run "
-            f"the function without the decorator, {permit}"
+            "jobs from a shared store or control plane may only call @udf functions, but the worker found "
+            f"no @udf decorator on {name!r} in the source code of {module}. Add lakeshore's @udf decorator "
+            f"to the function. To run the function without the decorator, {permit}"
         )
 
 
@@ -360,8 +361,8 @@ def _check_imported(module: str, qualname: str, value: object, allowed: bool) ->
     name, owner = _name(module, qualname), getattr(value, "__module__", None)
     if owner != module:
         raise NotImportable(
-            "jobs from a shared store or control plane may only call a function through the module that "
-            f"defines it. {name!r} is defined in {owner}, not in {module}"
+            f"{name!r} is defined in {owner}, not in {module}. Jobs from a shared store or control plane "
+            "must name the module that defines their function. Submit the job with that module's name."
         )
     if not (allowed or isinstance(value, BodyWrapper)):
         raise NotImportable(
@@ -388,8 +389,9 @@ def _import(module: str, qualname: str, *, trusted: bool) -> Any:
     for part in qualname.split("."):
         if isinstance(value, ModuleType) and value.__name__ != module and not trusted:
             raise NotImportable(
-                f"this job may only call a function through the module that defines it. {name!r} refers to "
-                f"something in {value.__name__!r}, a separate module that {module!r} imports"
+                f"this job must name the module that defines its function, but {name!r} goes through "
+                f"{module!r} to reach another module, {value.__name__!r}. Submit the job with the name of "
+                "the module that defines the function."
             )
         try:
             # For an untrusted plane, bypass the module's __getattr__, which could import other modules.
@@ -416,9 +418,9 @@ def _checked_function(module: str, qualname: str, value: Any, expected: str | No
     if actual.hash is not None and actual.hash != expected:
         file = getattr(sys.modules[module], "__file__", None)
         raise StaleSource(
-            f"the worker's source code of {name!r} ({file}, hash {actual.hash}) differs from the submitted "
-            f"source code (hash {expected}). Update the code on the worker, restart the worker, and requeue "
-            "the job. To skip this check, run the worker with runtime_policy='off'."
+            f"the source code of {name!r} on the worker ({file}, hash {actual.hash}) differs from the "
+            f"submitted version (hash {expected}). Update the code on the worker, restart the worker, and "
+            "requeue the job. To skip this check, run the worker with runtime_policy='off'."
         )
     if not callable(value):
         raise NotImportable(f"{name!r} is a {type(value).__name__}, not a function")
@@ -459,9 +461,9 @@ def with_code(
     top_name = name[0].partition(".")[0]
     if top_name in sys.stdlib_module_names:
         warnings.warn(
-            f"the code of {label_of(fn)}() is not sent with the job, because your module {top_name!r} has "
-            "the same name as a standard library module. A worker would import the standard library's "
-            f"module instead of {file!r}. Rename your module.",
+            f"your module {top_name!r} has the same name as a standard library module, so a worker would "
+            f"import the standard library's module instead of {file!r}. For this reason, the code of "
+            f"{label_of(fn)}() is not sent with the job. Rename your module.",
             stacklevel=2,
         )
         return None
@@ -504,7 +506,7 @@ def resolve_mounted(fn: Mapping[str, Any], mount: Mount, *, check_source: bool) 
     if loaded is None or not mount.holds(loaded):
         raise NotImportable(
             f"the module {module!r} was sent with the job, but the worker imported a different module with "
-            "the same name"
+            "the same name. Rename your module so that the names do not conflict."
         )
     return _checked_function(
         module, qualname, value, expected if check_source and isinstance(expected, str) else None

@@ -114,8 +114,8 @@ def submit(
     if (options.arg or options.grid) and plan.shape != "def":
         flag = "-a/--arg" if options.arg else "--grid"
         raise UsageError(
-            f"{flag} requires a cell that ends with a function definition (def), but this cell submits "
-            f"{plan.label}"
+            f"{flag} supplies a function's arguments, so it requires a cell that ends with a function "
+            f"definition (def). This cell would submit something else: {plan.label}"
         )
     lines = code.lines if plan.code is None else code.as_function(plan.name)
     linecache.cache[plan.filename] = (sum(map(len, lines)), None, list(lines), plan.filename)
@@ -147,7 +147,10 @@ def submit_notebook(
     from lakeshore.notebook_jobs.job import Notebook, runs_here, submits_itself
 
     if options.fn or options.cell:
-        raise UsageError(f"--fn and --cell apply only to cells, not to the notebook {file}")
+        raise UsageError(
+            f"--fn and --cell cannot be used when you submit a whole notebook ({file}). They apply only to "
+            "cells"
+        )
     if runs_here(file):  # not an error, so that the notebook's other cells still run
         sys.stdout.write(f"lakeshore: {submits_itself(file)}\n")
         return

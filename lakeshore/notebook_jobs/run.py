@@ -110,7 +110,8 @@ def _folder_of(notebook: Notebook, scratch: Path) -> Path:
     if notebook.files is None:
         raise FileNotFoundError(
             f"the notebook {notebook.__name__} was submitted from the directory {notebook.folder!r}, which "
-            "was not found on the worker's machine. Submit the notebook again from its current location."
+            "was not found on the worker's machine. If the directory was moved or renamed, submit the "
+            "notebook again from its new location."
         )
     _note(f"{notebook.__name__} runs in a temporary directory; files that it writes there will be deleted")
     folder = scratch / "files"

@@ -237,9 +237,9 @@ class BasePlane(Plane):
         claim = check_held(inv_id, worker_id, fence)
         if retry and frame is not None:
             raise ValueError(
-                "nack() only accepts the frame argument with retry=False, because that frame ends the job's "
-                "journal, and a retry needs the journal to stay open. Omit the frame argument, or pass "
-                "retry=False."
+                "nack() cannot take a frame when retry=True. The frame would mark the end of the job's "
+                "journal (its stored output), so the next attempt could not write to the journal. Omit the "
+                "frame argument, or pass retry=False."
             )
         if not isinstance(error, (str, dict)):
             raise ValueError(f"error: expected a str or a dict, got {type(error).__name__}.")

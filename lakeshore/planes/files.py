@@ -95,9 +95,9 @@ def bring(plane: RemotePlane, full: str, path: Path) -> bool:
         return fetch(plane, FILES, full, path, copy=True)
     aside = path.with_name(f".changed-{path.name[:50]}")
     _log.warning(
-        "the local copy of the file %r at %r was modified after it was downloaded. The modified copy was "
-        "renamed to %r, and the original is being downloaded again. Write only to paths that run.write "
-        "returns.",
+        "the file %r was downloaded to %r, and that copy was later modified. The modified copy was renamed "
+        "to %r, and the original is being downloaded again. To avoid this, write only to paths that "
+        "run.write() returns, not to paths that run.read() returns.",
         full,
         str(path),
         aside.name,

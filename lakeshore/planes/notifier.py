@@ -501,8 +501,8 @@ def follow(
             left = deadline - time.monotonic()
             if left <= 0:
                 raise WaitTimeout(
-                    f"journal_read: no frame arrived in journal {journal!r} within {timeout:g} s. Nothing "
-                    f"is lost. To keep waiting, read the journal again with since={cursor}."
+                    f"journal_read: no frame (entry) was added to journal {journal!r} within {timeout:g} s. "
+                    f"No frames were missed. To keep waiting, read the journal again with since={cursor}."
                 )
             if subscription is None:
                 subscription = subscribe()

@@ -168,8 +168,8 @@ def unpack(data: bytes) -> dict[str, Any]:
     except (ValueError, TypeError, RecursionError, msgpack.exceptions.UnpackException) as exc:
         if counted.over:
             raise ValueError(
-                f"too many values in one message (the limit is {MOST_VALUES:,} in total and {LONGEST:,} per "
-                "array)"
+                f"too many values in one message: a message can contain at most {MOST_VALUES:,} values, and "
+                f"each array at most {LONGEST:,}"
             ) from None
         raise ValueError(f"invalid msgpack ({type(exc).__name__})") from exc
     if not isinstance(body, dict):

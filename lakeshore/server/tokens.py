@@ -154,8 +154,8 @@ class Tokens:
             check_name(token.ns, "namespace")
         elif token.role != "admin":
             raise ValueError(
-                f"only an admin token can be valid in all namespaces ({token.ns!r}). Specify one namespace "
-                f"for a {token.role} token."
+                f"the namespace {token.ns!r} means all namespaces, and only an admin token can use it. "
+                f"Specify one namespace for a {token.role} token."
             )
         if token.name:
             check_name(token.name, "name")

@@ -293,9 +293,9 @@ class _Run:
             if type(value) is str and value == STREAMED:
                 deque(rest, maxlen=0)
                 raise UnpackError(
-                    f"job {id} has no result for result_of() to return. Its function is a generator, and "
-                    "an Executor streams a generator's values without storing them as a result. Make the "
-                    "function return a list instead."
+                    f"result_of() cannot return the result of job {id}, because that job's function is a "
+                    "generator. An Executor stores each yielded value separately, so there is no single "
+                    "result. Make the function return a list instead."
                 )
             if type(value) is wire.LargeResult:
                 value = wire.unpack_apart(value.sizes, rest)
@@ -305,8 +305,9 @@ class _Run:
             return self._sink.result_of(id, read)
         except UnknownInvocation:
             raise UnknownInvocation(
-                f"result_of() cannot return the result of job {id}, because that job was pruned. Submit the "
-                "pruned job again, then resubmit the job that needs its result."
+                f"result_of() cannot return the result of job {id}, because that job was pruned (deleted "
+                "after it finished). Submit that job again, and then submit this job again with the new "
+                "job's id in result_of()."
             ) from None
 
     def _open(self, name: str) -> memoryview:

@@ -158,13 +158,16 @@ class Run:
         if earlier.changed:
             self._notes.append(
                 Remark(
-                    f"this is a new job, because {results.listed(earlier.changed, '{}')} changed since "
-                    f"{job}{cancel}"
+                    f"the cell runs as a new job, because {results.listed(earlier.changed, '{}')} changed "
+                    f"since the earlier {job}{cancel}"
                 )
             )
         elif not earlier.is_usable:
             self._notes.append(
-                Remark(f"this is a new job. To get the variables of {job}, run %lakeshore load {row['id']}")
+                Remark(
+                    f"the cell runs as a new job, because the earlier {job} did not succeed. To get the "
+                    f"earlier job's variables, run %lakeshore load {row['id']}"
+                )
             )
         elif earlier.unsure:
             problem = (
@@ -175,8 +178,8 @@ class Run:
                 return earlier
             self._notes.append(
                 Remark(
-                    f"this is a new job. The earlier {problem}. To use the earlier job instead, add "
-                    f"--attach {row['id']}{cancel}"
+                    f"the cell runs as a new job. The earlier {problem}. To use the earlier job instead, "
+                    f"add --attach {row['id']}{cancel}"
                 )
             )
         else:
@@ -203,8 +206,8 @@ class Run:
         )
         if earlier is None:
             raise UsageError(
-                f"--attach only accepts a job that %%lakeshore run started, and job {ref} is not one. For "
-                "any other job, use %lakeshore load."
+                f"cannot attach to job {ref}, because it was not started by %%lakeshore run. Use %lakeshore "
+                "load instead of --attach."
             )
         if earlier.cell["code"] != inputs.cell["code"]:
             self._notes.append("the job ran code that differs from the current code of this cell")
@@ -298,7 +301,9 @@ class Run:
         except KeyboardInterrupt:
             self._session.detached.add(id)
             status.detached(plane)
-            raise Detached("detached: the cell stopped waiting, but its job was not cancelled") from None
+            raise Detached(
+                "detached: the notebook stopped waiting for the job to finish. The job was not cancelled"
+            ) from None
         return row, stored
 
     def _take(self, stored: Stored, inputs: Inputs, earlier: Earlier | None) -> Applied:
@@ -341,7 +346,8 @@ def _error(
         raise InvocationCancelled(f"job {row['id']} was cancelled.")
     if row["state"] == State.SUCCEEDED:
         raise LakeshoreError(
-            f"job {row['id']} succeeded, but its variables were not stored. See its output for the reason."
+            f"job {row['id']} succeeded, but the variables that the cell assigned were not stored. See the "
+            "job's output for the reason."
         )
     error, lines = applied.more.get(ERROR), list((stored.ending or {}).get("traceback", ()))
     if not isinstance(error, BaseException):

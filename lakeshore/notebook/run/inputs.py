@@ -127,7 +127,7 @@ def collect(
     for name in sorted(left.keys() & code.reads.keys() & collector.firm, key=code.reads.__getitem__):
         raise CaptureError(
             f"line {code.reads[name]} uses `{name}`, which cannot be sent to the worker: {left[name]}. "
-            "Create it in this cell, or run the cell without %%lakeshore."
+            f"Create `{name}` in this cell, or run the cell without %%lakeshore."
         )
     values = (table.namespace[name] for name in names)
     texts = [

@@ -225,8 +225,8 @@ class FileTransfers:
             data = file.read(min(part, size - first))
             if not data:
                 raise DispatchError(
-                    f"put_file: the file for key {key!r} is shorter than the expected {size:,} bytes. "
-                    "Upload it again."
+                    f"put_file: cannot finish uploading {key!r}: expected {size:,} bytes, but the local "
+                    "file is shorter. It may have changed during the upload. Upload it again."
                 )
             range_ = f"bytes {first}-{first + len(data) - 1}/{size}"
 
@@ -423,8 +423,8 @@ def _receive(
         if have + len(part) > (most if end is None else min(most, end)):
             limit = most if end is None else min(most, end)
             raise DispatchError(
-                "get_file: the download was stopped because the file is larger than the expected maximum "
-                f"of {limit:,} bytes."
+                f"get_file: the download was stopped: expected at most {limit:,} bytes, but the server sent "
+                "more."
             )
         hashed.update(part)
         have += into.write(part)

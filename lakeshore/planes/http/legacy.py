@@ -45,7 +45,8 @@ class LegacyProtocol:
         """Raise `NotSupported` if the control plane would ignore this claim order."""
         if kind not in _ORDERS and await self._client.is_legacy(transport, "claim"):
             raise self._client.not_supported(
-                "claim", f"The server cannot hand out jobs in {kind!r} order. Use 'fifo' order instead."
+                "claim",
+                f"The server does not support claiming jobs in {kind!r} order. Use 'fifo' order instead.",
             )
 
     def request(
@@ -121,7 +122,7 @@ class LegacyProtocol:
                 if own or not taken:
                     return free
         raise DispatchError(
-            f"journal_append: cannot find a free sequence number in journal {journal!r}, which already has "
-            f"{counter.next} frames. The control plane at {self._client.address.url} does not assign "
-            "sequence numbers, so pass seq= explicitly."
+            "journal_append: cannot find a free sequence number for the new frame (entry) in journal "
+            f"{journal!r}. The numbers below {counter.next} are already in use, and the control plane at "
+            f"{self._client.address.url} does not assign numbers itself. Pass an unused number as seq=."
         )

@@ -62,9 +62,9 @@ def is_plane(raw: apsw.Connection, path: Path | None) -> bool:
             )
         if version == newest and _tables(raw) != tables_of_schema():
             raise PlaneUnavailable(
-                f"the tables, columns or triggers in {str(path)!r} do not match schema {version}. Either the "
-                "file was altered, or it predates lakeshore's first release. Restore a backup, or move the "
-                "file away so that a new one is created."
+                f"the tables, columns or triggers in {str(path)!r} do not match schema {version}. Either "
+                "the file was altered, or it was created by a development version of lakeshore before the "
+                "first release. Restore a backup, or rename the file so that lakeshore creates a new one."
             )
         return True
     if raw.pragma("application_id") != 0 or raw.execute("SELECT 1 FROM sqlite_schema LIMIT 1").fetchall():
@@ -123,8 +123,8 @@ def version_of(path: Path) -> Version:
         try:
             if not is_plane(raw, path):
                 raise PlaneUnavailable(
-                    f"{str(path)!r} is empty, so it has no schema version. The tables are created when "
-                    "lakeshore first uses the file as a store."
+                    f"{str(path)!r} is empty, so it has no schema version yet. lakeshore creates the tables "
+                    "the first time that it opens the file to store jobs."
                 )
             found = raw.pragma("user_version")
         finally:

@@ -125,7 +125,7 @@ if [ -d "$python" ]; then python=$python/bin/python; fi
     if version is None or (int(version[1]), int(version[2])) < (3, 11):
         problem = f"Python {version[0]}" if version else " ".join(found).strip()
         raise NotSupported(
-            f"expected {path} on {host.name} to be Python 3.11 or newer, got: {problem}. Activate the "
+            f"cannot use {path} on {host.name}: expected Python 3.11 or newer, got: {problem}. Activate the "
             "environment on the host, run `which python`, and pass the path that it prints."
         )
     return found[-2]
@@ -161,7 +161,7 @@ def matching_python(host: Host, report: Report) -> str:
                 raise
             problems.append(error.output.rpartition("\n")[2])
     raise NotSupported(
-        f"{host.name} has no Python {PYTHON}, and lakeshore could not copy one to it "
+        f"Python {PYTHON} was not found on {host.name}, and lakeshore could not copy it from this machine "
         f"({'; '.join(problems)}). Install Python {PYTHON} on the host, or select an existing environment "
         "there with --python PATH."
     )

@@ -163,6 +163,6 @@ def _change_name_limits(tx: Transaction, params: dict[str, str], changes: Mappin
         tx.rows("set_name_limit", {**params, **asdict(limits)})
     else:
         raise ValueError(
-            f"a queue can have limits for at most {MOST_NAMES:,} job names, and queue {queue!r} has reached "
-            f"this maximum. To set limits for {name!r}, first remove the limits of another job name."
+            f"cannot set limits for the job name {name!r}: queue {queue!r} already has limits for "
+            f"{MOST_NAMES:,} job names, which is the maximum. Remove the limits for another name first."
         )
