@@ -113,7 +113,10 @@ def gpu_environments(text: str, group: int = 1) -> list[dict[str, str]]:
     is_all = text.strip().lower() == "all"
     if visible == [] or (visible is None and is_all):
         if sys.platform == "darwin":
-            raise ValueError(f"{text!r}: no GPU is visible. On macOS, workers share the GPU: omit --gpus")
+            raise ValueError(
+                f"{text!r}: no GPU can be assigned to a worker. On macOS, all workers share the machine's "
+                "GPU automatically, so omit --gpus"
+            )
         raise ValueError(
             f"{text!r}: no GPU is visible. Check the output of nvidia-smi and the value of {_CUDA}. "
             f"For AMD GPUs, check {_ROCR} and {_HIP[0]}"

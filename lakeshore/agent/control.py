@@ -80,8 +80,8 @@ def start(layout: Layout, *, take_over: bool = False) -> Owner:
             process = _launch(layout, deposed)
         time.sleep(_STEP_SECONDS)
     raise PlaneUnavailable(
-        f"the agent is running, but has not accepted connections for {_START_SECONDS:.0f} s. To restart it, "
-        f"connect with --take-over. Its log is {layout.log('agent')}"
+        f"the agent is running, but did not accept a connection within {_START_SECONDS:.0f} s. To restart "
+        f"the agent, connect with --take-over. For details, see the agent's log: {layout.log('agent')}"
     )
 
 

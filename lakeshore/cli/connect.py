@@ -57,7 +57,7 @@ def connect(
 def disconnect(
     host: Annotated[
         str | None,
-        Argument(metavar="HOST", help="The connected machine. Default: the host in LAKESHORE_URL."),
+        Argument(metavar="HOST", help="The machine to disconnect from. Default: the host in LAKESHORE_URL."),
     ] = None,
     stop: Annotated[bool, Option("--stop", help=_HELP["stop"])] = False,
     remove: Annotated[bool, Option("--remove", help=_HELP["remove"])] = False,

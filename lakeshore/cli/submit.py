@@ -55,8 +55,9 @@ Root = Annotated[
     Path | None,
     Option(
         metavar="DIR",
-        help="The root directory for job files. Use the same value as the worker's --root. Applies only if "
-        "you use a store directly, not through a server. Default: LAKESHORE_ROOT, or the current directory.",
+        help="The root directory for the files that jobs read and write. Use the same value as the worker's "
+        "--root. This option has no effect if you connect through a server. Default: LAKESHORE_ROOT, or the "
+        "current directory.",
     ),
 ]
 After = Annotated[
@@ -83,8 +84,8 @@ Arguments = Annotated[
         "--arg",
         "-a",
         metavar="NAME=VALUE",
-        help="An argument for the function. VALUE is converted to the type of the parameter NAME. This "
-        "option can be repeated.",
+        help="Pass VALUE to the function's parameter called NAME. VALUE is converted to that parameter's "
+        "type. This option can be repeated.",
     ),
 ]
 
@@ -166,8 +167,9 @@ def submit(
         str | None,
         Option(
             metavar="once|skip|all",
-            help="With --cron: what to do about runs that were missed while no worker was running. 'once' "
-            "(the default) submits a single job, 'skip' submits none, and 'all' submits one per missed run.",
+            help="With --cron: what to do if scheduled times pass while no worker is running. 'once' (the "
+            "default) submits a single job to catch up, 'skip' submits none, and 'all' submits one job for "
+            "each missed time.",
             autocompletion=lambda: list(MISSED),
         ),
     ] = None,
@@ -282,7 +284,7 @@ def _load(function: str) -> Callable[..., Any]:
     try:
         imported = importlib.import_module(module)
         if file is not None and not file.samefile(getattr(imported, "__file__", None) or os.devnull):
-            raise ImportError(f"the module name {module!r} is taken by another module; rename your file")
+            raise ImportError(f"another module is already named {module!r}; rename your file")
         found = attrgetter(name)(imported)
     except (Exception, SystemExit) as exc:  # whatever the module raises
         meant = ""

@@ -240,7 +240,7 @@ def _members(stream: _Stream) -> Iterator[Entry]:
                 _records(extra, {b"comment"})
                 continue
             if long_name is not None:
-                raise _damaged("one file has two names in its tar headers")
+                raise _damaged("the tar headers specify more than one name for the same file")
             long_name = (
                 extra.rstrip(b"\0") if kind == b"L" else _records(extra, {b"path", b"mtime"}).get(b"path")
             )

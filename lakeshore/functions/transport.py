@@ -105,8 +105,9 @@ def describe(
             return reference
         if transport == "ref":
             raise TransportError(
-                f"cannot send {label_of(fn)}() by reference, because a worker cannot import the function by "
-                "its name. Move it to the top level of a module, or use transport='pickle'."
+                f"cannot send {label_of(fn)}() by reference (as a name to import), because a worker cannot "
+                "import this function. Move the function to the top level of a module, or use "
+                "transport='pickle'."
             )
     body = fn.fn if isinstance(fn, BodyWrapper) else fn
     is_plain = capture_limit is None and not args and not kwargs and type(body) is FunctionType
@@ -409,8 +410,8 @@ def check_runtime(name: object, runtime: object, *, exact: bool) -> None:
             raise RuntimeMismatch(
                 f"{name!r} was pickled with {what} {theirs.get(key)}, but this worker runs {what} "
                 f"{_RUNTIME[key]} (runtime_policy={'strict' if exact else 'minor'!r}). Run a worker with "
-                f"the {what} version that was used to submit the job. Alternatively, submit the function by "
-                "reference from an installed module."
+                f"{what} {theirs.get(key)}. Alternatively, put the function in an installed module and "
+                "submit it by reference, so that the worker imports it instead of unpickling it."
             )
     protocol = theirs.get("pickle_protocol")
     if isinstance(protocol, int) and protocol > pickle.HIGHEST_PROTOCOL:

@@ -231,8 +231,8 @@ class _Planner:
             if callee is not None and callee.is_users:
                 raise UsageError(
                     f"line {inner.lineno}: cannot tell which call to submit, because {callee.text}(...) is "
-                    f"called in the arguments of {outer.text}(...). To run the inner call in the kernel, "
-                    "assign its result to a variable first. To submit the whole cell, add --cell"
+                    f"nested inside {outer.text}(...). To run the inner call in the kernel, assign its "
+                    "result to a variable first. To submit the whole cell, add --cell"
                 )
 
     def as_def(self, fn: str) -> Plan:
@@ -269,7 +269,7 @@ class _Planner:
                 case ast.Attribute(value=ast.Name(id=base), attr="submit" | "map" | "remote" as verb):
                     if self.callees.is_udf(base):
                         raise UsageError(
-                            f"line {node.lineno}: {base}.{verb}(...) already submits a job. Run this cell "
+                            f"line {node.lineno}: {base}.{verb}(...) submits a job by itself. Run this cell "
                             "without %%lakeshore submit"
                         )
         sent, results, unresolved = with_results(self.source, self.namespace)
@@ -533,9 +533,9 @@ def _refuse_unknown(node: ast.ImportFrom, home: str, name: str, module: ModuleTy
         pass
     file = getattr(module, "__file__", None) or "built in"
     raise UsageError(
-        f"line {node.lineno}: cannot import name {name!r} from {home!r} ({file}) in this kernel. If the file "
-        f"has changed, run importlib.reload({home}). If the name exists only on the worker, add --cell to "
-        "run the whole cell there"
+        f"line {node.lineno}: cannot import name {name!r} from {home!r} ({file}) in this kernel. If the "
+        f"file has changed, run importlib.reload({home}). If the name exists only on the worker, use "
+        "%%lakeshore submit --cell to run the whole cell on the worker"
     )
 
 

@@ -39,7 +39,8 @@ def beside(folder: Path, texts: Iterable[str]) -> dict[str, bytes]:
         warn(
             "some files were not sent with the notebook, because the total size is limited to "
             f"{size(MOST_BYTES)}. Files not sent: {', '.join(left[-3:])}{more}. If the worker is on another "
-            "machine, copy the files there and pass their path as a parameter.",
+            "machine, copy the files to that machine, and pass their location to the notebook as a "
+            "parameter.",
             LargeCaptureWarning,
         )
     return contents

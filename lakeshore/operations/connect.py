@@ -157,7 +157,8 @@ def open_connection(
         options = _slurm_options(slurm, allocations, idle, setup)
         if host is None and options is None:
             raise ValueError(
-                "expected a host, as in `connect gpubox`. On a SLURM cluster, pass --slurm instead."
+                "expected a host, as in `connect gpubox`. If this machine is a SLURM login node, you can "
+                "omit the host and pass --slurm."
             )
         if gpus is not None and options is not None:
             raise ValueError(f"{GPUS_WITH_SLURM}.")
@@ -209,12 +210,15 @@ def _slurm_options(
     if slurm is None:
         if given:
             raise ValueError(
-                f"--{next(iter(given))} must be given together with --slurm and its sbatch options."
+                f"--{next(iter(given))} requires --slurm. Add --slurm OPTIONS, where OPTIONS are the "
+                "options for sbatch."
             )
         return None
     for name, text in (("slurm", slurm), ("setup", setup or "")):
         if not isinstance(text, str):
-            raise ValueError(f"{name}: expected one string, as you would type it in a shell, got {text!r}.")
+            raise ValueError(
+                f"{name}: expected a single string, written as you would type it in a shell, got {text!r}."
+            )
     return SlurmOptions(slurm, **given)
 
 
@@ -264,7 +268,7 @@ def close_connection(host: str | None, *, stop: bool, remove: bool) -> str:
         plane = SshDispatch(host)
     if plane is None and (stop or remove):
         raise DispatchError(
-            "there is no current connection, so specify the host whose agent you want to stop."
+            "there is no current connection. To stop an agent, specify the host that it runs on."
         )
     if chosen is None or chosen is plane:
         default.set_default_plane(None)

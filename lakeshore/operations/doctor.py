@@ -138,7 +138,7 @@ def versions() -> Iterator[Finding]:
         yield Finding(
             "ipywidgets",
             "note",
-            "not installed, so panels are plain HTML that refreshes once a second",
+            "not installed, so the live view of a job is plain HTML that refreshes once a second",
             "pip install ipywidgets",
         )
     else:
@@ -156,7 +156,8 @@ def queue_checks(plane: Plane, queues: dict[str, dict[str, int]], render: Render
                 "queue",
                 "fault",
                 str(error),
-                "another program created this queue; delete the queue's rows from the database manually",
+                "lakeshore cannot use this queue name, so another program must have created the queue; "
+                "remove the queue by deleting its rows from the database manually",
             )
             continue
         workers = plane.workers(queue)

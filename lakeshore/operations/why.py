@@ -217,7 +217,7 @@ def _of_queued(plane: Plane, row: Mapping[str, Any]) -> Iterator[Why]:
                 f"the job will be retried in {wait}. The last attempt failed with "
                 f"{first_line(row['error'], 200)}",
             )
-        yield Why("later", f"the job is due in {wait}")
+        yield Why("later", f"the job is waiting for its start time: it is due in {wait}")
     if (problem := without_worker(plane, queue)) is not None:
         yield problem
     note = capabilities(plane).worker_note(queue)
@@ -234,9 +234,9 @@ def _of_queued(plane: Plane, row: Mapping[str, Any]) -> Iterator[Why]:
         yield Why("allocation", note.text)
     yield from _of_limits(plane, row, limits)
     if plane.count(queue, State.RUNNING):
-        yield Why("turn", "the job is waiting for its turn: the workers are busy with other jobs")
+        yield Why("turn", "the job is waiting for a free worker; the workers are busy with other jobs")
     polled = _since_poll(plane, queue)
-    yield Why("turn", f"the job is waiting for a worker; the queue was last polled {polled} ago")
+    yield Why("turn", f"the job is waiting for a worker; a worker last polled the queue {polled} ago")
 
 
 def _since_poll(plane: Plane, queue: str) -> str:

@@ -110,7 +110,7 @@ def require_own_workers(plane: Plane | str | None) -> None:
     """Raise `NotSupported` for the plane or address of an agent, whose jobs must run on its host."""
     if (url := agent_url(plane)) is not None:
         raise NotSupported(
-            f"the agent at {url} starts its own workers, so you do not need to start one. To run jobs "
+            f"the agent at {url} starts its own workers, so you do not need to start a worker. To run jobs "
             "on this machine instead, disconnect first."
         )
 

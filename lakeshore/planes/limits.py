@@ -59,16 +59,16 @@ def check_changes(changes: Mapping[str, Any], name: str | None) -> None:
     rate = (Limits if name is None else NameLimits)(**changes).per_minute
     if rate is not None and rate < LEAST_RATE:
         raise ValueError(
-            f"per_minute: expected at least {LEAST_RATE:f}, got {rate!r}. "
-            "To stop jobs from starting, pause the queue."
+            f"per_minute: expected at least {LEAST_RATE:f}, got {rate!r}. If you want no jobs to start, "
+            "pause the queue instead."
         )
 
 
 def _check(running: object, rate: object) -> None:
     if running is not None and (type(running) is not int or not 1 <= running < 2**31):
         raise ValueError(
-            "running: expected an integer from 1 to 2**31 - 1 as the limit on running jobs, got "
-            f"{running!r}. To stop jobs from starting, pause the queue."
+            f"running: the limit on running jobs must be an integer from 1 to 2**31 - 1, got {running!r}. "
+            "If you want no jobs to start, pause the queue instead."
         )
     if rate is not None and (
         isinstance(rate, bool) or not isinstance(rate, (int, float)) or not 0 < rate <= 1e6

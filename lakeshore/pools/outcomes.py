@@ -114,9 +114,9 @@ def of_batch(value: Any, id: str) -> Any:
     """Return the result of a batch job, or raise `PickleRefused` if it is a pickle that was not loaded."""
     if type(value) is wire.Pickled:
         raise PickleRefused(
-            f"the pickled results of job {id} were not loaded, because other users can write to this store "
-            "or control plane, and unpickling can run arbitrary code. Make the function return plain values "
-            "or arrays, which are not pickled. If you trust all of those users, load the results yourself: "
-            f"q.result({id!r}).load()"
+            f"the pickled results of job {id} were not loaded. Unpickling can run arbitrary code, and other "
+            "users can write to this store or control plane. Make the function return values that need no "
+            "pickling, such as numbers, strings, lists, dicts or arrays. Or, if you trust all of those "
+            f"users, load the results yourself: q.result({id!r}).load()"
         )
     return value

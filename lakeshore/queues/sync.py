@@ -271,9 +271,9 @@ class SyncQueue:
             row = self.plane.get(id)
             state = "gone" if row is None else row["state"]
             raise KeyNotFound(
-                f"job {id!r} ({state}) has no stored file with the key {key!r}. A file is only stored once "
-                "the job succeeds or yields the file's key. Check that the key is correct and that the "
-                "job's worker is connected to this server."
+                f"job {id!r} ({state}) has no stored file with the key {key!r}. A file is not uploaded "
+                "until the job succeeds, or until the job function yields the file's key as a value. Check "
+                "that the key is correct and that the job's worker is connected to this server."
             )
         return target
 
@@ -526,8 +526,8 @@ class SyncQueue:
             item = submission(call, batch=batch, parent="", tags=tags, is_job=False)
             if item.after_any or set(item.after).difference(wire.results_in(item.envelope)):
                 raise ValueError(
-                    "scheduled jobs cannot use .after(). Remove .after(). If the job needs another job's "
-                    "result, pass that result as an argument with result_of()."
+                    "a scheduled job cannot use .after(), so remove that call. If the job needs another "
+                    "job's result, pass that result as an argument with result_of()."
                 )
             batch.compare(self.name)
             schedule = Schedule(
@@ -680,10 +680,10 @@ def _fetch_local(inv_id: str, key: str, full: str, dest: str | os.PathLike[str] 
     path = inside(root, full, "key", key)
     if not path.exists():
         raise KeyNotFound(
-            f"key {key!r} of job {inv_id!r} not found at {str(path)!r}. Without a control plane, a job's "
-            "output files stay in the worker's root directory. If this process uses a different root "
-            "directory, call fetch() inside `with scope('', root=WORKER_ROOT):`, where WORKER_ROOT is the "
-            "worker's root directory."
+            f"output file {key!r} of job {inv_id!r} not found at {str(path)!r}. Without a control plane, "
+            "output files stay in the worker's root directory. If that directory differs from this "
+            "process's root, call fetch() inside `with scope('', root=WORKER_ROOT):`, replacing WORKER_ROOT "
+            "with the directory's path."
         )
     if dest is None:
         return path

@@ -93,7 +93,7 @@ class Fields:
         values = {name: field.read(body, name) for name, field in self.fields.items()}
         if self._one_of and all(values[name] is None for name in self._one_of):
             raise ValueError(
-                f"{self._one_of[0]}: the field is missing. The request must include "
+                f"{self._one_of[0]}: a required field is missing. The request must include either "
                 f"{' or '.join(self._one_of)}."
             )
         return values

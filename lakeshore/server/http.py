@@ -109,9 +109,9 @@ class Bodies:
         if of_owner + size > limit + (limit // _SPARE if small else 0):
             raise Refusal(
                 "too_many",
-                f"the requests in progress for one token may use at most {limit:,} bytes of memory. This "
-                f"token's requests already use {of_owner:,} bytes, and this request needs {size:,} more. "
-                "Retry later, or send fewer requests at a time.",
+                f"this request would exceed the memory limit of {limit:,} bytes per token. This token's "
+                f"requests in progress already use {of_owner:,} bytes, and this request needs {size:,} "
+                "more. Retry later, or send fewer requests at a time.",
                 retry_after=1,
             )
         limit = options.all_bytes

@@ -122,7 +122,8 @@ def _tags(value: dt.datetime | dt.time) -> str:
     if type(zone) is zoneinfo.ZoneInfo:
         if zone.key is None or _TAGS.fullmatch(f"[{zone.key}]") is None:
             raise Refused(
-                "its time zone is a ZoneInfo that has no name; use zoneinfo.ZoneInfo('Area/City') instead"
+                "its time zone is a ZoneInfo that was not created from a time zone name; use "
+                "zoneinfo.ZoneInfo('Area/City') instead"
             )
         text = f"[{zone.key}]"
     elif type(zone) is dt.timezone:
@@ -179,7 +180,7 @@ def _decode_time(body: bytes) -> dt.time:
 
 def _named(offset: dt.timedelta | None, name: str) -> dt.timezone:
     if offset is None:
-        raise ValueError("a named time zone requires a UTC offset")
+        raise ValueError("a stored time has a time zone name but no UTC offset; expected both")
     return dt.timezone(offset, name)
 
 
@@ -222,8 +223,8 @@ def _encode_pattern(value: re.Pattern[Any]) -> bytes:
         )
     if len(value.pattern) > MAX_PATTERN:
         raise Refused(
-            f"a regular expression can have at most {MAX_PATTERN} characters, and this one has "
-            f"{len(value.pattern)}; use value.pattern instead"
+            f"a compiled regular expression can have at most {MAX_PATTERN} characters, and this one has "
+            f"{len(value.pattern)}; use its source text, value.pattern, instead"
         )
     return plain_packb([value.pattern, value.flags])
 
@@ -444,7 +445,8 @@ def _decode_large_result(body: bytes) -> LargeResult | Stored:
     journal, kind, text, sizes, *packed = items
     if not all(type(part) is str for part in (journal, kind, text)):
         raise ValueError(
-            "a reference to a large result is malformed: its journal name, type name and repr must be strings"
+            "a reference to a large result is malformed: expected strings for the result's location (a "
+            "journal name), type name and repr"
         )
     for token, code, size in sizes:
         if type(token) is not bytes or type(code) is not int or type(size) is not int or size < 0:
@@ -493,8 +495,8 @@ def _decode_result_of(body: bytes) -> Any:
     ids = results_in(body)
     if len(ids) != 1:
         raise ValueError(
-            "a reference to another job's result (ResultOf) is malformed: expected the ResultOf marker "
-            "followed by exactly one job id"
+            "a reference to another job's result (ResultOf) is malformed: expected it to contain exactly "
+            "one job id"
         )
     fetch = fetch_result.get()
     return ResultOf(ids[0]) if fetch is None else fetch(ids[0])

@@ -57,7 +57,10 @@ def encode_arrow(table: Any) -> bytes:
     # `equals` is always False for a NaN
     may_hold_nan = any("float" in str(kind) or "double" in str(kind) for kind in table.schema.types)
     if not decode_arrow(body).equals(table, check_metadata=True) and not may_hold_nan:
-        raise Refused("this pyarrow Table would change when unpacked; convert its columns to arrays or lists")
+        raise Refused(
+            "this pyarrow Table would change if it were serialized and read back; convert its columns to "
+            "arrays or lists"
+        )
     return body
 
 
@@ -91,8 +94,8 @@ def encode_polars(frame: Any) -> bytes:
         ) from error
     if decoded.schema != frame.schema or not decoded.equals(frame, null_equal=True):
         raise Refused(
-            f"a polars DataFrame with schema {frame.schema} would be unpacked as {decoded.schema}; cast its "
-            "columns to other types"
+            "this polars DataFrame would change if it were serialized and read back (schema before: "
+            f"{frame.schema}, schema after: {decoded.schema}); cast its columns to other types"
         )
     return body
 

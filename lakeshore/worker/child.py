@@ -174,7 +174,9 @@ class Reports:
     def _ask_about_content(self, *question: Any) -> list[Any]:
         with self._cancel.shield_while_open(), self._asking:
             if self.closed:
-                raise ClaimLost("the job has finished, so its threads can no longer read or store data")
+                raise ClaimLost(
+                    "the job has finished, so threads that it started can no longer read or store data"
+                )
             self._line.send("content", *self._name, *question)
             answer: list[Any] = self._reply()
             return answer

@@ -196,11 +196,11 @@ class _Node:
         if counts := [specs[id].n_slots for id in orders.waiting if id in specs]:
             self._report = replace(self._report, n_slots=max(counts))
         if problem := self._workers.problems.get(queue):
-            raise DispatchError(f"its workers cannot start: {problem}")
+            raise DispatchError(f"the workers in this allocation cannot start: {problem}")
         if now > self._served_at + _START_SECONDS:
             raise DispatchError(
-                f"its workers started no job in {duration(_START_SECONDS)}. Their logs are in "
-                f"{self._layout.folder('logs')}"
+                f"the workers in this allocation did not start any job within {duration(_START_SECONDS)}. "
+                f"Their logs are in {self._layout.folder('logs')}"
             )
 
     def _on_this_node(self, spec: WorkerSpec) -> WorkerSpec:

@@ -181,9 +181,9 @@ def _check(name: str, arguments: str, body: str, *, line: int) -> None:
     if name in _INSTALLERS or (not name and _INSTALLS.search(arguments)):
         written = f"%{name} {arguments}" if name else f"!{arguments}"
         raise UsageError(
-            f"line {line}: `{written.strip()}` would change the worker's packages while they are in use. Run "
-            "this command in a separate cell without %%lakeshore. If the worker is on another machine, "
-            "install the package there."
+            f"line {line}: `{written.strip()}` would change the worker's packages while they are in use. "
+            "Move that line to a separate cell without %%lakeshore. If the worker is on another machine, "
+            "install the package on that machine."
         )
     if name in _KERNEL_MAGICS or (
         name in ("load_ext", "reload_ext") and arguments.strip() in ("lakeshore", "autoreload")

@@ -230,7 +230,8 @@ class Secret:
         token = token.strip() if token else None
         if token and (n := len(re.findall(r"(?<!\S)lsk_", token))) > 1:
             raise AddressError(
-                f"expected one token, got {n}. Keep only the token that belongs to this server.",
+                f"expected one token, got {n}. Remove the extra tokens from the token file or value, and "
+                "keep only the one for this server.",
                 subject="token",
             )
         if token and re.search(r"[^\x21-\x7e]", token):
@@ -247,7 +248,10 @@ class Secret:
         return "Secret(***)" if self._token else "Secret(None)"
 
     def __reduce__(self) -> str:
-        raise TypeError("a token cannot be pickled. Create the HttpDispatch in the process that uses it.")
+        raise TypeError(
+            "a token cannot be pickled, and neither can an HttpDispatch, which holds a token. Create the "
+            "HttpDispatch in the process that uses it."
+        )
 
     def headers(self) -> dict[str, str]:
         """Return the headers that carry the token and the hashes of the tokens that it replaced."""
@@ -331,7 +335,8 @@ def stored_token(home: Path, url: str) -> str | None:
         found = os.fstat(fd)
         if not stat.S_ISREG(found.st_mode) or not posix.is_private(found):
             raise DispatchError(
-                f"token file {path} could be read or replaced by other users. Run chmod 600 on the file."
+                f"token file {path} is not private: other users may be able to read or replace it. Check "
+                "that it is a regular file that you own, and run chmod 600 on it."
             )
         text = file.read(4097)
     if len(text) > 4096 or not text.isascii():
@@ -445,6 +450,6 @@ def certificates() -> ssl.SSLContext:
         where = f"{name}={file!r}" if file else f"SSL_CERT_DIR={folder!r}"
         why = exc.strerror if exc.errno and not isinstance(exc, ssl.SSLError) else "no certificate found"
     raise ConfigError(
-        f"cannot load certificates from {where} ({why}). Set this environment variable to a CA bundle in "
-        "PEM format, or unset it"
+        f"cannot load certificates from {where} ({why}). Set that environment variable to the path of a CA "
+        "bundle in PEM format, or unset the variable"
     )

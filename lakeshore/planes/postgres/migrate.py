@@ -108,9 +108,9 @@ def _take(tx: Connection, address: PostgresAddress, step: Migration, say: Say, p
         except (errors.LockNotAvailable, errors.DeadlockDetected) as error:
             if time.monotonic() > end:
                 raise PlaneUnavailable(
-                    f"migrate: step {step.version} was not applied to {address}, because the tables that "
-                    f"the step changes were in use for {patience:g} s. Look for long transactions in "
-                    "pg_stat_activity, then run the command again."
+                    f"migrate: step {step.version} was not applied to {address}. The step needs to change "
+                    f"some tables, but they were still in use after {patience:g} s. Look for long "
+                    "transactions in pg_stat_activity, then run the command again."
                 ) from error
             say(f"{step.version}: the tables are in use; retrying")
             time.sleep(JITTER.uniform(*_PAUSE))

@@ -143,8 +143,8 @@ class Dispatch(Store):
 
     def __reduce__(self) -> NoReturn:
         raise CaptureError(
-            f"{self!r} cannot be pickled or copied, because it belongs to the process that created it. "
-            "Create a new one in the process that needs it: Dispatch(path)."
+            f"{self!r} cannot be pickled or copied, because it belongs to the process that created it. To "
+            "use the store in another process, call Dispatch(path) in that process."
         )
 
     @property
@@ -404,7 +404,10 @@ class Dispatch(Store):
 
     def _check_usable(self) -> None:
         if self._closed:
-            raise DispatchError(f"{self!r} cannot be used: {self._closed}. Create a new Dispatch.")
+            raise DispatchError(
+                f"{self!r} cannot be used: {self._closed}. Open the store again by creating a new Dispatch "
+                "object."
+            )
 
     def _lease_epoch(self) -> str:
         return self._boot

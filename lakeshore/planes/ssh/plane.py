@@ -149,9 +149,9 @@ class SshDispatch(HttpDispatch):
             )
             if own is None:
                 raise PlaneUnavailable(
-                    f"{self.host} has no copy of this Python environment ({sys.prefix}), so it cannot run "
-                    f"the job. Run `%lakeshore connect {self.host}` in a notebook, or `lakeshore connect "
-                    f"{self.host}` in a terminal."
+                    f"{self.host} cannot run the job, because this Python environment ({sys.prefix}) has "
+                    f"not been copied there. To copy it, run `%lakeshore connect {self.host}` in a "
+                    f"notebook, or `lakeshore connect {self.host}` in a terminal."
                 )
             self._synchronize(status, own.choices, None, None)
 
@@ -175,7 +175,7 @@ class SshDispatch(HttpDispatch):
                 raise
             raise PlaneUnavailable(
                 f"the agent on {self.host} is running, but does not respond. To restart it, connect with "
-                "--take-over. Its jobs are kept."
+                "--take-over. Restarting the agent does not delete any jobs."
             ) from error
         with self._known.lock:
             self._synchronize(status, choices, queue, slurm)
@@ -227,8 +227,9 @@ class SshDispatch(HttpDispatch):
         host = Host(self._ssh)
         if needs_slurm and not host.has_slurm:
             raise NotSupported(
-                f"--slurm needs sbatch, which {self.host} does not have. Name a login node of the cluster, "
-                "as in `connect HOST --slurm ...`, or omit --slurm to run jobs on the host itself."
+                f"--slurm requires the sbatch command, but sbatch was not found on {self.host}. Connect to "
+                "one of the cluster's login nodes with `connect HOST --slurm ...`, or omit --slurm to run "
+                f"jobs directly on {self.host}."
             )
         install(host, environment, python, self._ssh.report)
         if status is not None:
@@ -268,8 +269,8 @@ class SshDispatch(HttpDispatch):
     def page_link(self) -> str:
         """Raise `NotSupported`, because the agent has no port that a browser could open."""
         raise NotSupported(
-            f"the agent on {self.host} has no web page, because it does not listen on a port that a browser "
-            "could open. Use `lakeshore ls` or `%lakeshore ls` instead."
+            f"the agent on {self.host} has no web page, because a browser cannot connect to an agent. To "
+            "list the jobs, use `lakeshore ls` or `%lakeshore ls` instead."
         )
 
 

@@ -121,7 +121,8 @@ class ClosedNote:
         taken = found is not None and (found.other, found.ns) != (self.other, self.ns)
         if taken or (found is None and rows):
             raise DispatchError(
-                f"migrate: another program has just started using the target {shown}. Choose another target."
+                f"migrate: another program started using the target {shown} while this command was running. "
+                "Choose another target."
             )
 
     @property
@@ -446,10 +447,10 @@ def transfer(
             if time.monotonic() >= began + wait:
                 raise DispatchError(
                     f"migrate: {source.shown} is in use ({told(busy)}), so nothing was moved. Stop the "
-                    "workers (lakeshore worker stop), or pass --wait SECONDS. A worker on another machine "
-                    f"counts as active for {PRESENT_SECONDS:g} s after it last polled for jobs. To migrate "
-                    "without waiting, pass `--running lapse`; jobs that are running now will run again in "
-                    "the target."
+                    "workers (lakeshore worker stop), or pass --wait SECONDS to wait until the store is "
+                    "idle. After a worker on another machine stops polling for jobs, it is still reported "
+                    f"as active for {PRESENT_SECONDS:g} s. To migrate without waiting, pass `--running "
+                    "lapse`. Any jobs that are running now will then run again after the migration."
                 )
             show(f"waiting for {told(busy)}", 0, None)
             time.sleep(0.2)
@@ -482,21 +483,21 @@ def _refuse(
 ) -> tuple[ClosedNote | None, ClosedNote | None]:
     if source.is_same(target):
         raise DispatchError(
-            f"migrate: cannot use {target.shown} as the target. Either it is the same store as the source "
-            f"{source.shown}, or another `lakeshore migrate` is using it. Choose another target."
+            f"migrate: the target {target.shown} is either the same store as the source {source.shown}, or "
+            "in use by another `lakeshore migrate` command. Choose another target."
         )
     source_note, target_note = source.open(), target.open()
     if source_note is not None:
         if source_note.kind == "from":
             raise DispatchError(
                 f"migrate: the source {source.shown} is an unfinished copy of {source_note.other}, left by "
-                "an earlier migration. Run that migration again to finish it first."
+                "an earlier migration. Finish the earlier migration first, by running its command again."
             )
         if (source_note.other, source_note.ns) != (target.shown, ns):
             raise DispatchError(f"migrate: {source.shown}: {source_note.message}")
     if target_note is not None and (target_note.other, target_note.ns) != (source.shown, ns):
         raise DispatchError(
-            f"migrate: the target {target.shown} is part of another migration, so choose another target. "
+            f"migrate: another migration already involves the target {target.shown}. Choose another target. "
             f"Details: {target_note.message}"
         )
     if target_note is None and source_note is None:
@@ -535,10 +536,10 @@ def _was_moved(
     if source_note is None:
         if target_note is None and any(numbered) and not again and not any(target.counts(None).values()):
             raise DispatchError(
-                f"migrate: the target {target.shown} is empty, but has held jobs before (its job counter is "
-                f"at {numbered.seq:,}). If those jobs came from {source.shown}, migrating would run the "
-                "finished jobs again. Choose a new file or an empty database. To migrate anyway, pass "
-                "--again."
+                f"migrate: the target {target.shown} is empty now, but it once contained jobs (its job "
+                f"counter has reached {numbered.seq:,}). If those jobs were migrated from {source.shown}, "
+                "then migrating again would rerun any that finished in the target. Choose a new file or a "
+                "database that has never contained jobs. To migrate anyway, pass --again."
             )
         return False
     if target_note is None and all(n >= last for n, last in zip(numbered, source.last(), strict=True)):
@@ -547,8 +548,8 @@ def _was_moved(
         return False
     raise DispatchError(
         f"migrate: {source.shown} was already moved to {target.shown}, but the target has since been "
-        "replaced or restored. The source does not know which jobs finished after the move, so migrating "
-        "now would run those jobs again. To migrate anyway, pass --again."
+        "replaced or restored from a backup. Migrating again would rerun any jobs that finished in the "
+        "target, because the source still lists them as unfinished. To migrate anyway, pass --again."
     )
 
 
@@ -692,10 +693,10 @@ def _same(source: Endpoint, target: Endpoint, ours: Checksums, theirs: Checksums
     )
     if is_copy:
         raise DispatchError(
-            f"migrate: the target {target.shown} is already in use and differs from {source.shown} "
-            f"({some}). Nothing was changed. Choose a new file or an empty database."
+            f"migrate: the target {target.shown} is already in use: it contains data that differs from the "
+            f"source {source.shown} ({some}). Nothing was changed. Choose a new file or an empty database."
         )
     raise DispatchError(
         f"migrate: the copy in {target.shown} differs from the source {source.shown} ({some}). The source "
-        "remains in use. Run the command again to replace the rows that differ."
+        "is still the active store. Run the command again to replace the rows that differ."
     )
