@@ -241,13 +241,13 @@ def _imports(code: CodeType) -> list[tuple[str, tuple[str, ...]]]:
 def _may_be_edited(top: str) -> bool:
     """Return whether a top-level module is the user's own or an editable package, without importing it."""
     if top == "__main__":
-        raise Unidentified("it imports __main__")
+        raise Unidentified("the task imports __main__")
     if top == "lakeshore" or top in sys.builtin_module_names:
         return False
     if top in sys.modules and getattr(sys.modules[top], "__spec__", None) is None:
         return not is_installed(sys.modules[top])
     spec = importlib.util.find_spec(top)
     if spec is None:
-        raise Unidentified(f"it imports {top}, which is not installed here")
+        raise Unidentified(f"the task imports {top}, which is not installed here")
     places = [spec.origin] if spec.has_location else spec.submodule_search_locations or ()
     return not all(is_fixed(str(place)) for place in places)
