@@ -427,9 +427,8 @@ class Thunk:
             may_pickle = transport == "pickle" or (transport == "auto" and self._any_arguments)
             if not may_pickle and by_reference(fn, force=transport == "ref") is not None:
                 raise PackError(
-                    f"{refused}. Arguments are pickled only when the function is pickled too, but "
-                    f"{label_of(fn)}() is sent by reference: the worker imports it by name. To pickle the "
-                    "function and its arguments, use transport='pickle'."
+                    f"{refused}. The worker imports {label_of(fn)}() by name, so neither the function "
+                    "nor its arguments are pickled. To pickle both, use transport='pickle'."
                 )
             args, kwargs, code, setup = _NO_ARGS, _NO_KWARGS, None, logging_setup()
             if split is not None:

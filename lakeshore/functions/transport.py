@@ -341,9 +341,9 @@ def _load(
     name, blob = fn.get("qualname"), fn.get("blob")
     if not allow_pickled:
         raise PickleRefused(
-            f"{name!r} was sent by value, but this worker does not accept pickles from this plane, because "
-            "unpickling can run arbitrary code. To accept them, start the worker with --allow-pickled or "
-            "use run_worker(..., allow_pickled=True)."
+            f"{name!r} was sent by value, but this worker does not accept pickles from this store or "
+            "control plane, because unpickling can run arbitrary code. To accept them, start the worker "
+            "with --allow-pickled or use run_worker(..., allow_pickled=True)."
         )
     last = _last
     is_known = last is not None and last[:2] == (fn, runtime_policy)

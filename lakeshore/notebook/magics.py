@@ -286,8 +286,8 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
         plane, ids = groups[0][0], [id for _, ids in groups for id in ids]
         if any(other is not plane for other, _ in groups):
             raise UsageError(
-                "%lakeshore wait: these jobs are on different planes: they were not all submitted to the "
-                "same store or control plane. Run a separate %lakeshore wait for each store or control plane."
+                "%lakeshore wait: these jobs were submitted to different stores or control planes. Run a "
+                "separate %lakeshore wait for each store or control plane."
             )
         with jobs.interruptible(plane, ids):
             results = jobs.wait(plane, ids, timeout=math.inf if options.timeout is None else options.timeout)

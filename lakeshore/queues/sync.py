@@ -255,8 +255,8 @@ class SyncQueue:
         data = self.plane.envelope(check_id(id))
         if data is None:
             raise UnknownInvocation(
-                f"fetch: job {id!r} not found. Check the id, and that you are using the right store or "
-                "control plane."
+                f"fetch: job {id!r} not found. Check the id, and check that you are using the store or "
+                "control plane that the job was submitted to."
             )
         try:
             prefix = wire.Envelope.from_bytes(data).prefix

@@ -318,8 +318,8 @@ class FileRoutes:
         if id is None or holder is None:
             raise Refusal(
                 "forbidden",
-                f"key {key[:80]!r} does not belong to a running job, and the storage named {JOBS!r} is "
-                "reserved for the files of running jobs. Upload the file to a storage with another name.",
+                f"cannot upload {key[:80]!r}: the storage area {JOBS!r} only accepts the files of running "
+                "jobs, and this key does not belong to a running job. Choose another storage area.",
             )
         return self._check_claim(call.ns, (id, holder.fence, holder.row), None, call)
 

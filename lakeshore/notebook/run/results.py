@@ -140,7 +140,7 @@ def restore_inputs(earlier: Earlier, inputs: Inputs, lineage: Lineage) -> tuple[
         notes.insert(
             0,
             Remark(
-                f"variables restored from the job, replacing {cause} in the notebook: "
+                f"these variables had {cause} in the notebook, so the job's values were restored: "
                 f"{listed([*differing, *restored])}"
             ),
         )

@@ -34,8 +34,8 @@ class ListStore(StoreBase):
             place = tx.rows("place", params)
             if not place:
                 raise UnknownInvocation(
-                    f"tag: job {inv_id!r} not found. Check the id, and that you are using the right store "
-                    "or control plane."
+                    f"tag: job {inv_id!r} not found. Check the id, and check that you are using the store "
+                    "or control plane that the job was submitted to."
                 )
             seq = place[0].seq
             if remove:

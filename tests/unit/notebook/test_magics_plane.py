@@ -35,7 +35,7 @@ def test_a_job_on_another_plane_is_found_by_every_command(nb: Notebook, tmp_path
 def test_a_wait_is_for_the_jobs_of_one_plane(nb: Notebook, tmp_path: Path) -> None:
     submit(nb, tmp_path / "other.sqlite")
     nb("%%lakeshore submit gpu -q --out here\n1 + 1")
-    assert "different planes" in nb.refused("%lakeshore wait here j")
+    assert "different stores" in nb.refused("%lakeshore wait here j")
 
 
 def test_an_id_that_is_on_no_plane_here_is_said_to_be_an_id(nb: Notebook, tmp_path: Path) -> None:
