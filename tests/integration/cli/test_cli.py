@@ -13,6 +13,7 @@ from datetime import date
 
 import numpy as np
 import pytest
+from job_logs import joined
 from waiting import wait_until
 
 from lakeshore import Dispatch, SyncQueue, WorkerThread, run_worker, thunk
@@ -154,7 +155,8 @@ def test_stream_and_logs(cli, q):
     ]
     assert cli("stream", inv, "--since", "0")[1] == "text\n"
     assert cli("logs", inv)[1] == "hello\n"
-    assert json.loads(cli("logs", inv, "--json")[1]) == {"stream": "stdout", "text": "hello\n"}
+    items = map(json.loads, cli("logs", inv, "--json")[1].splitlines())
+    assert joined(items) == [{"stream": "stdout", "text": "hello\n"}]
 
 
 def test_the_end_of_a_log(cli, q, plane):

@@ -299,7 +299,7 @@ def test_a_body_cannot_break_the_next_one(daemon, q, tmp_path):
     daemon()
     assert q.result(inv, timeout=60)[1] == str(daemon.folder)
     assert (daemon.folder / "x").exists()
-    assert [item["text"] for item in q.logs(inv)] == ["heard\n"]
+    assert "".join(item["text"] for item in q.logs(inv)) == "heard\n"
 
 
 @pytest.mark.parametrize("leave", ["sys.exit(3)", "os.kill(os.getpid(), 2)", "raise KeyboardInterrupt"])

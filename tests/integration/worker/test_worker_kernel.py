@@ -55,7 +55,7 @@ def figures():
     "logs": "for inv in (first, second):\n    for item in q.logs(inv): print(item)",
     "stream": "print(list(q.stream(q.submit(thunk(numbers)))))",
     "figures": "print(figures())",
-    "bar": "print(['100%' in item.get('text', '') for item in log_of(bar)])",
+    "bar": "print('100%' in ''.join(item['text'] for item in log_of(bar)))",
     "own figure": """
 import matplotlib.pyplot as plt
 plt.plot([3, 2])
@@ -83,7 +83,7 @@ def test_output_of_a_job_reaches_no_cell(home):
         "captured": "'mine\\n' '' []\n",
         "stream": "[1]\n",
         "figures": f"{two}\n",
-        "bar": "[True]\n",
+        "bar": "True\n",
         "own figure": f"{two} 1\n",
         "stop": "True True\n",
     }

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
+from job_logs import joined
 
 from lakeshore import Dispatch, SyncQueue, Thunk, run_worker, thunk
 from lakeshore.worker.loop import Worker
@@ -104,6 +105,6 @@ def work(q, drain):
         worker.start()
         worker.join()
         q.result(inv)
-        return list(q.logs(inv, timeout=0.1))
+        return joined(q.logs(inv, timeout=0.1))
 
     return log_of

@@ -3,6 +3,7 @@
 import os
 
 import pytest
+from job_logs import joined
 
 from lakeshore import InvocationFailed, run, thunk
 from lakeshore.worker.display import abridged, bounded
@@ -164,5 +165,5 @@ def test_clear_output_keeps_what_is_printed_around_it_in_order(q, drain, isolati
 
     job = q.submit(thunk(loop))
     drain(isolation=isolation)
-    items = list(q.logs(job))
+    items = joined(q.logs(job))
     assert items[-1] == {"stream": "stdout", "text": "step 49\n", "clear": True}

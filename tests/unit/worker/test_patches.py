@@ -151,7 +151,7 @@ def test_an_output_widget_clears_only_itself(q, drain, isolation):
     assert not any("clear" in item for item in items)
     shown = {item.get("id"): item["display"]["text/plain"] for item in items if "display" in item}
     assert list(shown.values()) == ["'again 2'", "'after'"]
-    assert [item["text"] for item in items if "text" in item] == ["kept\n"]
+    assert "".join(item.get("text", "") for item in items) == "kept\n"
 
 
 def test_tqdm_and_pyplot_are_restored():
