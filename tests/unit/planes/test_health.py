@@ -126,7 +126,7 @@ def test_a_large_file_and_a_large_wal(plane, monkeypatch):
     monkeypatch.setattr(admin, "WAL_LIMIT_BYTES", 1000)
     rows = found(plane)
     fault(rows["file size"], "prune", "LAKESHORE_KEEP")
-    fault(rows["wal"], "reader")
+    fault(rows["wal"], "reading")
 
 
 def test_pipes_that_killed_processes_left(plane, home):

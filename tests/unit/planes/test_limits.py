@@ -60,7 +60,7 @@ def test_one_name_too_many_is_refused():
     with Dispatch() as plane:
         for n in range(MOST_NAMES):
             plane.set_name_limits("q", str(n), NameLimits(1))
-        with pytest.raises(ValueError, match=f"{MOST_NAMES:,}.*'more'"):
+        with pytest.raises(ValueError, match=f"'more'.*{MOST_NAMES:,}"):
             plane.set_name_limits("q", "more", NameLimits(1))
         plane.set_name_limits("q", "0", NameLimits(2))
         assert len(plane.limits()["q"].names) == MOST_NAMES
