@@ -68,7 +68,8 @@ def test_a_long_job_holds_up_no_other(q, plane, registered):
     with WorkerThread(q, registry=registry):
         assert begun.wait(60)
         assert [q.result(job) for job in before] == [1] * SHORT
-        wait_until(lambda: plane.count("gpu") == SHORT)
+        # `count` would not do: it includes the jobs of a batch that have not started.
+        wait_until(lambda: all(plane.get(job)["state"] == State.QUEUED for job in behind))
         rows = [plane.get(job) for job in behind]
         assert {(row["state"], row["attempt"], row["worker_id"]) for row in rows} == {("queued", 0, None)}
         assert plane.get(running)["state"] == State.RUNNING
