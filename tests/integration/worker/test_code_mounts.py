@@ -211,7 +211,7 @@ def test_a_module_named_like_one_of_the_standard_library_warns_at_the_submit(q, 
     monkeypatch.setitem(sys.modules, "wave", None)  # put back as it was
     del sys.modules["wave"]
     fn = importlib.import_module("wave").f
-    with pytest.warns(UserWarning, match=r"f\(\).*'wave'"):
+    with pytest.warns(UserWarning, match=r"'wave'.*f\(\)"):
         inv = q.submit(thunk(fn, 1))
     daemon.once("--allow-pickled")
     assert q.result(inv) == 5
