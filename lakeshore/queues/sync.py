@@ -271,9 +271,10 @@ class SyncQueue:
             row = self.plane.get(id)
             state = "gone" if row is None else row["state"]
             raise KeyNotFound(
-                f"job {id!r} ({state}) has no stored file with the key {key!r}. A file is not uploaded "
-                "until the job succeeds, or until the job function yields the file's key as a value. Check "
-                "that the key is correct and that the job's worker is connected to this server."
+                f"job {id!r} ({state}) has no stored file with the key {key!r}. A job's output files are "
+                "uploaded when the job succeeds. A file is uploaded earlier only if the job function yields "
+                "its key. Check that the key is correct and that the job's worker is connected to this "
+                "server."
             )
         return target
 
@@ -681,9 +682,9 @@ def _fetch_local(inv_id: str, key: str, full: str, dest: str | os.PathLike[str] 
     if not path.exists():
         raise KeyNotFound(
             f"output file {key!r} of job {inv_id!r} not found at {str(path)!r}. Without a control plane, "
-            "output files stay in the worker's root directory. If that directory differs from this "
-            "process's root, call fetch() inside `with scope('', root=WORKER_ROOT):`, replacing WORKER_ROOT "
-            "with the directory's path."
+            "output files stay in the worker's root directory. If the worker uses a different root "
+            "directory than this process, call fetch() inside `with scope('', root=WORKER_ROOT):`, where "
+            "WORKER_ROOT is the worker's root directory."
         )
     if dest is None:
         return path

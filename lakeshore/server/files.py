@@ -345,9 +345,9 @@ class FileRoutes:
             if holder is not None and row not in (None, holder.row):
                 now = "another job has reused the id"
             raise ClaimLost(
-                "the file was not stored, because the caller does not hold the current claim on job "
-                f"{id!r}. The upload was sent with fence {fence}, but {now}. (The fence is a number that "
-                "increases each time the job is claimed.) Stop sending data for this job."
+                "the file was not stored, because this client does not hold the current claim on job "
+                f"{id!r}. Each claim on a job has a number, called its fence. The upload was sent with fence "
+                f"{fence}, but {now}. Stop sending data for this job."
             )
         return id, fence, holder.row
 

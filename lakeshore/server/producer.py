@@ -487,8 +487,8 @@ class ProducerRoutes:
         changes = {field: value for field, value in call.body.items() if field in call.sent}
         if name is not None and changes.pop("paused", False):
             raise ValueError(
-                "paused: only a whole queue can be paused, not the jobs with a given name. To pause the "
-                "queue, omit the 'name' field."
+                "paused: this field cannot be combined with 'name', because only a whole queue can be "
+                "paused. To pause the queue, omit the 'name' field."
             )
         await self._context.write(call.plane.change_limits, queue, changes, name)
         return {"ok": True}

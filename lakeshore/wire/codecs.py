@@ -445,8 +445,8 @@ def _decode_large_result(body: bytes) -> LargeResult | Stored:
     journal, kind, text, sizes, *packed = items
     if not all(type(part) is str for part in (journal, kind, text)):
         raise ValueError(
-            "a reference to a large result is malformed: expected strings for the result's location (a "
-            "journal name), type name and repr"
+            "a reference to a large result is malformed: its first three fields (journal name, type name, "
+            "repr) must be strings"
         )
     for token, code, size in sizes:
         if type(token) is not bytes or type(code) is not int or type(size) is not int or size < 0:

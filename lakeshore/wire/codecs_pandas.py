@@ -137,8 +137,8 @@ def decode_pandas(body: bytes) -> Any:
     level = getattr(_nesting, "level", 0)
     if level >= _MAX_NESTED:  # labels and attrs may contain DataFrames, and each level uses C stack
         raise ValueError(
-            "pandas objects are nested too deeply: the labels or attrs of one object contain another, for "
-            f"more than {_MAX_NESTED} levels"
+            "pandas objects are nested too deeply inside each other's labels or attrs: the limit is "
+            f"{_MAX_NESTED} levels"
         )
     _nesting.level = level + 1
     try:

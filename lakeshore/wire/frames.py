@@ -358,8 +358,8 @@ class Assembler:
             self._drop()
             size = f"{len(body)} bytes" if type(body) is bytes else type(body).__name__
             raise UnpackError(
-                f"damaged stream: expected 1 to {missing} bytes (the rest of the value) in a CHUNK frame, "
-                f"got {size}"
+                f"damaged stream: expected a CHUNK frame of 1 to {missing} bytes, got {size}. The value "
+                f"needs only {missing} more bytes to be complete"
             )
         self._parts.append(body)
         self._missing -= len(body)

@@ -59,8 +59,8 @@ class JobContent:
         store = capabilities(self._plane).content_store
         if store is None:
             raise ContentError(
-                "cannot load the job's data, because it was saved in a content store (separate storage for "
-                "large values). This worker uses a store or control plane that has no such storage."
+                "cannot load the job's data. The data was saved in separate storage for large values, but "
+                "this worker's store or control plane does not support that storage."
             )
         return store
 

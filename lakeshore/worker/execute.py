@@ -293,9 +293,9 @@ class _Run:
             if type(value) is str and value == STREAMED:
                 deque(rest, maxlen=0)
                 raise UnpackError(
-                    f"result_of() cannot return the result of job {id}, because that job's function is a "
-                    "generator. An Executor stores each yielded value separately, so there is no single "
-                    "result. Make the function return a list instead."
+                    f"result_of() cannot return the result of job {id}, because that job ran a generator "
+                    "function through an Executor. Such a job stores each yielded value separately and has "
+                    "no single result. Make the function return a list instead."
                 )
             if type(value) is wire.LargeResult:
                 value = wire.unpack_apart(value.sizes, rest)
@@ -306,8 +306,8 @@ class _Run:
         except UnknownInvocation:
             raise UnknownInvocation(
                 f"result_of() cannot return the result of job {id}, because that job was pruned (deleted "
-                "after it finished). Submit that job again, and then submit this job again with the new "
-                "job's id in result_of()."
+                "after it finished). Submit a replacement for the pruned job. Then submit the dependent job "
+                "again, passing the replacement's id to result_of()."
             ) from None
 
     def _open(self, name: str) -> memoryview:
@@ -586,8 +586,9 @@ class _Run:
     def _check_process(self, what: str) -> None:
         if self._is_forked():
             raise DispatchError(
-                f"`{what}` is not allowed in a process forked from the job. Send the value back through a "
-                f"pipe or a `multiprocessing.Queue`, and use `{what}` in the job's own process"
+                f"`{what}` is not allowed in a process forked from the job. Use `{what}` only in the job's "
+                "own process. To pass values between the two processes, use a pipe or a "
+                "`multiprocessing.Queue`"
             )
 
     def _is_forked(self) -> bool:

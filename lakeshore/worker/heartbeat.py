@@ -366,8 +366,8 @@ def retry_while_unavailable(call: Callable[[], T], what: str, give_up_reason: Ca
         if reason is not None:
             raise ClaimLost(
                 f"the store or control plane became unavailable while the worker was {what}. The worker "
-                f"stopped retrying because {reason}. Another worker will run the job after its lease "
-                f"expires. Last error: {exc}"
+                f"stopped retrying because {reason}. After the job's lease expires, another worker will run "
+                f"the job. Last error: {exc}"
             ) from exc
         if now >= logged_at + _LOG_EVERY:
             logged_at = now
