@@ -389,9 +389,9 @@ def _import(module: str, qualname: str, *, trusted: bool) -> Any:
     for part in qualname.split("."):
         if isinstance(value, ModuleType) and value.__name__ != module and not trusted:
             raise NotImportable(
-                f"this job must name the module that defines its function, but {name!r} goes through "
-                f"{module!r} to reach another module, {value.__name__!r}. Submit the job with the name of "
-                "the module that defines the function."
+                f"{name!r} is not defined in {module!r}: its dotted name refers to an attribute of another "
+                f"module, {value.__name__!r}. Submit the job with the name of the module that defines the "
+                "function."
             )
         try:
             # For an untrusted plane, bypass the module's __getattr__, which could import other modules.
@@ -461,9 +461,9 @@ def with_code(
     top_name = name[0].partition(".")[0]
     if top_name in sys.stdlib_module_names:
         warnings.warn(
-            f"your module {top_name!r} has the same name as a standard library module, so a worker would "
-            f"import the standard library's module instead of {file!r}. For this reason, the code of "
-            f"{label_of(fn)}() is not sent with the job. Rename your module.",
+            f"your module {top_name!r} has the same name as a standard library module, so the code of "
+            f"{label_of(fn)}() is not sent with the job. A worker would import the standard library module "
+            f"instead of {file!r}. Rename your module.",
             stacklevel=2,
         )
         return None

@@ -302,8 +302,8 @@ def _submit(p: Parser) -> None:
     add(
         "--notify",
         action="store_true",
-        help="show a browser notification when all jobs have finished. If LAKESHORE_NOTIFY is set on the "
-        "worker, the notification also goes to the webhook or command in that variable.",
+        help="show a browser notification when all jobs have finished. If the worker's LAKESHORE_NOTIFY "
+        "environment variable specifies a webhook or command, the notification is also sent there.",
     )
     add("--cron", metavar="TIMES", help="submit on a cron schedule, such as '0 3 * * *' for 03:00 daily")
     add("--tz", metavar="ZONE", help="with --cron: time zone, such as Europe/Berlin (default: UTC)")
@@ -338,9 +338,9 @@ def _submit(p: Parser) -> None:
         "--keep",
         type=_kept,
         metavar="NAMES|SIZE|none",
-        help="which variables to store when the whole cell runs as one job. Pass names such as "
-        "model,losses to store only those, a size such as 100M to store the smallest variables up to that "
-        "total, or 'none' (default: all variables)",
+        help="which variables to store when the whole cell runs as one job (default: all). A list of names, "
+        "such as model,losses, stores only those variables. A size, such as 100M, stores the smallest "
+        "variables that together fit in that size. 'none' stores no variables.",
     )
     add(
         "--retries",
@@ -442,8 +442,7 @@ def _stream(p: Parser) -> None:
         type=int,
         default=-1,
         metavar="N",
-        help="show only the entries of the job's stream that are numbered higher than N (default: all "
-        "entries)",
+        help="show the job's stream starting after entry number N (default: show all entries)",
     )
     p.add_argument("--wait", action="store_true", help="block until the job finishes")
     p.add_argument("--text", action="store_true", help="display plain text instead of a widget")

@@ -87,8 +87,8 @@ def start(plane: Plane, queue: str, *, root: str | None, allow_pickled: bool) ->
     posix.require("worker start --detach", THREAD_INSTEAD)
     if not capabilities(plane).variables():
         raise DispatchError(
-            "cannot start a detached worker: it would run in a separate process, and another process cannot "
-            f"open the store {plane!r}. Omit --detach, or keep the jobs in a SQLite file"
+            f"cannot start a detached worker: the store {plane!r} is only available in this process, but a "
+            "detached worker runs in its own process. Omit --detach, or keep the jobs in a SQLite file"
         )
     path, deadline = record.path_of(plane, queue, None), time.monotonic() + _FORK_SECONDS
     while time.monotonic() < deadline:
@@ -97,8 +97,8 @@ def start(plane: Plane, queue: str, *, root: str | None, allow_pickled: bool) ->
             return DetachedProcess(path, found)
         time.sleep(0.01)
     raise DispatchError(
-        f"cannot start a detached worker: another process holds the lock file {path}. That process should "
-        "have started a worker, but none appeared. Try again. If the error persists, delete the lock file"
+        "cannot start a detached worker: timed out waiting for another process to start the worker. That "
+        f"process holds the lock file {path}. Try again. If the error persists, delete the lock file"
     )
 
 

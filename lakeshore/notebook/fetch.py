@@ -74,9 +74,9 @@ def fetch(plane: Plane, ids: list[str], patterns: list[str], *, force: bool) -> 
     """
     if capabilities(plane).placement() is None:
         raise NotSupported(
-            "%lakeshore fetch only downloads files from a host that you connected to with "
-            f"`%lakeshore connect`. This job is not on such a host: it is stored in {plane!r}. To get a file "
-            "that the job wrote with run.write, use q.fetch(ID, KEY)."
+            "%lakeshore fetch only works for jobs on a host that you connected to with `%lakeshore connect`, "
+            f"but this job is stored in {plane!r}. To get a file that the job wrote with run.write, "
+            "use q.fetch(ID, KEY)."
         )
     finished = sorted(((row["finished_at"] or 0.0) if (row := plane.get(id)) else 0.0, id) for id in ids)
     jobs = [Stored(plane, id) for _, id in finished]

@@ -114,8 +114,8 @@ def submit(
     if (options.arg or options.grid) and plan.shape != "def":
         flag = "-a/--arg" if options.arg else "--grid"
         raise UsageError(
-            f"{flag} supplies a function's arguments, so it requires a cell that ends with a function "
-            f"definition (def). This cell would submit something else: {plan.label}"
+            f"{flag} passes arguments to a function, so the cell must end with a function definition (def). "
+            f"Instead of a function, this cell would submit: {plan.label}"
         )
     lines = code.lines if plan.code is None else code.as_function(plan.name)
     linecache.cache[plan.filename] = (sum(map(len, lines)), None, list(lines), plan.filename)

@@ -251,9 +251,8 @@ def _environment(plane: Plane) -> dict[str, str]:
         return dict(os.environ)
     if path is None or path.name != environment.database.name:
         raise DispatchError(
-            "cannot start a worker with --process: it would run in a separate process, and another process "
-            f"cannot open {plane!r}. Omit --process, or keep the jobs in a SQLite file that has the default "
-            f"name, {environment.database.name}"
+            f"cannot start a worker with --process: the worker's process would be unable to open {plane!r}. "
+            f"Omit --process, or keep the jobs in a SQLite file named {environment.database.name}"
         )
     return {**os.environ, "LAKESHORE_HOME": str(path.parent)}
 

@@ -61,8 +61,8 @@ def _doubts(
                 fix = "Remove that assignment, or add" if has_defaults else "Add"
                 raise TypeError(
                     f"the parameter {name!r} would have no effect, because cell {index + 1} overwrites it. "
-                    f"{fix} the tag {DEFAULTS!r} to that cell so that its values become defaults, which "
-                    "parameters can override."
+                    f"{fix} the tag {DEFAULTS!r} to that cell. The values in a cell with this tag are "
+                    "defaults, so your parameters override them."
                 )
             set_in = index
     if not is_read and name.isidentifier():
