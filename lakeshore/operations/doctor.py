@@ -156,8 +156,8 @@ def queue_checks(plane: Plane, queues: dict[str, dict[str, int]], render: Render
                 "queue",
                 "fault",
                 str(error),
-                "lakeshore cannot use this queue name, so another program must have created the queue; "
-                "remove the queue by deleting its rows from the database manually",
+                "another program must have created this queue, because lakeshore does not allow this name; "
+                "to remove the queue, delete its rows from the database manually",
             )
             continue
         workers = plane.workers(queue)

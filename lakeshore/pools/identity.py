@@ -172,7 +172,10 @@ class _TaskProbe(Probe):
     def reducer_override(self, obj: Any) -> Any:
         if arrays.mapping_of(obj) is not None:
             if writes_to_file(obj):
-                raise Unidentified("the task can write to a numpy.memmap")
+                raise Unidentified(
+                    "the task uses a writable numpy.memmap, and reusing its result would skip any writes to "
+                    "the file"
+                )
             return rebuild.cell, (type(obj), arrays.unmapped(obj))
         if isinstance(obj, PurePath):
             self._note(str(obj))
@@ -191,7 +194,7 @@ class _TaskProbe(Probe):
         if is_installed(module) and not goes_by_value(module.__name__):
             return rebuild.module, (module.__name__,)
         if module.__name__ == "__main__":
-            raise Unidentified("the task uses the module __main__")
+            raise Unidentified("the task uses the module __main__, which lakeshore cannot check for changes")
         content = sorted(item for item in vars(module).items() if item[0] not in _NOT_CONTENT)
         return rebuild.module, (module.__name__, content)
 
@@ -241,7 +244,7 @@ def _imports(code: CodeType) -> list[tuple[str, tuple[str, ...]]]:
 def _may_be_edited(top: str) -> bool:
     """Return whether a top-level module is the user's own or an editable package, without importing it."""
     if top == "__main__":
-        raise Unidentified("the task imports __main__")
+        raise Unidentified("the task imports __main__, which lakeshore cannot check for changes")
     if top == "lakeshore" or top in sys.builtin_module_names:
         return False
     if top in sys.modules and getattr(sys.modules[top], "__spec__", None) is None:

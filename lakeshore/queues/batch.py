@@ -88,8 +88,8 @@ class Batch:
             raise PackError(
                 f"submit: the job is {total:,} bytes, which exceeds the limit of {self._limit:,} bytes "
                 f"(LAKESHORE_MAX_PAYLOAD).{self._largest()} Raise the limit, or write the data to a file "
-                "and pass the file's path. If you are submitting from inside a job, call run.write(key) to "
-                "get a path for the file, and pass the key instead of the path."
+                "and pass the file's path. If you are submitting from inside another job, write the data to "
+                "the path that run.write('NAME') returns, and pass 'NAME' instead of the path."
             )
         if n_bytes > settings.MAX_BYTES:
             raise PackError(

@@ -258,10 +258,10 @@ def submissions(payloads: Iterable[Any], batch: Batch, **options: Any) -> list[S
         for id in (*item.after, *item.after_any):
             if id in replaced and id not in items:
                 raise ValueError(
-                    f"submit_many: {replaced[id]!r} would be submitted as a new job, but another call in "
-                    f"the batch still depends on its earlier job, {id}. To depend on the earlier job, "
-                    "submit the dependent call separately. To depend on the new job, pass the batch as a "
-                    "list, not an iterator, and call any .with_options() or .after() before result_of()."
+                    f"submit_many: this batch would give {replaced[id]!r} a new job id, but another call in "
+                    f"the batch still depends on the old id, {id}. To depend on the old job, submit the "
+                    "dependent call separately. To depend on the new job, pass the batch as a list, not an "
+                    "iterator, and call any .with_options() or .after() before result_of()."
                 )
     return list(items.values())
 

@@ -83,8 +83,8 @@ def with_notice(plane: Plane, item: Submission, notify: Notify) -> bytes:
         envelope = wire.Envelope.from_bytes(item.envelope)
     except UnpackError:
         raise ValueError(
-            "notify= requires a function call, but this schedule's payload is not one. Remove notify=, or "
-            "schedule a function call: for example, thunk(f, 3) stands for the call f(3)."
+            "notify= works only with schedules that run a function call, and this schedule does not run "
+            "one. Remove notify=, or schedule a call, such as thunk(f, 3) to run f(3)."
         ) from None
     if address is None:
         _check_variable(plane)

@@ -23,8 +23,8 @@ def name_of(payload: Any) -> tuple[str, bool]:
     name = getattr(getattr(payload, "options", None), "name", None) or own
     if not name:
         raise ValueError(
-            "this schedule needs a name. The default is the name of the scheduled function, but this "
-            "schedule has no function. Pass a name, as in q.schedule(..., name='nightly')"
+            "this schedule needs a name, because it has no function to be named after. Pass a name, as in "
+            "q.schedule(..., name='nightly')"
         )
     return str(name), name != own
 

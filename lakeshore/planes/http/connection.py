@@ -303,9 +303,7 @@ class HttpxConnection:
                 stream.close()
             return refused or stream
         self._own_transport()  # raises, because another thread has closed the connection
-        raise AssertionError(
-            "internal error: the request was abandoned as if the connection were closed, but it is still open"
-        )
+        raise AssertionError("internal error: the request was abandoned, but the connection is still open")
 
     def _parsed(self, url: str) -> httpx.URL:
         """Return a URL parsed by httpx. Results are cached because parsing is slow."""

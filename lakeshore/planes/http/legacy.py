@@ -122,7 +122,7 @@ class LegacyProtocol:
                 if own or not taken:
                     return free
         raise DispatchError(
-            "journal_append: cannot find a free sequence number for the new frame (entry) in journal "
-            f"{journal!r}. The numbers below {counter.next} are already in use, and the control plane at "
+            f"journal_append: cannot add an entry to journal {journal!r}, because no free sequence number "
+            f"was found. The numbers below {counter.next} are already in use, and the control plane at "
             f"{self._client.address.url} does not assign numbers itself. Pass an unused number as seq=."
         )

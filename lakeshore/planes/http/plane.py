@@ -332,8 +332,9 @@ class HttpDispatch(FileTransfers, HttpRules):
             if response.get("result_blob") is None and response.get("result_ref") is not None:
                 ref = self._client.snippet(str(response["result_ref"]).encode())
                 raise DispatchError(
-                    f"result: job {inv_id!r} succeeded, but lakeshore cannot read its result, because the "
-                    f"control plane stored it externally at {ref!r}. Fetch it from that location."
+                    f"result: job {inv_id!r} succeeded, but the control plane returned only the location of "
+                    f"the result: {ref!r}. lakeshore cannot download results from such a location, so fetch "
+                    "the result yourself."
                 )
             return self._client.read_field("result", response, "result_blob", bytes, b"")
         if state is State.FAILED:

@@ -44,9 +44,9 @@ def version_of(tx: Connection, address: PostgresAddress) -> Version:
         raise closed_error(str(address), "postgres_transfer.sql", tx.raw.execute)
     if oldest > newest:
         raise PlaneUnavailable(
-            f"{address} was created by a newer lakeshore and has schema {found}. Using it requires support "
-            f"for schema {oldest} or later, but the installed lakeshore supports only up to schema "
-            f"{newest}. Upgrade lakeshore: {install_command(upgrade=True)}"
+            f"{address} was created by a newer lakeshore and has schema {found}. This database needs a "
+            f"lakeshore that supports at least schema {oldest}, but the installed lakeshore supports at "
+            f"most schema {newest}. Upgrade lakeshore: {install_command(upgrade=True)}"
         )
     return Version(found, newest, oldest, engine.pending(_ENGINE, found))
 

@@ -119,9 +119,9 @@ class StoredContent(ContentStore):
             if not tx.rows("usable_content", params | _KINDS):
                 raise ContentError(
                     f"submit: the job needs {shown(name)}, which is not stored in this namespace. Nothing "
-                    "was submitted. Large values, such as arrays, are stored separately and are not "
-                    "included in a serialized call. If you submitted a serialized call, submit the original "
-                    "call instead."
+                    "was submitted. This can happen if you submit an already serialized job, because its "
+                    "large values, such as arrays, are stored separately. In that case, submit the original "
+                    "function call instead."
                 )
             tx.rows("add_use", params)
 

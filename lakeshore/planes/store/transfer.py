@@ -448,9 +448,9 @@ def transfer(
                 raise DispatchError(
                     f"migrate: {source.shown} is in use ({told(busy)}), so nothing was moved. Stop the "
                     "workers (lakeshore worker stop), or pass --wait SECONDS to wait until the store is "
-                    "idle. After a worker on another machine stops polling for jobs, it is still reported "
-                    f"as active for {PRESENT_SECONDS:g} s. To migrate without waiting, pass `--running "
-                    "lapse`. Any jobs that are running now will then run again after the migration."
+                    f"idle. A worker on another machine still counts as active for {PRESENT_SECONDS:g} s "
+                    "after it last asked for a job. To migrate without waiting, pass `--running lapse`; the "
+                    "jobs that are running now will run again after the migration."
                 )
             show(f"waiting for {told(busy)}", 0, None)
             time.sleep(0.2)
@@ -537,9 +537,10 @@ def _was_moved(
         if target_note is None and any(numbered) and not again and not any(target.counts(None).values()):
             raise DispatchError(
                 f"migrate: the target {target.shown} is empty now, but it once contained jobs (its job "
-                f"counter has reached {numbered.seq:,}). If those jobs were migrated from {source.shown}, "
-                "then migrating again would rerun any that finished in the target. Choose a new file or a "
-                "database that has never contained jobs. To migrate anyway, pass --again."
+                f"counter has reached {numbered.seq:,}). They may have come from an earlier migration of "
+                f"{source.shown}. If so, migrating again would rerun the jobs that finished after that "
+                "migration. Choose a new file or a database that has never contained jobs. To migrate "
+                "anyway, pass --again."
             )
         return False
     if target_note is None and all(n >= last for n, last in zip(numbered, source.last(), strict=True)):
@@ -548,8 +549,9 @@ def _was_moved(
         return False
     raise DispatchError(
         f"migrate: {source.shown} was already moved to {target.shown}, but the target has since been "
-        "replaced or restored from a backup. Migrating again would rerun any jobs that finished in the "
-        "target, because the source still lists them as unfinished. To migrate anyway, pass --again."
+        "replaced or restored from a backup. Migrating again would rerun any jobs that finished after the "
+        "first migration, because the source still lists them as unfinished. To migrate anyway, pass "
+        "--again."
     )
 
 
