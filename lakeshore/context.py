@@ -190,8 +190,8 @@ class RunContext:
         full = join(self.prefix, key, "key")
         if full in ("", self.prefix):
             raise KeyContractError(
-                f"key {key!r} refers to the directory that keys are relative to, not to a file. Pass the "
-                "name of a file in that directory, such as 'model.bin'."
+                f"key {key!r} names the job's output directory itself. Pass the name of a file in that "
+                "directory, such as 'model.bin'."
             )
         path = inside(self.root, full, "key", key)
         try:
@@ -386,8 +386,9 @@ class RunContext:
                     continue
                 if str(path) in given or str(path) in strings(result, kind=PurePath):
                     raise KeyContractError(
-                        f"the job returned a file's path instead of its key, {key!r}. Return the key that "
-                        "you passed to run.write, and call `run.read(key)` wherever you need the path."
+                        f"the job returned the path of an output file instead of the file's key, {key!r}. "
+                        "Return the key, which is the string that you passed to run.write. Call "
+                        "`run.read(key)` wherever you need the path."
                     )
                 compose = functools.partial(unicodedata.normalize, "NFC")
                 if compose(key) in map(compose, given):

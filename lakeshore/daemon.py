@@ -119,7 +119,8 @@ def parser() -> _Parser:
     add(
         "--no-code-mounts",
         action="store_true",
-        help="do not run the source code that is uploaded with a job (applies only to a control plane)",
+        help="do not run the source code that is uploaded with a job. This option applies only if the worker "
+        "uses a control plane",
     )
     add(
         "--no-job-folders",
@@ -131,7 +132,7 @@ def parser() -> _Parser:
         "--runtime-policy",
         type=str.lower,
         choices=settings.RUNTIME_POLICIES,
-        help="how closely the worker's Python version must match the version that submitted a job",
+        help="how closely the worker's Python version must match the one that was used to submit a job",
     )
     add("--concurrency", type=_count, default=1, metavar="N", help="number of concurrent jobs (default: 1)")
     add(
@@ -160,8 +161,8 @@ def parser() -> _Parser:
         "--after",
         type=_count,
         metavar="PID",
-        help="process id of a worker that has died. The jobs that it was running can then run again "
-        "immediately, without waiting for their leases to expire",
+        help="immediately return the jobs of a dead worker to the queue, instead of waiting for their leases "
+        "to expire. PID is the dead worker's process id",
     )
     add(
         "--drain-on-eof",
@@ -171,7 +172,8 @@ def parser() -> _Parser:
     add(
         "--no-run-cells",
         action="store_true",
-        help="do not accept jobs submitted with %%%%lakeshore run (only with a SQLite file)",
+        help="do not accept jobs submitted with %%%%lakeshore run. This option applies only if the store is "
+        "a SQLite file",
     )
     add(
         "--detached",

@@ -55,7 +55,7 @@ from lakeshore.text import (
     visible,
 )
 
-Since = Annotated[int, Option(help="Start after the value or log entry that has this sequence number.")]
+Since = Annotated[int, Option(help="Skip all entries up to and including this sequence number.")]
 _REFRESH_SECONDS = 0.5
 _OUTAGE_SECONDS = 300.0
 """How long a waiting command tolerates an unavailable control plane, for example during a restart."""

@@ -74,7 +74,11 @@ def limit(
         ),
     ] = None,
     none: Annotated[
-        bool, Option("--none", help="Remove the queue's limits. With --name, remove that job name's limits.")
+        bool,
+        Option(
+            "--none",
+            help="Remove the queue's limits. With --name, remove only the limits for jobs with that name.",
+        ),
     ] = False,
     json: Json = False,
 ) -> None:
@@ -89,8 +93,8 @@ def limit(
             typer.echo(f"lakeshore: {visible(note)}", err=True)
         if none and name is None and SyncQueue(queue, dispatch=plane).limits().names:
             typer.echo(
-                "lakeshore: the queue's own limits were removed, but limits that were set with --name still "
-                "apply. To remove those too, run this command with --name NAME --none for each job name.",
+                "lakeshore: removed the limits for the whole queue. The limits for individual job names "
+                "still apply. To remove them, run this command with --name NAME --none for each job name.",
                 err=True,
             )
     _answer_limits(plane, queue, json=json)

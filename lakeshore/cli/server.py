@@ -65,8 +65,8 @@ def serve(
             "--legacy-lease",
             "--field-lease",
             metavar="S",
-            help="The lease duration for workers that run an older version of lakeshore and cannot renew "
-            "their leases.",
+            help="How long a worker from an older version of lakeshore can run a job before the server "
+            "assumes that the worker has died. Older workers do not send heartbeats.",
         ),
     ] = "6h",
     max_body: Annotated[str, Option(metavar="BYTES", help="Maximum size of a request body.")] = "64M",

@@ -97,7 +97,9 @@ def schema_status(store: StoreAddress = None, store_file: StoreFile = None, json
 
 @db_app.command("sql")
 def schema_sql(
-    to: Annotated[int | None, Option(metavar="N", help="Stop at this version (default: the newest).")] = None,
+    to: Annotated[
+        int | None, Option(metavar="N", help="Print the SQL up to this schema version (default: the newest).")
+    ] = None,
     store: StoreAddress = None,
     store_file: StoreFile = None,
     json: Json = False,
@@ -169,16 +171,17 @@ def migrate(
         bool,
         Option(
             "--keep",
-            help="Keep SOURCE usable after the move (by default, it then rejects all clients). Queued jobs "
-            "will be in both stores and could run twice.",
+            help="Keep SOURCE usable after the move. Queued jobs will be in both stores and could run twice. "
+            "Without this option, SOURCE rejects all clients after the move.",
         ),
     ] = False,
     again: Annotated[
         bool,
         Option(
             "--again",
-            help="Move the data even if TARGET was used before and then emptied or recreated. SOURCE does "
-            "not know which jobs finished in the old TARGET, so those jobs will run again.",
+            help="Repeat an earlier move from SOURCE to TARGET, for example because TARGET has lost its "
+            "data. Jobs that finished in TARGET after the earlier move will run again. This option is also "
+            "required if TARGET is empty but once contained jobs.",
         ),
     ] = False,
     dry_run: Annotated[bool, Option("--dry-run", help="Only check whether the move is possible.")] = False,
@@ -195,9 +198,9 @@ def migrate(
         check_name(namespace, "namespace")
         if not (keep or dry_run):
             raise typer.BadParameter(
-                "--namespace requires --keep. Without --keep, the move would close all of SOURCE, including "
-                "its other namespaces. After the move, make sure that the workers for this namespace use "
-                "TARGET and not SOURCE."
+                "--namespace requires --keep. Without --keep, SOURCE would reject all clients after the "
+                "move, even clients of other namespaces. Add --keep. After the move, make sure that the "
+                "workers for the moved namespace use TARGET and not SOURCE."
             )
     moved = None
     try:
@@ -266,8 +269,8 @@ def _endpoint(address: str, name: str) -> transfer.Endpoint:
     if scheme in ("http", "https"):
         raise NotSupported(
             f"{name} {scheme}://…: this is a server URL, not a database. Run this command on a machine that "
-            f"can access the server's database. As {name}, pass the SQLite file or postgresql://… URL that "
-            "the server was started with (its --store option)."
+            "can access the server's database. Replace the server URL with the value of the server's "
+            "--store option, which is a SQLite file or a postgresql://… URL."
         )
     if not is_file(address):
         raise typer.BadParameter(f"{name}: expected a SQLite file or postgresql://…, got {scheme}://…")

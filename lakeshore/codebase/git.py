@@ -342,8 +342,8 @@ def shipped(repository: Repository) -> Iterator[Shipment]:
             )
         if packed.unpacked_bytes > max(BOUNDS.ratio_from, BOUNDS.ratio * packed.size_bytes):
             raise _too_large(
-                f"the git working tree cannot be uploaded, because it is more than {BOUNDS.ratio} times as "
-                "large as its compressed archive, and workers reject such archives",
+                "the git working tree cannot be uploaded, because it compresses too well. Workers reject an "
+                f"archive that unpacks to more than {BOUNDS.ratio} times its compressed size",
                 [(file.path, file.size) for file in files],
             )
         stamp = {

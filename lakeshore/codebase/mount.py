@@ -90,13 +90,15 @@ def read_stamp(stamp: object) -> tuple[str, tuple[str, ...]] | None:
     roots = stamp.get("roots") or ["."]
     if not isinstance(roots, list) or len(roots) > 100:
         raise ArchiveRefused(
-            "the job's code has invalid import roots: expected a list of at most 100 directories"
+            "the code that was sent with the job has an invalid import path: expected a list of at most "
+            "100 directories"
         )
     for root in roots:
         invalid = "is not a string" if not isinstance(root, str) else None if root == "." else fault(root)
         if invalid is not None:
             raise ArchiveRefused(
-                f"the job's code has an invalid import root: the path {root!r:.200} {invalid}"
+                "the code that was sent with the job has an invalid entry in its import path: "
+                f"{root!r:.200} {invalid}"
             )
     return digest, tuple(roots)
 
