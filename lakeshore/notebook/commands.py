@@ -381,8 +381,8 @@ def _submit(p: Parser) -> None:
     add(
         "--dry-run",
         action="store_true",
-        help="show what would be submitted, without submitting it. Code that normally runs in the kernel "
-        "before submission, such as the arguments of a call, still runs.",
+        help="show what would be submitted, without submitting it. Any code that must run in the kernel "
+        "first still runs. For example, `train(load_data())` still calls load_data().",
     )
     add("--plane", metavar="PATH|URL", help="store or control plane to use for this submission only")
 

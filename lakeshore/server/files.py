@@ -345,9 +345,8 @@ class FileRoutes:
             if holder is not None and row not in (None, holder.row):
                 now = "another job has reused the id"
             raise ClaimLost(
-                "the file was not stored, because this client does not hold the current claim on job "
-                f"{id!r}. Each claim on a job has a number, called its fence. The upload was sent with fence "
-                f"{fence}, but {now}. Stop sending data for this job."
+                f"the file was not stored, because job {id!r} is not assigned to this client. Stop sending "
+                f"data for this job. (The upload was sent with fence {fence}, but {now}.)"
             )
         return id, fence, holder.row
 
