@@ -1,7 +1,7 @@
 """A program written against the releases: `test_program.py` runs it and compares what it prints.
 
 ``python program.py`` works on a plane in memory and prints ``program.txt``. ``python program.py STORE IDS``
-finishes the work in a copy of a store of 6d95d64 and prints ``6d95d64/says.txt``.
+finishes the work in a copy of a release's store, and prints the ``says.txt`` of that release.
 """
 
 from __future__ import annotations

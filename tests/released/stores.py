@@ -1,13 +1,15 @@
 """Copies of the stores that the releases left behind.
 
 Each release has an SQLite file, ``store.sqlite.gz``, and a dump of PostgreSQL, ``store.sql.gz``.
-Neither is ever written again: a new release gets a folder of its own.
+``content.tar.gz`` is the directory with the file's large data. None of them is ever written again: a new
+release gets a folder of its own.
 """
 
 from __future__ import annotations
 
 import gzip
 import re
+import subprocess
 import sys
 from pathlib import Path
 
@@ -16,6 +18,7 @@ import pytest
 
 FIRST = Path(__file__).parent
 SECOND = FIRST / "6d95d64"
+THIRD = FIRST / "49769ae"
 _COPY = re.compile(r"^(COPY [^\n]* FROM stdin;)\n(.*?)^\\\.\n", re.MULTILINE | re.DOTALL)
 
 runs_stored_functions = pytest.mark.skipif(
@@ -25,8 +28,12 @@ runs_stored_functions = pytest.mark.skipif(
 
 def sqlite(release: Path, folder: Path) -> str:
     """Return the path of a copy of the release's file in `folder`."""
-    path = folder / "store.sqlite"
+    path = folder / "dispatch.sqlite"
     path.write_bytes(gzip.decompress((release / "store.sqlite.gz").read_bytes()))
+    if (release / "content.tar.gz").exists():
+        content = folder / "dispatch.sqlite-content"
+        content.mkdir()
+        subprocess.run(["tar", "-xzf", release / "content.tar.gz", "-C", content], check=True)
     return str(path)
 
 

@@ -9,10 +9,11 @@ import sys
 from pathlib import Path
 
 import pytest
-from released.stores import FIRST, KINDS, SECOND, runs_stored_functions
+from released.stores import FIRST, KINDS, SECOND, THIRD, runs_stored_functions
 
 MAY_GROW = ("row", "errors", "names")
 """The lines that list names: a later release may add to them."""
+each_release = pytest.mark.parametrize("release", [SECOND, THIRD], ids=lambda folder: folder.name)
 
 
 def printed(folder: Path, program: str, *arguments: str | Path) -> list[str]:
@@ -47,17 +48,27 @@ def test_it_prints_the_same(tmp_path):
 
 @runs_stored_functions
 @pytest.mark.parametrize("restore", KINDS)
-def test_it_prints_the_same_of_a_released_store(restore, tmp_path):
-    today = printed(tmp_path, "program.py", restore(SECOND, tmp_path), SECOND / "ids.json")
-    assert today == recorded(SECOND / "says.txt")
+@each_release
+def test_it_prints_the_same_of_a_released_store(release, restore, tmp_path):
+    today = printed(tmp_path, "program.py", restore(release, tmp_path), release / "ids.json")
+    assert today == recorded(release / "says.txt")
 
 
 @pytest.mark.slow
 @runs_stored_functions
 @pytest.mark.parametrize("restore", KINDS)
-def test_released_workflows_are_finished(restore, tmp_path):
-    today = printed(tmp_path, "workflows.py", "read", restore(SECOND, tmp_path))
-    assert [line for line in today if line.startswith("> ")] == recorded(SECOND / "workflows.txt")
+@each_release
+def test_released_workflows_are_finished(release, restore, tmp_path):
+    today = printed(tmp_path, "workflows.py", "read", restore(release, tmp_path))
+    assert [line for line in today if line.startswith("> ")] == recorded(release / "workflows.txt")
+
+
+@pytest.mark.slow
+@runs_stored_functions
+@pytest.mark.parametrize("restore", KINDS)
+def test_released_cells_are_loaded_and_finished(restore, tmp_path):
+    today = printed(tmp_path, "cells.py", restore(THIRD, tmp_path))
+    assert [line for line in today if line.startswith("> ")] == recorded(THIRD / "cells.txt")
 
 
 def test_lists_of_names_may_only_grow():

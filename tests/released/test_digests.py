@@ -1,0 +1,120 @@
+"""Digests are those of 49769ae, so the cells, studies and schedules that it stored are recognized."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+pytestmark = pytest.mark.usefixtures("home")
+
+HELPERS = """
+import pathlib
+SCALE = {"by": 2}
+
+class Model:
+    def __init__(self, weights):
+        self.weights = weights
+
+def scaled(x):
+    return x * SCALE["by"] * int(pathlib.Path("factor.txt").read_text())
+"""
+VALUES = """
+import collections, dataclasses, functools, os, threading
+import numpy as np
+import helpers
+
+@dataclasses.dataclass
+class Config:
+    rate: float = 0.1
+
+def step(x, *, by=2):
+    import json
+    return [helpers.scaled(each) + by for each in json.loads(x)]
+
+array = np.arange(12.0).reshape(3, 4)
+shared = [1, "two", 3.0, None, b"5"]
+values = {
+    "plain": (shared, shared, {"a", "b", 3}, frozenset({(1, 2)}), collections.OrderedDict(a=1), "x" * 5000),
+    "arrays": (array, array[1:], array.T, np.float32(2)),
+    "objects": (Config(), helpers.Model(array), threading.local()),
+    "functions": (functools.partial(step, by=3), lambda x: x + len(shared), helpers.scaled, helpers, os),
+}
+"""
+CELL = """
+import time
+from IPython.core.interactiveshell import InteractiveShell
+from lakeshore import SyncQueue
+
+shell = InteractiveShell.instance()
+for cell in (
+    "%load_ext lakeshore",
+    {values!r},
+    "import random\\nrandom.seed(0)\\nos.environ['EPOCHS'] = '2'\\nnoise = np.random.rand(3)",
+    "%%lakeshore run q\\ntotal = sum(step('[1, 2]')) + len(values) + len(noise) + random.randrange(9)",
+):
+    shell.run_cell(cell, store_history=True).raise_error()
+print(">", shell.user_ns["total"], SyncQueue("q").count("succeeded"))
+""".format(values=VALUES)
+STUDY = f"""{VALUES}
+import joblib
+import lakeshore.joblib
+from lakeshore import SyncQueue
+
+q = SyncQueue("q")
+tasks = [joblib.delayed(len)(value) for name, value in values.items() if name != "objects"]
+tasks += [joblib.delayed(step)("[1]"), joblib.delayed(repr)(Config())]
+with q.worker(), joblib.parallel_config("lakeshore", queue=q, study="s"):
+    print(">", joblib.Parallel()(tasks), q.count("succeeded"))
+"""
+SCHEDULE = f"""{VALUES}
+from lakeshore import SyncQueue, thunk
+
+q = SyncQueue("q")
+# A schedule without an explicit name is replaced only by a call with the same digests.
+q.schedule(thunk(step, [Config(), array, shared]), "@yearly")
+print(">", [each.name for each in q.schedules()])
+"""
+FINGERPRINT = f"""
+from IPython.core.interactiveshell import InteractiveShell
+from lakeshore import SyncQueue, wire
+
+shell = InteractiveShell.instance()
+for cell in ("%load_ext lakeshore", {VALUES!r}, "%%lakeshore submit q\\nstep([Config(), array, shared])"):
+    shell.run_cell(cell, store_history=True).raise_error()
+q = SyncQueue("q")
+envelopes = [wire.Envelope.from_bytes(q.plane.envelope(row["id"])) for row in q.invocations()]
+print(">", len({{envelope.cfg["fingerprint"] for envelope in envelopes}}))
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("program", "expected"),
+    [
+        (CELL, "35 1"),
+        (STUDY, "[6, 4, 5, [8], 'Config(rate=0.1)'] 5"),
+        (SCHEDULE, "['step']"),
+        (FINGERPRINT, "1"),
+    ],
+    ids=["cell", "study", "schedule", "fingerprint"],
+)
+def test_work_of_the_release_is_recognized(program, expected, third_release, tmp_path):
+    project = tmp_path / "project"
+    project.mkdir()
+    (project / "helpers.py").write_text(HELPERS)
+    (project / "factor.txt").write_text("3")
+
+    def printed(**variables):
+        command = [sys.executable, "-c", program]
+        done = subprocess.run(
+            command, cwd=project, env=os.environ | variables, capture_output=True, text=True
+        )
+        stop = [sys.executable, "-m", "lakeshore.cli", "worker", "stop", "--now"]
+        if program is CELL:
+            subprocess.run(stop, capture_output=True)
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout.rpartition("> ")[2].strip()
+
+    assert printed(PYTHONPATH=str(third_release)) == expected
+    assert printed() == expected

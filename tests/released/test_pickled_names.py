@@ -1,0 +1,55 @@
+"""Everything that stored pickles refer to by name stays where it is.
+
+A queued job, a result or a stored variable cannot be loaded once one of these names has moved. Their
+``__module__`` must not change either: digests contain it, and older workers look there for what we pickle.
+Add a name here when a pickle starts to refer to it, and never remove one.
+"""
+
+import importlib
+
+import pytest
+
+PICKLED = {
+    "cells.arrays": "fill_tensor make_array make_mapped make_tensor make_view",
+    "cells.job": "run_cell",
+    "cells.rebuild": "cell closed_file function lock module module_global set_attributes set_cell "
+    "sharing_instance thread_local weak",
+    "cells.updates": "set_array set_items set_names set_state set_tensor set_vars take_over",
+    "context": "scope",
+    "executor": "_call_each",
+    "functions.bundles": "load_bundled",
+    "functions.pickler": "loads",
+    "functions.reducers": "make_row make_tensor set_enum_state",
+    "functions.results": "find_class",
+    "functions.thunk": "Options Thunk result_of thunk",
+    "functions.track": "track",
+    "functions.udf": "UDF _find_or_load udf",
+    "joblib": "Backend _Initializer _fetch_result _run",
+    "notebook.whole": "settle start",
+    "notebook_jobs.job": "Notebook notebook_job",
+    "pools.batch": "on_copies",
+    "pools.mapped": "copy_of_mapped open_mapped",
+    "wire.codecs": "_decode_result_of load_pickle",
+    "worker.patches": "OutputStream _clear",
+}
+LOOKED_UP = {
+    "cells.generators": "GENERATORS",  # by the code of a seeded `submit --cell`
+    "context": "run",
+    "joblib": "_shared_value",
+    "notebook_jobs.relay": "attach",  # by the start-up file of a notebook job's kernel
+}
+
+
+def pairs(table):
+    return [(f"lakeshore.{module}", name) for module, names in table.items() for name in names.split()]
+
+
+@pytest.mark.parametrize(("module", "name"), pairs(PICKLED))
+def test_it_is_defined_where_pickles_look_for_it(module, name):
+    found = getattr(importlib.import_module(module), name)
+    assert (found.__module__, found.__qualname__) == (module, name)
+
+
+@pytest.mark.parametrize(("module", "name"), pairs(LOOKED_UP))
+def test_it_can_be_imported(module, name):
+    assert hasattr(importlib.import_module(module), name)
