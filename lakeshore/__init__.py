@@ -72,10 +72,10 @@ hooks.register("show_worker", hooks.lazy("notebook.worker", "show_worker"))
 hooks.register("load_pickled", hooks.lazy("functions.pickler", "loads"))
 hooks.register("save_notebook", hooks.lazy("notebook_jobs.saved", "save_notebook"))
 hooks.register("keep_variables", hooks.lazy("cells.ending", "keeping"))
-hooks.register("collect_files", hooks.lazy("cells.shipment", "Shipment"))
-hooks.register("provide_files", hooks.lazy("cells.workspace", "workspace"))
+hooks.register("collect_files", hooks.lazy("shipping.shipment", "Shipment"))
+hooks.register("provide_files", hooks.lazy("shipping.workspace", "workspace"))
 hooks.register("load_variables", hooks.lazy("cells.load", "variables"))
-hooks.register("identify_call", hooks.lazy("cells.call_identity", "identify"))
+hooks.register("identify_call", hooks.lazy("reuse.call_identity", "identify"))
 hooks.register("fetch_key", hooks.lazy("planes.default", "fetch_key"))
 
 

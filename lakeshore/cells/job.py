@@ -14,12 +14,11 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
 
-from lakeshore.cells import environment, files, own_modules, surroundings
+from lakeshore.cells import environment, surroundings
 from lakeshore.cells.changes import Watch
 from lakeshore.cells.ending import pack_changes, variables_in
 from lakeshore.cells.parcel import Parcel, unpack
 from lakeshore.cells.picklers import digest_of
-from lakeshore.cells.reads import Reads
 from lakeshore.cells.shell import JobShell, configure, job_shell, register_sources, settings_of
 from lakeshore.cells.stored import FORMAT, write_ending, write_files
 from lakeshore.cells.table import Table, without_collections
@@ -27,6 +26,9 @@ from lakeshore.context import run
 from lakeshore.errors import JobCancelled, NotImportable, TransportError
 from lakeshore.install import install_command
 from lakeshore.planes.place import machine_id
+from lakeshore.shipping import own_modules
+from lakeshore.tracking import accesses
+from lakeshore.tracking.reads import Reads
 from lakeshore.worker import os_process, output
 from lakeshore.worker.output import Sink
 
@@ -55,7 +57,7 @@ def run_cell(parts: list[Any], *, cell: dict[str, Any]) -> None:
             f"{cell.get('format')}). Upgrade lakeshore on the worker: {install_command(upgrade=True)}"
         )
     with _surroundings(cell, sink) as notes:
-        files.report_looks()
+        accesses.report_looks()
         shell = job_shell()
         with shell.fresh_names() as namespace:
             table = Table(namespace, shares_files=cell["machine"] == machine_id())
@@ -154,7 +156,7 @@ def _execute(
     reads = Reads(functools.partial(write_files, sink, machine_id()), cell["texts"])
     error: BaseException | None = None
     try:
-        with files.watching(reads.note):
+        with accesses.watching(reads.note):
             error = shell.execute(cell)
         os_process.exit_if_forked(sink.process, error)
         sink.finish()

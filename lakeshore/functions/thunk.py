@@ -468,7 +468,7 @@ class Thunk:
         cfg.update(self._cfg)
         if plane is not None and (placement := capabilities(plane).placement()) is not None:
             cfg["origin"] = {"folder": working_folder(), **cfg.get("origin", {}), **placement}
-        if callable(shipment := cfg.get("files")):  # see `lakeshore.cells.shipment`
+        if callable(shipment := cfg.get("files")):  # see `lakeshore.shipping.shipment`
             cfg["files"] = shipment(split)
         context = active_context()
         prefix = "" if context is None else context.prefix

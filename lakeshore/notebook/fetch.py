@@ -9,9 +9,7 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Final
 
-from lakeshore.cells.shipment import content_name
 from lakeshore.cells.stored import Stored
-from lakeshore.cells.written import STORED_BYTES, STORED_FILES
 from lakeshore.errors import NotSupported
 from lakeshore.keys import KeyNotFound
 from lakeshore.operations.stored import Written, key_of
@@ -21,6 +19,8 @@ from lakeshore.planes.default import agent_url
 from lakeshore.planes.place import working_folder
 from lakeshore.planes.ssh.address import SshAddress
 from lakeshore.queues.sync import SyncQueue
+from lakeshore.shipping.shipment import content_name
+from lakeshore.shipping.written import STORED_BYTES, STORED_FILES
 from lakeshore.text import size, some
 
 _SHARED: Final = (

@@ -24,7 +24,6 @@ from IPython.core.error import UsageError
 
 from lakeshore import settings, wire
 from lakeshore.cells.picklers import digest_of
-from lakeshore.cells.shipment import Shipment
 from lakeshore.errors import CaptureTooLarge
 from lakeshore.functions import transport
 from lakeshore.functions.arguments import read_calls
@@ -47,6 +46,7 @@ from lakeshore.queues.differences import EnvironmentWarning
 from lakeshore.queues.job import submission
 from lakeshore.queues.notice import NotifyWarning, common_name, submit_with_notice
 from lakeshore.queues.sync import SyncQueue
+from lakeshore.shipping.shipment import Shipment
 from lakeshore.text import age, first_line, size, timestamp
 from lakeshore.wire.content import Split, size_of
 

@@ -54,7 +54,7 @@ class StoredFacts:
     Attributes
     ----------
     files : dict
-        Stamps by path; see `lakeshore.cells.reads`.
+        Stamps by path; see `lakeshore.tracking.reads`.
     machine : str or None
         The machine that those files are on.
     ending : dict or None

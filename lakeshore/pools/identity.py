@@ -18,7 +18,7 @@ from pathlib import Path, PurePath
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, Final
 
-from lakeshore.cells import arrays, environment, files, own_modules, rebuild
+from lakeshore.cells import arrays, environment, rebuild
 from lakeshore.cells.picklers import Probe, globals_read, is_own
 from lakeshore.cells.table import Table
 from lakeshore.functions import capture
@@ -26,7 +26,9 @@ from lakeshore.functions.pickler import Pickler
 from lakeshore.functions.reference import goes_by_value, is_among_packages, is_installed
 from lakeshore.functions.source import annotations_of, extra_globals, nested_codes
 from lakeshore.pools.mapped import writes_to_file
+from lakeshore.shipping import own_modules
 from lakeshore.text import first_line
+from lakeshore.tracking import accesses
 
 _MOST_TEXTS: Final = 1000
 """The maximum number of a task's strings that are checked as names of files or environment variables."""
@@ -93,7 +95,7 @@ class Identity:
             )
         )
         self.digest, self.modules = probe.digest.hex(), texts
-        self.files = sorted(files.named_in(found.texts))
+        self.files = sorted(accesses.named_in(found.texts))
 
 
 def variables_named(texts: Iterable[str]) -> environment.Changes:
@@ -119,7 +121,7 @@ def _package(name: str) -> object:
     sources = sorted(
         each for place in places for each in (place.rglob("*.py") if place.is_dir() else [place])
     )
-    stamps = [files.stamp(str(source), float("inf"))[2:] for source in sources]
+    stamps = [accesses.stamp(str(source), float("inf"))[2:] for source in sources]
     return version if isinstance(version, str) else None, stamps
 
 

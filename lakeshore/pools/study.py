@@ -8,10 +8,11 @@ import sys
 from collections.abc import Iterator
 from typing import Any
 
-from lakeshore.cells import files, own_modules, reads
 from lakeshore.context import active_context, current
 from lakeshore.planes.place import machine_id, working_folder
 from lakeshore.pools.identity import Identity, variables_named
+from lakeshore.shipping import own_modules
+from lakeshore.tracking import accesses, reads
 
 
 def _process() -> list[Any]:
@@ -36,15 +37,15 @@ def recording(given: dict[str, Any]) -> Iterator[dict[str, Any]]:
     record: dict[str, Any] = {"folder": given["folder"]}
     watcher, job = reads.Reads(stamps.update, map(os.fsdecode, given["files"])), current().invocation_id
 
-    def note(access: files.Access, path: str) -> None:
+    def note(access: accesses.Access, path: str) -> None:
         context = active_context()  # other threads in this process belong to the caller or to other jobs
         if context is not None and context.invocation_id == job:
             watcher.note(access, path)
 
-    files.report_looks()
+    accesses.report_looks()
     record["has_variables"] = variables_named(given["variables"]) == given["variables"]
     carried = {} if given["process"] == _process() else given["modules"]
-    with _importing(carried) if carried else contextlib.nullcontext(), files.watching(note):
+    with _importing(carried) if carried else contextlib.nullcontext(), accesses.watching(note):
         yield record
     stamps |= watcher.rest()
     record["read"] = [[os.fsencode(path), stamp] for path, stamp in stamps.items() if type(stamp) is list]
@@ -73,7 +74,7 @@ def is_current(record: dict[str, Any], checked: dict[Any, bool]) -> bool:
     for name, stamp in record["read"]:
         path, key = os.fsdecode(name), (name, *stamp)
         if key not in checked:
-            checked[key] = path != reads.TOO_MANY and not files.has_changed(path, stamp)
+            checked[key] = path != reads.TOO_MANY and not accesses.has_changed(path, stamp)
         if not checked[key]:
             return False
     return True

@@ -11,7 +11,7 @@ from lakeshore.planes.base import BasePlane
 from lakeshore.planes.schedules import Schedule
 
 _IDENTITY: Final = "identity"
-"""The `cfg` entry of a schedule's envelope that holds the digests from `lakeshore.cells.call_identity`."""
+"""The `cfg` entry of a schedule's envelope that holds the digests from `lakeshore.reuse.call_identity`."""
 _ADDRESS: Final = re.compile(r" at 0x[0-9a-fA-F]+")
 
 

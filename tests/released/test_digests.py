@@ -41,7 +41,7 @@ values = {
     "functions": (functools.partial(step, by=3), lambda x: x + len(shared), helpers.scaled, helpers, os),
 }
 """
-CELL = """
+CELL = f"""
 import time
 from IPython.core.interactiveshell import InteractiveShell
 from lakeshore import SyncQueue
@@ -49,13 +49,13 @@ from lakeshore import SyncQueue
 shell = InteractiveShell.instance()
 for cell in (
     "%load_ext lakeshore",
-    {values!r},
+    {VALUES!r},
     "import random\\nrandom.seed(0)\\nos.environ['EPOCHS'] = '2'\\nnoise = np.random.rand(3)",
     "%%lakeshore run q\\ntotal = sum(step('[1, 2]')) + len(values) + len(noise) + random.randrange(9)",
 ):
     shell.run_cell(cell, store_history=True).raise_error()
 print(">", shell.user_ns["total"], SyncQueue("q").count("succeeded"))
-""".format(values=VALUES)
+"""
 STUDY = f"""{VALUES}
 import joblib
 import lakeshore.joblib

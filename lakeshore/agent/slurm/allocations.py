@@ -19,9 +19,9 @@ from lakeshore.agent.slurm import commands
 from lakeshore.agent.slurm.commands import SlurmFailed, SlurmJob
 from lakeshore.agent.slurm.messages import Orders, Report
 from lakeshore.agent.workers import Demand
-from lakeshore.cells.neighbours import forget_ended
 from lakeshore.locks import Lock
 from lakeshore.planes.ssh.protocol import SlurmOptions, known_fields, options_of
+from lakeshore.shipping.neighbours import forget_ended
 from lakeshore.text import duration, one_line
 from lakeshore.worker.record import last_output
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from lakeshore import wire
-from lakeshore.cells import files, reads, surroundings
+from lakeshore.cells import surroundings
 from lakeshore.cells.load import cell_of
 from lakeshore.cells.stored import Stored
 from lakeshore.errors import UnpackError
@@ -18,6 +18,7 @@ from lakeshore.operations.stored import OUTPUT, Written
 from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.place import machine_id
 from lakeshore.states import State
+from lakeshore.tracking import accesses, reads
 
 MOST_JOBS: Final = 20
 """The number of most recent jobs with the same code that are compared."""
@@ -166,11 +167,11 @@ def _compare_files(earlier: Earlier, stored: Stored) -> None:
         elif isinstance(stamp, list):
             # A job that is still running may have added files to a directory itself.
             may_be_own = bool(stamp) and stamp[1] is None and stored.ending is None
-            if files.has_changed(path, stamp):
+            if accesses.has_changed(path, stamp):
                 (earlier.unsure if may_be_own else earlier.changed).append(shown)
         elif stamp is not None and not os.path.lexists(path):
             earlier.changed.append(shown)
-        elif isinstance(stamp, dict) and files.has_changed(path, stamp[OUTPUT]):
+        elif isinstance(stamp, dict) and accesses.has_changed(path, stamp[OUTPUT]):
             earlier.unsure.append(f"{shown} (written by that job)")
         if earlier.changed:
             return

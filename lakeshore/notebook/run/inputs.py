@@ -19,12 +19,11 @@ from typing import Any, Final
 
 from blake3 import blake3
 
-from lakeshore.cells import environment, generators, own_modules, surroundings
+from lakeshore.cells import environment, generators, surroundings
 from lakeshore.cells.ending import variables_in
 from lakeshore.cells.job import BESIDE, SHELL, read_settings
 from lakeshore.cells.parcel import Packer, Parcel
 from lakeshore.cells.picklers import digest_of, globals_read, is_own
-from lakeshore.cells.shipment import Shipment
 from lakeshore.cells.stored import FORMAT
 from lakeshore.cells.table import Table, without_collections
 from lakeshore.errors import CaptureError
@@ -34,6 +33,8 @@ from lakeshore.notebook.run.code import ANY_NAME, Code
 from lakeshore.notebook.run.lineage import WORD, Lineage
 from lakeshore.notebook.source import FUTURES
 from lakeshore.planes.place import machine_id
+from lakeshore.shipping import own_modules
+from lakeshore.shipping.shipment import Shipment
 
 GUESSED_BYTES: Final = 32 * 1024 * 1024
 """The size limit for a variable that is sent although the cell does not name it, for example for `eval`."""

@@ -25,9 +25,10 @@ from typing import Any, Final, NamedTuple
 
 from blake3 import blake3
 
-from lakeshore.cells import environment, files, generators
-from lakeshore.cells.files import Access, Stamp
+from lakeshore.cells import environment, generators
 from lakeshore.ids import NEW_ID_EVENT
+from lakeshore.tracking import accesses
+from lakeshore.tracking.accesses import Access, Stamp
 
 _SMALL_FILE: Final = 1 << 20
 """A file up to this size is compared by content, and a larger one by size and time."""
@@ -213,7 +214,7 @@ class _Seen:
             access not in ("read", "outside")
             or path in self.files
             or path in self.written
-            or files.is_importing()
+            or accesses.is_importing()
         ):
             return
         if access == "outside" or len(self.files) >= _MOST_FILES:
@@ -230,8 +231,8 @@ def _is_in_background() -> bool:
     return threading.current_thread().name.startswith("lakeshore-")
 
 
-def _stamp(path: str) -> files.Stamp:
-    stamp = files.stamp(path, _SMALL_FILE)
+def _stamp(path: str) -> accesses.Stamp:
+    stamp = accesses.stamp(path, _SMALL_FILE)
     return stamp[2:] if stamp and stamp[2] is not None else stamp
 
 
@@ -294,7 +295,7 @@ class Lineage:
 
     def _note_entropy(self) -> None:
         seen = self._seen
-        if seen is not None and seen.thread == threading.get_ident() and not files.is_importing():
+        if seen is not None and seen.thread == threading.get_ident() and not accesses.is_importing():
             seen.has_entropy = True
 
     def stop(self) -> None:
@@ -322,7 +323,7 @@ class Lineage:
         with self._never_failing():
             start = self._start(_read(code))
         try:
-            with files.watching(seen.note):
+            with accesses.watching(seen.note):
                 yield
         finally:
             self._seen = None
@@ -365,7 +366,7 @@ class Lineage:
             if "seeds" in traits or generators.was_just_seeded(name, state)
         }
         self.imports |= dict.fromkeys(statement.imports)
-        for path in files.named_in([*texts, *plain.values()]) - seen.files.keys() - seen.written:
+        for path in accesses.named_in([*texts, *plain.values()]) - seen.files.keys() - seen.written:
             seen.files[path] = _stamp(path)
         inputs = [
             (name, plain[name] if name in plain and not (entry and entry.draws) else entry and entry.origin)

@@ -8,11 +8,11 @@ from itertools import islice
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from lakeshore.cells import files, reads
-from lakeshore.cells.shipment import FILE_BYTES, content_name
 from lakeshore.cells.stored import Stored
 from lakeshore.operations.stored import Written
+from lakeshore.shipping.shipment import FILE_BYTES, content_name
 from lakeshore.text import some
+from lakeshore.tracking import accesses, reads
 
 _MOST_COMPARED: Final = 1000
 
@@ -82,7 +82,7 @@ def unsent_differences(sent: Mapping[str, Any], stored: Stored) -> list[str]:
         ):
             continue
         name = os.path.relpath(path, stored.folder)
-        local = [] if name in own else files.stamp(name, min(stamp[0], FILE_BYTES))
+        local = [] if name in own else accesses.stamp(name, min(stamp[0], FILE_BYTES))
         if local and (local[0] != stamp[0] or (local[2] and stamp[2] and local[2] != stamp[2])):
             names.append(name)
     return [f"the job read the host's version of {some(names)}, which differs from yours"] if names else []

@@ -8,6 +8,7 @@ from types import ModuleType
 from typing import Final
 
 from lakeshore.locks import RLock
+from lakeshore.patching import ImportHook, Patches
 from lakeshore.worker import os_process
 from lakeshore.worker.patches import (
     ipython,
@@ -21,7 +22,6 @@ from lakeshore.worker.patches import (
     streams,
     tqdm,
 )
-from lakeshore.worker.patches.mechanism import ImportHook, Patches
 
 _Patch = Callable[[Patches, ModuleType], None]
 

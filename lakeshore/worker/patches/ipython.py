@@ -13,8 +13,8 @@ from contextvars import ContextVar
 from types import ModuleType
 from typing import Any, Final
 
+from lakeshore.patching import Patches, keep_pickle_name
 from lakeshore.worker import display, output
-from lakeshore.worker.patches.mechanism import Patches, keep_pickle_name
 
 DISPLAY_MODULE: Final = "IPython.display"
 OUTPUT_WIDGET_MODULE: Final = "ipywidgets.widgets.widget_output"

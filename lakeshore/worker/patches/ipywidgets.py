@@ -7,9 +7,9 @@ from collections.abc import Callable
 from types import ModuleType
 from typing import Any
 
+from lakeshore.patching import Patches
 from lakeshore.worker import output
 from lakeshore.worker.patches.ipython import Area, areas, wrap_clear
-from lakeshore.worker.patches.mechanism import Patches
 
 
 def patch(patches: Patches, module: ModuleType) -> None:

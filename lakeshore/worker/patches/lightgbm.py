@@ -9,8 +9,8 @@ from types import ModuleType
 from typing import Any
 
 from lakeshore.metrics.logged import numbers_of
+from lakeshore.patching import Patches
 from lakeshore.worker import output
-from lakeshore.worker.patches.mechanism import Patches
 
 MODULE = "lightgbm.basic"
 _TRAIN = ("lightgbm.engine", "train")

@@ -9,8 +9,8 @@ from typing import Any
 
 from lakeshore.metrics.logged import numbers_of
 from lakeshore.metrics.numbers import AXES
+from lakeshore.patching import Patches
 from lakeshore.worker import output
-from lakeshore.worker.patches.mechanism import Patches
 
 MODULES = tuple(
     f"{package}.trainer.connectors.logger_connector.logger_connector"

@@ -6,7 +6,7 @@ import pkgutil
 from types import FunctionType, ModuleType
 from typing import Any
 
-from lakeshore.worker.patches.mechanism import Patches
+from lakeshore.patching import Patches
 
 
 def patch(patches: Patches, module: ModuleType) -> None:

@@ -10,8 +10,8 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from lakeshore.errors import InputRefused
+from lakeshore.patching import Patches
 from lakeshore.worker import output
-from lakeshore.worker.patches.mechanism import Patches
 
 _KERNEL_INPUTS: Final = (
     ("raw_input", "builtins:input"),

@@ -10,8 +10,8 @@ from collections.abc import Callable
 from types import ModuleType
 from typing import Any, Final
 
+from lakeshore.patching import Patches
 from lakeshore.worker import output
-from lakeshore.worker.patches.mechanism import Patches
 
 MODULE = "rich.progress"
 _REPORT_EVERY: Final = 0.1

@@ -10,8 +10,8 @@ import sys
 from collections.abc import Iterable, Iterator
 from typing import Any, Self, TextIO
 
+from lakeshore.patching import Patches, keep_pickle_name
 from lakeshore.worker import output
-from lakeshore.worker.patches.mechanism import Patches, keep_pickle_name
 
 
 def patch(patches: Patches) -> None:

@@ -7,8 +7,8 @@ from collections.abc import Callable
 from types import ModuleType
 from typing import Any
 
+from lakeshore.patching import Patches
 from lakeshore.worker import output
-from lakeshore.worker.patches.mechanism import Patches
 
 _UP = "\x1b[A"
 """What tqdm prints after a bar, once for each bar around it."""

@@ -8,7 +8,7 @@ import pytest
 from lab_machine import SYSTEM_PYTHON
 
 import lakeshore
-from lakeshore.cells.shipment import read_manifest
+from lakeshore.shipping.shipment import read_manifest
 from tests.notebook.conftest import Kernel
 
 SECONDS = 300

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from lakeshore.cells import neighbours, shipment, written
-from lakeshore.cells.copies import Copies
-from lakeshore.cells.shipment import Shipment, read_manifest
+from lakeshore.shipping import neighbours, shipment, written
+from lakeshore.shipping.copies import Copies
+from lakeshore.shipping.shipment import Shipment, read_manifest
 
 FILES = ["a.csv", "b.txt", "fold1.csv", ".env", "data/x.csv", "data/y.json", "data/.hidden", "big/huge.bin"]
 FILES += ["big/small.csv", "big/part_1.npy", "../shared.csv", "../private.txt"]

@@ -18,10 +18,10 @@ from pathlib import Path, PurePath
 from types import CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, Final
 
-from lakeshore.cells import own_modules
 from lakeshore.cells.picklers import globals_read, is_own
 from lakeshore.functions.reference import is_among_packages, is_installed
 from lakeshore.functions.source import nested_codes
+from lakeshore.shipping import own_modules
 
 _MOST_OBJECTS: Final = 50_000
 _MOST_ITEMS: Final = 10_000
@@ -46,7 +46,7 @@ class Mentions:
     texts : set of str
         The strings and paths that may name a file.
     modules : dict
-        The local modules, as `lakeshore.cells.own_modules.texts` returns them.
+        The local modules, as `lakeshore.shipping.own_modules.texts` returns them.
     """
 
     def __init__(self, folder: Path) -> None:

@@ -12,9 +12,9 @@ from itertools import islice
 from pathlib import Path
 from typing import Final
 
-from lakeshore.cells.named_paths import is_hidden
-from lakeshore.cells.shipment import content_name
 from lakeshore.operations.stored import Written, key_of
+from lakeshore.shipping.named_paths import is_hidden
+from lakeshore.shipping.shipment import content_name
 
 STORED_FILES: Final = 200
 STORED_BYTES: Final = 1024 * 1024 * 1024

@@ -3,7 +3,7 @@
 Because no copy outlives its jobs, a job cannot read a file that has been edited or deleted since an earlier
 job. A ledger records the copies, so that a file of the user's or of a job is never mistaken for one. Each
 running job holds a locked file that lists its paths, so that the copies of a killed job are removed too.
-Those locks only work within one machine, so `lakeshore.cells.neighbours` extends this to a cluster.
+Those locks only work within one machine, so `lakeshore.shipping.neighbours` extends this to a cluster.
 """
 
 from __future__ import annotations
@@ -19,10 +19,10 @@ from pathlib import Path
 from typing import IO, Any, Final
 
 from lakeshore import posix, settings
-from lakeshore.cells.neighbours import Neighbours, Uses, refresh
-from lakeshore.cells.shipment import content_name
 from lakeshore.ids import new_id
 from lakeshore.planes.place import short_id
+from lakeshore.shipping.neighbours import Neighbours, Uses, refresh
+from lakeshore.shipping.shipment import content_name
 from lakeshore.text import some
 from lakeshore.wire.content import size_of
 
@@ -52,7 +52,7 @@ class Copies:
     folder : Path
         The job's directory.
     manifest : mapping
-        See `lakeshore.cells.shipment`.
+        See `lakeshore.shipping.shipment`.
     is_users : bool
         Whether `folder` is the user's own directory, in which nothing may be replaced.
     """

@@ -1,7 +1,7 @@
 """Let the jobs of different SLURM allocations share directories, without file locks between machines.
 
-Each allocation publishes what its jobs use, in a file beside the ledger of `lakeshore.cells.copies`. The lock
-is a symbolic link to the allocation's id, since creating one is atomic on network file systems. Nothing
+Each allocation publishes what its jobs use, in a file beside the ledger of `lakeshore.shipping.copies`. The
+lock is a symbolic link to the allocation's id, since creating one is atomic on network file systems. Nothing
 expires by time: the agent removes an allocation's file and lock when SLURM says that it has ended.
 """
 

@@ -7,9 +7,9 @@ import threading
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
-from lakeshore.cells import files
 from lakeshore.locks import Lock
 from lakeshore.operations.stored import OUTPUT
+from lakeshore.tracking import accesses
 
 MOST_FILES: Final = 200_000
 """The maximum number of files recorded for a job. A job that reads more is not reused automatically."""
@@ -43,20 +43,20 @@ class Reads:
         self._send, self._lock = send, Lock()
         self.set_by_imports: set[str] = set()
         self._room = HASHED_BYTES
-        self._read: dict[str, files.Stamp] = {}
-        self._written: dict[str, files.Access] = {}
+        self._read: dict[str, accesses.Stamp] = {}
+        self._written: dict[str, accesses.Access] = {}
         self._looked_at: set[str] = set()
         self._unsent: dict[str, Any] = {}
         self._timer: threading.Timer | None = None
-        self._named = {path: self._stamp(path) for path in files.named_in(texts)}
+        self._named = {path: self._stamp(path) for path in accesses.named_in(texts)}
 
-    def _stamp(self, path: str) -> files.Stamp:
-        stamp = files.stamp(path, self._room)
+    def _stamp(self, path: str) -> accesses.Stamp:
+        stamp = accesses.stamp(path, self._room)
         self._room -= stamp[0] if stamp and stamp[2] is not None else 0
         return stamp
 
-    def note(self, access: files.Access, path: str) -> None:
-        """Record one access. This is the listener for `files.watching`."""
+    def note(self, access: accesses.Access, path: str) -> None:
+        """Record one access. This is the listener for `accesses.watching`."""
         if access == "import's setting":
             self.set_by_imports.add(path)
         elif access == "setting":
@@ -80,7 +80,7 @@ class Reads:
                 self._read[path] = self._named.get(path) or self._stamp(path)
                 self._report(path, self._read[path])
 
-    def _report(self, path: str, stamp: files.Stamp | None) -> None:
+    def _report(self, path: str, stamp: accesses.Stamp | None) -> None:
         with self._lock:
             self._unsent[path] = stamp
             if len(self._read) > _AT_ONCE:
@@ -107,7 +107,7 @@ class Reads:
             rest[path] = EXISTS if os.path.lexists(path) else []
         for path, before in self._named.items():
             if path not in self._read and path not in self._written:
-                is_same = files.stamp(path, -1)[:2] == before[:2]
+                is_same = accesses.stamp(path, -1)[:2] == before[:2]
                 rest[path] = before if is_same else (now := self._stamp(path)) and {OUTPUT: now}
         for path, access in list(self._written.items())[:MOST_FILES]:
             if access == "append" and os.path.lexists(path):
@@ -116,6 +116,6 @@ class Reads:
                 rest[path] = now if path in self._read else {OUTPUT: now}
         for path, before in list(self._read.items()):
             # For a directory that the job wrote to, or a file that it removed, record the final state.
-            if path not in self._written and before and (before[1] is None or not files.stamp(path, -1)):
-                rest[path] = files.stamp(path, -1)
+            if path not in self._written and before and (before[1] is None or not accesses.stamp(path, -1)):
+                rest[path] = accesses.stamp(path, -1)
         return rest

@@ -1,7 +1,7 @@
 """Collect the local modules and the small files that a job needs on the host of an agent.
 
-The job's ``files`` option is a packed manifest, or the content name of one. `lakeshore.cells.workspace` reads
-it.
+The job's ``files`` option is a packed manifest, or the content name of one. `lakeshore.shipping.workspace`
+reads it.
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from lakeshore import wire
-from lakeshore.cells.mentions import Mentions
-from lakeshore.cells.named_paths import MOST_FILES, NamedPaths, is_hidden
+from lakeshore.shipping.mentions import Mentions
+from lakeshore.shipping.named_paths import MOST_FILES, NamedPaths, is_hidden
 from lakeshore.text import size
 from lakeshore.wire.content import Part, Split, name_of
 from lakeshore.wire.large import Source

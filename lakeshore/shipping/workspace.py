@@ -14,16 +14,18 @@ from pathlib import Path
 from typing import Any, Final
 
 from lakeshore import settings, wire
-from lakeshore.cells import files, own_modules, rebuild
-from lakeshore.cells.copies import Copies
-from lakeshore.cells.neighbours import STATE
-from lakeshore.cells.reads import MOST_FILES
-from lakeshore.cells.relocate import relocate
-from lakeshore.cells.shipment import read_manifest
+from lakeshore.cells import rebuild
 from lakeshore.cells.stored import write_workspace
-from lakeshore.cells.written import Snapshot, store_all
 from lakeshore.planes.place import short_id
+from lakeshore.shipping import own_modules
+from lakeshore.shipping.copies import Copies
+from lakeshore.shipping.neighbours import STATE
+from lakeshore.shipping.relocate import relocate
+from lakeshore.shipping.shipment import read_manifest
+from lakeshore.shipping.written import Snapshot, store_all
 from lakeshore.text import some
+from lakeshore.tracking.accesses import Access, watching
+from lakeshore.tracking.reads import MOST_FILES
 from lakeshore.worker.os_process import NOTEBOOK_FOLDERS, process_token
 from lakeshore.worker.output import Sink
 
@@ -58,7 +60,7 @@ def workspace(
         write_workspace(sink, {"folder": os.fsencode(folder)})
         accesses, before = _Accesses(copies, folder, manifest), Snapshot(folder)
         try:
-            with files.watching(accesses.note):
+            with watching(accesses.note):
                 yield lambda fn: relocate(fn, manifest["modules"], cfg["origin"]["folder"], str(folder))
         except Exception as error:
             if _is_missing_file(error):
@@ -107,7 +109,7 @@ class _Accesses:
         self._listed: set[str] = set()
         self._foreign: set[str] = set()
 
-    def note(self, access: files.Access, path: str) -> None:
+    def note(self, access: Access, path: str) -> None:
         if access in ("read", "look", "append") and path not in self._sent and len(self.unsent) < MOST_FILES:
             self.unsent.add(path)
         if access == "read" and path in self._partial:

@@ -1,0 +1,1 @@
+"""Decide whether an earlier job may be used instead of a new one."""
