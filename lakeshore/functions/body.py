@@ -215,13 +215,14 @@ class _Patches:
                 and getattr(thread, "_context", None) is None  # Python 3.14 accepts an explicit context
                 and active_context()
             ):
-                context, run = copy_context(), thread.run
+                context = copy_context()
+                run = thread.run
 
                 def run_in_context() -> None:
-                    del thread.run
+                    vars(thread).pop("run", None)
                     context.run(run)
 
-                thread.run = run_in_context  # type: ignore[method-assign]
+                vars(thread)["run"] = run_in_context  # a subclass may reject assignments to its attributes
             start(thread)
 
         def carrying_submit(

@@ -8,7 +8,7 @@ from types import ModuleType
 from typing import Final
 
 from lakeshore.locks import RLock
-from lakeshore.patching import ImportHook, Patches
+from lakeshore.patching import ImportHook, Patches, tolerating
 from lakeshore.worker import os_process
 from lakeshore.worker.patches import (
     ipython,
@@ -67,7 +67,8 @@ class Installed:
                     _import_hook.stop()
                     _import_hook = None
                 _patches.restore()
-                streams.restore_log_handlers()
+                with tolerating("restore the streams of logging handlers"):
+                    streams.restore_log_handlers()
 
 
 def install_permanently() -> None:
@@ -87,7 +88,8 @@ def install_for_cells() -> None:
 
 def install_for_kernel() -> None:
     """Report metrics from the kernel of a notebook job, and leave everything else to that kernel."""
-    patches, by_module = Patches(), {**_FOR_METRICS, "tqdm.notebook": tqdm.patch_widget}
+    patches = Patches()  # never restored, since the kernel ends with the job
+    by_module = {**_FOR_METRICS, "tqdm.notebook": tqdm.patch_widget}
     ImportHook({name: functools.partial(patch, patches) for name, patch in by_module.items()}).start()
 
 

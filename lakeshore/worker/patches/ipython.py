@@ -91,11 +91,11 @@ def _publish(publish: Callable[..., Any], data: Any, *args: Any, **kwargs: Any) 
 
 
 @keep_pickle_name
-def _clear(clear: Callable[..., Any], wait: bool = False) -> Any:
-    """Replace `clear_output`."""
+def _clear(clear: Callable[..., Any], wait: bool = False, *args: Any, **kwargs: Any) -> Any:
+    """Replace `clear_output`. That of another front end may have more parameters."""
     sink = output.sink()
     if sink is None:
-        return clear(wait)
+        return clear(wait, *args, **kwargs)
     if entered := areas.get():
         entered[-1].shown = 0
         return None

@@ -9,7 +9,7 @@ from types import ModuleType
 from typing import Any
 
 from lakeshore.metrics.logged import numbers_of
-from lakeshore.patching import Patches
+from lakeshore.patching import Patches, tolerating
 from lakeshore.worker import output
 
 MODULE = "lightgbm.basic"
@@ -23,12 +23,15 @@ def patch(patches: Patches, module: ModuleType) -> None:
         @functools.wraps(original)
         def evaluate(self: Any, *args: Any, **kwargs: Any) -> Any:
             results = original(self, *args, **kwargs)
-            observer, caller = output.observer(), sys._getframe(1)
+            observer = output.observer()
+            caller = sys._getframe(1)
             # `cv` calls this for each fold, and those results do not form one curve.
             is_training = (caller.f_globals.get("__name__"), caller.f_code.co_name) == _TRAIN
-            if observer is not None and results and is_training:
-                values, _ = numbers_of({f"{result[0]} {result[1]}": result[2] for result in results})
-                observer.record(values, "iteration", float(self.current_iteration()), True)
+            if observer is not None and is_training:
+                with tolerating("record the metrics of LightGBM"):
+                    if results:
+                        values, _ = numbers_of({f"{result[0]} {result[1]}": result[2] for result in results})
+                        observer.record(values, "iteration", float(self.current_iteration()), True)
             return results
 
         return evaluate

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from types import ModuleType
 from typing import Any
 
 from lakeshore.metrics.logged import numbers_of
 from lakeshore.metrics.numbers import AXES
-from lakeshore.patching import Patches
+from lakeshore.patching import Patches, tolerating
 from lakeshore.worker import output
 
 MODULES = tuple(
@@ -23,15 +23,20 @@ def patch(patches: Patches, module: ModuleType) -> None:
 
     def replace(original: Callable[..., Any]) -> Callable[..., Any]:
         @functools.wraps(original)
-        def log_metrics(self: Any, metrics: Any, *args: Any, **kwargs: Any) -> Any:
-            observer = output.observer()
-            step = getattr(getattr(self, "trainer", None), "global_step", None)
-            if observer is not None and isinstance(metrics, Mapping) and isinstance(step, int):
-                values, _ = numbers_of({key: item for key, item in metrics.items() if key not in AXES})
-                if values:
-                    observer.record(values, "step", float(step), True)
-            return original(self, metrics, *args, **kwargs)
+        def log_metrics(self: Any, *args: Any, **kwargs: Any) -> Any:
+            with tolerating("record the metrics of Lightning"):
+                _record(self, *args, **kwargs)
+            return original(self, *args, **kwargs)
 
         return log_metrics
 
     patches.add(lambda: getattr(module, "_LoggerConnector", None), "log_metrics", replace)
+
+
+def _record(connector: Any, metrics: Any, *args: Any, **kwargs: Any) -> None:
+    observer = output.observer()
+    if observer is None:
+        return
+    values, _ = numbers_of({key: item for key, item in metrics.items() if key not in AXES})
+    if values:
+        observer.record(values, "step", float(connector.trainer.global_step), True)

@@ -24,7 +24,8 @@ def _patch_pickler(patches: Patches, pickler: type) -> None:
     from lakeshore.functions.pickler import dumps, loads  # only needed if a job uses processes
 
     def reduce(pickler: object, obj: Any) -> Any:
-        if not isinstance(obj, (FunctionType, type)) or _is_importable(obj):
+        # `isinstance` would ask a proxy for its ``__class__``, which may raise.
+        if not issubclass(type(obj), (FunctionType, type)) or _is_importable(obj):
             return NotImplemented
         return loads, (dumps(obj),)
 
@@ -34,5 +35,5 @@ def _patch_pickler(patches: Patches, pickler: type) -> None:
 def _is_importable(obj: Any) -> bool:
     try:
         return pkgutil.resolve_name(f"{obj.__module__}:{obj.__qualname__}") is obj
-    except (ImportError, AttributeError, ValueError):
+    except Exception:  # noqa: BLE001 - the lookup runs the code of a lazy module or of a metaclass
         return False

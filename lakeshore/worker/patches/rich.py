@@ -10,7 +10,7 @@ from collections.abc import Callable
 from types import ModuleType
 from typing import Any, Final
 
-from lakeshore.patching import Patches
+from lakeshore.patching import Patches, tolerating
 from lakeshore.worker import output
 
 MODULE = "rich.progress"
@@ -26,19 +26,27 @@ def patch(patches: Patches, module: ModuleType) -> None:
         @functools.wraps(original)
         def update(self: Any, *args: Any, **kwargs: Any) -> Any:
             result = original(self, *args, **kwargs)
-            observer = output.observer()
-            if observer is not None and not self.disable:
-                task = next((task for task in self.tasks if task.visible), None)
-                now = time.monotonic()
-                if task is not None and (task.finished or now >= vars(self).get("_lakeshore_due_at", 0.0)):
-                    self._lakeshore_due_at = now + _REPORT_EVERY
-                    observer.observe(_line(task, is_lightning="lightning" in type(self).__module__))
+            with tolerating("record the progress bars of rich"):
+                _report(self)
             return result
 
         return update
 
     for name in ("update", "advance"):
         patches.add(lambda: getattr(module, "Progress", None), name, replace)
+
+
+def _report(progress: Any) -> None:
+    observer = output.observer()
+    if observer is None or progress.disable:
+        return
+    task = next((task for task in progress.tasks if task.visible), None)
+    if task is None:
+        return
+    now = time.monotonic()
+    if task.finished or now >= vars(progress).get("_lakeshore_due_at", 0.0):
+        progress._lakeshore_due_at = now + _REPORT_EVERY
+        observer.observe(_line(task, is_lightning="lightning" in type(progress).__module__))
 
 
 def _line(task: Any, *, is_lightning: bool) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import codecs
+import contextlib
 import functools
 import io
 import logging
@@ -32,15 +33,19 @@ class OutputStream(io.TextIOBase):
 
     def __init__(self, name: str, original: TextIO) -> None:
         super().__init__()
-        self._name, self.original = name, original
+        self._name = name
+        self.original = original
 
     @classmethod
     def replace(cls, name: str, original: TextIO | None) -> Self:
         """Create the replacement of a stream, and give it to the logging handlers that hold the stream."""
-        stream = cls(name, io.StringIO() if original is None else original)
+        if original is None:  # as under pythonw
+            return cls(name, io.StringIO())
+        stream = cls(name, original)
         for handler in _log_handlers():
-            if handler.stream is original:
-                handler.stream = stream
+            with _ignoring_custom_handlers():
+                if handler.stream is original:
+                    handler.stream = stream
         return stream
 
     def write(self, text: str, /) -> int:
@@ -60,7 +65,7 @@ class OutputStream(io.TextIOBase):
 
     def flush(self) -> None:
         """Flush the original. In a job, do nothing, because the log is flushed automatically."""
-        if output.sink() is None:
+        if output.sink() is None and hasattr(self.original, "flush"):
             self.original.flush()
 
     def close(self) -> None:
@@ -78,7 +83,9 @@ class OutputStream(io.TextIOBase):
 
     def isatty(self) -> bool:
         """Return whether the original is a terminal. Always False in a job."""
-        return output.sink() is None and self.original.isatty()
+        if output.sink() is not None or not hasattr(self.original, "isatty"):
+            return False
+        return self.original.isatty()
 
     def fileno(self) -> int:
         """Return the original's descriptor."""
@@ -109,21 +116,35 @@ class OutputStream(io.TextIOBase):
         return self.original.buffer if to is None else _Binary(to, self._name)
 
     def __getattr__(self, name: str) -> Any:
-        return getattr(self.__dict__["original"], name)
+        if name == "original":  # `copy` and `pickle` look up attributes before the instance has any
+            raise AttributeError(name)
+        return getattr(self.original, name)
 
 
 def _log_handlers() -> Iterator[logging.StreamHandler[Any]]:
     for logger in (logging.root, *logging.root.manager.loggerDict.values()):
-        for handler in getattr(logger, "handlers", ()):
-            if isinstance(handler, logging.StreamHandler):
+        for handler in getattr(logger, "handlers", ()):  # a placeholder for a parent logger has none
+            if issubclass(type(handler), logging.StreamHandler):
                 yield handler
+
+
+def _ignoring_custom_handlers() -> contextlib.suppress:
+    """Skip a handler whose `stream` cannot be read or set.
+
+    That of dill, like `logging.lastResort`, has a read-only property that returns the current `sys.stderr`.
+    Such a handler writes to the job's log without our help.
+    """
+    return contextlib.suppress(Exception)
 
 
 def restore_log_handlers() -> None:
     """Give the original streams back to the logging handlers."""
     for handler in _log_handlers():
-        while isinstance(handler.stream, OutputStream):
-            handler.stream = handler.stream.original
+        with _ignoring_custom_handlers():
+            stream = handler.stream
+            while type(stream) is OutputStream:
+                stream = stream.original
+                handler.stream = stream
 
 
 class _Binary(io.RawIOBase):
@@ -131,7 +152,8 @@ class _Binary(io.RawIOBase):
 
     def __init__(self, sink: output.Sink, name: str) -> None:
         super().__init__()
-        self._sink, self._name = sink, name
+        self._sink = sink
+        self._name = name
         self._decoder = codecs.getincrementaldecoder("utf-8")("replace")
 
     def writable(self) -> bool:

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from types import ModuleType
 from typing import Any
 
-from lakeshore.patching import Patches
+from lakeshore.patching import Patches, tolerating
 from lakeshore.worker import output
 
 _UP = "\x1b[A"
@@ -45,8 +45,9 @@ def patch_widget(patches: Patches, module: ModuleType) -> None:
         def display(self: Any, *args: Any, **kwargs: Any) -> None:
             original(self, *args, **kwargs)
             if (observer := output.observer()) is not None:
-                text = self.format_meter(**{**self.format_dict, "bar_format": None, "ncols": None})
-                observer.observe(f"{text}{_UP * abs(self.pos)}\n")
+                with tolerating("record the progress bars of tqdm"):
+                    text = self.format_meter(**{**self.format_dict, "bar_format": None, "ncols": None})
+                    observer.observe(f"{text}{_UP * abs(self.pos)}\n")
 
         return display
 
