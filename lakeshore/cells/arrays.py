@@ -168,6 +168,12 @@ def mapping_of(obj: Any) -> Any:
     return None
 
 
+def writes_to_file(obj: Any) -> bool:
+    """Return whether `obj` is an array through which code can modify a file."""
+    whole = mapping_of(obj)
+    return whole is not None and whole.mode != "c" and bool(obj.flags.writeable)
+
+
 def unmapped(array: Any) -> Any:
     """Return a plain view of a memory map, for which `mapping_of` returns None."""
     span = Span(*bounds(array), array, writable=False).array()

@@ -1,28 +1,116 @@
-"""Read the journal that describes a job's variables and files. `lakeshore.cells.stored` writes it.
+"""The journal that describes a job's variables and files: its values, their frames, and a reader.
 
-While the job runs, it writes ``{"files": stamps}``. At the end it writes ``{"ending": ...}``, which lists the
-records of a parcel, and then ``{"parts": ...}`` with the parcel's bytes. A cancelled job first writes
-``{"storing": True}``, and writes its last output as ``{"output": items}``. On the host of an
-agent, ``{"workspace": ...}`` gives the job's directory at the start, and the files that it wrote at the end.
+Each value is a dict, and one of its keys tells what it is.
 
-The ending has ``"descriptions"`` of the variables. Any job that succeeds after it has used `run.write` writes
-``{"keys": ...}``. That value also has an empty ``"output"``, so that earlier releases ignore it.
+===============  ===================================================================================
+key              content
+===============  ===================================================================================
+``"files"``      `FilesReport`. Written repeatedly while a cell runs.
+``"workspace"``  `WorkspaceReport`. Written on the host of an agent.
+``"storing"``    True. A cancelled job has stopped, and is storing its variables.
+``"output"``     The items of a job's log that came after it was cancelled.
+``"ending"``     `Ending`. Written when a cell ends.
+``"parts"``      The bytes of the parcel that the ending lists. See `lakeshore.cells.stored`.
+``"keys"``       `KeysReport`. Written by any job that succeeds after it has used `run.write`.
+===============  ===================================================================================
 """
 
 from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, Required, TypedDict
 
 from lakeshore import wire
 from lakeshore.errors import WaitTimeout
 from lakeshore.planes.contract import VARIABLES_SUFFIX, Plane
+from lakeshore.tracking.stamps import FileUse
+from lakeshore.wire.parcel_records import Record, StoredRecords, records_from_stored
 
 OUTPUT: Final = "output"
-"""The dict key under which the stamp of a file that the job wrote is stored."""
+
+
+class Ending(TypedDict, total=False):
+    """The summary of what a cell did. Objects are identified by their numbers in `lakeshore.cells.table`.
+
+    A cell under ``%%lakeshore submit`` writes only the first five keys.
+
+    Attributes
+    ----------
+    format : int
+        The version of the data format.
+    records : list
+        The index of the parcel that follows.
+    deleted : list of str
+        The variables that the cell deleted.
+    refused : dict
+        For each variable that could not be stored, the reason.
+    descriptions : dict
+        A short description of each variable that the cell assigned or changed. Old workers omit it.
+    changed, replaced, lost : list of int
+        The inputs that the cell changed: those that can be updated in place, those that cannot, and those
+        that can no longer be pickled.
+    environment : dict
+        The environment variables that it set, with None for those that it removed.
+    notes, traceback : list of str
+        Sentences for the status line, and the lines of the cell's error.
+    has_value : bool
+        Whether the last expression had a value, even one that could not be stored.
+    imported : list of str
+        The cell's own imports that succeeded.
+    prepended, appended : list of str
+        The entries that it added to `sys.path`. Only written on the notebook's machine.
+    folder : str or None
+        Its new working directory, if it changed the directory. Only written on the notebook's machine.
+    """
+
+    format: int
+    records: StoredRecords
+    deleted: Required[list[str]]
+    refused: Required[dict[str, str]]
+    descriptions: dict[str, str]
+    changed: list[int]
+    replaced: list[int]
+    lost: list[int]
+    environment: dict[str, str | None]
+    notes: list[str]
+    traceback: list[str]
+    has_value: bool
+    imported: list[str]
+    prepended: list[str]
+    appended: list[str]
+    folder: str | None
+
+
+class FilesReport(TypedDict):
+    """Pairs of an encoded path and a stored `FileUse`, and the machine that the files are on."""
+
+    files: list[list[Any]]
+    machine: str
+
+
+class WorkspaceReport(TypedDict, total=False):
+    """Facts about a job's directory on the host of an agent. `StoredFacts` describes them.
+
+    A job reports ``folder`` when it starts. When it ends, it reports ``found``, and then the other three.
+    """
+
+    folder: bytes
+    found: list[str]
+    written: list[list[Any]]
+    sent: dict[str, str]
+    is_shared: bool
+
+
+class KeysReport(TypedDict):
+    """Pairs of an encoded key and its size. The empty ``output`` makes earlier releases ignore the value."""
+
+    keys: list[list[Any]]
+    more: int
+    is_uploaded: bool
+    output: list[Any]
 
 
 class Written(NamedTuple):
@@ -47,17 +135,29 @@ def key_of(name: str) -> str:
     return "/".join("^" if part == ".." else part for part in name.split("/"))
 
 
+def files_frames(machine: str, uses: Mapping[str, FileUse]) -> list[bytes]:
+    """Return the frames that report how a job has used files on its `machine`."""
+    # A path need not be valid Unicode, so it is stored as bytes.
+    files = [[path.encode("utf-8", "surrogateescape"), use.to_stored()] for path, use in uses.items()]
+    return wire.value_frames(FilesReport(files=files, machine=machine))
+
+
+def workspace_frames(report: WorkspaceReport) -> list[bytes]:
+    """Return the frames that report facts about a job's directory."""
+    return wire.value_frames({"workspace": report})
+
+
 @dataclass(slots=True)
 class StoredFacts:
     """A reader for the variables journal of a job's last attempt. It loads no variables.
 
     Attributes
     ----------
-    files : dict
-        Stamps by path; see `lakeshore.tracking.reads`.
+    uses : dict
+        How the job used each file, by path.
     machine : str or None
         The machine that those files are on.
-    ending : dict or None
+    ending : Ending or None
         The summary of the job's changes, or None until the job has finished.
     output : list
         The items of its log that came after it was cancelled.
@@ -82,8 +182,9 @@ class StoredFacts:
     plane: Plane
     id: str
     files: dict[str, Any] = field(default_factory=dict)
+    uses: dict[str, FileUse] = field(default_factory=dict)
     machine: str | None = None
-    ending: dict[str, Any] | None = None
+    ending: Ending | None = None
     output: list[dict[str, Any]] = field(default_factory=list)
     folder: str | None = None
     written: list[Written] = field(default_factory=list)
@@ -98,49 +199,76 @@ class StoredFacts:
     _cursor: int = -1
     _assembler: wire.Assembler = field(default_factory=wire.Assembler)
 
+    def records(self) -> list[Record]:
+        """Return the index of the parcel that the job has stored, which is empty until it has finished."""
+        if self.ending is None:
+            return []
+        return records_from_stored(self.ending.get("records", []))
+
     def read(self, *, until_ending: bool = False) -> None:
         """Read the frames that are available, without waiting."""
         for event in self._events():
             if event.kind == "attempt":
-                self.files, self.ending, self._parts, self.written = {}, None, None, []
-                self.keys, self.more_keys = {}, 0
-            elif event.kind != "value":
-                continue
-            elif (
-                type(event.value) is wire.Stored or "parts" in event.value
-            ):  # many small parts are stored together as one item of content
-                self._parts = event.value
-            elif "files" in event.value:
-                self.machine = event.value["machine"]
-                self.files |= {
-                    path.decode("utf-8", "surrogateescape"): at for path, at in event.value["files"]
-                }
-            elif "workspace" in event.value:
-                facts = event.value["workspace"]
-                if "folder" in facts:
-                    self.folder = os.fsdecode(facts["folder"])
-                elif "found" in facts:
-                    self.found = facts["found"]
-                else:
-                    self.written = [Written(*each) for each in facts["written"]]
-                    self.sent, self.is_shared = facts["sent"], facts["is_shared"]
-            elif "keys" in event.value:
-                self.keys = {os.fsdecode(key): size for key, size in event.value["keys"]}
-                self.more_keys, self.is_uploaded = event.value["more"], event.value["is_uploaded"]
-            elif "output" in event.value:
-                self.output += event.value["output"]
-            elif "storing" in event.value:
-                self._is_storing = True
-            else:
-                self.ending, self._parts = event.value["ending"], None  # a resumed job has one more
-                if until_ending:
+                self._forget_attempt()
+            elif event.kind == "value":
+                self._take(event.value)
+                if until_ending and type(event.value) is dict and "ending" in event.value:
                     break
 
+    def _forget_attempt(self) -> None:
+        self.files = {}
+        self.uses = {}
+        self.ending = None
+        self._parts = None
+        self.written = []
+        self.keys = {}
+        self.more_keys = 0
+
+    def _take(self, value: Any) -> None:
+        # Many small parts are stored together, so the whole value may be an item of content.
+        if type(value) is wire.Stored or "parts" in value:
+            self._parts = value
+        elif "files" in value:
+            self._take_files(value)
+        elif "workspace" in value:
+            self._take_workspace(value["workspace"])
+        elif "keys" in value:  # before "output", which this value also has
+            self._take_keys(value)
+        elif "output" in value:
+            self.output += value["output"]
+        elif "storing" in value:
+            self._is_storing = True
+        else:
+            self.ending = value["ending"]
+            self._parts = None  # a resumed job writes a second ending, which has its own parts
+
+    def _take_files(self, report: FilesReport) -> None:
+        self.machine = report["machine"]
+        for encoded, use in report["files"]:
+            path = encoded.decode("utf-8", "surrogateescape")
+            self.files[path] = use
+            self.uses[path] = FileUse.from_stored(use)
+
+    def _take_workspace(self, report: WorkspaceReport) -> None:
+        if "folder" in report:
+            self.folder = os.fsdecode(report["folder"])
+        elif "found" in report:
+            self.found = report["found"]
+        else:
+            self.written = [Written(*fields) for fields in report["written"]]
+            self.sent = report["sent"]
+            self.is_shared = report["is_shared"]
+
+    def _take_keys(self, report: KeysReport) -> None:
+        self.keys = {os.fsdecode(key): size for key, size in report["keys"]}
+        self.more_keys = report["more"]
+        self.is_uploaded = report["is_uploaded"]
+
     def _events(self) -> Iterator[wire.Event]:
+        journal = self.id + VARIABLES_SUFFIX
         with contextlib.suppress(WaitTimeout):  # no more frames now
-            for seq, frame in self.plane.journal_read(
-                self.id + VARIABLES_SUFFIX, since=self._cursor, timeout=0
-            ):
+            for seq, frame in self.plane.journal_read(journal, since=self._cursor, timeout=0):
                 self._cursor = seq
-                if (event := self._assembler.feed(bytes(frame))) is not None:
+                event = self._assembler.feed(bytes(frame))
+                if event is not None:
                     yield event
