@@ -1,0 +1,207 @@
+"""Reads the names and strings that compiled code uses.
+
+Instructions change with each Python version. Only this module, `imports` and `effects` know their names.
+"""
+
+from __future__ import annotations
+
+import dis
+import functools
+import inspect
+from collections.abc import Container, Iterable, Iterator
+from types import CodeType
+from typing import Any, Final, NamedTuple
+
+GLOBAL_LOADS: Final = frozenset({"LOAD_GLOBAL", "LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS"})
+"""Instructions that may read a global. In a class body, the last two look in the class first."""
+_VARIABLE_LOADS: Final = (*GLOBAL_LOADS, "LOAD_FAST", "LOAD_DEREF", "LOAD_CLASSDEREF", "LOAD_FROM_DICT_OR_")
+_TAKE_NAMES: Final = frozenset({"IMPORT_NAME", "CALL_KW"})
+"""Instructions whose last operand is a constant with identifiers, rather than a value of the user's."""
+_SET_BY_COMPILER: Final = frozenset({"__doc__", "__qualname__", "__static_attributes__"})
+
+
+class Instruction(NamedTuple):
+    """One instruction. `argument` is the name or constant that it refers to."""
+
+    name: str
+    argument: Any
+    offset: int
+    line: int | None
+
+
+@functools.lru_cache(maxsize=128)  # decoding is slow, and callers ask several questions in a row
+def instructions(code: CodeType) -> tuple[Instruction, ...]:
+    """Return the instructions of `code` itself, without the prefixes that only extend an argument."""
+    found = []
+    for each in dis.get_instructions(code):
+        if each.opname == "EXTENDED_ARG":
+            continue
+        argument = each.argval
+        if each.opname == "BINARY_OP":  # the symbol, such as "+=", is stable and its number is not
+            argument = each.argrepr
+        line = each.positions.lineno if each.positions else None
+        found.append(Instruction(each.opname, argument, each.offset, line))
+    return tuple(found)
+
+
+def arguments_of(codes: Iterable[CodeType], names: Container[str]) -> tuple[Any, ...]:
+    """Return the distinct arguments of the instructions that have one of these names, in order."""
+    found = {}
+    for code in codes:
+        for each in instructions(code):
+            if each.name in names:
+                found[each.argument] = None
+    return tuple(found)
+
+
+def inner_codes(code: CodeType) -> list[CodeType]:
+    """Return the code of the functions, classes and comprehensions that are directly within `code`."""
+    return [constant for constant in code.co_consts if isinstance(constant, CodeType)]
+
+
+def nested_codes(code: CodeType) -> Iterator[CodeType]:
+    """Yield the code of all functions, classes and comprehensions within `code`, at any depth."""
+    for inner in inner_codes(code):
+        yield inner
+        yield from nested_codes(inner)
+
+
+def all_codes(code: CodeType) -> list[CodeType]:
+    """Return `code` and all code within it."""
+    return [code, *nested_codes(code)]
+
+
+def is_function(code: CodeType) -> bool:
+    """Return whether code has local variables, unlike a module or the body of a class."""
+    return bool(code.co_flags & inspect.CO_OPTIMIZED)
+
+
+def is_coroutine(code: CodeType) -> bool:
+    """Return whether running the code returns a coroutine."""
+    return bool(code.co_flags & inspect.CO_COROUTINE)
+
+
+def positional_parameters(code: CodeType) -> tuple[str, ...]:
+    """Return the names of a function's positional parameters."""
+    return code.co_varnames[: code.co_argcount]
+
+
+def closure_variables(code: CodeType) -> tuple[str, ...]:
+    """Return the names of the cells in a function's ``__closure__``."""
+    return code.co_freevars
+
+
+def identifiers(code: CodeType) -> frozenset[str]:
+    """Return the names of all globals, attributes and imports in code and the code within it."""
+    return frozenset(name for each in all_codes(code) for name in each.co_names)
+
+
+@functools.lru_cache(maxsize=4096)
+def globals_read(code: CodeType) -> frozenset[str]:
+    """Return the globals whose current value code, or the code within it, may read or delete."""
+    return frozenset(arguments_of(all_codes(code), GLOBAL_LOADS | {"DELETE_GLOBAL"}))
+
+
+@functools.lru_cache(maxsize=1024)
+def globals_assigned(code: CodeType) -> frozenset[str]:
+    """Return the globals that a function, or the code within it, assigns with a `global` declaration."""
+    return frozenset(arguments_of(all_codes(code), {"STORE_GLOBAL"}))
+
+
+@functools.lru_cache(maxsize=1024)
+def globals_captured(code: CodeType) -> tuple[str, ...]:
+    """Return the globals that are pickled with a by-value function: those it reads or assigns, in order."""
+    return arguments_of(all_codes(code), GLOBAL_LOADS | {"DELETE_GLOBAL", "STORE_GLOBAL"})
+
+
+@functools.lru_cache(maxsize=1024)
+def globals_required(code: CodeType) -> tuple[str, ...]:
+    """Return the names that are certainly looked up among the globals and builtins when their line runs.
+
+    Unlike `globals_read`, this leaves out what a class body may find among its own attributes.
+    """
+    # Python 3.14 evaluates annotations in a separate function, which is rarely called.
+    codes = [each for each in all_codes(code) if each.co_name != "__annotate__"]
+    return arguments_of(codes, {"LOAD_GLOBAL"})
+
+
+@functools.lru_cache(maxsize=1024)
+def globals_of_class_bodies(code: CodeType) -> tuple[str, ...]:
+    """Return the part of `globals_read` that cloudpickle misses: what the bodies of classes read."""
+    bodies = [each for each in nested_codes(code) if not is_function(each)]
+    return arguments_of(bodies, GLOBAL_LOADS - {"LOAD_GLOBAL"})
+
+
+def first_line_reading(code: CodeType, variable: str) -> int:
+    """Return the number of the first line that reads a variable, or else of the code's first line."""
+    lines = []
+    for each in all_codes(code):
+        for step in instructions(each):
+            if step.line is None or not step.name.startswith(_VARIABLE_LOADS):
+                continue
+            # Since Python 3.13, one instruction may load two local variables.
+            loaded = step.argument if type(step.argument) is tuple else (step.argument,)
+            if variable in loaded:
+                lines.append(step.line)
+    return min(lines, default=code.co_firstlineno)
+
+
+@functools.lru_cache(maxsize=2048)
+def string_literals(code: CodeType) -> frozenset[str]:
+    """Return the strings that code, or the code within it, uses as values.
+
+    This includes the items of a constant such as ``["a.csv", "b.csv"]``. It excludes docstrings, and the
+    names of keyword arguments and of imported members.
+    """
+    found: set[str] = set()
+    for each in all_codes(code):
+        steps = instructions(each)
+        for index in range(len(steps)):
+            found.update(_strings_loaded(steps, index))
+    return frozenset(found)
+
+
+def string_constants(code: CodeType) -> frozenset[str]:
+    """Return the strings in the constant tables of code: with docstrings, without the items of tuples.
+
+    Stored digests depend on exactly this set. For any other purpose, use `string_literals`.
+    """
+    return frozenset(value for each in all_codes(code) for value in each.co_consts if type(value) is str)
+
+
+@functools.lru_cache(maxsize=2048)
+def strings_passed_to(code: CodeType, function: str) -> frozenset[str]:
+    """Return the literals with which the first argument of a function or method of this name starts."""
+    found: set[str] = set()
+    for each in all_codes(code):
+        if function not in (*each.co_names, *each.co_varnames, *each.co_freevars):
+            continue
+        steps = instructions(each)
+        for index in range(len(steps)):
+            # One instruction that prepares the call may stand between the function and its argument.
+            before = steps[max(0, index - 2) : index]
+            if any(step.argument == function for step in before):
+                found.update(_strings_loaded(steps, index))
+    return frozenset(found)
+
+
+def _strings_loaded(steps: tuple[Instruction, ...], index: int) -> list[str]:
+    """Return the strings of the user's that one instruction loads."""
+    step = steps[index]
+    if not step.name.endswith("_CONST"):
+        return []
+    if index + 1 < len(steps):
+        consumer = steps[index + 1]
+        if consumer.name in _TAKE_NAMES:
+            return []
+        if consumer.name == "STORE_NAME" and consumer.argument in _SET_BY_COMPILER:
+            return []
+    return list(_strings_in(step.argument))
+
+
+def _strings_in(constant: object) -> Iterator[str]:
+    if type(constant) is str:
+        yield constant
+    elif isinstance(constant, (tuple, frozenset)):
+        for item in constant:
+            yield from _strings_in(item)

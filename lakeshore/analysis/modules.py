@@ -1,0 +1,361 @@
+"""Decides whose a module is.
+
+Three questions have different answers:
+
+===================================  ==============  =========  =================
+Module                               `is_installed`  `is_own`   `is_fixed_module`
+===================================  ==============  =========  =================
+Standard library, lakeshore          yes             no         yes
+Package in ``site-packages``         yes             no         yes
+Editable install                     yes             no         no
+File that a package loads by path    no              no         yes
+File of the user's                   no              yes        no
+``__main__``, module without a file  no              no         no
+===================================  ==============  =========  =================
+
+`is_installed` says that a worker can import it, so its functions are sent by name. `is_own` says that it has
+source which must be sent, and imported again after an edit. `is_fixed_module` says that its version number
+identifies its content, so that a result may be reused without looking at its files.
+"""
+
+from __future__ import annotations
+
+import functools
+import importlib.util
+import os
+import site
+import sys
+import sysconfig
+from collections.abc import Iterable, Mapping, Sequence
+from importlib.machinery import ModuleSpec, PathFinder
+from pathlib import Path
+from types import ModuleType
+from typing import Any, Final, NamedTuple
+
+MAIN_MODULES: Final = ("__main__", "__mp_main__")
+"""The names of the running script or notebook, which mean something else in every other process."""
+PACKAGE_FOLDERS: Final = frozenset({"site-packages", "dist-packages"})
+_OURS: Final = __name__.partition(".")[0]
+_FIXED_PREFIXES: Final = (
+    "<frozen ",
+    f"{Path(os.__file__).parent}{os.sep}",
+    f"{Path(__file__).parents[1]}{os.sep}",
+)
+
+
+class Location(NamedTuple):
+    """Where a module is: its file (None for a namespace package) and the directories of its submodules."""
+
+    file: str | None
+    folders: tuple[str, ...] = ()
+
+    @property
+    def places(self) -> tuple[str, ...]:
+        """The file, or else the directories."""
+        return (self.file,) if self.file else self.folders
+
+
+@functools.cache
+def _interpreter_roots() -> tuple[str, ...]:
+    """Return the directories whose modules any process of this interpreter can import."""
+    folders = {sysconfig.get_paths()[name] for name in ("stdlib", "platstdlib", "purelib", "platlib")}
+    if hasattr(site, "getsitepackages"):  # old versions of virtualenv lack it
+        folders.update(site.getsitepackages())
+    if site.ENABLE_USER_SITE:
+        folders.add(site.getusersitepackages())
+    for folder in list(folders):
+        for file in Path(folder).glob("*.pth"):
+            folders.update(_editable_folders(file))
+    return tuple(os.path.realpath(folder).rstrip(os.sep) + os.sep for folder in folders)
+
+
+def _editable_folders(pth_file: Path) -> Iterable[str]:
+    """Yield the directories that a ``.pth`` file adds to `sys.path`."""
+    for line in pth_file.read_text(encoding="utf-8", errors="replace").splitlines():
+        if line.strip() and not line.startswith(("#", "import")):
+            folder = pth_file.parent / line.strip()
+            if folder.is_dir():
+                yield str(folder)
+
+
+@functools.cache
+def _holds_packages(entry: str) -> bool:
+    """Return whether a `sys.path` entry is an archive or a directory of installed packages."""
+    path = Path(entry)
+    if path.is_dir():
+        return path.name in PACKAGE_FOLDERS or any(path.glob("*.dist-info/RECORD"))
+    return path.is_file()
+
+
+def _roots() -> tuple[str, ...]:
+    """Return the locations of installed modules: the interpreter's directories and those on `sys.path`.
+
+    ``uv run --with``, PYTHONPATH and `site.addsitedir` add such directories. A worker has them too if it was
+    started in the same way.
+    """
+    added = [os.path.realpath(entry) + os.sep for entry in sys.path if entry and _holds_packages(entry)]
+    return (*_interpreter_roots(), *added)
+
+
+def is_among_packages(path: str) -> bool:
+    """Return whether a file or directory is inside a location of installed packages, editable or not."""
+    return os.path.realpath(path).startswith(_roots())
+
+
+def is_fixed_path(path: str) -> bool:
+    """Return whether a path is in the standard library, in lakeshore, or in a non-editable package."""
+    if path.startswith(_FIXED_PREFIXES):
+        return True
+    return not PACKAGE_FOLDERS.isdisjoint(Path(path).parts) and is_among_packages(path)
+
+
+def is_standard_or_ours(name: str) -> bool:
+    """Return whether a module name belongs to the standard library or lakeshore, which every worker has."""
+    top = name.partition(".")[0]
+    return top == _OURS or top in sys.stdlib_module_names or top in sys.builtin_module_names
+
+
+def _editable_finders() -> list[ModuleType]:
+    # Some editable installs of setuptools add no path entry, only a finder that maps top-level names.
+    return [module for name, module in list(sys.modules.items()) if name.startswith("__editable__")]
+
+
+def _has_editable_finder(top: str) -> bool:
+    for finder in _editable_finders():
+        if top in getattr(finder, "MAPPING", ()) or top in getattr(finder, "NAMESPACES", ()):
+            return True
+    return False
+
+
+def _namespace(module: object) -> Mapping[str, Any]:
+    """Return a module's globals without running its code, which would load a lazy module."""
+    if not issubclass(type(module), ModuleType):
+        return {}
+    names: Mapping[str, Any] = object.__getattribute__(module, "__dict__")
+    return names
+
+
+def _folders(path: Iterable[str] | None) -> tuple[str, ...]:
+    try:
+        return tuple(path or ())
+    except KeyError:  # a namespace package asks its parent, which may have been unloaded
+        return ()
+
+
+def location_of(module: object) -> Location:
+    """Return where a loaded module came from."""
+    names = _namespace(module)
+    file = names.get("__file__")
+    return Location(file if isinstance(file, str) else None, _folders(names.get("__path__")))
+
+
+def _location_in(spec: ModuleSpec) -> Location:
+    file = spec.origin if spec.has_location else None
+    return Location(file, _folders(spec.submodule_search_locations))
+
+
+_installed: dict[tuple[str, str | None], bool] = {}
+
+
+def is_installed(module: ModuleType) -> bool:
+    """Return whether another process with the same packages can import `module` by name."""
+    # These are attribute lookups, because some packages replace themselves with a proxy.
+    return _is_installed(module.__name__, getattr(module, "__file__", None), module)
+
+
+def _is_installed(name: str, file: str | None, module: object) -> bool:
+    installed = _installed.get((name, file))
+    if installed is None:
+        installed = _is_installed_at(name, Location(file, location_of(module).folders))
+        _installed[name, file] = installed
+    return installed
+
+
+def _is_installed_at(name: str, location: Location) -> bool:
+    if name in MAIN_MODULES:
+        return False
+    top = name.partition(".")[0]
+    if top == _OURS:  # every worker has lakeshore, even if it runs from a checkout
+        return True
+    if is_standard_or_ours(name):  # unless a file of the user's hides the standard module
+        return location.file is None or is_among_packages(location.file)
+    if _has_editable_finder(top):
+        return True
+    package = sys.modules.get(top)
+    package_file = _namespace(package).get("__file__") or getattr(package, "__file__", None)
+    if package_file is not None:
+        # An installed package finds its own submodules, wherever their files are.
+        return _is_importable_as(top, package_file)
+    if location.file is not None:
+        return _is_importable_as(name, location.file)
+    return any(map(is_among_packages, location.folders))
+
+
+def _is_importable_as(name: str, file: str) -> bool:
+    """Return whether `file` is at the location of an installed module with this name."""
+    real = os.path.realpath(file)
+    for root in _roots():
+        if real.startswith(root):
+            *parts, leaf = Path(real[len(root) :]).parts
+            stem = leaf.partition(".")[0]
+            if stem != "__init__":
+                parts.append(stem)
+            if parts == name.split("."):
+                return True
+    return False
+
+
+def is_own(module: object) -> bool:
+    """Return whether a module is the user's own: imported from a file or directory, but not installed.
+
+    `module` may be any value of `sys.modules`, or None.
+    """
+    names = _namespace(module)
+    name = names.get("__name__")
+    if not isinstance(name, str) or name in MAIN_MODULES or sys.modules.get(name) is not module:
+        return False
+    if names.get("__spec__") is None or _is_installed(name, names.get("__file__"), module):
+        return False
+    places = location_of(module).places
+    return bool(places) and not is_among_packages(places[0])  # such as a module that a package vendors
+
+
+def is_own_source(module: object) -> bool:
+    """Return whether a module `is_own` and is no extension module, which cannot be sent or imported twice."""
+    if not is_own(module):
+        return False
+    file = location_of(module).file
+    return file is None or file.endswith(".py")
+
+
+def is_users_definition(definition: Any) -> bool:
+    """Return whether a function or class was defined in the notebook or script, or in an own module."""
+    name = definition.__module__
+    return name in MAIN_MODULES or is_own(sys.modules.get(name))
+
+
+_own: dict[str, tuple[object, bool]] = {}
+
+
+def loaded_own_modules() -> list[str]:
+    """Return the names of the user's own modules that this process has imported."""
+    names = []
+    for name, module in list(sys.modules.items()):
+        known = _own.get(name)
+        if known is None or known[0] is not module:
+            is_alias = _namespace(module).get("__name__") != name
+            known = (module, not is_alias and is_own(module))
+            _own[name] = known
+        if known[1]:
+            names.append(name)
+    return names
+
+
+def is_fixed_module(name: str) -> bool:
+    """Return whether a module is in the standard library, in lakeshore, or in a non-editable package.
+
+    The module need not be loaded, and is not imported. A module that does not exist is not fixed.
+    """
+    if name in MAIN_MODULES:
+        return False
+    file = location_of(sys.modules.get(name)).file
+    if file is not None:
+        return is_fixed_path(file)
+    top = name.partition(".")[0]
+    if top == _OURS or top in sys.builtin_module_names:
+        return True
+    spec = _find_spec(top)
+    if spec is not None:
+        return all(map(is_fixed_path, _location_in(spec).places))
+    return top in sys.modules and is_installed(sys.modules[top])
+
+
+def _find_spec(top: str) -> ModuleSpec | None:
+    try:
+        return importlib.util.find_spec(top)  # this imports nothing for a top-level name
+    except (ImportError, ValueError):  # the second is for a loaded module without a spec
+        return None
+
+
+def is_importable(top: str) -> bool:
+    """Return whether this process can import a top-level module, without importing it."""
+    return sys.modules.get(top) is not None or _find_spec(top) is not None
+
+
+def find_own(top: str, first: Sequence[str] = ()) -> Location | None:
+    """Return where a top-level module is if it `is_own` or would be once imported, and otherwise None.
+
+    The directories in `first` are searched before `sys.path`.
+    """
+    if top in sys.modules:
+        module = sys.modules[top]
+        return location_of(module) if is_own(module) else None
+    if is_standard_or_ours(top) or not top.isidentifier():
+        return None
+    nearby = find_in(first, top)
+    if nearby is not None and nearby.file is not None:
+        return nearby
+    PathFinder.invalidate_caches()  # the file may be new
+    spec = _find_spec(top)
+    if spec is None:  # as in an import, a plain directory counts only if no module has its name
+        return nearby
+    location = _location_in(spec)
+    if not location.places or _is_installed_at(top, location) or is_among_packages(location.places[0]):
+        return None
+    return location
+
+
+def find_in(folders: Sequence[str], name: str) -> Location | None:
+    """Return where the source of a module with an undotted name is in these directories, or None."""
+    # `os.path` raises no error for a directory that may not be read, unlike `pathlib`.
+    candidates = [os.path.join(folder, name) for folder in folders]  # noqa: PTH118 - as above
+    for candidate in candidates:
+        package_file = f"{candidate}{os.sep}__init__.py"
+        if os.path.isfile(package_file):  # noqa: PTH113 - as above
+            return Location(package_file, (candidate,))
+        if os.path.isfile(f"{candidate}.py"):  # noqa: PTH113 - as above
+            return Location(f"{candidate}.py")
+    portions = tuple(filter(os.path.isdir, candidates))
+    return Location(None, portions) if portions else None
+
+
+def is_installed_package(top: str) -> bool:
+    """Return whether a top-level name is found among the installed packages, without running any code."""
+    if _has_editable_finder(top):
+        return True
+    spec = PathFinder.find_spec(top)
+    return spec is not None and any(map(is_among_packages, _location_in(spec).places))
+
+
+def find_source(name: str) -> str | None:
+    """Return the Python file that importing a module would run, or None. No parent package is imported."""
+    folders: list[str] | None = None
+    file = None
+    parts = name.split(".")
+    for depth in range(1, len(parts) + 1):
+        if depth > 1 and folders is None:  # the parent is not a package
+            return None
+        partial = ".".join(parts[:depth])
+        try:
+            spec = PathFinder.find_spec(partial, folders) or _find_editable(partial)
+        except KeyError:  # a nested namespace package, which can only be found by importing its parent
+            return None
+        if spec is None:
+            return None
+        file = spec.origin
+        folders = spec.submodule_search_locations
+        if folders is not None:  # a loaded package may have changed its path
+            folders = list(getattr(sys.modules.get(partial), "__path__", folders))
+    if file is None or not file.endswith(".py"):
+        return None
+    return file
+
+
+def _find_editable(name: str) -> ModuleSpec | None:
+    for module in _editable_finders():
+        finder = getattr(module, "_EditableFinder", None)
+        if finder is not None:
+            spec: ModuleSpec | None = finder.find_spec(name)
+            if spec is not None:
+                return spec
+    return None
