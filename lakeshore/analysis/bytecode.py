@@ -9,12 +9,17 @@ import dis
 import functools
 import inspect
 from collections.abc import Container, Iterable, Iterator
+from dataclasses import dataclass, field
 from types import CodeType
 from typing import Any, Final, NamedTuple
 
 GLOBAL_LOADS: Final = frozenset({"LOAD_GLOBAL", "LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS"})
 """Instructions that may read a global. In a class body, the last two look in the class first."""
+_READS: Final = GLOBAL_LOADS | {"DELETE_GLOBAL"}
+_SKIP_CLASS: Final = frozenset({"LOAD_GLOBAL", "DELETE_GLOBAL"})
 _VARIABLE_LOADS: Final = (*GLOBAL_LOADS, "LOAD_FAST", "LOAD_DEREF", "LOAD_CLASSDEREF", "LOAD_FROM_DICT_OR_")
+_RUN_AT_ONCE: Final = ("<listcomp>", "<setcomp>", "<dictcomp>", "<genexpr>", "<generic parameters of ")
+"""The names of the functions that the compiler creates and immediately calls."""
 _TAKE_NAMES: Final = frozenset({"IMPORT_NAME", "CALL_KW"})
 """Instructions whose last operand is a constant with identifiers, rather than a value of the user's."""
 _SET_BY_COMPILER: Final = frozenset({"__doc__", "__qualname__", "__static_attributes__"})
@@ -46,7 +51,7 @@ def instructions(code: CodeType) -> tuple[Instruction, ...]:
 
 def arguments_of(codes: Iterable[CodeType], names: Container[str]) -> tuple[Any, ...]:
     """Return the distinct arguments of the instructions that have one of these names, in order."""
-    found = {}
+    found: dict[Any, None] = {}
     for code in codes:
         for each in instructions(code):
             if each.name in names:
@@ -76,9 +81,9 @@ def is_function(code: CodeType) -> bool:
     return bool(code.co_flags & inspect.CO_OPTIMIZED)
 
 
-def is_coroutine(code: CodeType) -> bool:
-    """Return whether running the code returns a coroutine."""
-    return bool(code.co_flags & inspect.CO_COROUTINE)
+def suspends(code: CodeType) -> bool:
+    """Return whether running the code returns a generator or a coroutine."""
+    return bool(code.co_flags & (inspect.CO_COROUTINE | inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR))
 
 
 def positional_parameters(code: CodeType) -> tuple[str, ...]:
@@ -99,7 +104,7 @@ def identifiers(code: CodeType) -> frozenset[str]:
 @functools.lru_cache(maxsize=4096)
 def globals_read(code: CodeType) -> frozenset[str]:
     """Return the globals whose current value code, or the code within it, may read or delete."""
-    return frozenset(arguments_of(all_codes(code), GLOBAL_LOADS | {"DELETE_GLOBAL"}))
+    return frozenset(arguments_of(all_codes(code), _READS))
 
 
 @functools.lru_cache(maxsize=1024)
@@ -111,7 +116,7 @@ def globals_assigned(code: CodeType) -> frozenset[str]:
 @functools.lru_cache(maxsize=1024)
 def globals_captured(code: CodeType) -> tuple[str, ...]:
     """Return the globals that are pickled with a by-value function: those it reads or assigns, in order."""
-    return arguments_of(all_codes(code), GLOBAL_LOADS | {"DELETE_GLOBAL", "STORE_GLOBAL"})
+    return arguments_of(all_codes(code), _READS | {"STORE_GLOBAL"})
 
 
 @functools.lru_cache(maxsize=1024)
@@ -129,7 +134,54 @@ def globals_required(code: CodeType) -> tuple[str, ...]:
 def globals_of_class_bodies(code: CodeType) -> tuple[str, ...]:
     """Return the part of `globals_read` that cloudpickle misses: what the bodies of classes read."""
     bodies = [each for each in nested_codes(code) if not is_function(each)]
-    return arguments_of(bodies, GLOBAL_LOADS - {"LOAD_GLOBAL"})
+    return arguments_of(bodies, _READS - _SKIP_CLASS)
+
+
+@dataclass(slots=True)
+class GlobalUses:
+    """How a statement uses globals.
+
+    Attributes
+    ----------
+    now : set of str
+        What it reads before assigning it, also in comprehensions and the bodies of classes.
+    later : set of str
+        What the functions within it read when they are called.
+    assigned : set of str
+        What it assigns when it runs.
+    """
+
+    now: set[str] = field(default_factory=set)
+    later: set[str] = field(default_factory=set)
+    assigned: set[str] = field(default_factory=set)
+
+
+def global_uses(code: CodeType) -> GlobalUses:
+    """Return how a definition or expression, compiled as a module, uses globals. Branches are ignored."""
+    uses = GlobalUses()
+    _add_uses(code, uses, uses.assigned, runs_now=True)
+    return uses
+
+
+def _add_uses(code: CodeType, uses: GlobalUses, local: set[str], *, runs_now: bool) -> None:
+    """Add the uses of one code object. `local` holds the names that its class or module has assigned."""
+    for step in instructions(code):
+        argument = step.argument
+        if isinstance(argument, CodeType):
+            if is_function(argument):
+                is_called = argument.co_name.startswith(_RUN_AT_ONCE)
+                _add_uses(argument, uses, local, runs_now=runs_now and is_called)
+            else:
+                _add_uses(argument, uses, set(), runs_now=runs_now)
+        elif step.name == "STORE_NAME":
+            local.add(argument)
+        elif step.name == "STORE_GLOBAL" and runs_now:
+            uses.assigned.add(argument)
+        elif step.name in _READS and (step.name in _SKIP_CLASS or argument not in local):
+            if not runs_now:
+                uses.later.add(argument)
+            elif argument not in uses.assigned:
+                uses.now.add(argument)
 
 
 def first_line_reading(code: CodeType, variable: str) -> int:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from types import CodeType
 from typing import Final
 
@@ -15,7 +16,9 @@ REACHES_NAMES: Final = REACHES_GLOBALS | {"locals", "vars", "dir"}
 """Builtins through which the top level of a module or cell can use every global."""
 _RUNS_MODULE: Final = frozenset({"run_module", "run_path"})
 _IMPORTS_BY_TEXT: Final = _RUNS_MODULE | {"__import__", "import_module"}
-_DEFINES_NAMES: Final = REACHES_GLOBALS | _RUNS_MODULE | {"locals", "vars", "builtins", "setattr"}
+_TOLERATES_UNDEFINED: Final = (
+    REACHES_GLOBALS | _RUNS_MODULE | {"locals", "vars", "builtins", "setattr", "NameError"}
+)
 
 
 def reads_any_global(code: CodeType) -> bool:
@@ -30,7 +33,6 @@ def hidden_importer(code: CodeType) -> str | None:
     return min(found, default=None)
 
 
-def may_use_undefined_names(code: CodeType) -> bool:
-    """Return whether code may define names dynamically, or handle their absence."""
-    names = identifiers(code)
-    return "NameError" in names or not _DEFINES_NAMES.isdisjoint(names)
+def may_use_undefined_names(names: Iterable[str]) -> bool:
+    """Return whether code with these names may define others dynamically, or handle their absence."""
+    return not _TOLERATES_UNDEFINED.isdisjoint(names)

@@ -1,7 +1,8 @@
-"""Finds the modules that compiled code imports. For source, compile it with `parsing` first."""
+"""Finds the modules that code imports, from its bytecode or from its syntax tree."""
 
 from __future__ import annotations
 
+import ast
 import bisect
 import dis
 import functools
@@ -76,6 +77,16 @@ def likely_imports(code: CodeType) -> list[Import]:
     """
     literals = sorted(strings_passed_to(code, "import_module"))
     return [*all_imports(code), *(Import(name) for name in literals if name[:1].isidentifier())]
+
+
+def modules_named_by(node: ast.AST) -> list[str]:
+    """Return the modules of an absolute import statement. For any other node, the list is empty."""
+    match node:
+        case ast.Import(names=aliases):
+            return [alias.name for alias in aliases]
+        case ast.ImportFrom(module=str(module), level=0):
+            return [module]
+    return []
 
 
 def _has_fallback(code: CodeType, steps: Sequence[Instruction], offset: int) -> bool:

@@ -36,6 +36,7 @@ MAIN_MODULES: Final = ("__main__", "__mp_main__")
 """The names of the running script or notebook, which mean something else in every other process."""
 PACKAGE_FOLDERS: Final = frozenset({"site-packages", "dist-packages"})
 _OURS: Final = __name__.partition(".")[0]
+_STANDARD_OR_OURS: Final = sys.stdlib_module_names | {*sys.builtin_module_names, _OURS}
 _FIXED_PREFIXES: Final = (
     "<frozen ",
     f"{Path(os.__file__).parent}{os.sep}",
@@ -111,8 +112,7 @@ def is_fixed_path(path: str) -> bool:
 
 def is_standard_or_ours(name: str) -> bool:
     """Return whether a module name belongs to the standard library or lakeshore, which every worker has."""
-    top = name.partition(".")[0]
-    return top == _OURS or top in sys.stdlib_module_names or top in sys.builtin_module_names
+    return name.partition(".")[0] in _STANDARD_OR_OURS
 
 
 def _editable_finders() -> list[ModuleType]:
@@ -127,7 +127,7 @@ def _has_editable_finder(top: str) -> bool:
     return False
 
 
-def _namespace(module: object) -> Mapping[str, Any]:
+def namespace_of(module: object) -> Mapping[str, Any]:
     """Return a module's globals without running its code, which would load a lazy module."""
     if not issubclass(type(module), ModuleType):
         return {}
@@ -135,18 +135,37 @@ def _namespace(module: object) -> Mapping[str, Any]:
     return names
 
 
+def loaded_class(module: str, name: str) -> type | None:
+    """Return a library's class if the library is loaded, and not just a stub or a lazy proxy."""
+    value = namespace_of(sys.modules.get(module)).get(name)
+    return value if isinstance(value, type) else None
+
+
+def _file_attribute(module: object) -> str | None:
+    """Return a module's ``__file__``, even if the package has replaced itself with a proxy."""
+    try:
+        file = module.__file__  # type: ignore[attr-defined]
+    except Exception:  # noqa: BLE001 - the `__getattr__` of a stub may raise anything
+        return None
+    return file if isinstance(file, str) else None
+
+
 def _folders(path: Iterable[str] | None) -> tuple[str, ...]:
     try:
         return tuple(path or ())
-    except KeyError:  # a namespace package asks its parent, which may have been unloaded
+    except (KeyError, TypeError):  # a namespace package whose parent was unloaded, or a stub
         return ()
 
 
 def location_of(module: object) -> Location:
     """Return where a loaded module came from."""
-    names = _namespace(module)
+    names = namespace_of(module)
+    return Location(_file_in(names), _folders(names.get("__path__")))
+
+
+def _file_in(names: Mapping[str, Any]) -> str | None:
     file = names.get("__file__")
-    return Location(file if isinstance(file, str) else None, _folders(names.get("__path__")))
+    return file if isinstance(file, str) else None
 
 
 def _location_in(spec: ModuleSpec) -> Location:
@@ -159,8 +178,7 @@ _installed: dict[tuple[str, str | None], bool] = {}
 
 def is_installed(module: ModuleType) -> bool:
     """Return whether another process with the same packages can import `module` by name."""
-    # These are attribute lookups, because some packages replace themselves with a proxy.
-    return _is_installed(module.__name__, getattr(module, "__file__", None), module)
+    return _is_installed(module.__name__, _file_attribute(module), module)
 
 
 def _is_installed(name: str, file: str | None, module: object) -> bool:
@@ -182,7 +200,7 @@ def _is_installed_at(name: str, location: Location) -> bool:
     if _has_editable_finder(top):
         return True
     package = sys.modules.get(top)
-    package_file = _namespace(package).get("__file__") or getattr(package, "__file__", None)
+    package_file = location_of(package).file or _file_attribute(package)
     if package_file is not None:
         # An installed package finds its own submodules, wherever their files are.
         return _is_importable_as(top, package_file)
@@ -210,11 +228,11 @@ def is_own(module: object) -> bool:
 
     `module` may be any value of `sys.modules`, or None.
     """
-    names = _namespace(module)
+    names = namespace_of(module)
     name = names.get("__name__")
     if not isinstance(name, str) or name in MAIN_MODULES or sys.modules.get(name) is not module:
         return False
-    if names.get("__spec__") is None or _is_installed(name, names.get("__file__"), module):
+    if names.get("__spec__") is None or _is_installed(name, _file_in(names), module):
         return False
     places = location_of(module).places
     return bool(places) and not is_among_packages(places[0])  # such as a module that a package vendors
@@ -243,7 +261,7 @@ def loaded_own_modules() -> list[str]:
     for name, module in list(sys.modules.items()):
         known = _own.get(name)
         if known is None or known[0] is not module:
-            is_alias = _namespace(module).get("__name__") != name
+            is_alias = namespace_of(module).get("__name__") != name
             known = (module, not is_alias and is_own(module))
             _own[name] = known
         if known[1]:
@@ -282,21 +300,27 @@ def is_importable(top: str) -> bool:
     return sys.modules.get(top) is not None or _find_spec(top) is not None
 
 
-def find_own(top: str, first: Sequence[str] = ()) -> Location | None:
+def find_own(top: str, first: Sequence[str] = (), *, before_loaded: bool = False) -> Location | None:
     """Return where a top-level module is if it `is_own` or would be once imported, and otherwise None.
 
-    The directories in `first` are searched before `sys.path`.
+    The directories in `first` are searched before `sys.path`. With `before_loaded`, they also take precedence
+    over a module that this process has imported.
     """
-    if top in sys.modules:
-        module = sys.modules[top]
-        return location_of(module) if is_own(module) else None
-    if is_standard_or_ours(top) or not top.isidentifier():
+    is_loaded = top in sys.modules
+    if not top.isidentifier() or (is_standard_or_ours(top) and not is_loaded):
         return None
-    nearby = find_in(first, top)
+    nearby = None
+    if not is_loaded or (before_loaded and not is_standard_or_ours(top)):
+        nearby = find_in(first, top)
     if nearby is not None and nearby.file is not None:
         return nearby
-    PathFinder.invalidate_caches()  # the file may be new
+    if is_loaded:
+        module = sys.modules[top]
+        return location_of(module) if is_own(module) else None
     spec = _find_spec(top)
+    if spec is None:
+        PathFinder.invalidate_caches()  # slow, but the file may be new
+        spec = _find_spec(top)
     if spec is None:  # as in an import, a plain directory counts only if no module has its name
         return nearby
     location = _location_in(spec)

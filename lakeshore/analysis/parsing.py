@@ -1,6 +1,7 @@
-"""Parses and compiles source for analysis. Invalid code is no error here, since running it reports that."""
+"""Parses and compiles source for analysis. Invalid text gives None, since running it reports the error."""
 
 from __future__ import annotations
+import __future__
 
 import ast
 import functools
@@ -8,15 +9,14 @@ import keyword
 import re
 import warnings
 from types import CodeType
-from typing import Final
+from typing import Final, TypeGuard
 
 WORD: Final = re.compile(r"[^\W\d]\w*")
 """Matches what may be a name in a text that is not Python."""
-MAGIC: Final = "__magic__"
-"""The function whose call stands for a magic or a shell command in the result of `parse_cell`."""
 _INVALID: Final = (SyntaxError, ValueError, RecursionError, MemoryError)
 _MAGIC_LINE: Final = re.compile(r"^([ \t]*(?:[\w, ]+=[ \t]*)?)(?:%(?=[%\w])|!(?!=))(.*)$", re.MULTILINE)
 _OTHER_LANGUAGE: Final = re.compile(r"\s*%%(?!time\b|capture\b|prun\b|lakeshore +run\b)")
+_QUOTED: Final = re.compile(r"""["']([^"'\n]{1,200})["']""")
 
 
 def parse_source(source: str | bytes) -> ast.Module | None:
@@ -41,10 +41,33 @@ def compile_source(source: str | bytes) -> CodeType | None:
     return code
 
 
+def compile_tree(tree: ast.Module, flags: int, filename: str = "<source>") -> CodeType:
+    """Compile a cell, which may await, with these `__future__` flags. This may raise `SyntaxError`."""
+    code: CodeType = compile(
+        tree, filename, "exec", flags | ast.PyCF_ALLOW_TOP_LEVEL_AWAIT, dont_inherit=True
+    )
+    return code
+
+
+def is_future_import(statement: ast.stmt) -> TypeGuard[ast.ImportFrom]:
+    """Return whether a statement imports from `__future__`."""
+    return isinstance(statement, ast.ImportFrom) and statement.module == "__future__"
+
+
+def future_flags(tree: ast.Module) -> int:
+    """Return the compiler flags of the `__future__` features that a module imports."""
+    flags = 0
+    for statement in filter(is_future_import, tree.body):
+        for alias in statement.names:
+            if alias.name in __future__.all_feature_names:  # the compiler reports any other name
+                flags |= getattr(__future__, alias.name).compiler_flag
+    return flags
+
+
 def parse_cell(text: str) -> ast.Module | None:
     """Return the syntax tree of a saved cell without using IPython, or None if the cell is not Python.
 
-    Each magic or shell command becomes a call of `MAGIC` that reads all its words.
+    Each magic or shell command becomes a call that reads all its words.
     """
     if _OTHER_LANGUAGE.match(text):
         return None
@@ -52,12 +75,28 @@ def parse_cell(text: str) -> ast.Module | None:
 
 
 def compile_cell(text: str) -> list[CodeType]:
-    """Return the code of a saved cell without its magics. If it is invalid, compile each line."""
-    whole = compile_source(text) or compile_source(_without_magics(text))
+    """Return the code of whatever is Python in a saved cell, including the statement of a line magic."""
+    whole = compile_source(text)
     if whole is not None:
         return [whole]
-    lines = (compile_source(line.strip()) for line in text.splitlines())
-    return [code for code in lines if code is not None]
+    pieces = [_without_magics(text)]
+    if compile_source(pieces[0]) is None:
+        pieces = text.splitlines()
+    pieces += [magic[2].partition(" ")[2] for magic in _MAGIC_LINE.finditer(text)]
+    codes = (compile_source(piece.strip()) for piece in pieces)
+    return [code for code in codes if code is not None]
+
+
+def texts_outside_python(text: str) -> list[str]:
+    """Return the commands and quoted strings in the parts of a saved cell that are not Python."""
+    if compile_source(text) is not None:
+        return []
+    if _OTHER_LANGUAGE.match(text):  # such as %%bash, in which each line is a command
+        return [*text.splitlines(), *_QUOTED.findall(text)]
+    commands = [magic[2] for magic in _MAGIC_LINE.finditer(text)]
+    is_python = compile_source(_without_magics(text)) is not None
+    foreign = "\n".join(commands) if is_python else text
+    return [*commands, *_QUOTED.findall(foreign)]
 
 
 def _without_magics(text: str) -> str:
@@ -71,4 +110,4 @@ def _as_call(magic: re.Match[str]) -> str:
     if command.startswith("run "):  # the script may use every variable
         words = ["globals"]
     names = [word for word in words if word.isidentifier() and not keyword.iskeyword(word)]
-    return f"{before}{MAGIC}({', '.join(names)})"
+    return f"{before}__magic__({', '.join(names)})"

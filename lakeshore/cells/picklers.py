@@ -8,8 +8,6 @@ from __future__ import annotations
 
 import _thread
 import copyreg
-import dis
-import functools
 import gc
 import io
 import math
@@ -23,12 +21,17 @@ from typing import Any, Final
 
 from blake3 import blake3
 
+from lakeshore.analysis.bytecode import globals_read as globals_read
+from lakeshore.analysis.code_objects import function_content
+from lakeshore.analysis.modules import is_installed, loaded_class
+from lakeshore.analysis.modules import is_own as is_own
+from lakeshore.analysis.primitives import ATOMS, PLAIN_TYPES
 from lakeshore.cells import arrays, rebuild
-from lakeshore.cells.table import ATOMS, LONG_TEXT, Table
+from lakeshore.cells.table import LONG_TEXT, Table
 from lakeshore.functions import capture
 from lakeshore.functions.pickler import Culprit, Pickler
-from lakeshore.functions.reference import is_among_packages, is_installed, reference_of
-from lakeshore.functions.source import annotations_of, nested_codes
+from lakeshore.functions.reference import reference_of
+from lakeshore.functions.source import annotations_of
 from lakeshore.functions.uses import module_of
 
 CLASS_CACHES: Final = frozenset({"__slotnames__", "__firstlineno__", "__annotations_cache__"})
@@ -37,7 +40,6 @@ _LOCKS: Final = (_thread.LockType, _thread.RLock)
 _FILES: Final = (io.TextIOWrapper, io.BufferedReader, io.BufferedWriter, io.BufferedRandom)
 _DISPLAYS: Final = ("IPython.core.display", "IPython.lib.display", "IPython.utils.")
 """IPython modules whose objects are plain values rather than parts of a kernel."""
-_READS: Final = frozenset({"LOAD_GLOBAL", "DELETE_GLOBAL", "LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS"})
 _VIEWS: Final[tuple[type, ...]] = (type({}.keys()), type({}.values()), type({}.items()))
 _LONG_TUPLE: Final = 64
 _HEAP_TYPE: Final = 1 << 9
@@ -57,31 +59,13 @@ class Copy:
         self.original = original
 
 
-@functools.lru_cache(maxsize=4096)
-def globals_read(code: CodeType) -> frozenset[str]:
-    """Return the global names that code, or the code within it, reads or deletes."""
-    codes = (code, *nested_codes(code))
-    return frozenset(i.argval for each in codes for i in dis.get_instructions(each) if i.opname in _READS)
-
-
-def is_own(module: ModuleType | None) -> bool:
-    """Return whether a module is the user's own: imported from a file or directory, but not installed."""
-    if module is None or module.__name__ == "__main__" or sys.modules.get(module.__name__) is not module:
-        return False
-    names = vars(module)
-    if names.get("__spec__") is None or is_installed(module):
-        return False
-    place = names.get("__file__") or next(iter(names.get("__path__", ())), None)
-    return isinstance(place, str) and not is_among_packages(place)  # such as a module that a package vendors
-
-
 def module_data(module: ModuleType) -> dict[str, Any]:
     """Return the globals of a user's module that are data, which may have changed since the import."""
 
     def is_data(value: Any) -> bool:
         if isinstance(value, ModuleType):
             return is_own(value)
-        if type(value) in ATOMS or type(value) in (tuple, list, dict, set) or arrays.is_array(value):
+        if type(value) in PLAIN_TYPES or arrays.is_array(value):
             return True
         # An instance without attributes may be a sentinel, which must remain the module's own.
         is_users = is_own(sys.modules.get(type(value).__module__))
@@ -272,12 +256,12 @@ def _has_plain_state(kind: type) -> bool:
 
 
 def _is_pandas_table(obj: object) -> bool:
-    pandas = sys.modules.get("pandas")
-    return pandas is not None and isinstance(obj, (pandas.DataFrame, pandas.Series))
+    tables = (loaded_class("pandas", "DataFrame"), loaded_class("pandas", "Series"))
+    return any(table is not None and isinstance(obj, table) for table in tables)
 
 
 def _is_optimizer(kind: type) -> bool:
-    base = getattr(sys.modules.get("torch.optim.optimizer"), "Optimizer", None)
+    base: Any = loaded_class("torch.optim.optimizer", "Optimizer")
     return base is not None and issubclass(kind, base) and kind.__getstate__ is base.__getstate__
 
 
@@ -367,8 +351,7 @@ class Probe(VariablePickler):
     def reducer_override(self, obj: Any) -> Any:
         """Return the parts of `obj` that the digest covers."""
         if type(obj) is CodeType:
-            parts = obj.co_code, obj.co_consts, obj.co_names, obj.co_varnames, obj.co_freevars
-            return rebuild.cell, (*parts, obj.co_flags, obj.co_argcount, obj.co_exceptiontable)
+            return rebuild.cell, function_content(obj)
         if type(obj) not in self.table.ordinary and arrays.is_array(obj):
             self.arrays.append(obj)
         elif type(obj).__dictoffset__ and not isinstance(obj, type):

@@ -11,16 +11,15 @@ import gc
 import pathlib
 import pickle
 import re
-import sys
 import types
 import weakref
 from collections.abc import Iterator
 from typing import Any, Final
 
+from lakeshore.analysis.modules import loaded_class
+from lakeshore.analysis.primitives import ATOMS as ATOMS
 from lakeshore.cells import arrays
 
-ATOMS: Final = frozenset((type(None), bool, int, float, complex, str, bytes))
-"""Types whose values have no parts and never change."""
 LONG_TEXT: Final = 64 * 1024
 """Strings and bytes of at least this length are numbered too, so that they are sent only once."""
 MISSING: Final = object()
@@ -91,9 +90,9 @@ class Table:
         """Return whether instances of a type are immutable, so that nothing depends on their identity."""
         known = self._constant.get(kind)
         if known is None:
-            numpy = sys.modules.get("numpy")
-            scalars = () if numpy is None else (numpy.generic, numpy.dtype)
-            known = self._constant[kind] = kind in ATOMS or issubclass(kind, (*_CONSTANT, *scalars))
+            scalars = filter(None, (loaded_class("numpy", "generic"), loaded_class("numpy", "dtype")))
+            known = kind in ATOMS or issubclass(kind, (*_CONSTANT, *scalars))
+            self._constant[kind] = known
         return known
 
     def shared_attributes(self, obj: object) -> str | None:

@@ -14,7 +14,9 @@ from typing import Any, Final, NamedTuple
 
 from cloudpickle import cloudpickle as engine
 
-from lakeshore.functions.source import class_body_names, extra_globals
+from lakeshore.analysis.bytecode import globals_captured
+from lakeshore.analysis.primitives import ATOMS
+from lakeshore.functions.source import extra_globals
 from lakeshore.locks import Lock
 
 MOST: Final = 64
@@ -22,7 +24,7 @@ MOST: Final = 64
 MOST_BYTES: Final = 64 * 1024
 """The maximum size of a cached pickle."""
 
-_CONSTANT: Final = (type(None), bool, int, float, complex, str, bytes, CodeType)
+_CONSTANT: Final = ATOMS | {CodeType}
 _ABSENT: Final = "absent"
 _BY_NAME: Final = (FunctionType, BuiltinFunctionType, ModuleType, type)
 
@@ -63,8 +65,7 @@ def keep(body: object, described: dict[str, Any], functions: Iterable[FunctionTy
 
 
 def _globals_of(function: FunctionType) -> set[str]:
-    code = function.__code__
-    return {*engine._extract_code_globals(code), *class_body_names(code), *extra_globals(function)}
+    return {*globals_captured(function.__code__), *extra_globals(function)}
 
 
 def _parts(functions: list[tuple[FunctionType, tuple[str, ...]]]) -> list[Any]:

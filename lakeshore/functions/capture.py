@@ -3,27 +3,27 @@
 from __future__ import annotations
 
 import builtins
-import dis
 import functools
 import os
 import sys
 import warnings
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from itertools import chain
 from pathlib import Path
-from types import CodeType, FunctionType, MethodType, ModuleType
+from types import FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
+from lakeshore.analysis import bytecode
+from lakeshore.analysis.dynamic import may_use_undefined_names
+from lakeshore.analysis.modules import is_installed
 from lakeshore.functions.body import BodyWrapper
-from lakeshore.functions.reference import is_installed, reference_of
+from lakeshore.functions.reference import reference_of
 from lakeshore.functions.source import (
     block_of,
     extra_globals,
     inner_function,
     label_of,
-    nested_codes,
     shown_file,
 )
 
@@ -31,9 +31,8 @@ MAX_SEARCHED = 20_000
 """The maximum number of objects that `path_to` visits."""
 
 _OURS = str(Path(__file__).parents[1]) + os.sep
-
-
 _SMALL = (type(None), int, float, complex, type, ModuleType)
+"""Types whose instances are never the large part of a job."""
 
 
 class LargeCaptureWarning(UserWarning):
@@ -77,25 +76,19 @@ def travels(value: object) -> bool:
     return isinstance(value, (FunctionType, type)) and reference_of(value) is None
 
 
-@functools.lru_cache(maxsize=1024)
-def _global_names(code: CodeType) -> dict[str, None]:
-    instructions = (i for inner in (code, *nested_codes(code)) for i in dis.get_instructions(inner))
-    return dict.fromkeys(i.argval for i in instructions if i.opname in ("LOAD_GLOBAL", "STORE_GLOBAL"))
-
-
 def names_of(function: FunctionType) -> Iterator[Captured]:
     """Yield the values that one function captures directly."""
     available = function.__globals__
-    used = {name: available[name] for name in _global_names(function.__code__) if name in available}
+    code = function.__code__
+    used = {name: available[name] for name in bytecode.globals_captured(code) if name in available}
     for name, value in (used | extra_globals(function)).items():
         yield Captured(name, "global", value, function)
-    for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=False):
+    for name, cell in zip(bytecode.closure_variables(code), function.__closure__ or (), strict=False):
         try:
             yield Captured(name, "closure variable", cell.cell_contents, function)
         except ValueError:  # an empty cell
             continue
-    code = function.__code__
-    positional = code.co_varnames[: code.co_argcount]
+    positional = bytecode.positional_parameters(code)
     defaults = function.__defaults__ or ()
     for name, value in zip(positional[len(positional) - len(defaults) :], defaults, strict=True):
         yield Captured(name, "default", value, function)
@@ -142,33 +135,18 @@ def captured(fn: object, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Iter
                 yield used
 
 
-MAY_DEFINE = frozenset(
-    "NameError builtins eval exec globals locals run_module run_path setattr vars".split()  # noqa: SIM905
-)
-"""Code that uses one of these names may define names dynamically or handle their absence."""
-
-
 def undefined(functions: Sequence[FunctionType]) -> Iterator[Captured]:
     """Yield the undefined global names that these functions of a notebook or script read."""
-    codes = {function: (function.__code__, *nested_codes(function.__code__)) for function in functions}
-    every = [code for own in codes.values() for code in own]
-    if any(not MAY_DEFINE.isdisjoint(code.co_names) for code in every):
+    codes = [function.__code__ for function in functions]
+    if any(may_use_undefined_names(bytecode.identifiers(code)) for code in codes):
         return
-    assigned = {name for code in every for name in _names_by(code, "STORE_GLOBAL")}
-    for function, own in codes.items():
-        defined = {*assigned, *function.__globals__, *dir(builtins)}
-        if function.__module__ == "__main__":
-            # Python 3.14 evaluates annotations in a separate function, which is rarely called.
-            used = (_names_by(code, "LOAD_GLOBAL") for code in own if code.co_name != "__annotate__")
-            for name in dict.fromkeys(chain.from_iterable(used)):
-                if name not in defined:
-                    yield Captured(name, "global", None, function)
-
-
-@functools.lru_cache(maxsize=2048)
-def _names_by(code: CodeType, opname: str) -> tuple[str, ...]:
-    """Return the names that instructions of this kind use in `code` itself."""
-    return tuple(dict.fromkeys(i.argval for i in dis.get_instructions(code) if i.opname == opname))
+    defined = set(dir(builtins)).union(*map(bytecode.globals_assigned, codes))
+    for function in functions:
+        if function.__module__ != "__main__":
+            continue
+        for name in bytecode.globals_required(function.__code__):
+            if name not in defined and name not in function.__globals__:
+                yield Captured(name, "global", None, function)
 
 
 def _parts(value: object) -> Iterator[tuple[str, object]]:
@@ -228,15 +206,7 @@ def line_of(name: Captured) -> str:
     if function is None:
         return ""
     code = function.__code__
-    numbers = [
-        number
-        for inner in (code, *nested_codes(code))
-        for i in dis.get_instructions(inner)
-        if i.argval == name.name
-        and "LOAD" in i.opname
-        and (number := i.positions and i.positions.lineno) is not None
-    ]
-    number = min(numbers, default=code.co_firstlineno)
+    number = bytecode.first_line_reading(code, name.name)
     block = block_of(code)
     lines = block.text.splitlines() if block else []
     index = number - code.co_firstlineno

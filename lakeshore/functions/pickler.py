@@ -9,17 +9,18 @@ import pickle
 import sys
 from abc import ABCMeta
 from collections.abc import Callable, Iterable, Sequence
-from operator import attrgetter
 from types import CellType, CodeType, FunctionType, MemberDescriptorType, ModuleType
 from typing import Any, cast
 
 import cloudpickle
 from cloudpickle import cloudpickle as engine
 
+from lakeshore.analysis.code_objects import constructor_arguments
+from lakeshore.analysis.modules import is_installed
 from lakeshore.errors import TransportError
 from lakeshore.functions import bundles, capture, reducers
 from lakeshore.functions.body import BodyWrapper
-from lakeshore.functions.reference import by_reference, is_installed
+from lakeshore.functions.reference import by_reference
 from lakeshore.functions.source import Block, annotations_of, block_of, extra_globals, traveling_file
 from lakeshore.functions.uses import module_of
 from lakeshore.wire.large import LARGE
@@ -37,15 +38,6 @@ _PLAIN_MODULES = frozenset((
     "itertools",
 ))  # fmt: skip
 """Top-level modules whose instances always unpickle, so they need no trial load."""
-
-_code_before_file = attrgetter(
-    "co_argcount", "co_posonlyargcount", "co_kwonlyargcount", "co_nlocals", "co_stacksize", "co_flags",
-    "co_code", "co_consts", "co_names", "co_varnames",
-)  # fmt: skip
-_code_after_file = attrgetter(
-    "co_name", "co_qualname", "co_firstlineno", "co_linetable", "co_exceptiontable", "co_freevars",
-    "co_cellvars",
-)  # fmt: skip
 
 
 class Culprit(Exception):
@@ -116,7 +108,7 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
                 return self._dynamic_function_reduce(obj)
         elif kind is CodeType:
             file = self._traveling_file(obj.co_filename)
-            return CodeType, (*_code_before_file(obj), file, *_code_after_file(obj))
+            return CodeType, constructor_arguments(obj, file)
         elif issubclass(kind, type):
             local = self._is_local(obj) and obj not in engine._BUILTIN_TYPE_NAMES
             reduced = engine._dynamic_class_reduce(obj) if local else super().reducer_override(obj)

@@ -12,6 +12,7 @@ from contextlib import aclosing, suppress
 from typing import Any, Final
 
 from lakeshore import wire
+from lakeshore.analysis.primitives import ATOMS as ATOMS
 from lakeshore.context import current
 from lakeshore.errors import ClaimLost, JobCancelled, PackError
 from lakeshore.functions import exceptions
@@ -22,7 +23,6 @@ EXCEPTION: Final = "lakeshore.exception"
 PICKLED_EXCEPTION: Final = "lakeshore.pickled_exception"
 """Keys of the last value that a failed job streams. `EXCEPTION` holds the claim's fence and the exception as
 plain data, and `PICKLED_EXCEPTION` holds the exception as a pickle."""
-ATOMS: Final = frozenset((type(None), bool, int, float, complex, str, bytes))
 _NOT_THE_CALLS: Final = (JobCancelled, ClaimLost, GeneratorExit)
 
 

@@ -14,7 +14,8 @@ from typing import Any
 
 from cloudpickle import cloudpickle as engine
 
-from lakeshore.functions.reference import by_reference, is_installed
+from lakeshore.analysis.modules import is_installed
+from lakeshore.functions.reference import by_reference
 
 
 def _lru_cache(cached: Any) -> Any:

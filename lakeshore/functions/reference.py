@@ -7,22 +7,20 @@ working directory or from a source directory on `sys.path`, so those functions a
 
 from __future__ import annotations
 
-import ast
-import functools
 import importlib
-import importlib.machinery
-import os
-import site
 import sys
-import sysconfig
 import time
 import warnings
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from types import MethodType, ModuleType
 from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakKeyDictionary
 
+from lakeshore.analysis.modules import MAIN_MODULES, is_installed_package
+from lakeshore.analysis.modules import is_among_packages as is_among_packages
+from lakeshore.analysis.modules import is_installed as is_installed
+from lakeshore.analysis.udf_names import udf_names
 from lakeshore.errors import DispatchError, NotImportable, NotSupported, StaleSource
 from lakeshore.functions.body import BodyWrapper
 from lakeshore.functions.source import SourceHash, label_of, source_hash
@@ -31,102 +29,6 @@ if TYPE_CHECKING:
     from lakeshore.codebase.mount import Mount
     from lakeshore.planes.remote import RemotePlane
 
-_DYNAMIC = ("__main__", "__mp_main__")
-_OURS = __name__.partition(".")[0]
-
-
-@functools.cache
-def _installed_roots() -> tuple[str, ...]:
-    """Return the directories whose modules any process of this interpreter can import."""
-    paths = {sysconfig.get_paths()[name] for name in ("stdlib", "platstdlib", "purelib", "platlib")}
-    paths.update(site.getsitepackages() if hasattr(site, "getsitepackages") else ())
-    if site.ENABLE_USER_SITE:
-        paths.add(site.getusersitepackages())
-    for folder in list(paths):
-        for pth in Path(folder).glob("*.pth"):
-            lines = pth.read_text(encoding="utf-8", errors="replace").splitlines()
-            editable = [
-                line.strip() for line in lines if line.strip() and not line.startswith(("#", "import"))
-            ]
-            paths.update(str(Path(folder, line)) for line in editable if Path(folder, line).is_dir())
-    return tuple(os.path.realpath(path).rstrip(os.sep) + os.sep for path in paths)
-
-
-@functools.cache
-def _holds_packages(entry: str) -> bool:
-    """Return whether a `sys.path` entry is an archive or a directory of installed packages."""
-    path = Path(entry)
-    if path.is_dir():
-        return path.name in ("site-packages", "dist-packages") or any(path.glob("*.dist-info/RECORD"))
-    return path.is_file()
-
-
-def _roots() -> tuple[str, ...]:
-    """Return the locations of installed modules: the interpreter's directories and those on `sys.path`.
-
-    ``uv run --with``, PYTHONPATH and `site.addsitedir` add such directories. A worker has them too if it was
-    started in the same way.
-    """
-    added = [os.path.realpath(entry) + os.sep for entry in sys.path if entry and _holds_packages(entry)]
-    return (*_installed_roots(), *added)
-
-
-def is_among_packages(file: str) -> bool:
-    """Return whether a file or directory is inside a location of installed packages."""
-    return os.path.realpath(file).startswith(_roots())
-
-
-def _by_editable_finder(top: str) -> bool:
-    # Some editable installs of setuptools add no path entry, only a finder that maps top-level names.
-    return any(
-        top in getattr(module, "MAPPING", ()) or top in getattr(module, "NAMESPACES", ())
-        for name, module in list(sys.modules.items())
-        if name.startswith("__editable__")
-    )
-
-
-_installed: dict[tuple[str, str | None], bool] = {}
-
-
-def is_installed(module: ModuleType) -> bool:
-    """Return whether another process with the same packages can import `module` by name."""
-    name, file = module.__name__, getattr(module, "__file__", None)
-    installed = _installed.get((name, file))
-    if installed is None:
-        installed = _installed[name, file] = _find_installed(module, name, file)
-    return installed
-
-
-def _find_installed(module: ModuleType, name: str, file: str | None) -> bool:
-    if name in _DYNAMIC:
-        return False
-    top = name.partition(".")[0]
-    if top == _OURS:  # every worker has lakeshore, even if it runs from a checkout
-        return True
-    if top in sys.stdlib_module_names or name in sys.builtin_module_names:
-        return file is None or is_among_packages(file)
-    if _by_editable_finder(top):
-        return True
-    package_file = getattr(sys.modules.get(top), "__file__", None)
-    if package_file is not None:
-        # An installed package finds its own submodules, wherever their files are.
-        return _importable_as(top, package_file)
-    if file is not None:
-        return _importable_as(name, file)
-    return any(is_among_packages(path) for path in list(getattr(module, "__path__", ())))
-
-
-def _importable_as(name: str, file: str) -> bool:
-    """Return whether `file` is at the location of an installed module with this name."""
-    real = os.path.realpath(file)
-    for root in _roots():
-        if real.startswith(root):
-            *folders, leaf = Path(real[len(root) :]).parts
-            leaf = leaf.partition(".")[0]
-            if name.split(".") == (folders if leaf == "__init__" else [*folders, leaf]):
-                return True
-    return False
-
 
 def reference_of(fn: object) -> tuple[str, str] | None:
     """Return ``(module, qualname)`` if that name currently refers to `fn` or a UDF of it, else None."""
@@ -134,7 +36,7 @@ def reference_of(fn: object) -> tuple[str, str] | None:
     if not isinstance(module, str) or not isinstance(qualname, str) or "<" in qualname:
         return None
     value: Any = sys.modules.get(module)
-    if value is None or module in _DYNAMIC:
+    if value is None or module in MAIN_MODULES:
         return None
     for part in qualname.split("."):
         value = getattr(value, part, None)
@@ -209,7 +111,7 @@ _PERMIT = (
 def _refuse_program(module: str, qualname: str) -> None:
     """Reject ``package.__main__``, because importing it runs a program."""
     name, last = _name(module, qualname), module.rpartition(".")[2]
-    if last in _DYNAMIC:
+    if last in MAIN_MODULES:
         raise NotImportable(
             f"cannot import {name!r}: a module named {last} is a program's entry point, so importing it "
             "would run the program. Move the function to a separate module and allow that module with "
@@ -220,13 +122,14 @@ def _refuse_program(module: str, qualname: str) -> None:
 
 def _check_before_import(module: str, qualname: str) -> None:
     """Reject a reference from an untrusted plane unless it is a module's own udf, without importing it."""
-    name, top = _name(module, qualname), module.partition(".")[0]
+    name = _name(module, qualname)
+    top = module.partition(".")[0]
     permit = _PERMIT.format(name=name, module=module)
     if any(part.startswith("_") or not part.isidentifier() for part in module.split(".")):
         raise NotImportable(
             f"cannot import {name!r}: its module name is private or invalid. To run the function, {permit}"
         )
-    if top in sys.stdlib_module_names or top in sys.builtin_module_names or module in _DYNAMIC:
+    if top in sys.stdlib_module_names or top in sys.builtin_module_names or module in MAIN_MODULES:
         raise NotImportable(
             "jobs from a shared store or control plane may not call functions in the standard library, such "
             f"as {name!r}. To run this function, {permit}"
@@ -236,124 +139,17 @@ def _check_before_import(module: str, qualname: str) -> None:
             f"jobs from a shared store or control plane may only call top-level functions, but {name!r} is "
             f"a method or another attribute of a class or object. To run this function, {permit}"
         )
-    spec = importlib.machinery.PathFinder.find_spec(top)
-    places = [] if spec is None else [spec.origin or "", *(spec.submodule_search_locations or ())]
-    if not any(is_among_packages(place) for place in places if place) and not _by_editable_finder(top):
+    if not is_installed_package(top):
         raise NotImportable(
             f"the package that contains {name!r} is not installed on this worker. Install it there. To run "
             f"the function without installing the package, {permit}"
         )
-    if sys.modules.get(module) is None and qualname not in _udfs_of(module):
+    if sys.modules.get(module) is None and qualname not in udf_names(module):
         raise NotImportable(
             "jobs from a shared store or control plane may only call @udf functions, but the worker found "
             f"no @udf decorator on {name!r} in the source code of {module}. Add lakeshore's @udf decorator "
             f"to the function. To run the function without the decorator, {permit}"
         )
-
-
-def _udfs_of(module: str) -> frozenset[str]:
-    """Return the names that a module's source binds to udfs, without importing it or its packages."""
-    file = _find_source(module)
-    if file is None:
-        return frozenset()
-    try:
-        return _udf_names(file, Path(file).stat().st_mtime_ns)
-    except OSError:
-        return frozenset()
-
-
-def _find_source(module: str) -> str | None:
-    """Return the file that importing `module` would run, or None if that is not a Python source file."""
-    places: list[str] | None = None
-    name, file = "", None
-    for part in module.split("."):
-        if name and places is None:
-            return None
-        name = f"{name}.{part}" if name else part
-        try:
-            spec = importlib.machinery.PathFinder.find_spec(name, places) or _find_editable(name)
-        except KeyError:  # a nested namespace package, which can only be found by importing its parent
-            return None
-        if spec is None:
-            return None
-        file, places = spec.origin, spec.submodule_search_locations
-        if places is not None:
-            places = list(getattr(sys.modules.get(name), "__path__", places))
-    return file if file is not None and file.endswith(".py") else None
-
-
-def _find_editable(name: str) -> importlib.machinery.ModuleSpec | None:
-    for module_name, module in list(sys.modules.items()):
-        finder = getattr(module, "_EditableFinder", None) if module_name.startswith("__editable__") else None
-        spec: importlib.machinery.ModuleSpec | None = None if finder is None else finder.find_spec(name)
-        if spec is not None:
-            return spec
-    return None
-
-
-@functools.lru_cache(maxsize=256)
-def _udf_names(file: str, modified_ns: int) -> frozenset[str]:
-    """Return the top-level names that a source file binds to udfs, judging only by its syntax.
-
-    These are decorated functions and names assigned from a call of the decorator. The file may use an alias,
-    as in ``from lakeshore import udf as job`` or ``gpu = udf(queue="gpu")``. `modified_ns` is part of the
-    cache key, so that a modified file is read again.
-    """
-    try:
-        content = Path(file).read_bytes()
-        if b"lakeshore" not in content:
-            return frozenset()
-        tree = ast.parse(content)
-    except (OSError, SyntaxError, ValueError, RecursionError, MemoryError):
-        return frozenset()
-    makers: set[str] = set()
-    names: set[str] = set()
-    for node in _top_level(tree.body):
-        if isinstance(node, (ast.Import, ast.ImportFrom)):
-            makers.update(_makers_imported(node))
-        elif isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef)):
-            if any(_mentions(decorator, makers) for decorator in node.decorator_list):
-                names.add(node.name)
-            elif _mentions(node, makers):
-                makers.add(node.name)
-        elif isinstance(node, (ast.Assign, ast.AnnAssign)) and node.value and _mentions(node.value, makers):
-            targets = node.targets if isinstance(node, ast.Assign) else [node.target]
-            bound = {target.id for target in targets if isinstance(target, ast.Name)}
-            names |= bound
-            makers |= bound
-    return frozenset(names)
-
-
-def _top_level(body: Iterable[ast.stmt]) -> Iterator[ast.stmt]:
-    """Yield the statements that run on import, including those inside ``if`` and ``try``."""
-    for node in body:
-        yield node
-        if not isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)):
-            for field in ("body", "orelse", "finalbody"):
-                yield from _top_level(getattr(node, field, ()))
-            for handler in getattr(node, "handlers", ()):
-                yield from _top_level(handler.body)
-
-
-def _makers_imported(node: ast.Import | ast.ImportFrom) -> Iterator[str]:
-    for alias in node.names:
-        if isinstance(node, ast.Import):
-            if alias.name == _OURS:
-                yield f"{alias.asname or _OURS}.udf"
-        elif (
-            node.level == 0 and (node.module or "").partition(".")[0] == _OURS and alias.name in ("udf", "*")
-        ):
-            yield alias.asname or "udf"
-
-
-def _mentions(node: ast.AST, names: set[str]) -> bool:
-    return any(
-        child.id in names
-        if isinstance(child, ast.Name)
-        else isinstance(child.value, ast.Name) and f"{child.value.id}.{child.attr}" in names
-        for child in ast.walk(node)
-        if isinstance(child, (ast.Name, ast.Attribute))
-    )
 
 
 def _check_imported(module: str, qualname: str, value: object, allowed: bool) -> None:
@@ -374,7 +170,7 @@ def _check_imported(module: str, qualname: str, value: object, allowed: bool) ->
 
 def _import(module: str, qualname: str, *, trusted: bool) -> Any:
     name = _name(module, qualname)
-    if module in _DYNAMIC:
+    if module in MAIN_MODULES:
         raise NotImportable(
             f"a worker cannot import {name!r}, because it is defined in the script or notebook that "
             "submitted the job. Submit the function by value with transport='pickle'."

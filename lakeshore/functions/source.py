@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import dis
 import functools
 import hashlib
 import inspect
@@ -12,14 +11,17 @@ import sys
 import textwrap
 import tokenize
 from collections import OrderedDict
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from importlib.machinery import SourceFileLoader
-from operator import attrgetter
 from pathlib import PurePath
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, Literal, NamedTuple
 from weakref import WeakKeyDictionary
 
+from lakeshore.analysis.bytecode import globals_of_class_bodies
+from lakeshore.analysis.bytecode import nested_codes as nested_codes
+from lakeshore.analysis.code_objects import is_same_code
+from lakeshore.analysis.parsing import WORD
 from lakeshore.functions.body import BodyWrapper
 from lakeshore.locks import Lock
 
@@ -29,8 +31,6 @@ if sys.version_info >= (3, 14):
 _MAX_FILES = 256
 _MAX_LINES = 20_000
 _NO_SOURCE = (OSError, TypeError, IndentationError, SyntaxError, tokenize.TokenError)
-_LOAD_NAMES = frozenset(("LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS"))
-_WORD = re.compile(r"[A-Za-z_]\w*")
 _TYPING = ("typing", "types", "typing_extensions")
 _CELL_FILE = re.compile(r"ipykernel_\d+[/\\]\d+\.py$|<ipython-input-")
 
@@ -133,31 +133,9 @@ def _code_in_file(code: CodeType, text: str) -> CodeType | None:
     same = [
         other
         for other in nested_codes(known[1])
-        if other.co_qualname == code.co_qualname and _same(other, code)
+        if other.co_qualname == code.co_qualname and is_same_code(other, code)
     ]
     return min(same, key=lambda other: abs(other.co_firstlineno - code.co_firstlineno), default=None)
-
-
-def nested_codes(code: CodeType) -> Iterator[CodeType]:
-    """Yield the code of all functions, classes and comprehensions within `code`."""
-    for const in code.co_consts:
-        if isinstance(const, CodeType):
-            yield const
-            yield from nested_codes(const)
-
-
-_compared = attrgetter("co_code", "co_names", "co_varnames", "co_freevars", "co_flags")
-
-
-def _same(a: Any, b: Any) -> bool:
-    """Return whether two code objects, or two of their constants, are equal apart from line numbers."""
-    if type(a) is not type(b):
-        return False
-    if isinstance(a, CodeType):
-        same_consts = len(a.co_consts) == len(b.co_consts) and all(map(_same, a.co_consts, b.co_consts))
-        return same_consts and bool(_compared(a) == _compared(b))
-    # Compare the reprs because 0.0 == -0.0, but not those of frozensets, whose order varies.
-    return bool(a == b) and (isinstance(a, (tuple, frozenset)) or repr(a) == repr(b))
 
 
 def source_text(fn: object) -> str | None:
@@ -214,23 +192,14 @@ def extra_globals(function: FunctionType) -> dict[str, Any]:
     string annotations.
     """
     available = function.__globals__
-    extra = {name: available[name] for name in class_body_names(function.__code__) if name in available}
+    in_classes = globals_of_class_bodies(function.__code__)
+    extra = {name: available[name] for name in in_classes if name in available}
     for text in annotations_of(function).values():
-        for word in _WORD.findall(text) if isinstance(text, str) else ():
+        for word in WORD.findall(text) if isinstance(text, str) else ():
             value = available.get(word)
             if isinstance(value, (type, ModuleType)) or type(value).__module__ in _TYPING:
                 extra[word] = value
     return extra
-
-
-@functools.lru_cache(maxsize=1024)
-def class_body_names(code: CodeType) -> dict[str, None]:
-    """Return the names that the bodies of classes within `code` read."""
-    # Function code has the CO_OPTIMIZED flag, and class bodies do not.
-    bodies = (inner for inner in nested_codes(code) if not inner.co_flags & inspect.CO_OPTIMIZED)
-    return dict.fromkeys(
-        i.argval for body in bodies for i in dis.get_instructions(body) if i.opname in _LOAD_NAMES
-    )
 
 
 _blocks: WeakKeyDictionary[CodeType, Block] = WeakKeyDictionary()

@@ -2,38 +2,27 @@
 
 from __future__ import annotations
 
-import bisect
 import contextlib
-import dis
 import functools
-import importlib.util
 import itertools
 import sys
-import warnings
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable
 from pathlib import Path
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 from typing import Any, Final
 
-from lakeshore.functions.reference import is_installed
-from lakeshore.functions.source import nested_codes
+from lakeshore.analysis.imports import Import, all_imports, direct_imports
+from lakeshore.analysis.modules import is_importable, is_installed, is_standard_or_ours, location_of
+from lakeshore.analysis.parsing import compile_source
+from lakeshore.analysis.primitives import ATOMS
 from lakeshore.inventory import Inventory, canonical, current_inventory, distributions_in
 from lakeshore.planes.requirements import Package
 from lakeshore.wire.registry import CODEC_PACKAGES
 
-_EVERYWHERE: Final = sys.stdlib_module_names | {
-    "",
-    "__main__",
-    "lakeshore",
-    "lakeshore_widgets",
-    "cloudpickle",
-}
-_SCALARS: Final = frozenset({type(None), bool, int, float, str, bytes})
+_EVERYWHERE: Final = frozenset({"", "__main__", "lakeshore_widgets", "cloudpickle"})
+"""Top-level names that no worker lacks, besides the standard library and lakeshore."""
 _MOST_ITEMS: Final = 64
 _DEPTH: Final = 4
-_BEFORE_MATCH: Final = ("LOAD_", "BUILD_", "NOP", "COPY", "SWAP")
-"""Prefixes of the instructions with which an ``except`` clause evaluates its classes."""
-_IMPORT_ERRORS: Final = frozenset({"ImportError", "ModuleNotFoundError", "Exception"})
 
 
 def module_of(obj: object) -> str:
@@ -51,7 +40,8 @@ def module_of(obj: object) -> str:
 
 def third_party(names: Iterable[str]) -> set[str]:
     """Return the modules that not every worker has."""
-    return {name for name in names if name.partition(".")[0] not in _EVERYWHERE}
+    others = (name for name in names if not is_standard_or_ours(name))
+    return {name for name in others if name.partition(".")[0] not in _EVERYWHERE}
 
 
 def installed(names: Iterable[str]) -> set[str]:
@@ -62,45 +52,17 @@ def installed(names: Iterable[str]) -> set[str]:
 @functools.lru_cache(maxsize=1024)
 def imports_of(code: CodeType) -> frozenset[str]:
     """Return the third-party modules that code, or a function within it, imports without a fallback."""
-    return frozenset(third_party(name for each in (code, *nested_codes(code)) for name in _imports(each)))
+    return _required(all_imports(code))
 
 
-def _imports(code: CodeType) -> Iterator[str]:
-    if dis.opmap["IMPORT_NAME"] not in code.co_code[::2]:
-        return
-    bytecode: Any = dis.Bytecode(code)
-    steps = [step for step in bytecode if step.opname != "EXTENDED_ARG"]
-    suppresses = "suppress" in code.co_names and not _IMPORT_ERRORS.isdisjoint(code.co_names)
-    for level, items, step in zip(steps, steps[1:], steps[2:], strict=False):
-        is_absolute = step.opname == "IMPORT_NAME" and level.argval == 0
-        if is_absolute and not _is_guarded(
-            step.offset, steps, bytecode.exception_entries, suppresses=suppresses
-        ):
-            names = items.argval if type(items.argval) is tuple else ()
-            yield from [f"{step.argval}.{name}" for name in names] or [step.argval]
-
-
-def _is_guarded(offset: int, steps: Sequence[Any], entries: Sequence[Any], *, suppresses: bool) -> bool:
-    """Return whether an instruction is in a ``try`` that has an ``except``, or in that ``except``."""
-    is_in_handler = True  # until the path leads through the start of a handler
-    for _ in entries:
-        entry = next((each for each in entries if each.start <= offset < each.end), None)
-        if entry is None:
-            break
-        start = bisect.bisect_left(steps, entry.target, key=lambda step: step.offset)
-        first, *rest = (step.opname for step in steps[start : start + 40])
-        if first == "PUSH_EXC_INFO":
-            test = next((name for name in rest if not name.startswith(_BEFORE_MATCH)), "")
-            if (
-                rest[0] == "POP_TOP"
-                or test.startswith("CHECK_E")
-                or (suppresses and test == "WITH_EXCEPT_START")
-            ):
-                return True
-        elif is_in_handler and [first, *rest[:1]] == ["COPY", "POP_EXCEPT"]:
-            return True
-        is_in_handler, offset = first != "PUSH_EXC_INFO", entry.target
-    return False
+def _required(imports: Iterable[Import]) -> frozenset[str]:
+    names = []
+    for each in imports:
+        if each.is_relative or each.is_optional:
+            continue
+        # In a namespace package, such as `google.cloud`, only the member identifies the distribution.
+        names += [f"{each.module}.{member}" for member in each.members] or [each.module]
+    return frozenset(third_party(names))
 
 
 def codec_modules(values: Iterable[object], depth: int = _DEPTH) -> set[str]:
@@ -111,7 +73,7 @@ def codec_modules(values: Iterable[object], depth: int = _DEPTH) -> set[str]:
         if kind is list or kind is tuple or kind is dict:
             items: Any = value
             found |= codec_modules(items.values() if kind is dict else items, depth - 1) if depth else set()
-        elif kind not in _SCALARS and (top := module_of(value).partition(".")[0]) in CODEC_PACKAGES:
+        elif kind not in ATOMS and (top := module_of(value).partition(".")[0]) in CODEC_PACKAGES:
             found.add(top)
     return found
 
@@ -133,34 +95,28 @@ def packages_of(modules: Iterable[str], any_version: Iterable[str] = ()) -> list
             found[package.name] = package
         elif loaded is not None:
             names += sorted(_imported_by(name).difference(names))
-        elif not _is_importable(top):
+        elif not is_importable(top):
             found[top] = Package(top, "", "", False)
     return [list(package) for _, package in sorted(found.items())]
-
-
-def _is_importable(top: str) -> bool:
-    try:
-        return importlib.util.find_spec(top) is not None
-    except (ImportError, ValueError):
-        return False
 
 
 def _imported_by(name: str) -> set[str]:
     """Return the modules that the top levels of a loaded module and of its packages have imported."""
     found: set[str] = set()
     for each in itertools.accumulate(name.split("."), "{}.{}".format):
-        file = getattr(sys.modules.get(each), "__file__", None)
-        if isinstance(file, str) and file.endswith(".py"):
-            with contextlib.suppress(OSError, SyntaxError, ValueError):
+        file = location_of(sys.modules.get(each)).file
+        if file is not None and file.endswith(".py"):
+            with contextlib.suppress(OSError):
                 found |= _imports_in(file, Path(file).stat().st_mtime_ns)
     return {each for each in found if each.partition(".")[0] in sys.modules}
 
 
 @functools.lru_cache(maxsize=1024)
 def _imports_in(file: str, modified_ns: int) -> frozenset[str]:
-    with warnings.catch_warnings(action="ignore"):
-        code = compile(Path(file).read_bytes(), file, "exec", dont_inherit=True)
-    return frozenset(third_party(_imports(code)))
+    code = compile_source(Path(file).read_bytes())
+    if code is None:
+        return frozenset()
+    return _required(direct_imports(code))
 
 
 def _package(inventory: Inventory, module: str) -> Package | None:

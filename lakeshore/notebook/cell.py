@@ -22,19 +22,16 @@ from typing import Any, Literal
 
 from IPython.core.error import UsageError
 
-from lakeshore.functions.capture import MAY_DEFINE
-from lakeshore.functions.reference import is_installed
+from lakeshore.analysis.bytecode import globals_assigned
+from lakeshore.analysis.dynamic import may_use_undefined_names
+from lakeshore.analysis.imports import modules_named_by
+from lakeshore.analysis.modules import find_own, is_installed
+from lakeshore.analysis.name_flow import free_names, required_names
+from lakeshore.analysis.scopes import DEFINITIONS, FUNCTIONS, has_star_import, loads, name_of_alias
 from lakeshore.notebook.earlier import with_results
 from lakeshore.notebook.hints import assigned_names, may_change
-from lakeshore.notebook.source import (
-    FUNCTIONS,
-    Source,
-    compile_module,
-    free_names,
-    global_names,
-    loads,
-    required_names,
-)
+from lakeshore.notebook.source import Source
+from lakeshore.notebook.whole_compiler import compile_module
 from lakeshore.text import nearest, plural
 
 Shape = Literal["call", "def", "cell"]
@@ -296,7 +293,7 @@ class _Planner:
         known = [name for name in self.namespace if not name.startswith("_")]
         for name in captures:
             if isinstance(function := self.namespace[name], FunctionType):  # it may assign a `global`
-                defined |= global_names(function.__code__)[1]
+                defined |= globals_assigned(function.__code__)
         # Python 3.14 evaluates annotations only on demand.
         flags = self.flags | (__future__.annotations.compiler_flag if sys.version_info >= (3, 14) else 0)
         for name, line in required_names(self.source.tree, flags=flags).items():
@@ -306,10 +303,9 @@ class _Planner:
                 f"line {line}: name {name!r} is not defined in this notebook. "
                 f"Run the cell that defines it.{nearest(name, known)}"
             )
-        imported = {node.name for node in ast.walk(self.source.tree) if isinstance(node, ast.alias)}
-        if "*" in imported or loads(self.source.tree) & MAY_DEFINE:
+        if has_star_import(self.source.tree) or may_use_undefined_names(loads(self.source.tree)):
             return []
-        defined |= global_names(code)[1] | set(self.source.bound)
+        defined |= globals_assigned(code) | set(self.source.bound)
         missing = free_names(self.source.tree, flags=flags).keys() - defined
         lines = {n.id: n.lineno for n in ast.walk(self.source.tree) if isinstance(n, ast.Name)}
         return [
@@ -339,7 +335,7 @@ class _Planner:
                 f"the loop runs as one job. If the calls are independent, write {sweep} "
                 "to submit one job per call"
             )
-        if isinstance(last, (*FUNCTIONS, ast.ClassDef)):
+        if isinstance(last, DEFINITIONS):
             other = next((stmt for stmt in self.body if not _is_definition(stmt)), last)
             yield (
                 f"the whole cell is submitted because of line {other.lineno}, but the cell never calls "
@@ -349,25 +345,34 @@ class _Planner:
 
 def _import_hints(nodes: Iterable[ast.stmt]) -> Iterable[str]:
     """Yield a hint for each local module that the job imports, since a worker may not have that module."""
-    for name, (line, folder) in _own_imports(nodes).items():
-        yield (
-            f"line {line} imports {name} on the worker, which works only if the worker runs in {folder}. "
-            f"To send the module with the job, import {name} in an earlier cell instead"
-        )
+    seen = set()
+    statements = (inner for top in nodes for inner in ast.walk(top) if isinstance(inner, ast.stmt))
+    for node in statements:
+        for module in modules_named_by(node):
+            name = module.partition(".")[0]
+            location = None if name in seen else find_own(name)
+            seen.add(name)
+            if location is None:
+                continue
+            folder = Path((location.folders or location.places)[0]).parent
+            yield (
+                f"line {node.lineno} imports {name} on the worker, which works only if the worker runs in "
+                f"{folder}. To send the module with the job, import {name} in an earlier cell instead"
+            )
 
 
 def _is_definition(stmt: ast.stmt) -> bool:
     """Return whether a statement may precede a def that is submitted as the job."""
     if isinstance(stmt, ast.Expr) and isinstance(stmt.value, ast.Constant):
         return True
-    plain = (*FUNCTIONS, ast.ClassDef, ast.Import, ast.ImportFrom, ast.Assign, ast.AnnAssign)
+    plain = (*DEFINITIONS, ast.Import, ast.ImportFrom, ast.Assign, ast.AnnAssign)
     return isinstance(stmt, plain) or type(stmt).__name__ == "TypeAlias"
 
 
 def _calls_below(nodes: Iterable[ast.AST]) -> Iterable[ast.Call]:
     """Yield the calls made by evaluating `nodes`, in source order. Skip the bodies of lambdas and defs."""
     for node in nodes:
-        if isinstance(node, (ast.Lambda, *FUNCTIONS, ast.ClassDef)):
+        if isinstance(node, (ast.Lambda, *DEFINITIONS)):
             continue
         if isinstance(node, ast.Call):
             yield node
@@ -454,7 +459,7 @@ class _Callees:
             return _Callee(name)
         match nodes:
             case [ast.ImportFrom(module=str(home), level=0) as node]:
-                original = next(a.name for a in node.names if (a.asname or a.name) == name)
+                original = next(a.name for a in node.names if name_of_alias(a) == name)
                 module = _import(home)
                 if module is not None and not hasattr(module, original):
                     _refuse_unknown(node, home, original, module)
@@ -483,45 +488,12 @@ class _Callees:
                     case None:
                         value = self._namespace.get(name)
                     case [ast.Import(names=names)]:
-                        alias = next(a for a in names if (a.asname or a.name.partition(".")[0]) == name)
+                        alias = next(a for a in names if name_of_alias(a) == name)
                         module = _import(alias.name)
                         value = module if alias.asname else sys.modules.get(name)
             case ast.Attribute(value=base, attr=attr):
                 value = getattr(self._module(base, shadowed), attr, None)
         return value if isinstance(value, ModuleType) else None
-
-
-def _own_imports(nodes: Iterable[ast.AST]) -> dict[str, tuple[int, str]]:
-    """Map each local module that the code imports to the line of the import and the module's directory."""
-    own: dict[str, tuple[int, str]] = {}
-    for node in (inner for top in nodes for inner in ast.walk(top)):
-        match node:
-            case ast.Import(names=names):
-                modules = [alias.name for alias in names]
-            case ast.ImportFrom(module=str(home), level=0):
-                modules = [home]
-            case _:
-                continue
-        for name in (module.partition(".")[0] for module in modules):
-            file = _file(name)
-            if name not in own and file is not None:
-                stand_in = ModuleType(name)
-                stand_in.__file__ = file
-                if not is_installed(stand_in):
-                    folder = Path(file).parent
-                    own[name] = node.lineno, str(folder.parent if file.endswith("__init__.py") else folder)
-    return own
-
-
-def _file(name: str) -> str | None:
-    """Return the file of a top-level module, without importing it."""
-    if name in sys.modules:
-        return getattr(sys.modules[name], "__file__", None)
-    try:
-        spec = importlib.util.find_spec(name)
-    except (ImportError, ValueError):  # the finder cannot locate the module
-        return None
-    return None if spec is None or not spec.has_location else spec.origin
 
 
 def _refuse_unknown(node: ast.ImportFrom, home: str, name: str, module: ModuleType) -> None:

@@ -21,6 +21,7 @@ from types import CodeType, FunctionType
 from typing import Any
 
 from lakeshore import settings, wire
+from lakeshore.analysis.bytecode import is_function
 from lakeshore.context import run
 from lakeshore.errors import PackError
 
@@ -105,7 +106,7 @@ def start(cell: tuple[bytes, str, str], namespace: dict[str, Any]) -> Any:
     lines = [f"{line}\n" for line in source.split("\n")]  # `splitlines` would also split at form feeds
     linecache.cache[filename] = (len(source), None, lines, filename)
     code = marshal.loads(blob)  # noqa: S302 - part of a pickle that the worker has already accepted
-    if code.co_argcount:
+    if is_function(code):  # the cell yields
         return FunctionType(code, namespace, "<module>")(settle)
     namespace.pop(RESULT, None)
     coroutine = eval(code, namespace)  # noqa: S307 - as above

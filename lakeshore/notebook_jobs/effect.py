@@ -44,7 +44,7 @@ def _doubts(
     for index, statement, reads in steps:
         is_default = has_tag(cells[index], DEFAULTS)
         if index < start:
-            derived = sorted(statement.binds - {name, *given})
+            derived = sorted(set(statement.binds) - {name, *given})
             if is_default and name in reads and derived:
                 yield (
                     f"cell {index + 1} computes {derived[0]!r} from the default of {name!r}, not from the "

@@ -8,7 +8,8 @@ from collections.abc import Iterator, Mapping
 from inspect import Parameter, Signature
 from typing import Any, Final
 
-from lakeshore.notebook_jobs.statements import ANY_NAME, Statement, names_bound, own_nodes, statements
+from lakeshore.analysis.scopes import as_module, own_nodes
+from lakeshore.notebook_jobs.statements import ANY_NAME, Statement, statements
 
 DEFAULTS: Final = "parameters"
 """The tag of a cell that assigns the defaults."""
@@ -68,14 +69,17 @@ def signature_of(notebook: Mapping[str, Any]) -> Signature:
     """
     tagged = [cell for cell in notebook["cells"] if has_tag(cell, DEFAULTS)]
     each = [statement for cell in tagged for statement in statements_of(notebook, cell)]
-    nodes = [node for statement in each if statement.node for node in own_nodes(statement.node)]
-    defaults: dict[str, Any] = {name: Code("...") for node in nodes for name in names_bound(node)}
+    parsed = [statement.node for statement in each if statement.node is not None]
+    nodes = list(own_nodes(as_module(*parsed)))
+    defaults: dict[str, Any] = {name: Code("...") for statement in each for name in statement.binds}
     inferred: dict[str, str | None] = {}
     for name, value in (pair for node in nodes for pair in _assignments(node)):
         try:
-            default, inferred[name] = ast.literal_eval(value), None
+            default = ast.literal_eval(value)
+            inferred[name] = None
         except (ValueError, TypeError):
-            default, inferred[name] = Code(ast.unparse(value)), _class_of(value)
+            default = Code(ast.unparse(value))
+            inferred[name] = _class_of(value)
         if default is not None or isinstance(defaults[name], Code):  # None says less about the type
             defaults[name] = default
     annotations = inferred | {
@@ -93,10 +97,8 @@ def signature_of(notebook: Mapping[str, Any]) -> Signature:
         for name, default in defaults.items()
         if name != ANY_NAME and not keyword.iskeyword(name)
     ]
-    has_variables = any(isinstance(node, ast.Name) and names_bound(node) for node in nodes)
-    is_complete = (
-        is_python(notebook) and all(statement.node for statement in each) and ANY_NAME not in defaults
-    )
+    has_variables = any(isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store) for node in nodes)
+    is_complete = is_python(notebook) and len(parsed) == len(each) and ANY_NAME not in defaults
     if not (has_variables and is_complete):
         rest = DEFAULTS
         while rest in defaults:

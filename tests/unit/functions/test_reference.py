@@ -145,7 +145,7 @@ def test_a_module_that_is_not_installed_is_not_imported(module_name, qualname, t
 
 
 def test_an_untrusted_plane_may_call_a_udf_of_an_installed_module(module, monkeypatch):
-    monkeypatch.setattr("lakeshore.functions.reference.is_among_packages", lambda path: True)
+    monkeypatch.setattr("lakeshore.analysis.modules.is_among_packages", lambda path: True)
     module("ls_other", "from lakeshore import udf\n@udf\ndef elsewhere(): pass\n")
     module("ls_inst", """
         import os
@@ -164,7 +164,7 @@ def test_an_untrusted_plane_may_call_a_udf_of_an_installed_module(module, monkey
 @pytest.fixture
 def installed(tmp_path, monkeypatch):
     """Make an installed package of modules that record their import; return that record."""
-    monkeypatch.setattr("lakeshore.functions.reference.is_among_packages", lambda path: True)
+    monkeypatch.setattr("lakeshore.analysis.modules.is_among_packages", lambda path: True)
     monkeypatch.syspath_prepend(str(tmp_path))
     imported = sys.ls_imported = []
 

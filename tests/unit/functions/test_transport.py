@@ -268,7 +268,7 @@ def test_describing_a_class_does_not_register_it_again(module, monkeypatch):
     m = module(
         "ls_plugins", "class Base:\n    known = []\n    def __init_subclass__(cls): Base.known.append(cls)\n"
     )
-    monkeypatch.setitem(lakeshore.functions.reference._installed, ("ls_plugins", m.__file__), True)
+    monkeypatch.setitem(lakeshore.analysis.modules._installed, ("ls_plugins", m.__file__), True)
 
     class Plug(m.Base):
         pass

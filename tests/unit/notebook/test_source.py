@@ -12,8 +12,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from lakeshore.analysis.name_flow import free_names
 from lakeshore.notebook import whole
-from lakeshore.notebook.source import compile_module, free_names
+from lakeshore.notebook.whole_compiler import compile_module
 
 
 def reads(text: str) -> set[str]:

@@ -1,0 +1,120 @@
+"""Compile a whole cell into the code that `lakeshore.notebook.whole` runs on a worker."""
+
+from __future__ import annotations
+
+import ast
+import copy
+import sys
+from types import CodeType
+from typing import Any
+
+from lakeshore.analysis.bytecode import inner_codes
+from lakeshore.analysis.parsing import compile_tree, future_flags, is_future_import
+from lakeshore.analysis.scopes import SCOPES, as_module, awaits, bindings, has_star_import, yields
+from lakeshore.notebook.whole import RESULT
+
+_ASSIGNED = "__lakeshore_assigned__"
+"""Temporary variable for the value that a cell's last statement assigns to an attribute or item."""
+
+
+def compile_module(tree: ast.Module, filename: str, *, flags: int = 0) -> CodeType:
+    """Compile a cell as module-level code for `whole.start`.
+
+    The value of the last expression or assignment becomes the result, except in an async generator. Python
+    does not allow `yield` at module level, so a cell that yields becomes a function with global variables.
+    """
+    tree = _with_value(tree)
+    if yields(tree):
+        return _compile_generator(tree, filename, flags)
+    *body, last = tree.body
+    if isinstance(last, ast.Expr):
+        last = ast.copy_location(ast.Assign([ast.Name(RESULT, ast.Store())], last.value), last)
+    return compile_tree(ast.fix_missing_locations(as_module(*body, last)), flags, filename)
+
+
+def _compile_generator(tree: ast.Module, filename: str, flags: int) -> CodeType:
+    is_async = awaits(tree)
+    flags |= future_flags(tree)
+    rewriter = _ModuleToFunction(filename)
+    body = [rewriter.visit(statement) for statement in tree.body if not is_future_import(statement)]
+    last = body[-1]
+    if isinstance(last, ast.Expr) and not is_async:  # an async generator cannot return a value
+        settled = ast.Call(ast.Name(RESULT, ast.Load()), [last.value], [])
+        body[-1] = ast.copy_location(ast.Return(settled), last)
+    names = sorted(bindings(tree))
+    if names:
+        body.insert(0, ast.Global(names))
+    arguments = ast.arguments([], [ast.arg(RESULT)], None, [], [], None, [])
+    make = ast.AsyncFunctionDef if is_async else ast.FunctionDef
+    function = make(name="cell", args=arguments, body=body, decorator_list=[])
+    if sys.version_info >= (3, 12):
+        function.type_params = []
+    module = ast.fix_missing_locations(as_module(function))
+    (code,) = inner_codes(compile_tree(module, flags, filename))
+    return code.replace(co_name="<module>", co_qualname="<module>")
+
+
+class _ModuleToFunction(ast.NodeTransformer):
+    """Rewrites statements that are valid in a module but not in a function."""
+
+    def __init__(self, filename: str) -> None:
+        self.filename = filename
+
+    def visit(self, node: ast.AST) -> Any:
+        return node if isinstance(node, SCOPES) else super().visit(node)
+
+    def visit_Return(self, node: ast.Return) -> Any:
+        place = self.filename, node.lineno, node.col_offset + 1, None
+        raise SyntaxError("'return' outside function", place)
+
+    def visit_AnnAssign(self, node: ast.AnnAssign) -> Any:
+        if not isinstance(node.target, ast.Name):
+            return node
+        if node.value is None:
+            return ast.copy_location(ast.Pass(), node)
+        return ast.copy_location(ast.Assign([node.target], self.visit(node.value)), node)
+
+    def visit_ImportFrom(self, node: ast.ImportFrom) -> Any:
+        if not has_star_import(node):
+            return node
+        call = ast.parse(f"exec({ast.unparse(node)!r}, globals())").body[0]
+        for inner in ast.walk(call):
+            ast.copy_location(inner, node)
+        return call
+
+
+def _with_value(tree: ast.Module) -> ast.Module:
+    """Return the cell with the value of its final assignment appended as an expression."""
+    last = tree.body[-1]
+    match last:
+        case ast.Assign(targets=[target, *_]) if _has_names_alone(target):
+            value = copy.deepcopy(target)
+        case ast.Assign(targets=targets):
+            last = ast.copy_location(
+                ast.Assign([ast.Name(_ASSIGNED, ast.Store()), *targets], last.value), last
+            )
+            value = ast.Name(_ASSIGNED)
+        case (
+            ast.AugAssign(target=ast.Name(id=name))
+            | ast.AnnAssign(target=ast.Name(id=name), value=ast.expr())
+        ):
+            value = ast.Name(name)
+        case _:
+            return tree
+    for node in ast.walk(value):
+        if isinstance(node, (ast.Name, ast.Tuple, ast.List, ast.Starred)):
+            node.ctx = ast.Load()
+        ast.copy_location(node, last)
+    end = ast.copy_location(ast.Expr(value), last)
+    return ast.fix_missing_locations(ast.Module([*tree.body[:-1], last, end], tree.type_ignores))
+
+
+def _has_names_alone(target: ast.expr) -> bool:
+    match target:
+        case ast.Name():
+            return True
+        case ast.Tuple(elts=parts) | ast.List(elts=parts):
+            return all(_has_names_alone(part) for part in parts)
+        case ast.Starred(value=inner):
+            return _has_names_alone(inner)
+    return False
