@@ -14,7 +14,7 @@ from unittest import mock
 from lakeshore import Dispatch, SyncQueue, run, run_worker, thunk
 from lakeshore.metrics.recorder import Recorder
 from lakeshore.notebook.feed import JobFeed
-from lakeshore.operations.metrics import curves_of
+from lakeshore.operations.metrics import JobMetrics
 from lakeshore.worker.journals import Journals
 
 LINES_A_SECOND = 1000
@@ -80,7 +80,9 @@ def main() -> None:
         while not feed.ended:
             feed.poll()
         print(f"read by a panel       {(time.process_time() - before) * 1e3:.0f} ms")
-        assert max(curves_of(queue.plane, id)["loss"].points) == 9.0
+        metrics = JobMetrics(queue.plane, id)
+        metrics.poll()
+        assert max(metrics.curves["loss"].points) == 9.0
         queue.plane.close()
     print(f"Python {platform.python_version()}, {os.cpu_count()} cores, load {os.getloadavg()[0]:.1f}")
 

@@ -79,7 +79,9 @@ def status(values: Mapping[str, float]) -> dict[str, Any]:
     """Return what a worker writes for a job that has logged these values."""
     latest = [[key, "step", float(values["step"]), values[key]] for key in ("loss", "accuracy")]
     usage = Usage(100.0, 2**30, 2**30, 2**34)
-    return reports_of(None, usage, points=[], mark=None, outline=[], latest=latest, is_logged=True)[-1]
+    return reports_of(
+        None, usage, points=[], mark=None, outline=[], latest=latest, is_logged=True, goals={}, renamed=()
+    )[-1]
 
 
 def play(path: str, rate: float, seconds: float, is_logged: bool) -> None:

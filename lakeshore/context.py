@@ -287,8 +287,11 @@ class RunContext:
     def log(self, values: Mapping[str, Any] | None = None, /, **named: Any) -> None:
         """Add a point to the curve of each given number. Outside a job, do nothing.
 
-        After the first call, numbers in the job's output no longer become metrics. A value that is not a
+        After the first number, those in the job's output no longer become metrics. A value that is not a
         number is ignored, with a note in the job's log.
+
+        ``maximize=NAME`` or ``minimize=NAME`` states which values of a metric are better, and makes it the
+        metric that ranks a sweep. The metric may also be printed, yielded or returned.
 
         Parameters
         ----------
@@ -306,6 +309,7 @@ class RunContext:
         Examples
         --------
         >>> run.log(loss=0.41, step=3)
+        >>> run.log(maximize="speed")
         """
         if values is not None and not isinstance(values, Mapping):
             raise TypeError(

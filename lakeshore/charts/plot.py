@@ -14,9 +14,9 @@ from typing import Final
 from lakeshore.charts.axes import x_axis, y_axis
 from lakeshore.charts.hover import strips_html
 from lakeshore.charts.lines import COLOURS, Curve, Point, finite, points_of
-from lakeshore.charts.names import goal, quantity, ranked, split_of
 from lakeshore.charts.numbers import number
 from lakeshore.charts.picture import key_html, left_margin, plot_image
+from lakeshore.metrics.names import Goal, goal, quantity, ranked, split_of
 from lakeshore.metrics.numbers import Metric, is_number
 from lakeshore.text import one_line
 
@@ -50,7 +50,7 @@ def grouped(metrics: Mapping[str, Metric], first: str = "") -> list[list[Metric]
         for start in range(0, len(group), len(COLOURS))
     ]
     plots = [plot for plot in plots if any(map(has_curve, plot))]
-    plots.sort(key=lambda plot: (-1, 1, 0).index(goal(plot[0].key)))
+    plots.sort(key=lambda plot: (Goal.LOWER, Goal.HIGHER, Goal.UNKNOWN).index(goal(plot[0].key)))
     return sorted(plots, key=lambda plot: all(each.key != first for each in plot))
 
 
@@ -73,7 +73,9 @@ def groups_html(groups: Sequence[Sequence[Metric]]) -> str:
     return f'<div class="lk-plots">{"".join(plots)}</div>' if any(plots) else ""
 
 
-def plot_html(title: str, curves: Sequence[Curve], *, legend: bool = True) -> str:
+def plot_html(
+    title: str, curves: Sequence[Curve], *, legend: bool = True, better: Goal = Goal.UNKNOWN
+) -> str:
     """Return one plot, or an empty string if no curve has a line to draw.
 
     Parameters
@@ -82,6 +84,8 @@ def plot_html(title: str, curves: Sequence[Curve], *, legend: bool = True) -> st
         The name of the metric, unless the labels of the curves name it.
     legend : bool
         Whether to list each curve with its newest value. A table with `key_html` can take that place.
+    better : Goal
+        Decides which lines are listed on hover if there are many.
     """
     most = max(32, min(200, POINTS // max(1, len(curves))))
     lines = [(curve, points) for curve in curves if finite(points := points_of(curve.metric, most))]
@@ -103,7 +107,7 @@ def plot_html(title: str, curves: Sequence[Curve], *, legend: bool = True) -> st
         f'<div class="lk-plot"><div class="lk-legend">{" ".join(entries)}</div><div class="lk-area">'
         f"{plot_image(lines, x, y, x_name=' · '.join(remarks), alt=alt)}"
         f'<div class="lk-hover lk-left-{left_margin(y)}">'
-        f"{strips_html(labelled, x, x_name, goal=goal(title))}</div></div></div>"
+        f"{strips_html(labelled, x, x_name, goal=better)}</div></div></div>"
     )
 
 

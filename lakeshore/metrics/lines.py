@@ -14,6 +14,7 @@ from operator import itemgetter
 from typing import Final, NamedTuple
 
 from lakeshore.metrics.names import (
+    COUNTERS,
     SPLITS,
     is_measure,
     is_never_metric,
@@ -51,7 +52,7 @@ _SCALAR: Final = re.compile(
 _ARGUMENTS: Final = re.compile(r"(?<=\w)\((?![A-Za-z]+\))(?:[^()]|\([^()]*\))*\)?")
 _COUNTER: Final = re.compile(
     r"(?<![\w/-])(?<!best )(?<!per )"
-    r"(epoch|ep|(?:global[_ ])?step|iter(?:ation)?|batch|round|episode|trial|generation)"
+    rf"({'|'.join(COUNTERS).replace('_', '[_ ]')})"
     r"['\"]?[ \t:=#\[('\"]{0,8}(\0)\]?(?: {0,8}(?:/|of) {0,8}(\0))?(?![\w%]|[.:-][\0\d])",
     re.IGNORECASE,
 )
@@ -59,7 +60,6 @@ _BARE_COUNTERS: Final = re.compile(
     r"^\[(?P<iteration>\0)\]\t|^(?P<line>\0):\t|^\[(?P<epoch>\0), +(?P<batch>\0)\]"
     r"|(?:^|[\[|]) *(?P<step>\0) */ *(?P<total>\0)(?=[\] :])"
 )
-_AXES: Final = {"ep": "epoch", "iter": "iteration", "batch": "step", "global_step": "step"}
 _WORD: Final = r"[^\W\d][\w/@^.\-]*(?:'s|\([A-Za-z]+\))?"
 _NAME: Final = re.compile(rf"(?<![\w/@.\-])({_WORD}(?: {_WORD})*)(['\"]?)[ \t]*([:=│|]|(?<=\s))\s*['\"]?$")
 _NAME_CHARACTERS: Final = 120
@@ -264,7 +264,7 @@ def _counters(template: str, text: str) -> tuple[Layout, str]:
 
     def named(counter: re.Match[str]) -> str:
         name = key_of(counter[1])
-        note(_AXES.get(name, name), counter.start(2), counter.start(3))
+        note(COUNTERS.get(name, name), counter.start(2), counter.start(3))
         return "|" * len(counter[0])
 
     def bare(counter: re.Match[str]) -> str:

@@ -1,15 +1,35 @@
-"""What the name of a number says about it."""
+"""What the name of a number says: whether it is a metric, which direction is better, and on which data.
+
+This module has all the words that lakeshore knows. A wrong direction marks the worst job as the best, so a
+name has no direction if its words are unknown or contradict each other. A job can always state the direction
+itself; see `lakeshore.metrics.logged`.
+"""
 
 from __future__ import annotations
 
 import re
-from typing import Final
+from collections.abc import Iterable
+from enum import IntEnum
+from functools import lru_cache
+from typing import Final, NamedTuple
 
 from lakeshore.metrics.numbers import LONGEST_KEY
 
-SPLITS: Final = frozenset(
-    {"train", "training", "val", "valid", "validation", "dev", "eval", "test", "testing"}
-)
+
+class Goal(IntEnum):
+    """Which values of a metric are better. Multiplying a value by its goal makes higher always better."""
+
+    LOWER = -1
+    UNKNOWN = 0
+    HIGHER = 1
+
+
+TRAINING, VALIDATION, TEST = range(3)
+SPLITS: Final = {
+    **dict.fromkeys(("train", "training"), TRAINING),
+    **dict.fromkeys(("val", "valid", "validation", "eval", "dev"), VALIDATION),
+    **dict.fromkeys(("test", "testing"), TEST),
+}
 """The words for a part of the data."""
 _SPLIT_FORMS: Final = {
     "validating": "validation",
@@ -18,42 +38,130 @@ _SPLIT_FORMS: Final = {
     "evaluation": "eval",
     "evaluate": "eval",
 }
-_SCORE: Final = re.compile(
-    r"[a-z]*(?:loss|error)|err|[rm]?mse|mae|mape|rmsle|nll|perplexity|ppl|[wc]er|fid|cost|regret|bp[bc]|elbo"
-    r"|acc(?:uracy)?\d?|score|auc|auroc|aucpr|f1|precision|recall|reward|m?iou|map\d*|bleu|rouge\w*|r2|psnr"
-    r"|ssim|dice|ndcg|mrr|mcc"
+"""Other forms of these words, as in the description of a progress bar."""
+
+COUNTERS: Final = {
+    "epoch": "epoch",
+    "ep": "epoch",
+    "step": "step",
+    "global_step": "step",
+    "batch": "step",
+    "iteration": "iteration",
+    "iter": "iteration",
+    "round": "round",
+    "episode": "episode",
+    "trial": "trial",
+    "generation": "generation",
+}
+"""The names of loop counters, each with the axis that it gives the other numbers in a printed line."""
+_LOOP_VARIABLES: Final = ("n", "i")
+"""These are counters in a yielded dict, but too common in other text to be the axis of a printed line."""
+
+
+class _Term(NamedTuple):
+    """Words or phrases with the same direction.
+
+    Attributes
+    ----------
+    pattern : str
+        Matches whole words in lower case, which are separated by one space.
+    is_score : bool
+        Whether the word alone shows that a printed number is a metric. ``l2=0.01`` may be a setting.
+    """
+
+    goal: Goal
+    pattern: str
+    is_score: bool = False
+
+
+_AFTER_SPLIT: Final = rf"(?:{'|'.join(SPLITS)}|cv agg)(?: \d+)?(?: s)?"
+"""How XGBoost and LightGBM start a name, as in ``validation_0-pre`` and ``valid_1's gamma``."""
+
+# The first row that matches at a position consumes its words, so phrases precede the words in them.
+_TERMS: Final = (
+    # Phrases that mean something other than their words.
+    _Term(Goal.HIGHER, r"d2 (?:\w+ )*score"),  # the fraction of an error that a model explains
+    _Term(Goal.HIGHER, r"explained variance|(?:positive )?likelihood ratio|reciprocal rank|combined score"),
+    _Term(Goal.HIGHER, r"true (?:positive|negative)s?|negative predictive value|signal (?:to )?noise ratio"),
+    _Term(Goal.LOWER, r"false (?:positive|negative)s?|negative likelihood ratio|cross entropy(?: lambda)?"),
+    _Term(Goal.LOWER, r"neg(?:ative)? log likelihood|(?:dice|iou|jaccard|ssim) loss|loss (?:dice|iou)"),
+    _Term(Goal.UNKNOWN, r"best (?:\w+ )+(?:epoch|step|iteration)"),  # when the best value occurred
+    _Term(Goal.UNKNOWN, r"^best score$"),  # XGBoost and LightGBM also use this name for an error
+    _Term(Goal.UNKNOWN, r"^1"),  # as in "1 - accuracy"
+    # Words that name a setting, unless a part of the data precedes them.
+    _Term(Goal.LOWER, rf"{_AFTER_SPLIT} (?:gamma|quantile|fair)"),
+    _Term(Goal.HIGHER, rf"{_AFTER_SPLIT} (?:pre|ams)"),
+    # Errors.
+    _Term(Goal.LOWER, r"[a-z]*(?:loss|error)|err|[rm]?mse|mae|mape|rmsle|nll|perplexity|ppl", is_score=True),
+    _Term(Goal.LOWER, r"[wc]er|fid|cost|regret|bp[bc]", is_score=True),
+    _Term(Goal.LOWER, r"l[12]|msle|smape|mphe|brier|deviance|nloglik|crossentropy|hinge|huber|log ?cosh"),
+    _Term(Goal.LOWER, r"poisson|tweedie|pinball|kl ?div(?:ergence)?|kld|kullback leibler|davies bouldin"),
+    _Term(Goal.LOWER, r"lpips|ece|eer|fpr|fnr"),
+    # Measures of quality.
+    _Term(Goal.HIGHER, r"acc(?:uracy)?\d?|auc|auroc|aucpr|f1|precision|recall|reward|m?iou", is_score=True),
+    _Term(Goal.HIGHER, r"map\d*|bleu|rouge\w*|r2|psnr|ssim|dice|ndcg|mrr|mcc", is_score=True),
+    _Term(Goal.HIGHER, r"return|hits|auprc|f ?beta|jaccard|io u|sensitivity|specificity|tpr|kappa"),
+    _Term(Goal.HIGHER, r"pearsonr?|spearmanr?|concordance|cosine similarity|exact match|log likelihood"),
+    _Term(Goal.HIGHER, r"sacrebleu|meteor|chrf|mutual info|rand score|completeness|homogeneity|v measure"),
+    _Term(Goal.HIGHER, r"matthews(?: corr coef)?|fowlkes mallows|silhouette|calinski harabasz"),
+    # Programs log the ELBO with either sign.
+    _Term(Goal.UNKNOWN, r"elbo", is_score=True),
+    # Words that make a name refer to something about a metric, as in std_test_accuracy or loss_scale.
+    _Term(Goal.UNKNOWN, r"std|stdv|stdd?ev|stderr|standard|sem|var|variance|rank|count|num|steps|epochs"),
+    _Term(Goal.UNKNOWN, r"time|runtime|seconds?|norm|scale|weight|coef|lambda|reg|threshold|target|code"),
+    _Term(Goal.UNKNOWN, r"gap|diff|delta|change|drop|gain|improvement|reduction|ratio|inv|inverse|minus"),
 )
-_QUALIFIERS: Final = SPLITS | {"step", "epoch", "mean", "avg", "best"}
+_ANY_TERM: Final = rf"(?<!\w)(?:{'|'.join(f'({term.pattern})' for term in _TERMS)})(?!\w)"
+"""Has one group for each term. It is compiled on first use, because a worker does not need it."""
+_SCORE: Final = re.compile("|".join(["score", *(term.pattern for term in _TERMS if term.is_score)]))
+
+_NEGATIONS: Final = frozenset({"neg", "negative", "negated"})
+_QUALIFIERS: Final = frozenset({*SPLITS, "step", "epoch", "mean", "avg", "best"})
+"""Words that do not change what is measured."""
+_BESIDE_SCORE: Final = re.compile(r"(?:split|fold)?\d*|s|cv|agg|oob|final|average")
+"""Further qualifiers, as in ``split0_test_score`` and ``cv_agg's valid score``."""
 _MEASURE: Final = re.compile(r"lr|rate|time|norm|mfu|kl|entropy|return")
 _NEVER: Final = re.compile(
     r"version|ver|v_num|id|[pu]id|port|seed|rank|line|date|year|code|status|errno|cuda|python|state|timestamp"
     r"|eta|remaining"
 )
-_WORDS: Final = re.compile(r"[a-z][a-z0-9]*")
+
+_LOWER_CASE_WORDS: Final = re.compile(r"[a-z][a-z0-9]*")
+_CAMEL_CASE_WORDS: Final = re.compile(r"mAP\d*|m?IoU|[A-Z]?[a-z0-9]+|[A-Z]+(?![a-z])[0-9]*|[^\W_]+")
 _NOT_IN_KEY: Final = re.compile(r"(?:'s|\.+)?[\s()]+")
+
+
+# Names in printed text, from which `lakeshore.metrics.capture` makes keys in lower case
 
 
 def key_of(name: str) -> str:
     """Return the key of a captured metric: ``Training Loss`` becomes ``training_loss``."""
-    return _NOT_IN_KEY.sub("_", name.lower().replace("^", "").replace("²", "2")).strip("_.-/")[:LONGEST_KEY]
+    name = name.lower().replace("^", "").replace("²", "2")
+    return _NOT_IN_KEY.sub("_", name).strip("_.-/")[:LONGEST_KEY]
 
 
 def is_score(key: str) -> bool:
     """Return whether a key names a measure of a model's quality, such as ``val_loss`` or ``acc/train``."""
-    words = [word for word in _WORDS.findall(key) if word not in _QUALIFIERS]
-    is_first = len(words) == 2 and words[0] == "loss" and len(words[1]) <= 3  # such as loss_g or loss_cls
-    return is_first or bool(words and _SCORE.fullmatch(words[-1]))
+    words = [word for word in _LOWER_CASE_WORDS.findall(key) if word not in _QUALIFIERS]
+    if len(words) == 2 and words[0] == "loss" and len(words[1]) <= 3:  # such as loss_g or loss_cls
+        return True
+    return bool(words and _SCORE.fullmatch(words[-1]))
 
 
 def split_in(text: str) -> str:
     """Return the part of the data that a heading names, or an empty string for the training data."""
-    words = (_SPLIT_FORMS.get(word, word) for word in _WORDS.findall(text.lower()))
-    return next((word for word in words if word in SPLITS and not word.startswith("train")), "")
+    for form in _LOWER_CASE_WORDS.findall(text.lower()):
+        word = _SPLIT_FORMS.get(form, form)
+        if SPLITS.get(word, TRAINING) != TRAINING:
+            return str(word)
+    return ""
 
 
 def with_split(split: str, key: str) -> str:
     """Put the part of the data before the key of a score, unless the key already names one."""
-    return f"{split}_{key}" if is_score(key) and SPLITS.isdisjoint(_WORDS.findall(key)) else key
+    if is_score(key) and SPLITS.keys().isdisjoint(_LOWER_CASE_WORDS.findall(key)):
+        return f"{split}_{key}"
+    return key
 
 
 def is_measure(key: str) -> bool:
@@ -62,7 +170,86 @@ def is_measure(key: str) -> bool:
 
 
 def is_never_metric(key: str) -> bool:
-    """Return whether a key names an identifier, a version or a goal, such as ``job_id``."""
-    return key.startswith(("target_", "goal_")) or bool(
-        _NEVER.fullmatch(key) or _NEVER.fullmatch(re.split(r"[_./-]", key)[-1])
-    )
+    """Return whether a key names an identifier, a version or a target, such as ``job_id``."""
+    if key.startswith(("target_", "goal_")):
+        return True
+    last_word = re.split(r"[_./-]", key)[-1]
+    return bool(_NEVER.fullmatch(key) or _NEVER.fullmatch(last_word))
+
+
+# The keys of all metrics, which a job may spell in any way
+
+
+@lru_cache(maxsize=1024)
+def _words(key: str) -> tuple[str, ...]:
+    return tuple(word.lower() for word in _CAMEL_CASE_WORDS.findall(key[: 2 * LONGEST_KEY]))
+
+
+@lru_cache(maxsize=1024)
+def goal(key: str) -> Goal:
+    """Return whether lower or higher values of a metric are better, if its name leaves no doubt."""
+    if key.startswith("-"):
+        return Goal.UNKNOWN
+    text = " ".join(_words(key))
+    matches = list(re.finditer(_ANY_TERM, text))
+    if not matches:
+        return _goal_of_plain_score(_words(key))
+    goals = {_TERMS[match.lastindex - 1].goal for match in matches if match.lastindex}
+    if len(goals) > 1:
+        return Goal.UNKNOWN
+    found = goals.pop()
+    other_words = re.sub(_ANY_TERM, "", text).split()
+    if _NEGATIONS.isdisjoint(other_words):
+        return found
+
+    # scikit-learn negates its errors, as in neg_log_loss. But "neg" can also name the negative class or the
+    # negative samples, as in neg_recall, loss_neg or neg_loss.
+    words_before = text[: matches[0].start()].split()
+    is_prefix = not _NEGATIONS.isdisjoint(words_before)
+    is_plain_loss = matches[0][0] == "loss" and "log" not in words_before
+    if found == Goal.LOWER and is_prefix and not is_plain_loss:
+        return Goal.HIGHER
+    return Goal.UNKNOWN
+
+
+def _goal_of_plain_score(words: tuple[str, ...]) -> Goal:
+    """Return the goal of a name without a known term: ``test_score`` has one, but ``risk_score`` has none."""
+    subject = [word for word in words if word not in _QUALIFIERS and not _BESIDE_SCORE.fullmatch(word)]
+    return Goal.HIGHER if subject == ["score"] else Goal.UNKNOWN
+
+
+def split_of(key: str) -> int:
+    """Return the data that a metric was measured on: `VALIDATION`, `TEST`, or by default `TRAINING`."""
+    return next((SPLITS[word] for word in _words(key) if word in SPLITS), TRAINING)
+
+
+def quantity(key: str) -> str:
+    """Return what a metric measures: ``loss`` for ``val_loss``, ``train/loss`` and ``valid_0-loss``."""
+    words = list(_words(key))
+    at = next((n for n, word in enumerate(words) if word in SPLITS), None)
+    if at is not None:
+        del words[at]
+        while at < len(words) - 1 and (words[at].isdigit() or words[at] == "s"):  # valid_0's l2
+            del words[at]
+    if len(words) > 1 and words[0] == "best":
+        del words[0]
+    if len(words) > 1 and words[-1] in ("step", "epoch") and goal(words[-2]):  # Lightning's suffixes
+        del words[-1]
+    return " ".join("accuracy" if word == "acc" else word for word in words) or key
+
+
+def is_counter(key: str) -> bool:
+    """Return whether a key names the position in a loop, such as ``epoch``, instead of a result."""
+    name = key.lower()
+    return name in COUNTERS or name in _LOOP_VARIABLES
+
+
+def ranked(keys: Iterable[str]) -> list[str]:
+    """Return the metrics except counters. Those with a `goal` come first, led by validation metrics."""
+    return sorted((key for key in keys if not is_counter(key)), key=_importance)
+
+
+def _importance(key: str) -> int:
+    if not goal(key):
+        return 2
+    return 0 if split_of(key) == VALIDATION else 1

@@ -14,6 +14,8 @@ from lakeshore.metrics.thinning import thinned
 MAX_POINTS = 1024
 MAX_KEYS = 64
 """The maximum number of metrics per job. Additional keys are ignored."""
+MAX_GOALS = 16
+"""The maximum number of goals that a job can state. Every status repeats them, and must stay small."""
 LONGEST_KEY = 100
 """The key of a logged or captured metric is cut to this many characters."""
 EPOCHS = "epochs"
@@ -28,6 +30,11 @@ def is_number(value: Any) -> TypeGuard[float]:
         return True
     # NumPy registers timedelta64 as an integer type, but it has a unit.
     return isinstance(value, Real) and not isinstance(value, bool) and type(value).__name__ != "timedelta64"
+
+
+def is_finite(value: Any) -> TypeGuard[float]:
+    """Return whether a value is a real number other than nan and infinity."""
+    return is_number(value) and math.isfinite(as_float(value))
 
 
 def number_of(value: Any) -> float | None:

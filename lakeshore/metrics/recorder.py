@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from lakeshore.locks import Lock
 from lakeshore.metrics.curves import Curves
+from lakeshore.metrics.logged import GOALS
 from lakeshore.metrics.names import key_of
 from lakeshore.metrics.numbers import Metric, Progress
 from lakeshore.metrics.reports import Reported, reports_of
@@ -49,11 +50,15 @@ class Recorder:
         self._curves = Curves()
         self._capture: Capture | None = None
         self._progress: Progress | None = None
-        self._is_stage = self._has_progress_news = self._has_usage_news = self._has_written_points = False
-        self._is_broken = self._needs_outline = False
-        self._began_at, self._written_at = time.monotonic(), -math.inf
-        self._taken_at = -math.inf
+        self._is_stage = False
         self._usage: Usage | None = None
+        self._goals: dict[str, float] = {}
+        self._has_progress_news = self._has_usage_news = self._has_goal_news = False
+        self._has_written_points = False
+        self._needs_outline = False
+        self._is_broken = False
+        self._began_at = time.monotonic()
+        self._written_at = self._taken_at = -math.inf
 
     def text(self, stream: str, text: str) -> None:
         """Add printed text."""
@@ -107,6 +112,10 @@ class Recorder:
                     _log.exception("could not read the metrics in a job's output")
 
     def _add_values(self, values: dict[str, float], axis: str, step: float, is_captured: bool) -> None:
+        if axis == GOALS:
+            self._goals |= values
+            self._has_goal_news = True
+            return
         curves = self._curves
         for key, value in values.items():
             if not is_captured:
@@ -147,7 +156,7 @@ class Recorder:
     @property
     def _has_news(self) -> bool:
         has_advanced = self._capture is not None and self._capture.advance.has_news
-        return self._has_progress_news or self._curves.has_news or has_advanced
+        return self._has_progress_news or self._has_goal_news or self._curves.has_news or has_advanced
 
     def take(self, *, last: bool = False, mark: dict[str, Any] | None = None) -> list[dict[str, Any]]:
         """Return the values to write, which may be none. `mark` is a value from `mark` to include."""
@@ -162,7 +171,8 @@ class Recorder:
                 return []
             if has_news:
                 self._written_at = time.monotonic()
-            self._has_progress_news = self._has_usage_news = self._needs_outline = False
+            self._has_progress_news = self._has_usage_news = self._has_goal_news = False
+            self._needs_outline = False
             points = curves.take_pieces()
             reports = reports_of(
                 self._current_progress(),
@@ -172,6 +182,7 @@ class Recorder:
                 outline=curves.outline() if needs_outline else [],
                 latest=curves.latest(),
                 is_logged=curves.is_logged,
+                goals=self._goals,
                 renamed=sorted(curves.renamed),
             )
             if points and not self._has_written_points:

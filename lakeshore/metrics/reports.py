@@ -7,6 +7,7 @@ only the last frames. A status may also have these keys:
 - ``left``: the remaining seconds or None. Only captured progress has this key.
 - ``usage``: the fields of `Usage`.
 - ``latest``: ``[key, axis, x, value]`` for each metric.
+- ``goals``: -1 or 1 for each metric that the job has asked to minimize or maximize.
 - ``logged``: whether the job has called `run.log`, which discards the captured metrics.
 
 Four other values may precede a status. The key that marks them comes first:
@@ -23,13 +24,19 @@ from __future__ import annotations
 import struct
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import islice
 from typing import Any, Final
 
-from lakeshore.metrics.numbers import MAX_KEYS, MAX_POINTS, Metric, Progress, as_float, is_number
+from lakeshore.metrics.names import Goal
+from lakeshore.metrics.numbers import MAX_GOALS, MAX_KEYS, MAX_POINTS, Metric, Progress, as_float, is_number
 from lakeshore.metrics.usage import Usage
 
 OUTLINE_POINTS: Final = 64
 _POINT_BYTES: Final = 16
+_ENTRY_BYTES: Final = 36
+"""The packed size of a piece or of a latest value, without its key and its points."""
+_GOAL_BYTES: Final = 4
+"""The packed size of a goal, without its key."""
 _SMALL_BYTES: Final = 3800
 """The room for metrics in a status or an outline. `BasePlane.newest` omits frames above 4,096 bytes."""
 _LARGE_BYTES: Final = 512 * 1024
@@ -51,35 +58,58 @@ def reports_of(
     outline: list[list[Any]],
     latest: list[list[Any]],
     is_logged: bool,
-    renamed: Sequence[str] = (),
+    goals: Mapping[str, float],
+    renamed: Sequence[str],
 ) -> list[dict[str, Any]]:
     """Return the values of one commit. Metrics that do not fit into one value are spread over several."""
-    status: dict[str, Any] = {"done": None, "total": None, "note": None}
-    if progress is not None:
-        note = progress.note and progress.note.encode("utf-8", "replace").decode()
-        status = {"done": progress.done, "total": progress.total, "note": note}
-        if progress.is_captured:
-            status["left"] = progress.left
-    room = _SMALL_BYTES - len((status["note"] or "").encode())
-    parts: list[dict[str, Any]] = [{"points": some} for some in _batches(points, _LARGE_BYTES)]
-    parts += [mark] if mark else []
-    parts += [{"drop": list(renamed)}] if renamed else []
-    parts += [{"outline": some} for some in _batches(outline, room)]
-    more = {} if usage is None else {"usage": list(usage)}
-    parts += [{"latest": some, **more} for some in _batches(latest, room)] or [more]
+    common = _progress_fields(progress)
     if is_logged:
-        status["logged"] = True
-    return [part | status for part in parts]
+        common["logged"] = True
+    of_status: dict[str, Any] = {}
+    if usage is not None:
+        of_status["usage"] = list(usage)
+    if goals:
+        of_status["goals"] = dict(goals)
+    room = _SMALL_BYTES - len((common["note"] or "").encode())
+    status_room = room - sum(len(key.encode()) + _GOAL_BYTES for key in goals)
+
+    parts: list[dict[str, Any]] = [{"points": some} for some in _batches(points, _LARGE_BYTES)]
+    if mark:
+        parts.append(mark)
+    if renamed:
+        parts.append({"drop": list(renamed)})
+    parts += [{"outline": some} for some in _batches(outline, room)]
+    if latest:
+        parts += [{"latest": some, **of_status} for some in _batches(latest, status_room)]
+    else:
+        parts.append(of_status)
+    return [part | common for part in parts]
+
+
+def _progress_fields(progress: Progress | None) -> dict[str, Any]:
+    if progress is None:
+        return {"done": None, "total": None, "note": None}
+    note = progress.note
+    if note:
+        note = note.encode("utf-8", "replace").decode()  # msgpack cannot encode a lone surrogate
+    fields = {"done": progress.done, "total": progress.total, "note": note}
+    if progress.is_captured:
+        fields["left"] = progress.left
+    return fields
 
 
 def _batches(entries: list[list[Any]], room: int) -> Iterator[list[list[Any]]]:
     batch: list[list[Any]] = []
     used = 0
     for entry in entries:
-        size = len(entry[0].encode()) + 36 + (len(entry[2]) if type(entry[2]) is bytes else 0)
+        key, _, data, _ = entry
+        size = len(key.encode()) + _ENTRY_BYTES
+        if type(data) is bytes:
+            size += len(data)
         if batch and used + size > room:
             yield batch
-            batch, used = [], 0
+            batch = []
+            used = 0
         batch.append(entry)
         used += size
     if batch:
@@ -90,14 +120,15 @@ def reported_progress(value: Any) -> Progress | None:
     """Return the progress in a status, or None if it has none or is another value."""
     if type(value) is not dict or not is_number(value.get("done")):
         return None
-    total, note, left = value.get("total"), value.get("note"), value.get("left")
-    return Progress(
-        as_float(value["done"]),
-        as_float(total) if is_number(total) else None,
-        note if isinstance(note, str) else None,
-        float(left) if is_number(left) and 0 <= left < 2**63 else None,
-        "left" in value,
-    )
+    progress = Progress(as_float(value["done"]), is_captured="left" in value)
+    if is_number(value.get("total")):
+        progress.total = as_float(value["total"])
+    if isinstance(value.get("note"), str):
+        progress.note = value["note"]
+    left = value.get("left")
+    if is_number(left) and 0 <= left < 2**63:
+        progress.left = float(left)
+    return progress
 
 
 @dataclass(slots=True)
@@ -110,6 +141,8 @@ class Reported:
         Whether this reader sees only a sample of the frames, and so uses the outlines instead of the points.
     curves : dict of str to Metric
         The logged or captured metrics.
+    goals : dict of str to Goal
+        The goals that the job has stated, which may also concern its yielded values and its result.
     """
 
     is_coarse: bool = False
@@ -117,29 +150,47 @@ class Reported:
     progress: Progress | None = None
     usage: Usage | None = None
     is_logged: bool = False
+    goals: dict[str, Goal] = field(default_factory=dict)
 
     def take(self, report: Any) -> None:
         """Apply one value of the journal."""
         if type(report) is not dict:
             return
         if report.get("logged") is True and not self.is_logged:
-            self.is_logged, self.curves = True, {}
-        if type(dropped := report.get("drop")) is list:
+            self.is_logged = True
+            self.curves = {}
+        dropped = report.get("drop")
+        if type(dropped) is list:
             self.curves = {key: metric for key, metric in self.curves.items() if key not in dropped}
-        for key, axis, data, is_whole in _entries(report.get("outline" if self.is_coarse else "points")):
-            if type(data) is bytes and data and not len(data) % _POINT_BYTES:
-                n = len(data) // _POINT_BYTES
-                values = struct.unpack(f"<{2 * n}d", data)
-                if (metric := self._curve(key, axis, is_new=is_whole is True)) is not None:
-                    metric.extend(values[:n], values[n:])
-        for key, axis, place, value in _entries(report.get("latest")):
-            if type(place) is float and is_number(value) and (metric := self._curve(key, axis)) is not None:
-                if not metric.points or (self.is_coarse and place != metric.place):
-                    metric.add(value, place)
-                metric.value = value
+        self._take_pieces(report.get("outline" if self.is_coarse else "points"))
+        self._take_latest(report.get("latest"))
+        if "goals" in report:
+            self.goals = _goals_in(report["goals"])
         if "done" in report:
             self.progress = reported_progress(report)
             self.usage = _usage_in(report.get("usage")) or self.usage
+
+    def _take_pieces(self, pieces: Any) -> None:
+        for key, axis, data, is_whole in _entries(pieces):
+            if type(data) is not bytes or not data or len(data) % _POINT_BYTES:
+                continue
+            metric = self._curve(key, axis, is_new=is_whole is True)
+            if metric is not None:
+                n = len(data) // _POINT_BYTES
+                values = struct.unpack(f"<{2 * n}d", data)
+                metric.extend(values[:n], values[n:])
+
+    def _take_latest(self, latest: Any) -> None:
+        for key, axis, place, value in _entries(latest):
+            if type(place) is not float or not is_number(value):
+                continue
+            metric = self._curve(key, axis)
+            if metric is None:
+                continue
+            # A coarse reader skips the points, so it builds its curve from the statuses that it sees.
+            if not metric.points or (self.is_coarse and place != metric.place):
+                metric.add(value, place)
+            metric.value = value  # the points are floats, but this may be an int
 
     def _curve(self, key: str, axis: str, *, is_new: bool = False) -> Metric | None:
         metric = self.curves.get(key)
@@ -152,25 +203,42 @@ class Reported:
 
     def with_yielded(self, metrics: Mapping[str, Metric]) -> dict[str, Metric]:
         """Return the yielded metrics, followed by the reported ones that have other keys."""
-        return {**metrics, **self.curves, **metrics} if self.curves else dict(metrics)
+        combined = dict(metrics)
+        for key, metric in self.curves.items():
+            combined.setdefault(key, metric)
+        return combined
 
     def progress_or(self, yielded: Progress | None) -> Progress | None:
         """Return the progress to show: that of `run.progress`, else the yielded, else the captured one."""
-        progress = self.progress
-        return progress if progress is not None and not progress.is_captured else yielded or progress
+        if self.progress is not None and not self.progress.is_captured:
+            return self.progress
+        return yielded or self.progress
 
 
 def _entries(value: Any) -> list[list[Any]]:
+    """Return the well-formed pieces or latest values in a list. Both start with a key and an axis."""
+    if type(value) is not list:
+        return []
     return [
         entry
-        for entry in (value if type(value) is list else ())
+        for entry in value
         if type(entry) is list and len(entry) == 4 and type(entry[0]) is str and type(entry[1]) is str
     ]
+
+
+def _goals_in(value: Any) -> dict[str, Goal]:
+    if type(value) is not dict:
+        return {}
+    stated = islice(value.items(), MAX_GOALS)
+    return {key: Goal(sign) for key, sign in stated if type(key) is str and sign in (-1, 1)}
 
 
 def _usage_in(value: Any) -> Usage | None:
     if type(value) is not list or len(value) < 3 or None in value[:3]:
         return None
-    fields = value[: len(Usage._fields)]
-    is_valid = _USAGE_TYPES.issuperset(map(type, fields)) and all(0 <= (each or 0) < 2**63 for each in fields)
-    return Usage(*fields) if is_valid else None
+    fields = value[: len(Usage._fields)]  # a later release may have added fields
+    if not _USAGE_TYPES.issuperset(map(type, fields)):
+        return None
+    if not all(each is None or 0 <= each < 2**63 for each in fields):
+        return None
+    return Usage(*fields)

@@ -8,20 +8,16 @@ from typing import Any, Final
 
 from lakeshore.charts.lines import STYLES, Curve
 from lakeshore.charts.numbers import cell_text
-from lakeshore.metrics.numbers import Metric, as_float, is_number
+from lakeshore.metrics.numbers import Metric, as_float, is_finite
 
 _LOG_RANGE: Final = 100.0
 """An argument whose values span this factor, such as a learning rate, is plotted by its logarithm."""
 
 
-def _is_finite(value: Any) -> bool:
-    return is_number(value) and math.isfinite(as_float(value))
-
-
 def numeric_arguments(arguments: Sequence[Mapping[str, Any]], names: Sequence[str]) -> list[str]:
     """Return those of the `names` that are a number in every job, with the most distinct values first."""
     values = {name: [each.get(name) for each in arguments] for name in names}
-    counts = {name: len(set(each)) for name, each in values.items() if all(map(_is_finite, each))}
+    counts = {name: len(set(each)) for name, each in values.items() if all(map(is_finite, each))}
     return sorted((name for name in counts if counts[name] > 1), key=lambda name: -counts[name])
 
 
@@ -42,7 +38,7 @@ def effect_curves(
     varied : sequence of str
         The arguments that differ. `by` is the one on the x axis, from `numeric_arguments`.
     """
-    jobs = [(arguments, value) for arguments, value in jobs if _is_finite(value)]
+    jobs = [(arguments, value) for arguments, value in jobs if is_finite(value)]
     xs = [as_float(arguments[by]) for arguments, _ in jobs]
     is_log = bool(xs) and min(xs) > 0 and max(xs) >= _LOG_RANGE * min(xs)
     axis, others = f"log10({by})" if is_log else by, [name for name in varied if name != by]

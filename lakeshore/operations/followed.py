@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from lakeshore import wire
 from lakeshore.locks import Lock
+from lakeshore.metrics.names import Goal
 from lakeshore.metrics.numbers import Metric, Progress
 from lakeshore.metrics.usage import Usage
 from lakeshore.operations.comparison import Arrangement, Comparison, compare
@@ -34,6 +35,7 @@ class Measured(NamedTuple):
     """What a job has reported, and whether it has values that have not been read yet."""
 
     curves: dict[str, Metric]
+    goals: dict[str, Goal]
     progress: Progress | None
     usage: Usage | None
     is_behind: bool
@@ -59,7 +61,7 @@ class Followed:
     def measured(self, row: Mapping[str, Any], seconds: float = READ_SECONDS) -> Measured:
         """Return the metrics, the progress and the resource use of the job in `row`."""
         if row["started_at"] is None:
-            return Measured({}, None, None, is_behind=False)
+            return Measured({}, {}, None, None, is_behind=False)
         id, state = row["id"], (row["state"], row["fence"])
         with self._lock:
             # After a job is pruned, another may get its id.
@@ -69,8 +71,9 @@ class Followed:
             if job.read_at != state:
                 job.metrics.poll(seconds)
                 job.read_at = state if row["state"] in TERMINAL and not job.metrics.is_behind else ()
-            curves = {key: _copy(metric) for key, metric in job.metrics.curves.items()}
-            return Measured(curves, job.metrics.progress, job.metrics.usage, job.metrics.is_behind)
+            read = job.metrics
+            curves = {key: _copy(metric) for key, metric in read.curves.items()}
+            return Measured(curves, read.goals, read.progress, read.usage, read.is_behind)
 
     def outputs(self, row: Mapping[str, Any], envelope: wire.Envelope | None) -> Outputs:
         """Return the variables and files of the job in `row`, which has none until it finishes."""

@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from lakeshore import wire
 from lakeshore.errors import WaitTimeout
+from lakeshore.metrics.names import Goal
 from lakeshore.metrics.numbers import Metric, Progress, add_numbers, yielded_progress
 from lakeshore.metrics.reports import Reported
 from lakeshore.metrics.usage import Usage
@@ -48,6 +49,11 @@ class JobMetrics:
     def curves(self) -> dict[str, Metric]:
         """The yielded, logged and captured metrics, by key."""
         return self._reported.with_yielded(self._yielded)
+
+    @property
+    def goals(self) -> dict[str, Goal]:
+        """The goals that the job has stated, by key."""
+        return self._reported.goals
 
     @property
     def progress(self) -> Progress | None:

@@ -6,8 +6,8 @@ import math
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
-from lakeshore.charts.names import goal, ranked
 from lakeshore.charts.numbers import cell_text, number
+from lakeshore.metrics.names import Goal, goal, ranked
 from lakeshore.metrics.numbers import EPOCHS, Metric, Progress
 from lakeshore.text import one_line, precise_duration
 
@@ -22,7 +22,7 @@ class Score(NamedTuple):
     lowest, highest : float or None
         None if the metric has fewer than two finite values.
     best_at : float or None
-        The first position on `axis` with the best value, if the metric's name implies a goal.
+        The first position on `axis` with the best value, if the metric has a goal.
     """
 
     key: str
@@ -33,18 +33,19 @@ class Score(NamedTuple):
     axis: str
 
 
-def scores_of(metrics: Mapping[str, Metric]) -> list[Score]:
+def scores_of(metrics: Mapping[str, Metric], stated: Mapping[str, Goal]) -> list[Score]:
     """Return the score of each metric except counters, the most important first."""
-    return [_score(metrics[key]) for key in ranked(metrics)]
+    return [_score(metrics[key], stated.get(key, goal(key))) for key in ranked(metrics)]
 
 
-def _score(metric: Metric) -> Score:
+def _score(metric: Metric, better: Goal) -> Score:
     points = [(x, y) for x, y in zip(metric.places, metric.points, strict=True) if math.isfinite(y)]
     if len(points) < 2:
         return Score(metric.key, metric.value, None, None, None, metric.axis)
-    lowest, highest = (choose(points, key=lambda point: point[1]) for choose in (min, max))
-    best_at = {-1: lowest[0], 1: highest[0]}.get(goal(metric.key))
-    return Score(metric.key, metric.value, lowest[1], highest[1], best_at, metric.axis or "value")
+    lowest_at, lowest = min(points, key=lambda point: point[1])
+    highest_at, highest = max(points, key=lambda point: point[1])
+    best_at = {Goal.LOWER: lowest_at, Goal.HIGHER: highest_at}.get(better)
+    return Score(metric.key, metric.value, lowest, highest, best_at, metric.axis or "value")
 
 
 def metrics_text(metrics: Mapping[str, Metric]) -> str:

@@ -17,10 +17,12 @@ from msgpack import ExtType
 from lakeshore import wire
 from lakeshore.charts.columns import TEXT, argument_columns, result_columns
 from lakeshore.errors import LakeshoreError, NotSupported, UnknownInvocation
+from lakeshore.metrics.names import Goal
 from lakeshore.metrics.numbers import Metric, Progress, add_numbers, number_of, yielded_progress
 from lakeshore.metrics.reports import Reported
 from lakeshore.metrics.usage import Usage
 from lakeshore.operations.frames import VALUE, frame_in, newest_of, starts_attempt, value_in
+from lakeshore.operations.summary import run_time
 from lakeshore.planes.base import Newest
 from lakeshore.planes.contract import PROGRESS_SUFFIX, Plane
 from lakeshore.states import TERMINAL, State
@@ -90,6 +92,7 @@ class SweepJob:
     progress_cursor: int = -1
     usage: Usage | None = None
     split_result: str = ""
+    _settings: dict[str, Any] | None = None
     _yielded: dict[str, Metric] = field(default_factory=dict)
     _yielded_progress: Progress | None = None
     _reported: Reported = field(default_factory=lambda: Reported(is_coarse=True))
@@ -104,12 +107,26 @@ class SweepJob:
         """Whether the lease has expired according to the cached row. Heartbeats do not change the version."""
         return self.row is not None and (self.row["lease_expires_at"] or math.inf) < time.time()
 
+    @property
+    def settings(self) -> dict[str, Any]:
+        """The `argument_columns`. They are computed only once, because a live panel reads them often."""
+        if self._settings is None:
+            self._settings = argument_columns(self.arguments)
+        return self._settings
+
+    @property
+    def goals(self) -> dict[str, Goal]:
+        """The goals that the job has stated, by key."""
+        return self._reported.goals
+
+    def latest(self, key: str) -> Any:
+        """Return the latest value of a metric, or None if the job has none."""
+        metric = self.metrics.get(key)
+        return None if metric is None else metric.value
+
     def seconds(self, now: float) -> float | None:
-        """Return the run time of the latest attempt, or None if the job has not started."""
-        row = self.row
-        if row is None or row["started_at"] is None:
-            return None
-        return max(0.0, float((row["finished_at"] or now) - row["started_at"]))
+        """Return the job's `run_time`, or None if there is no row."""
+        return None if self.row is None else run_time(self.row, now)
 
     def take_row(self, row: dict[str, Any] | None) -> None:
         """Apply a changed row."""
@@ -121,6 +138,7 @@ class SweepJob:
             self._reported = Reported(is_coarse=True)
         if "envelope" in row:
             self.name, self.arguments = _call_in(row.pop("envelope"))
+            self._settings = None
         if row["state"] != State.RUNNING:
             self._yielded_progress = self._reported.progress = None
         self.row = row
@@ -290,19 +308,14 @@ def _text(value: Any) -> str:
     return "" if value is None or type(value) is ExtType else short_text(value)[:TEXT]
 
 
-def columns(jobs: Iterable[SweepJob]) -> tuple[list[str], list[str]]:
-    """Return the names of all arguments, and the keys of all metrics.
-
-    A metric that only repeats the argument with the same name is omitted.
-    """
-    arguments: dict[str, None] = {}
+def metric_keys(jobs: Iterable[SweepJob]) -> list[str]:
+    """Return the keys of all metrics, except for one that only repeats the argument with the same name."""
     metrics: dict[str, bool] = {}
     for job in jobs:
-        arguments.update(dict.fromkeys(job.arguments))
         for key, metric in job.metrics.items():
             says_more = key not in job.arguments or job.arguments[key] != metric.value
             metrics[key] = metrics.get(key, False) or says_more
-    return list(arguments), [key for key, says_more in metrics.items() if says_more]
+    return [key for key, says_more in metrics.items() if says_more]
 
 
 def table(plane: Plane, ids: str | Iterable[str | Mapping[str, Any]]) -> pandas.DataFrame:
@@ -326,7 +339,8 @@ def table(plane: Plane, ids: str | Iterable[str | Mapping[str, Any]]) -> pandas.
                 f"cannot build the table: job {job.id!r} not found. Check the id, and check that you are "
                 "using the store or control plane that the job was submitted to."
             )
-    arguments, metrics = columns(jobs)
+    arguments = dict.fromkeys(name for job in jobs for name in job.arguments)
+    metrics = metric_keys(jobs)
     table: dict[str, list[Any]] = {}
 
     def add(name: str, values: Iterable[Any]) -> None:
@@ -343,7 +357,7 @@ def table(plane: Plane, ids: str | Iterable[str | Mapping[str, Any]]) -> pandas.
             metrics += [] if "result" in metrics else ["result"]
     for key in metrics:
         add(key, (values.get(key) for values in numbers))
-    settings = [argument_columns(job.arguments) for job in jobs]
+    settings = [job.settings for job in jobs]
     for name in dict.fromkeys(name for each in settings for name in each if name not in arguments):
         add(name, (each.get(name) for each in settings))
     rows = [job.row or {} for job in jobs]

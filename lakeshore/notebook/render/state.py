@@ -9,6 +9,7 @@ from lakeshore.metrics.usage import Usage
 from lakeshore.notebook.render.images import Figure
 from lakeshore.notebook.render.terminal import Line
 from lakeshore.notebook.render.values import Shown
+from lakeshore.operations.summary import run_time
 from lakeshore.states import TERMINAL, State
 from lakeshore.text import plural
 
@@ -63,6 +64,7 @@ class PanelState:
     not_before: float | None = None
     started_at: float | None = None
     finished_at: float | None = None
+    lease_expires_at: float | None = None
     error: str | None = None
     traceback: str | None = None
     frames: int = 0
@@ -87,6 +89,17 @@ class PanelState:
     def ended(self) -> bool:
         """Whether the job has succeeded, failed or been cancelled."""
         return self.state in TERMINAL
+
+    def run_time(self, now: float) -> float | None:
+        """Return the job's `lakeshore.operations.summary.run_time`."""
+        row = {
+            "state": self.state,
+            "worker_id": self.worker,
+            "started_at": self.started_at,
+            "finished_at": self.finished_at,
+            "lease_expires_at": self.lease_expires_at,
+        }
+        return run_time(row, now)
 
     @property
     def figures(self) -> list[Figure]:

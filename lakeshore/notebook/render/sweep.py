@@ -5,25 +5,24 @@ from __future__ import annotations
 import math
 import shlex
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
-from functools import partial
 from html import escape
-from itertools import zip_longest
+from itertools import islice, zip_longest
 from typing import Any, Final, NamedTuple
 
-from lakeshore.charts.columns import argument_columns, differing
 from lakeshore.charts.lines import STYLES, Curve
-from lakeshore.charts.names import goal, main_key, quantity, ranked
 from lakeshore.charts.numbers import CELL_TEXT, cell_text, column_texts, number
 from lakeshore.charts.picture import key_html
-from lakeshore.charts.plot import has_curve, plot_html
-from lakeshore.metrics.numbers import as_float, is_number
+from lakeshore.charts.plot import plot_html
+from lakeshore.metrics.names import Goal, quantity
+from lakeshore.metrics.numbers import is_number
 from lakeshore.notebook.render.fields import LEFT
 from lakeshore.notebook.render.panel import PANEL, STYLE, counts_html, notes_html, state_html
 from lakeshore.notebook.render.text import TEXT_BYTES, counts_text, fitted
 from lakeshore.notebook.render.values import clip
-from lakeshore.operations.sweep import SweepJob, columns
+from lakeshore.operations.ranking import Column, Ranking, sorted_rows
+from lakeshore.operations.sweep import SweepJob
 from lakeshore.states import TERMINAL, State
 from lakeshore.text import one_line, precise_duration, size, timestamp
 from lakeshore.wire.envelope import short_text
@@ -35,16 +34,13 @@ COLUMNS_SHOWN = 24
 NOTE_TEXT = 160
 """Maximum length of an error message."""
 PLOTS = 2
-METRIC = "metric "
-"""Prefix of a metric column's key, since an argument may have the same name as a metric."""
 RECORD_BYTES = 32_000
 """Maximum size of the static record. A larger record shows fewer rows."""
 _URGENCY: Final = (State.FAILED, State.RUNNING, State.SUCCEEDED, State.CANCELLED, State.QUEUED)
 
 
-@dataclass(frozen=True, slots=True)
-class Column:
-    """A column of the table.
+class PanelColumn(NamedTuple):
+    """A column of the panel's table.
 
     Attributes
     ----------
@@ -52,15 +48,15 @@ class Column:
         The unique identifier of the column.
     title : str
         The column heading.
-    value : callable
-        Returns a job's value in this column, which is used for sorting.
+    values : list
+        The value of each job in submission order, which is used for sorting.
     is_text : bool
         Whether the cells are left-aligned.
     """
 
     key: str
     title: str
-    value: Callable[[SweepJob], Any]
+    values: list[Any]
     is_text: bool = False
 
 
@@ -91,26 +87,18 @@ class SweepState:
     is_descending: bool = False
     page: int = 0
     chosen: str = ""
-    _arguments: dict[str, dict[str, Any]] = field(default_factory=dict)
-
-    def arguments_of(self, job: SweepJob) -> dict[str, Any]:
-        """Return a job's arguments by column, as numbers and strings. They are computed only once."""
-        if job.id not in self._arguments:
-            self._arguments[job.id] = {
-                name: value if value is None or is_number(value) else short_text(value)
-                for name, value in argument_columns(job.arguments).items()
-            }
-        return self._arguments[job.id]
 
     def sort_by(self, key: str) -> None:
-        """Sort by a column, or reverse the order if already sorted by it. Scores start out descending."""
+        """Sort by a column, or reverse the order if already sorted by it. A metric starts with its best."""
+        ranking = Ranking(self.jobs)
+        metric = next((column.title for column in ranking.metrics.values() if column.key == key), "")
         if key == self.sort:
             self.is_descending = not self.is_descending
         else:
-            self.sort, self.is_descending = key, key.startswith(METRIC) and goal(key.removeprefix(METRIC)) > 0
+            self.is_descending = ranking.goal_of(metric) == Goal.HIGHER
+        self.sort = key
+        self.chosen = metric or self.chosen
         self.page = 0
-        if key.startswith(METRIC):
-            self.chosen = key.removeprefix(METRIC)
 
     def turn(self, pages: int) -> None:
         """Move forward by this many pages, or backward if `pages` is negative."""
@@ -132,21 +120,24 @@ class Parts(NamedTuple):
 
 def live_parts(state: SweepState, now: float) -> Parts:
     """Return the live panel for the current page, without the stylesheet."""
-    view, first = View(state, now), state.page * PAGE
+    view = View(state, now)
+    first = state.page * PAGE
     jobs = view.jobs[first : first + PAGE]
-    # With aria-live on, a screen reader would announce an update every second.
-    start, plot = f'<div class="{PANEL} lk-live"', _plot(view, jobs, view.plotted)
+    plot = _plot(view, jobs, view.plotted)
+    choices: tuple[list[tuple[str, str]], str] = ([], "")
+    if len(view.curves) > 1:
+        choices = ([(clip(key, 60), key) for key in view.curves], view.plotted[0])
+    start = f'<div class="{PANEL} lk-live"'
     return Parts(
-        f'{start} role="status" aria-live="off">{_head(view)}</div>',
-        f"{start}>{plot}</div>" if plot else "",
-        ([(clip(key, 60), key) for key in view.curves], view.plotted[0])
-        if len(view.curves) > 1
-        else ([], ""),
-        [(column.key, column.title, column.is_text) for column in view.columns],
-        (state.sort, state.is_descending),
-        f"{start}>{_table(view, jobs, now, roles=True)}</div>",
-        (first + 1, first + len(jobs), len(view.jobs)),
-        view.counts[State.FAILED] > 0,
+        # With aria-live on, a screen reader would announce an update every second.
+        head=f'{start} role="status" aria-live="off">{_head(view)}</div>',
+        plot=f"{start}>{plot}</div>" if plot else "",
+        choices=choices,
+        columns=[(column.key, column.title, column.is_text) for column in view.columns],
+        sort=(state.sort, state.is_descending),
+        rows=f"{start}>{_table(view, jobs, roles=True)}</div>",
+        page=(first + 1, first + len(jobs), len(view.jobs)),
+        has_failed=view.counts[State.FAILED] > 0,
     )
 
 
@@ -161,7 +152,7 @@ def sweep_record(state: SweepState, now: float) -> str:
         return (
             f'<style>{STYLE}</style><div class="{PANEL} lk-record" role="status">{_head(view)}'
             f'{_plot(view, jobs, view.plotted[:1])}<div class="lk-scroll" tabindex="0">'
-            f"{_table(view, jobs, now, roles=False)}</div>{rest}</div>"
+            f"{_table(view, jobs, roles=False)}</div>{rest}</div>"
         )
 
     return fitted(record, RECORD_BYTES)
@@ -173,7 +164,7 @@ def sweep_text(state: SweepState, now: float) -> str:
 
     def text(share: float) -> str:
         jobs = view.jobs[: max(5, round(PAGE * share))]
-        rows = [[clip(column.title, 40) for column in view.columns], *_texts(view, jobs, now)]
+        rows = [[clip(column.title, 40) for column in view.columns], *_texts(view, jobs)]
         widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
         sides = [str.ljust if column.is_text else str.rjust for column in view.columns]
         name = clip(state.name, 80) if state.name else "jobs"
@@ -193,16 +184,18 @@ class View:
 
     Attributes
     ----------
-    columns : list of Column
-        The state, the arguments that differ between jobs, the metrics, the time, the memory, notes and the
-        id.
+    ranking : Ranking
+        Decides the columns of arguments and metrics, and the `best` job.
+    columns : list of PanelColumn
+        The state, the columns of the ranking, the time, the memory, notes and the id.
     jobs : list of SweepJob
-        The jobs in display order. Without a sort column, a single page is in submission order. With several
-        pages, each page mixes failed, running and succeeded jobs (best first), and queued jobs come last.
-    metric : str
-        The metric that determines the `best` job: the chosen one, or otherwise the `main_key`.
+        The jobs in display order. Without a sort column, a single page is in submission order, so that its
+        rows stay in place while the jobs run. With several pages, each page mixes failed, running and
+        succeeded jobs (best first), and queued jobs come last.
+    places : dict of str to int
+        The index of each job in submission order, by id.
     curves, plotted : list of str
-        The metrics that have curves, and those of them that are plotted, starting with `metric`.
+        The metrics that have curves, and those of them that are plotted, starting with the main metric.
     """
 
     def __init__(self, state: SweepState, now: float) -> None:
@@ -210,115 +203,117 @@ class View:
         self.places = {job.id: place for place, job in enumerate(state.jobs)}
         counter = Counter(job.state for job in state.jobs)
         self.counts = {str(each): counter[each] for each in State}
-        _, metrics = columns(state.jobs)
-        arguments, alike = differing([state.arguments_of(job) for job in state.jobs])
-        self._arguments = {name: _argument_of(state, name) for name in arguments[:COLUMNS_SHOWN]}
-        names = {job.name for job in state.jobs}
-        self.columns = [
-            Column("state", "state", _urgency, is_text=True),
-            *([Column("function", "function", lambda job: job.name, is_text=True)] if len(names) > 1 else []),
-            *[_column(state.jobs, "argument ", name, value) for name, value in self._arguments.items()],
-            *[_column(state.jobs, METRIC, key, _metric) for key in metrics[:COLUMNS_SHOWN]],
-            Column("time", "time", lambda job: job.seconds(now)),
-            *([Column("memory", "peak memory", _peak)] if any(map(_peak, state.jobs)) else []),
-            Column("notes", "notes", _fraction, is_text=True),
-            Column("id", "id", lambda job: job.id, is_text=True),
-        ]
-        self.metric, scores = self._scores(metrics)
-        best = max(scores, key=scores.__getitem__) if len(scores) > 1 else None
-        self.best = None if best is None else state.jobs[self.places[best]]
-        self.jobs = self._sorted(scores)
-        self.curves = [key for key in ranked(metrics) if any(_has_curve(key, job) for job in state.jobs)]
-        self.plotted = _plotted(self.curves, self.metric)
-        self.facts: list[str] = []
-        if shared := [f"{name}={text}" for name, value in alike.items() if (text := cell_text(value))]:
-            self.facts.append(clip(f"all with {', '.join(shared)}", 300))
-        if self.best is not None:
-            call = self.call(self.best)
-            newest = number(_metric(self.metric, self.best))
-            self.facts.append(clip(f"best {self.metric} {newest}{' with ' if call else ''}{call}", 300))
-        if errors := Counter(_error(job) for job in state.jobs if job.state == State.FAILED):
-            [(error, n)] = errors.most_common(1)  # the notes column may be scrolled out of view
-            self.facts.append(f"{n} failed with {error}")
+        self.ranking = ranking = Ranking(state.jobs, state.chosen)
+        self.best = None if ranking.best is None else state.jobs[ranking.best]
+        self._arguments = list(islice(ranking.arguments.values(), COLUMNS_SHOWN))
+        self._omitted = {column.key: _common_words(column.values) for column in self._arguments}
+        self.columns = self._columns(now)
+        self.jobs = [state.jobs[place] for place in self._order()]
+        self.curves = ranking.with_curves()
+        self.plotted = _plotted(self.curves, ranking.metric)
+        self.facts = self._facts()
 
     def call(self, job: SweepJob, *, is_brief: bool = False) -> str:
         """Return the arguments that distinguish a job. `is_brief` shortens ``config.lr`` to ``lr``."""
-        texts = {name: cell_text(value(name, job)) for name, value in self._arguments.items()}
+        place = self.places[job.id]
+        texts = {column.title: self.text_of(column.key, column.values[place]) for column in self._arguments}
         brief = {name.rpartition(".")[2]: text for name, text in texts.items()}
-        texts = brief if is_brief and len(brief) == len(texts) else texts
+        if is_brief and len(brief) == len(texts):
+            texts = brief
         return ", ".join(f"{name}={text}" for name, text in texts.items() if text)
 
-    def _sorted(self, scores: dict[str, float]) -> list[SweepJob]:
-        jobs = self.state.jobs
-        column = next((column for column in self.columns if column.key == self.state.sort), None)
-        if column is not None:
-            values = [(column.value(job), job) for job in jobs]
-            known = [pair for pair in values if pair[0] is not None and pair[0] == pair[0]]  # no nan
-            known.sort(key=lambda pair: (isinstance(pair[0], str), pair[0]), reverse=self.state.is_descending)
-            found = {job.id for _, job in known}
-            return [*(job for _, job in known), *(job for job in jobs if job.id not in found)]
-        if len(jobs) <= PAGE:
-            return jobs
-        by_score = sorted(
-            jobs, key=lambda job: -scores.get(job.id, -math.inf) if job.state in TERMINAL else 0
-        )
-        *begun, queued = [[job for job in by_score if job.state == each] for each in _URGENCY]
-        mixed = [*(job for turn in zip_longest(*begun) for job in turn if job is not None), *queued]
-        pages = [mixed[start : start + PAGE] for start in range(0, len(mixed), PAGE)]
-        return [job for page in pages for job in sorted(page, key=_urgency)]
+    def text_of(self, key: str, value: Any) -> str:
+        """Return the cell of a value in the column with this key."""
+        omitted = self._omitted.get(key)
+        if omitted is None or value is None or is_number(value):
+            return cell_text(value)
+        start, end = omitted
+        return cell_text(f"\u2026{short_text(value).removeprefix(start).removesuffix(end)}\u2026")
 
-    def _scores(self, metrics: list[str]) -> tuple[str, dict[str, float]]:
-        """Return the main metric, and its value for each job id, signed so that higher is better."""
-        key = self.state.chosen if self.state.chosen in metrics else main_key(metrics)
-        sign = goal(key)
-        if not sign and self.state.sort == METRIC + key:
-            sign = 1 if self.state.is_descending else -1
-        values = {job.id: _metric(key, job) for job in self.state.jobs if sign and job.state != State.FAILED}
-        return key, {id: sign * as_float(n) for id, n in values.items() if is_number(n) and math.isfinite(n)}
+    def _columns(self, now: float) -> list[PanelColumn]:
+        jobs = self.state.jobs
+        columns = [PanelColumn("state", "state", [_urgency(job) for job in jobs], is_text=True)]
+        names = [job.name for job in jobs]
+        if len(set(names)) > 1:
+            columns.append(PanelColumn("function", "function", names, is_text=True))
+        columns += map(_panel_column, self._arguments)
+        columns += map(_panel_column, islice(self.ranking.metrics.values(), COLUMNS_SHOWN))
+        columns.append(PanelColumn("time", "time", [job.seconds(now) for job in jobs]))
+        peaks = [_peak(job) for job in jobs]
+        if any(peaks):
+            columns.append(PanelColumn("memory", "peak memory", peaks))
+        columns.append(PanelColumn("notes", "notes", [_fraction(job) for job in jobs], is_text=True))
+        columns.append(PanelColumn("id", "id", [job.id for job in jobs], is_text=True))
+        return columns
+
+    def _order(self) -> list[int]:
+        """Return the places of the jobs in display order."""
+        jobs = self.state.jobs
+        for column in self.columns:
+            if column.key == self.state.sort:
+                return sorted_rows(column.values, is_descending=self.state.is_descending)
+        if len(jobs) <= PAGE:
+            return list(range(len(jobs)))
+
+        by_state: dict[str, list[int]] = {each: [] for each in _URGENCY}
+        for place in self.ranking.best_first():
+            by_state[jobs[place].state].append(place)
+        by_state[State.RUNNING].sort()  # their values keep changing, which would move them between pages
+        queued = sorted(by_state.pop(State.QUEUED))
+        # Taking one job of each state in turn puts some of each on the first page.
+        mixed = [place for turn in zip_longest(*by_state.values()) for place in turn if place is not None]
+        mixed += queued
+        order = []
+        for start in range(0, len(mixed), PAGE):
+            order += sorted(mixed[start : start + PAGE], key=lambda place: _urgency(jobs[place]))
+        return order
+
+    def _facts(self) -> list[str]:
+        """Return the lines above the table: the shared arguments, the best job, and the usual error."""
+        facts = []
+        texts = {name: cell_text(value) for name, value in self.ranking.shared.items()}
+        shared = [f"{name}={text}" for name, text in texts.items() if text]
+        if shared:
+            facts.append(clip(f"all with {', '.join(shared)}", 300))
+        if self.best is not None:
+            metric = self.ranking.metric
+            fact = f"best {metric} {number(self.best.latest(metric))}"
+            call = self.call(self.best)
+            if call:
+                fact += f" with {call}"
+            facts.append(clip(fact, 300))
+        errors = Counter(_error(job) for job in self.state.jobs if job.state == State.FAILED)
+        for error, n in errors.most_common(1):  # the notes column may be scrolled out of view
+            facts.append(f"{n} failed with {error}")
+        return facts
 
 
 def _urgency(job: SweepJob) -> int:
     return _URGENCY.index(State(job.state))
 
 
-def _column(
-    jobs: Sequence[SweepJob], kind: str, name: str, value_of: Callable[[str, SweepJob], Any]
-) -> Column:
-    value = partial(value_of, name)
-    return Column(f"{kind}{name}", name, value, is_text=any(isinstance(value(job), str) for job in jobs))
+def _panel_column(column: Column) -> PanelColumn:
+    is_text = any(value is not None and not is_number(value) for value in column.values)
+    return PanelColumn(column.key, column.title, column.values, is_text)
 
 
-def _argument_of(state: SweepState, name: str) -> Callable[[str, SweepJob], Any]:
-    """Return the getter of an argument. It omits the common words if shortened values would look alike."""
-
-    def whole(name: str, job: SweepJob) -> Any:
-        return state.arguments_of(job).get(name)
-
-    texts = {value for job in state.jobs if isinstance(value := whole(name, job), str)}
+def _common_words(values: Sequence[Any]) -> tuple[str, str] | None:
+    """Return the words that all texts start and end with, if the cells would otherwise look alike."""
+    texts = {short_text(value) for value in values if value is not None and not is_number(value)}
     if len(set(map(cell_text, texts))) == len(texts):
-        return whole
-    begin = next(iter(texts))[: _shared(texts)]
-    start = max(map(begin.rfind, " (,")) + 1
-    rests = [text[start:] for text in texts]
-    end = rests[0][len(rests[0]) - _shared([text[::-1] for text in rests]) :]
-    end = end[min((at for at in map(end.find, " ),") if at >= 0), default=len(end)) :]
-
-    def value_of(name: str, job: SweepJob) -> Any:
-        value = whole(name, job)
-        return f"\u2026{value[start:].removesuffix(end)}\u2026" if isinstance(value, str) else value
-
-    return value_of
+        return None
+    start = min(texts)[: _shared(texts)]
+    start = start[: max(map(start.rfind, " (,")) + 1]  # back to the last whole word
+    backwards = [text.removeprefix(start)[::-1] for text in texts]
+    end = backwards[0][: _shared(backwards)][::-1]
+    word_ends = [at for at in map(end.find, " ),") if at >= 0]
+    return start, end[min(word_ends, default=len(end)) :]
 
 
 def _shared(texts: Iterable[str]) -> int:
     """Return the length of the common prefix of the strings."""
     low, high = min(texts), max(texts)  # a prefix of both extremes is a prefix of all
     return next((n for n, (a, b) in enumerate(zip(low, high, strict=False)) if a != b), len(low))
-
-
-def _metric(key: str, job: SweepJob) -> Any:
-    metric = job.metrics.get(key)
-    return None if metric is None else metric.value
 
 
 def _peak(job: SweepJob) -> int | None:
@@ -360,27 +355,23 @@ def _plot(view: View, jobs: Sequence[SweepJob], keys: Sequence[str]) -> str:
         curves = [
             Curve(job.metrics[key], labels[job.id], styles[job.id], is_strong=job is view.best)
             for job in jobs
-            if _has_curve(key, job)
+            if view.ranking.has_curve(job, key)
         ]
-        plots += plot_html(key, curves, legend=False)
+        plots += plot_html(key, curves, legend=False, better=view.ranking.goal_of(key))
     return f'<div class="lk-plots">{plots}</div>' if plots else ""
-
-
-def _has_curve(key: str, job: SweepJob) -> bool:
-    return key in job.metrics and has_curve(job.metrics[key])
 
 
 def _styles(view: View, jobs: Sequence[SweepJob]) -> dict[str, int]:
     """Return a distinct line style for each job with a curve. Sorting a single page does not change them."""
     styles: dict[str, int] = {}
     for job in sorted(jobs, key=lambda job: view.places[job.id]):
-        if any(_has_curve(key, job) for key in view.plotted):
+        if any(view.ranking.has_curve(job, key) for key in view.plotted):
             preferred = (n % STYLES for n in range(view.places[job.id], view.places[job.id] + STYLES))
             styles[job.id] = next(style for style in preferred if style not in styles.values())
     return styles
 
 
-def _table(view: View, jobs: Sequence[SweepJob], now: float, *, roles: bool) -> str:
+def _table(view: View, jobs: Sequence[SweepJob], *, roles: bool) -> str:
     """Return the table. `roles` adds ARIA roles, which are needed if a CSS grid overrides the layout."""
     table, group, row, cell, head = (
         f" role={name}" if roles else "" for name in ("table", "rowgroup", "row", "cell", "columnheader")
@@ -391,14 +382,14 @@ def _table(view: View, jobs: Sequence[SweepJob], now: float, *, roles: bool) -> 
         for column, side in zip(view.columns, sides, strict=True)
     )
     lines, styles = [], _styles(view, jobs)
-    for job, texts in zip(jobs, _texts(view, jobs, now), strict=True):
+    for job, texts in zip(jobs, _texts(view, jobs), strict=True):
         cells = [escape(text, quote=False) for text in texts]
         cells[0] = state_html(job.state)
         if styles:
             key = key_html(styles[job.id]) if job.id in styles else ""
             cells[0] = f'<span class="lk-key">{key}</span>{cells[0]}'
         if job is view.best:
-            what = f"best {escape(clip(view.metric, 40))}"
+            what = f"best {escape(clip(view.ranking.metric, 40))}"
             cells[0] += f' <span role="img" aria-label="{what}" title="{what}">\u2605</span>'
         if (fraction := _fraction(job)) is not None:
             cells[-2] = f'<span class="lk-bar"><i style="width:{100 * fraction:.0f}%"></i></span>{cells[-2]}'
@@ -411,23 +402,23 @@ def _table(view: View, jobs: Sequence[SweepJob], now: float, *, roles: bool) -> 
     )
 
 
-def _texts(view: View, jobs: Sequence[SweepJob], now: float) -> list[list[str]]:
+def _texts(view: View, jobs: Sequence[SweepJob]) -> list[list[str]]:
     """Return the cells of each row as text."""
     by_column = []
     for column in view.columns:
+        values = [column.values[view.places[job.id]] for job in jobs]
         if column.key == "state":
             texts = [job.state for job in jobs]
         elif column.key == "time":
-            seconds = [job.seconds(now) for job in jobs]
-            texts = ["" if each is None else precise_duration(each) for each in seconds]
+            texts = ["" if seconds is None else precise_duration(seconds) for seconds in values]
         elif column.key == "memory":
-            texts = ["" if peak is None else size(peak) for peak in map(_peak, jobs)]
+            texts = ["" if peak is None else size(peak) for peak in values]
         elif column.key == "notes":
             texts = [_note(job) for job in jobs]
-        elif column.key.startswith(METRIC) and not column.is_text:
-            texts, _ = column_texts([column.value(job) for job in jobs])
+        elif column.key.startswith("metric:") and not column.is_text:
+            texts, _ = column_texts(values)
         else:
-            texts = [cell_text(column.value(job)) for job in jobs]
+            texts = [view.text_of(column.key, value) for value in values]
         by_column.append(texts)
     return [list(row) for row in zip(*by_column, strict=True)]
 

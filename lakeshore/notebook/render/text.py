@@ -110,9 +110,10 @@ def facts(state: PanelState, now: float) -> list[str]:
         words.append(f"attempt {state.attempt}")
     if state.worker:
         words.append(f"on {clip(state.worker, 60)}")
-    elapsed = _elapsed(state, now)
     if state.state != State.QUEUED:
-        words += [] if elapsed is None else [precise_duration(elapsed)]
+        seconds = state.run_time(now)
+        if seconds is not None:
+            words.append(precise_duration(seconds))
     elif state.not_before and state.not_before > now:
         words.append(f"due in {precise_duration(state.not_before - now)}")
     elif state.submitted_at:
@@ -126,17 +127,11 @@ def facts(state: PanelState, now: float) -> list[str]:
     return words
 
 
-def _elapsed(state: PanelState, now: float) -> float | None:
-    if state.started_at is None:
-        return None
-    return max(0.0, (state.finished_at or now) - state.started_at)
-
-
 def progress_text(state: PanelState, now: float) -> str:
     """Return the progress of a running job, or an empty string."""
     if state.progress is None or state.state != State.RUNNING:
         return ""
-    return scores.progress_text(state.progress, _elapsed(state, now))
+    return scores.progress_text(state.progress, state.run_time(now))
 
 
 def usage_text(state: PanelState) -> str:

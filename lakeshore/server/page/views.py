@@ -140,7 +140,7 @@ def job(plane: NamespaceStore, id: str) -> dict[str, Any]:
         "progress": progress,
         "progress_text": progress and progress_text(progress, summary.run_time),
         "plots": metrics_html(measured.curves, most=MAX_KEYS),
-        "metrics": scores_of(measured.curves),
+        "metrics": scores_of(measured.curves, measured.goals),
         "is_behind": measured.is_behind,
         "arguments": {} if envelope is None else argument_columns(envelope.arguments()),
         "function_source": source_beside(envelope and envelope.fn.get("source"), summary.origin.source),
@@ -171,7 +171,9 @@ def comparison(plane: NamespaceStore, query: Mapping[str, str]) -> dict[str, Any
     return {
         "title": title,
         "compared": compared,
-        "plot": plot_html(compared.shown.metric, curves, legend=len(compared.effects) > 1),
+        "plot": plot_html(
+            compared.shown.metric, curves, legend=len(compared.effects) > 1, better=compared.goal
+        ),
         "key_html": key_html,
         "toggled": lambda number: " ".join(map(str, sorted(hidden ^ {number}))),
         "has_errors": any(run.error for run in compared.runs),

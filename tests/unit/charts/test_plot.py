@@ -16,8 +16,8 @@ from hypothesis import strategies as st
 
 from lakeshore.charts.axes import x_axis, y_axis
 from lakeshore.charts.lines import COLOURS, STYLES, Curve, stroke
-from lakeshore.charts.names import goal, main_key
 from lakeshore.charts.plot import grouped, metrics_html, plot_html
+from lakeshore.metrics.names import Goal
 from lakeshore.metrics.numbers import Metric
 
 HOSTILE = "</text></svg>\"'><script>alert(1)</script>&\u202e\x00\ud800\uffff"
@@ -111,13 +111,6 @@ def test_curves_with_different_axes_do_not_share_a_plot() -> None:
     assert len(grouped({"loss": metric("loss", [2, 1], "step"), "val_loss": metric("val_loss", [2, 1])})) == 2
 
 
-def test_names_tell_whether_low_is_good() -> None:
-    assert [goal(name) for name in ("val_loss", "RMSE", "error", "mlogloss", "test/mse")] == [-1] * 5
-    assert [goal(name) for name in ("accuracy", "valAcc", "roc_auc", "F1", "mean_reward")] == [1] * 5
-    assert [goal(name) for name in ("epoch", "lossless", "size", "lr")] == [0] * 4
-    assert main_key(["epoch", "size", "acc"]) == "acc" and main_key(["epoch"]) == ""
-
-
 def test_hover_gives_the_values_of_each_epoch() -> None:
     html = metrics_html({"loss": metric("loss", [3, 2, 1]), "val_loss": metric("val_loss", [4, 2.5])})
     assert hovers(html) == [
@@ -128,7 +121,8 @@ def test_hover_gives_the_values_of_each_epoch() -> None:
 
 
 def test_hover_over_many_runs_lists_the_best() -> None:
-    html = plot_html("loss", [Curve(metric("loss", [9, 9 - n]), f"n={n}", n) for n in range(8)])
+    curves = [Curve(metric("loss", [9, 9 - n]), f"n={n}", n) for n in range(8)]
+    html = plot_html("loss", curves, better=Goal.LOWER)
     assert hovers(html)[-1] == "epoch 2\nn=7: 2\nn=6: 3\nn=5: 4\nn=4: 5\nn=3: 6\nand 3 more"
 
 

@@ -18,7 +18,7 @@ from pathlib import Path
 import nbformat.v4
 
 from lakeshore import Dispatch, SyncQueue, notebook_job, run_worker, thunk, wire
-from lakeshore.operations.metrics import curves_of
+from lakeshore.operations.metrics import JobMetrics
 
 DATA = """
 import numpy as np
@@ -148,7 +148,9 @@ def main(names: list[str]) -> None:
             text = re.sub(r"https://[\w.]+/project/", "https://example.org/project/", text)
             (logs / f"{name}.json").write_text(f"{text}\n")
             print(name)
-            for key, curve in curves_of(queue.plane, id).items():
+            metrics = JobMetrics(queue.plane, id)
+            metrics.poll()
+            for key, curve in metrics.curves.items():
                 points = " ".join(f"{x:g}:{y:.3g}" for x, y in zip(curve.places, curve.points, strict=True))
                 print(f"  {key} by {curve.axis or 'index'}: {points}")
 

@@ -45,9 +45,9 @@ def test_the_table_has_a_column_for_what_differs() -> None:
     jobs = [job(1, epoch=4, loss=0.25), job(2, epoch=4, loss=0.125), job(3, "queued")]
     state = SweepState("grid", jobs)
     assert cells(sweep_record(state, NOW)) == [
-        ["state", "lr", "epoch", "loss", "time", "notes", "id"],
-        ["\u25cf succeeded", "0.1", "4", "0.250", "10 s", "", "ID001"],
-        ["\u25cf succeeded \u2605", "0.2", "4", "0.125", "10 s", "", "ID002"],
+        ["state", "lr", "loss", "epoch", "time", "notes", "id"],
+        ["\u25cf succeeded", "0.1", "0.250", "4", "10 s", "", "ID001"],
+        ["\u25cf succeeded \u2605", "0.2", "0.125", "4", "10 s", "", "ID002"],
         ["\u25cf queued", "0.3", "", "", "", "", "ID003"],
     ]
     text = sweep_text(state, NOW)
@@ -87,7 +87,7 @@ def test_a_click_sorts_and_again_the_other_way() -> None:
         "grid", [job(1, loss=0.3, acc=0.7), job(2, loss=0.1, acc=0.9), job(3), job(4, loss=0.2)]
     )
     order = []
-    for key in ("metric loss", "metric loss", "metric acc", "argument lr", "id", "id"):
+    for key in ("metric:loss", "metric:loss", "metric:acc", "argument:lr", "id", "id"):
         state.sort_by(key)
         order.append("".join(job.id[-1] for job in View(state, NOW).jobs))
     assert order == ["2413", "1423", "2134", "1234", "1234", "4321"]
@@ -99,18 +99,19 @@ def test_a_click_sorts_and_again_the_other_way() -> None:
         (("epoch", "loss", "val_loss"), [], ("val_loss", 1)),
         (("loss", "valAccuracy"), [], ("valAccuracy", 3)),
         (("speed",), [], ("speed", None)),
-        (("speed", "loss"), ["metric speed"], ("speed", 1)),
-        (("speed", "loss"), ["metric speed", "metric speed"], ("speed", 3)),
-        (("f1", "loss"), ["metric loss", "metric loss"], ("loss", 1)),
+        (("speed", "loss"), ["metric:speed"], ("speed", None)),
+        (("neg_log_loss",), [], ("neg_log_loss", 3)),
+        (("brier_score",), [], ("brier_score", 1)),
+        (("f1", "loss"), ["metric:loss", "metric:loss"], ("loss", 1)),
     ],
 )
-def test_the_best_is_found_by_name_or_by_the_sort(keys: Any, sort: list[str], expected: Any) -> None:
+def test_the_best_is_found_by_the_name_of_the_main_metric(keys: Any, sort: list[str], expected: Any) -> None:
     jobs = [job(n, **dict.fromkeys(keys, n)) for n in (1, 2, 3)]
     state = SweepState(None, [*jobs, job(0, "failed", "E", **dict.fromkeys(keys, 0))])
     for key in sort:
         state.sort_by(key)
     view = View(state, NOW)
-    assert (view.metric, view.best and int(view.best.id[2:])) == expected
+    assert (view.ranking.metric, view.best and int(view.best.id[2:])) == expected
 
 
 def test_a_config_gives_a_column_for_each_setting_that_differs() -> None:
@@ -156,7 +157,7 @@ def test_many_jobs_have_pages_and_a_record_with_some_of_each_state() -> None:
     for pages, first in ((1, 21), (1, 41), (-9, 1), (99, 881), (1, 881)):
         state.turn(pages)
         assert live_parts(state, NOW).page == (first, first + PAGE - 1, 900)
-    state.sort_by("metric loss")
+    state.sort_by("metric:loss")
     assert state.page == 0 and cells(live_parts(state, NOW).rows)[1][-1] == "ID600"
 
 

@@ -12,13 +12,14 @@ from pathlib import Path
 
 import numpy
 import pytest
+from job_curves import curves_of
 from waiting import wait_until
 
 from lakeshore import run, thunk, wire
 from lakeshore.metrics import memory
 from lakeshore.metrics.usage import Usage
 from lakeshore.notebook.feed import JobFeed
-from lakeshore.operations.metrics import JobMetrics, curves_of, status_of
+from lakeshore.operations.metrics import JobMetrics, status_of
 from lakeshore.operations.sweep import Sweep
 from lakeshore.worker.outcome import earlier_attempts
 
@@ -246,3 +247,17 @@ def test_values_that_libraries_do_not_print(q, drain, tmp_path, monkeypatch):
     assert points(curves_of(q.plane, id)) == {"val_loss": [(50, 0.5)], "valid_0_l2": [(4, 0.125)]}
     progress = status_of(q.plane, id).progress
     assert (progress.done, progress.total, progress.note) == (2, 8, "load")
+
+
+def test_a_stated_goal_reaches_the_readers_without_any_metric(q, drain, isolation):
+    def benchmark():
+        run.log(maximize="speed")
+        return {"speed": 3.5}
+
+    id = q.submit(thunk(benchmark))
+    drain(isolation=isolation)
+    metrics, sweep = JobMetrics(q.plane, id), Sweep(q.plane, [id])
+    metrics.poll()
+    sweep.poll()
+    assert metrics.goals == sweep.jobs[id].goals == {"speed": 1}
+    assert not metrics.curves

@@ -1,0 +1,164 @@
+"""The columns, the order and the best job of a table of jobs, for both the sweep panel and the web page.
+
+- The **columns** are the arguments that differ between the jobs, and then the metrics. Metrics with a stated
+  goal come first, followed by the others in the order of `lakeshore.metrics.names.ranked`, and by counters.
+- The **main metric** is the one that the user chose, or else the first column of metrics that has a number.
+- The **best job** has the best latest value of the main metric among the jobs that succeeded. An unfinished
+  job is not comparable with those. No job is best if the goal is unknown, or if there is only one candidate.
+- A **sorted** column has its numbers first, then its other values, and last the missing ones.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from typing import Any, Literal, NamedTuple
+
+from lakeshore.charts.columns import differing
+from lakeshore.charts.numbers import cell_text
+from lakeshore.charts.plot import has_curve
+from lakeshore.metrics.names import Goal, goal, is_counter, ranked
+from lakeshore.metrics.numbers import as_float, is_finite, is_number
+from lakeshore.operations.sweep import SweepJob, metric_keys
+from lakeshore.states import State
+
+
+class Column(NamedTuple):
+    """An argument, a metric or the differing lines of the cells, with a value or None for each job."""
+
+    kind: Literal["argument", "code", "metric"]
+    title: str
+    values: list[Any]
+
+    @property
+    def key(self) -> str:
+        """The name by which to sort, also in URLs. An argument and a metric may have the same title."""
+        return f"{self.kind}:{self.title}"
+
+
+class Ranking:
+    """The table of some jobs. A job is identified by its index in `jobs`.
+
+    Parameters
+    ----------
+    chosen : str
+        The metric that the user chose. An empty or unknown name selects the default.
+
+    Attributes
+    ----------
+    arguments, metrics : dict of str to Column
+        The columns by title, in order.
+    shared : dict
+        The arguments that are the same in all jobs.
+    metric : str
+        The main metric, or ``""`` if no job has a number.
+    goal : Goal
+        The goal of the main metric.
+    best : int or None
+        The best job.
+    """
+
+    def __init__(self, jobs: Sequence[SweepJob], chosen: str = "") -> None:
+        self.jobs = jobs
+        self._stated = _stated_goals(jobs)
+
+        settings = [job.settings for job in jobs]
+        varied, self.shared = differing(settings)
+        self.arguments = {name: _argument_column(name, settings) for name in varied}
+
+        keys = metric_keys(jobs)
+        stated = [key for key in self._stated if key in keys]
+        ordered = dict.fromkeys([*stated, *ranked(keys), *keys])
+        self.metrics = {key: Column("metric", key, [job.latest(key) for job in jobs]) for key in ordered}
+
+        self.metric = chosen if chosen in self.metrics else next(iter(self.with_numbers()), "")
+        self.goal = self.goal_of(self.metric)
+        self.best = self._best()
+
+    def goal_of(self, key: str) -> Goal:
+        """Return the goal that the jobs state for a metric, or else the one that its name implies."""
+        return self._stated.get(key, goal(key))
+
+    def with_numbers(self) -> list[str]:
+        """Return the metrics, except counters, for which any job has a number."""
+        return [key for key in self._results() if any(map(_is_ordered, self.metrics[key].values))]
+
+    def with_curves(self) -> list[str]:
+        """Return the metrics, except counters, for which any job has a curve."""
+        return [key for key in self._results() if any(self.has_curve(job, key) for job in self.jobs)]
+
+    @staticmethod
+    def has_curve(job: SweepJob, key: str) -> bool:
+        """Return whether a job has enough values of a metric to draw a line."""
+        return key in job.metrics and has_curve(job.metrics[key])
+
+    def best_first(self) -> list[int]:
+        """Return the jobs from the best value of the main metric to the worst, or unsorted without a goal."""
+        if not self.goal:
+            return list(range(len(self.jobs)))
+        return sorted_rows(self.metrics[self.metric].values, is_descending=self.goal == Goal.HIGHER)
+
+    def _results(self) -> list[str]:
+        # A job may state a goal for a counter, for example to converge in the fewest epochs.
+        return [key for key in self.metrics if key in self._stated or not is_counter(key)]
+
+    def _best(self) -> int | None:
+        if not self.goal:
+            return None
+        values = self.metrics[self.metric].values
+        # An infinite value means that the job diverged, whatever its sign.
+        candidates = [
+            n for n, job in enumerate(self.jobs) if job.state == State.SUCCEEDED and is_finite(values[n])
+        ]
+        if len(candidates) < 2:
+            return None
+        return max(candidates, key=lambda n: self.goal * as_float(values[n]))
+
+
+def sorted_rows(values: Sequence[Any], *, is_descending: bool) -> list[int]:
+    """Return the indexes of the numbers in order, then those of other values, then of None and nan."""
+    numbers = []
+    others = []
+    missing = []
+    for n, value in enumerate(values):
+        if _is_ordered(value):
+            numbers.append(n)
+        elif value is None or is_number(value):
+            missing.append(n)
+        else:
+            others.append(n)
+    numbers.sort(key=lambda n: as_float(values[n]), reverse=is_descending)
+    others.sort(key=lambda n: _natural(values[n]), reverse=is_descending)
+    return numbers + others + missing
+
+
+def _stated_goals(jobs: Sequence[SweepJob]) -> dict[str, Goal]:
+    """Return the goals that the jobs have stated. A metric on which they disagree has an unknown goal."""
+    goals: dict[str, Goal] = {}
+    for job in jobs:
+        for key, stated in job.goals.items():
+            if goals.setdefault(key, stated) != stated:
+                goals[key] = Goal.UNKNOWN
+    return goals
+
+
+def _argument_column(name: str, settings: Sequence[dict[str, Any]]) -> Column:
+    values = []
+    for each in settings:
+        value = each.get(name)
+        if value is None and name in each:
+            value = "None"  # an empty cell means that a job lacks the argument
+        values.append(value)
+    return Column("argument", name, values)
+
+
+def _is_ordered(value: Any) -> bool:
+    return is_number(value) and not math.isnan(as_float(value))
+
+
+def _natural(value: Any) -> tuple[list[float], str]:
+    """Return a sort key under which ``(64,)`` precedes ``(128,)``."""
+    if type(value) is str:
+        return [], value  # its cell may omit the part that differs
+    items = value if type(value) in (tuple, list) else ()
+    return [as_float(item) for item in items if is_number(item)], cell_text(value)
