@@ -106,13 +106,6 @@ class JobMetrics:
         self._n_values += 1
 
 
-def curves_of(plane: Plane, id: str) -> dict[str, Metric]:
-    """Return the yielded, logged and captured metrics of a job's latest attempt, by key."""
-    metrics = JobMetrics(plane, id)
-    metrics.poll()
-    return metrics.curves
-
-
 def status_of(plane: Plane, id: str) -> Reported:
     """Return a job's latest reported progress and its resource use, from the last frames of its journal."""
     journal, reported = id + PROGRESS_SUFFIX, Reported(is_coarse=True)

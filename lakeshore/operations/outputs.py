@@ -6,8 +6,9 @@ import posixpath
 from typing import Any, Final, NamedTuple
 
 from lakeshore.errors import UnpackError
-from lakeshore.operations.stored import OUTPUT, StoredFacts, key_of
+from lakeshore.operations.stored import StoredFacts, key_of
 from lakeshore.planes.files import job_key
+from lakeshore.wire.parcel_records import Kind
 
 LISTED: Final = 200
 """The maximum number of variables, and of files, that are listed."""
@@ -70,17 +71,22 @@ def outputs_in(stored: StoredFacts, *, folder: str, prefix: str) -> Outputs:
     """
     try:
         stored.read()
-        variables, files = _variables(stored.ending or {}), _files(stored, folder, prefix)
+        variables = _variables(stored)
+        files = _files(stored, folder, prefix)
         more_files = max(0, len(files) - LISTED) + int(stored.more_keys)
     except (UnpackError, LookupError, TypeError, ValueError, AttributeError, OverflowError):
         return Outputs()  # any worker can write to the journal
     return Outputs((*variables[:LISTED],), (*files[:LISTED],), max(0, len(variables) - LISTED), more_files)
 
 
-def _variables(ending: dict[str, Any]) -> list[Variable]:
+def _variables(stored: StoredFacts) -> list[Variable]:
     """Return the data by name, followed by the classes and functions. Imported modules are omitted."""
-    sizes = {name: _size(sum(parts)) for name, parts, *_ in ending.get("records", ()) if ":" not in name}
-    kinds, refused = ending.get("descriptions", {}), ending.get("refused", {})
+    if stored.ending is None:
+        return []
+    records = [record for record in stored.records() if Kind.VARIABLE.includes(record.name)]
+    sizes = {record.name: _size(record.size_bytes) for record in records}
+    kinds = stored.ending.get("descriptions", {})
+    refused = stored.ending.get("refused", {})
     variables = [
         Variable(str(name), str(kinds.get(name, "")), sizes.get(name), str(refused.get(name, "")))
         for name in {*sizes, *kinds, *refused}
@@ -91,9 +97,9 @@ def _variables(ending: dict[str, Any]) -> list[Variable]:
 
 def _files(stored: StoredFacts, folder: str, prefix: str) -> list[File]:
     files = [
-        File(path.removeprefix(f"{stored.folder or folder}/"), _size(stamp[OUTPUT][0]))
-        for path, stamp in stored.files.items()
-        if type(stamp) is dict and stamp[OUTPUT][1] is not None  # a directory has no time
+        File(path.removeprefix(f"{stored.folder or folder}/"), _size(use.stamp.size_bytes))
+        for path, use in stored.uses.items()
+        if use.kind == "output" and use.stamp is not None and not use.stamp.is_folder
     ]
     files += [
         File(

@@ -17,6 +17,7 @@ import numpy
 import postgres_server
 import pytest
 from integration.served import Process
+from job_curves import curves_of
 from nbformat.v4 import new_code_cell, new_markdown_cell, new_notebook
 from waiting import wait_until
 
@@ -25,7 +26,6 @@ from lakeshore.functions.capture import LargeCaptureWarning
 from lakeshore.notebook_jobs.files import MOST_BYTES, beside
 from lakeshore.notebook_jobs.job import submits_itself
 from lakeshore.notebook_jobs.saved import NoNotebook, read_notebook
-from lakeshore.operations.metrics import curves_of
 from lakeshore.planes.workers import exists
 
 pytestmark = pytest.mark.slow
