@@ -1,7 +1,7 @@
 """Start a worker for each GPU while jobs are waiting.
 
 Each queue has a slot for each GPU, or one slot on a host without GPUs. A slot is a `lakeshore.worker.record`
-file, so a new agent finds the workers of an earlier one. A worker exits by itself after `IDLE_SECONDS`.
+file, so a new agent finds the workers of an earlier one. A worker exits by itself when it is idle.
 """
 
 from __future__ import annotations
@@ -25,14 +25,12 @@ from lakeshore.agent.environments import WorkerSpec
 from lakeshore.agent.layout import Layout
 from lakeshore.locks import Lock
 from lakeshore.planes.place import short_id
-from lakeshore.worker import record
+from lakeshore.worker import launch, record
 from lakeshore.worker.cores import thread_limits
 from lakeshore.worker.record import Record
 
-IDLE_SECONDS: Final = 600.0
-_MOST_STARTS: Final = 3
-"""After this many failed starts in a row, a slot is only tried again every `_RETRY_SECONDS`."""
 _RETRY_SECONDS: Final = 60.0
+"""How often a slot is tried again if its workers keep failing to start."""
 _STOP_SECONDS: Final = 30.0
 _GRACE: Final = "365d"
 """A worker that is asked to make room for another finishes its job, however long that takes."""
@@ -70,8 +68,11 @@ class Workers:
     """
 
     def __init__(self, layout: Layout, home: Path, on_exit: Callable[[], object]) -> None:
-        self._layout, self._home, self._on_exit = layout, home, on_exit
-        self._lock, self._is_stopped = Lock(), False
+        self._layout = layout
+        self._home = home
+        self._on_exit = on_exit
+        self._lock = Lock()
+        self._is_stopped = False
         self._children: list[subprocess.Popen[bytes]] = []
         self._alive: set[int] | None = None
         self._stopping: set[int] = set()
@@ -145,52 +146,40 @@ class Workers:
 
     def _problem(self, slot: _Slot) -> str | None:
         """Return why the workers of a slot keep failing to start, or None."""
-        found, log = record.read_at(slot.path), self._layout.log(f"worker-{slot.path.stem}")
-        if found is None or found.environment != slot.spec.share or found.starts < _MOST_STARTS:
+        if not launch.keeps_failing(record.read_at(slot.path), slot.spec.share):
             return None
+        log = self._log_of(slot)
         return f"{record.last_output(log)[-1]} (see {log})"
 
+    def _log_of(self, slot: _Slot) -> Path:
+        return self._layout.log(f"worker-{slot.path.stem}")
+
     def _launch(self, slot: _Slot) -> Record | None:
-        """Start a worker in a free slot, and return its record. Return None if it is too early to try."""
-        share = slot.spec.share
+        """Start a worker in a free slot, and return its record. Return None if none was started."""
         if self._is_stopped:
             return None
-        descriptor = os.open(slot.path, os.O_RDWR | os.O_CREAT, 0o600)
+        python = str(self._layout.python(slot.spec.digest))
+        attempt = launch.Launch(
+            path=slot.path,
+            log=self._log_of(slot),
+            wanted=launch.automatic_record(slot.queue, slot.spec.share),
+            daemon=launch.Daemon(python=python, allow_pickled=True, grace=_GRACE),
+            variables=self._variables(slot),
+            folder=self._layout.folder("work"),
+            retry_seconds=_RETRY_SECONDS,
+        )
         try:
-            before = record.read(descriptor)
-            starts = before.starts if before is not None and before.environment == share else 0
-            if before and starts >= _MOST_STARTS and time.time() < before.started_at + _RETRY_SECONDS:
-                return None
-            if not record.lock(descriptor):  # a starting worker has not recorded its pid yet
-                return None
-            wanted = Record(queue=slot.queue, started_at=time.time(), environment=share, idle=IDLE_SECONDS)
-            os.ftruncate(descriptor, 0)
-            record.write(descriptor, replace(wanted, starts=starts + 1))
-            with self._layout.log(f"worker-{slot.path.stem}").open("a+b") as log:
-                try:
-                    child = subprocess.Popen(  # noqa: S603 - an interpreter that we installed
-                        self._command(slot, descriptor),
-                        stdin=subprocess.DEVNULL,
-                        stdout=log,
-                        stderr=log,
-                        pass_fds=(descriptor,),
-                        cwd=self._layout.folder("work"),
-                        env=self._variables(slot),
-                        start_new_session=True,
-                    )
-                except OSError as error:
-                    log.write(f"{error}. Connect again to repair the installation\n".encode())
-                    return None
-            self._children.append(child)
-            record.write_pid(descriptor, child.pid)
-            return replace(wanted, pid=child.pid)
-        finally:
-            os.close(descriptor)
-
-    def _command(self, slot: _Slot, descriptor: int) -> list[str]:
-        command = [str(self._layout.python(slot.spec.digest)), "-P", "-m", "lakeshore.daemon"]
-        flags = [f"--queue={slot.queue}", "--allow-pickled", f"--grace={_GRACE}"]
-        return [*command, "--detached", str(descriptor), *flags]
+            child = attempt.start_child()
+        except launch.StartsFailed:
+            return None
+        except OSError as error:
+            with attempt.log.open("ab") as log:  # `_problem` reports its last line
+                log.write(f"{error}. Connect again to repair the installation\n".encode())
+            return None
+        if child is None:  # a starting worker has not recorded its pid yet
+            return None
+        self._children.append(child)
+        return replace(attempt.wanted, pid=child.pid)
 
     def _variables(self, slot: _Slot) -> dict[str, str]:
         prefix = self._layout.environment(slot.spec.digest)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import subprocess
-import sys
 import tempfile
 import time
 from collections.abc import Callable
@@ -19,6 +18,7 @@ from lakeshore.cli.output import answer
 from lakeshore.errors import LakeshoreError
 from lakeshore.planes.sqlite import Dispatch
 from lakeshore.queues.sync import SyncQueue
+from lakeshore.worker.launch import Daemon
 
 QUEUE: Final = "demo"
 STEPS: Final = 5
@@ -50,10 +50,10 @@ def _run(home: Path, report: Callable[[str], object]) -> dict[str, Any]:
         q = SyncQueue(QUEUE, dispatch=plane)
         id = q.submit(thunk(_training(), STEPS))
         report(f"submitted  {id}; the function is sent by value, so the worker does not import it")
-        flags = ["--queue", QUEUE, "--once", "--isolation", "inline", "--root", str(home)]
+        daemon = Daemon(queue=QUEUE, once=True, isolation="inline", root=home)
         environment = {name: value for name, value in os.environ.items() if not name.startswith("LAKESHORE_")}
         worker = subprocess.Popen(  # noqa: S603 - our own interpreter and module
-            [sys.executable, "-m", "lakeshore.daemon", *flags],
+            daemon.command(),
             env={**environment, "LAKESHORE_HOME": str(home)},
             stdin=subprocess.DEVNULL,
             stderr=log,

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import os
 import subprocess
 import sys
 import tempfile
@@ -39,6 +38,7 @@ from lakeshore.queues.sync import SyncQueue
 from lakeshore.retry import Backoff
 from lakeshore.states import State
 from lakeshore.text import visible
+from lakeshore.worker import launch
 
 QUEUE: Final = "notebooks"
 """The default queue of `run`."""
@@ -80,7 +80,7 @@ def run(
     with options.opened(make=True) as plane:
         q = SyncQueue(queue or settings.read().queue or QUEUE, dispatch=plane)
         id = q.submit(call)
-        with contextlib.closing(_OwnWorker(q, options.environment.namespace)) as worker:
+        with contextlib.closing(_OwnWorker(q)) as worker:
             worker.start()
             if detach:
                 return output.answer({"id": id}, id, json=json)
@@ -123,13 +123,18 @@ def _follow(plane: Plane, id: str, worker: _OwnWorker, *, json: bool) -> None:
 
 
 class _OwnWorker:
-    """A worker process that runs one job of a queue without workers. It may outlive this process."""
+    """A worker process that runs one job of a queue without workers. It may outlive this process.
 
-    def __init__(self, queue: SyncQueue, namespace: str) -> None:
-        self._queue, self._namespace = queue, namespace
+    An automatic worker would not do: it keeps the environment variables of the command that started it, and
+    would run the notebooks of concurrent commands one after another.
+    """
+
+    def __init__(self, queue: SyncQueue) -> None:
+        self._queue = queue
         self._process: subprocess.Popen[bytes] | None = None
         self._log = tempfile.TemporaryFile()  # noqa: SIM115 - the worker keeps writing to it
-        self._pauses, self._due = Backoff(1.0, 30.0), 0.0
+        self._pauses = Backoff(1.0, 30.0)
+        self._due = 0.0
 
     def start(self) -> None:
         """Start the worker, unless it is already running or the queue has a long-running worker."""
@@ -150,14 +155,9 @@ class _OwnWorker:
         if time.monotonic() < self._due or any(_stays(worker) for worker in self._queue.workers()):
             return
         self._due = time.monotonic() + self._pauses.next_pause()  # it exits at once if the queue is paused
-        environment = {name: value for name, value in os.environ.items() if name != "LAKESHORE_URL"}
         self._process = subprocess.Popen(  # noqa: S603 - our own interpreter and module
-            [sys.executable, "-m", "lakeshore.daemon", "--once", "--queue", self._queue.name],
-            env={
-                **environment,
-                "LAKESHORE_HOME": str(path.parent),
-                "LAKESHORE_NAMESPACE": self._namespace,
-            },
+            launch.Daemon(once=True, queue=self._queue.name).command(),
+            env=launch.file_variables(self._queue.plane),
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
             stderr=self._log,
@@ -174,7 +174,7 @@ class _OwnWorker:
 def _stays(worker: Mapping[str, Any]) -> bool:
     """Return whether a worker will take later jobs. The worker of another `run` exits after one job."""
     with contextlib.suppress(OSError, ValueError):  # the worker has exited, or runs on another machine
-        if "--once" in inspect(worker["pid"])[2]:
+        if launch.takes_one_job(inspect(worker["pid"])[2]):
             return False
     return not is_gone(worker)
 

@@ -24,10 +24,9 @@ from typing import Final
 
 from lakeshore.locks import Lock
 from lakeshore.planes import workers
+from lakeshore.worker.launch import Daemon, is_stoppable
 from lakeshore.worker.options import DRAIN, DRAIN_AT_ONCE
 
-_COMMAND: Final = ["-m", "lakeshore.daemon", "--drain-on-eof"]
-_STOPPABLE: Final = (_COMMAND, ["-m", "lakeshore.daemon", "--detached"])
 _POLL_SECONDS: Final = 0.05
 _SIGNAL_SECONDS: Final = 0.25
 
@@ -68,7 +67,7 @@ class Process:
             return "cannot be inspected"
         if uid != os.geteuid():
             return "belongs to another user"
-        if not any(command[i : i + 3] in _STOPPABLE for i in range(len(command))):
+        if not is_stoppable(command):
             return "was not started by `lakeshore worker start`"
         if started_at > seen_at + workers.CLOCK_SLACK:
             return "now belongs to another process: the worker has exited and its pid was reused"
@@ -117,7 +116,7 @@ class Supervisor:
     """
 
     def __init__(self, arguments: Sequence[str], environments: Sequence[Mapping[str, str]]) -> None:
-        self._command = [sys.executable, *_COMMAND, *arguments]
+        self._arguments = arguments
         count = len(environments)
         self._daemons = [
             (f"[{n}] " if count > 1 else "", environment) for n, environment in enumerate(environments, 1)
@@ -160,14 +159,14 @@ class Supervisor:
     def _supervise(self, label: str, environment: Mapping[str, str]) -> int:
         """Run one daemon, restart it after a crash, and return an exit code for the supervisor."""
         crashes: collections.deque[float] = collections.deque(maxlen=CRASHES)
-        after: list[str] = []
+        crashed_pid = None
         while True:
             try:
                 with self._lock:
                     if self._draining.is_set():
                         return 0
                     process = subprocess.Popen(  # noqa: S603 - our own interpreter and module
-                        [*self._command, *after],
+                        Daemon(drain_on_eof=True, arguments=self._arguments, after=crashed_pid).command(),
                         stdin=PIPE,
                         stderr=PIPE,
                         process_group=0,
@@ -204,7 +203,7 @@ class Supervisor:
                 return 1
             pause = min(BACKOFF_CAP, BACKOFF * 2 ** (recent - 1))
             _write(f"lakeshore: a worker crashed ({reason}); restarting it in {pause:.1f} s\n")
-            after = ["--after", str(process.pid)]  # retries its jobs without waiting for their leases
+            crashed_pid = process.pid  # its jobs are retried without waiting for their leases
             self._draining.wait(pause)
 
 
@@ -227,7 +226,7 @@ def _write(text: str) -> None:
 
 def run_once(arguments: Sequence[str]) -> int:
     """Run a daemon that takes at most one job, and return its exit code."""
-    command = [sys.executable, "-m", "lakeshore.daemon", "--once", "--drain-on-eof", *arguments]
+    command = Daemon(once=True, drain_on_eof=True, arguments=arguments).command()
     with (
         subprocess.Popen(command, stdin=PIPE, process_group=0) as process,  # noqa: S603 - our own module
         _stop_requests(lambda request: _tell(process, request)),

@@ -1,6 +1,6 @@
 """Start workers that outlive the kernel: the automatic worker of ``%%lakeshore run``, and ``--detach``.
 
-`lakeshore.worker.record` manages their files, and `lakeshore.worker.detached` runs inside such a worker.
+This module decides when a kernel starts one, and with which environment. `lakeshore.worker.launch` starts it.
 """
 
 from __future__ import annotations
@@ -8,10 +8,7 @@ from __future__ import annotations
 import contextlib
 import os
 import signal
-import subprocess
-import sys
 import time
-from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -24,27 +21,15 @@ from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane, check_name
 from lakeshore.planes.place import environment_id
 from lakeshore.planes.workers import share_of
-from lakeshore.worker import record
+from lakeshore.worker import launch, record
 from lakeshore.worker.options import THREAD_INSTEAD
 from lakeshore.worker.record import Record
 
-IDLE_SECONDS = 600.0
-"""How long an automatic worker waits for a job before it exits."""
-MOST_STARTS: Final = 3
-"""`ensure` raises an error after this many automatic workers in a row have failed to start."""
 _FORK_SECONDS: Final = 5.0
 """How long `start` waits for a process that another kernel is starting."""
 _OF_KERNEL: Final = ("JPY_", "KERNEL_", "PYDEVD_", "JUPYTERHUB_API_TOKEN", settings.RUNNING_NOTEBOOK)
 """Prefixes of the environment variables that are specific to one kernel."""
 _OF_PLANE: Final = ("LAKESHORE_URL", "LAKESHORE_CLIENT_TOKEN", "LAKESHORE_QUEUE")
-# A kernel kills its descendants at shutdown, so the worker's parent exits immediately.
-_LAUNCH: Final = f"""\
-import os, sys
-if pid := os.fork():
-    os.pwrite(int(sys.argv[1]), b"%{record.PID_BYTES - 1}d\\n" % pid, 0)
-else:
-    os.execv(sys.argv[2], sys.argv[2:])
-"""
 
 
 def ensure(plane: Plane, queue: str) -> bool:
@@ -61,7 +46,7 @@ def ensure(plane: Plane, queue: str) -> bool:
     Raises
     ------
     DispatchError
-        If the process cannot be started, or `MOST_STARTS` workers in a row have exited immediately. The next
+        If the process cannot be started, or several workers in a row have exited immediately. The next
         call tries again.
     """
     if capabilities(plane).path is None:
@@ -70,7 +55,7 @@ def ensure(plane: Plane, queue: str) -> bool:
     if any(share_of(row["worker_id"]) is None and is_present(row, now) for row in plane.workers(queue)):
         return False
     posix.require("the automatic worker of %%lakeshore run", f"Or use %%lakeshore submit. {THREAD_INSTEAD}")
-    return _start(plane, Record(queue=queue, started_at=now, environment=environment_id(), idle=IDLE_SECONDS))
+    return _start(plane, launch.automatic_record(queue, environment_id()))
 
 
 def start(plane: Plane, queue: str, *, root: str | None, allow_pickled: bool) -> DetachedProcess:
@@ -90,10 +75,12 @@ def start(plane: Plane, queue: str, *, root: str | None, allow_pickled: bool) ->
             f"cannot start a detached worker: the store {plane!r} is only available in this process, but a "
             "detached worker runs in its own process. Omit --detach, or keep the jobs in a SQLite file"
         )
-    path, deadline = record.path_of(plane, queue, None), time.monotonic() + _FORK_SECONDS
+    path = record.path_of(plane, queue, None)
+    deadline = time.monotonic() + _FORK_SECONDS
     while time.monotonic() < deadline:
         _start(plane, Record(queue=queue, started_at=time.time(), root=root, allow_pickled=allow_pickled))
-        if (found := record.read_at(path)) is not None and found.pid:
+        found = record.read_at(path)
+        if found is not None and found.pid:
             return DetachedProcess(path, found)
         time.sleep(0.01)
     raise DispatchError(
@@ -112,7 +99,9 @@ class DetachedProcess:
     """A kernel's handle to a detached worker, with the same attributes as a `WorkerThread`."""
 
     def __init__(self, path: Path, found: Record) -> None:
-        self._path, self._record, self.pid = path, found, found.pid
+        self._path = path
+        self._record = found
+        self.pid = found.pid
         self._stop_called = False
 
     @property
@@ -161,69 +150,42 @@ class DetachedProcess:
 
 def _start(plane: Plane, wanted: Record) -> bool:
     """Start a worker unless another worker has locked the record. Return whether a worker was started."""
+    is_automatic = wanted.environment is not None
+    file = capabilities(plane).path
     path = record.path_of(plane, wanted.queue, wanted.environment)
+    log = path.with_suffix(".log")
+    attempt = launch.Launch(
+        path=path,
+        log=log,
+        wanted=wanted,
+        daemon=launch.Daemon(file=file),
+        variables=_variables(plane, is_automatic=is_automatic),
+        folder=path.parent if is_automatic else None,  # an automatic worker belongs to no notebook
+    )
     try:
-        if capabilities(plane).path is None:
+        if file is None:
             settings.read().home.mkdir(mode=0o700, parents=True, exist_ok=True)
-        descriptor = _open(path, os.O_RDWR)
-        try:
-            if not record.lock(descriptor):
-                return False
-            before = record.read(descriptor)
-            starts = before.starts if before is not None and wanted.environment is not None else 0
-            os.ftruncate(descriptor, 0)
-            if starts >= MOST_STARTS:
-                output = "".join(f"    {line}\n" for line in record.last_output(path.with_suffix(".log")))
-                raise DispatchError(
-                    f"the worker for queue {wanted.queue!r} exited immediately after starting, {starts} "
-                    f"times in a row. Its last output was:\n{output}The full log is in "
-                    f"{path.with_suffix('.log')}. Fix the problem, then run the cell again."
-                )
-            record.write(descriptor, replace(wanted, starts=starts + 1))
-            _launch(plane, wanted, path, descriptor)
-        finally:
-            os.close(descriptor)
-    except (OSError, subprocess.CalledProcessError) as error:
-        reason = error if isinstance(error, OSError) else record.last_output(path.with_suffix(".log"))[-1]
+        _make_own_folder(path.parent)
+        return attempt.start_orphan()
+    except launch.StartsFailed:
+        output = "".join(f"    {line}\n" for line in record.last_output(log))
         raise DispatchError(
-            f"cannot start a worker for queue {wanted.queue!r}: {reason}. Fix the problem, or start a "
+            f"the worker for queue {wanted.queue!r} exited immediately after starting, {launch.MOST_STARTS} "
+            f"times in a row. Its last output was:\n{output}The full log is in {log}. Fix the problem, then "
+            "run the cell again."
+        ) from None
+    except OSError as error:
+        raise DispatchError(
+            f"cannot start a worker for queue {wanted.queue!r}: {error}. Fix the problem, or start a "
             "worker in a terminal with `lakeshore worker start`."
         ) from error
-    return True
 
 
-def _open(path: Path, flags: int) -> int:
-    """Open a private file in a directory that this user owns. Create both if they are missing."""
-    path.parent.mkdir(mode=0o700, exist_ok=True)
-    if path.parent.lstat().st_uid != os.geteuid():
-        raise PermissionError(f"the directory {str(path.parent)!r} belongs to another user")
-    return os.open(path, flags | os.O_CREAT | os.O_NOFOLLOW, 0o600)
-
-
-def _launch(plane: Plane, wanted: Record, path: Path, descriptor: int) -> None:
-    """Start the daemon in its own session, passing only the descriptor of the locked record."""
-    is_automatic, file = wanted.environment is not None, capabilities(plane).path
-    # An automatic worker serves all projects of its environment, so no project directory is on its path.
-    command = [sys.executable, *(["-P"] if is_automatic else []), "-m", "lakeshore.daemon"]
-    command += ["--detached", str(descriptor), f"--queue={wanted.queue}"]
-    command += [] if file is None else [f"--file={file}"]
-    command += [] if wanted.root is None else [f"--root={Path(wanted.root).expanduser().absolute()}"]
-    command += ["--allow-pickled"] if wanted.allow_pickled else []
-    log = _open(path.with_suffix(".log"), os.O_RDWR | os.O_APPEND)
-    try:
-        subprocess.run(  # noqa: S603 - our own interpreter and module
-            [sys.executable, "-I", "-S", "-c", _LAUNCH, str(descriptor), *command],
-            stdin=subprocess.DEVNULL,
-            stdout=log,
-            stderr=log,
-            pass_fds=(descriptor,),
-            cwd=path.parent if is_automatic else None,
-            env=_variables(plane, is_automatic=is_automatic),
-            start_new_session=True,
-            check=True,
-        )
-    finally:
-        os.close(log)
+def _make_own_folder(folder: Path) -> None:
+    """Create the directory of the records. It lies beside the SQLite file, where others may write too."""
+    folder.mkdir(mode=0o700, exist_ok=True)
+    if folder.lstat().st_uid != os.geteuid():
+        raise PermissionError(f"the directory {str(folder)!r} belongs to another user")
 
 
 def _variables(plane: Plane, *, is_automatic: bool) -> dict[str, str]:

@@ -14,13 +14,11 @@ import re
 import shlex
 import socket
 import subprocess
-import sys
 import threading
 import time
 import weakref
 from collections import deque
 from collections.abc import Iterable
-from pathlib import Path
 from typing import Any
 
 from lakeshore import posix, settings
@@ -40,6 +38,7 @@ from lakeshore.planes.workers import PRESENT_SECONDS, is_gone, none_for
 from lakeshore.queues.sync import SyncQueue
 from lakeshore.text import age, duration, timestamp
 from lakeshore.version import __version__
+from lakeshore.worker import launch
 from lakeshore.worker.options import THREAD_INSTEAD
 from lakeshore.worker.thread import WorkerThread
 
@@ -172,21 +171,11 @@ class _Process:
     def __init__(self, plane: Plane, queue: str, root: str | None, *, allow_pickled: bool) -> None:
         posix.require("worker start --process", THREAD_INSTEAD)
         # The kernel holds the other end of the daemon's stdin, which closes no matter how the kernel exits.
-        argv = [
-            sys.executable,
-            "-m",
-            "lakeshore.daemon",
-            "--queue",
-            queue,
-            "--no-run-cells",
-            "--drain-on-eof",
-        ]
-        if allow_pickled:
-            argv.append("--allow-pickled")
-        if root is not None:
-            argv += ["--root", str(Path(root).expanduser().absolute())]
+        daemon = launch.Daemon(
+            queue=queue, drain_on_eof=True, no_run_cells=True, root=root, allow_pickled=allow_pickled
+        )
         self._process = subprocess.Popen(  # noqa: S603 - our own interpreter and module
-            argv,
+            daemon.command(),
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
@@ -254,7 +243,7 @@ def _environment(plane: Plane) -> dict[str, str]:
             f"cannot start a worker with --process: the worker's process would be unable to open {plane!r}. "
             f"Omit --process, or keep the jobs in a SQLite file named {environment.database.name}"
         )
-    return {**os.environ, "LAKESHORE_HOME": str(path.parent)}
+    return launch.file_variables(plane)
 
 
 _workers: dict[tuple[int, str], KernelWorker] = {}

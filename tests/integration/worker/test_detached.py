@@ -21,7 +21,7 @@ from lakeshore.planes.place import environment_id
 from lakeshore.planes.workers import exists
 from lakeshore.queues.batch import Batch
 from lakeshore.queues.job import submission
-from lakeshore.worker import record
+from lakeshore.worker import launch, record
 
 
 @pytest.fixture
@@ -112,7 +112,7 @@ def test_the_worker_outlives_its_kernel_and_has_nothing_of_its_notebook(plane, t
 
 
 def test_an_idle_worker_exits_but_not_while_a_job_waits(plane, monkeypatch):
-    monkeypatch.setattr(detached, "IDLE_SECONDS", 0.0)
+    monkeypatch.setattr(launch, "IDLE_SECONDS", 0.0)
     job = submit(plane, "1", delay=2.5)
     submit(plane, "2", environment="0" * 16)
     detached.ensure(plane, "q")
