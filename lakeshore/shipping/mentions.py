@@ -44,7 +44,11 @@ class Mentions:
 
     def add_loaded_modules(self) -> None:
         """Add the user's modules that this process has imported."""
-        for name in modules.loaded_own_modules():
+        self.add_modules(modules.loaded_own_modules())
+
+    def add_modules(self, names: Iterable[str]) -> None:
+        """Add those of these modules that are the user's, and whatever they mention."""
+        for name in names:
             self._add_module(name)
 
     def add_source(self, source: str | bytes, package: str = "") -> None:
