@@ -64,10 +64,13 @@ def matcher(shell: Any, plane: Callable[[], Plane]) -> Any:
 
 
 def matchers_of(shell: Any) -> list[Any]:
-    """Return the shell's list of the matchers that can suppress all other completions."""
-    completer = shell.Completer
-    matchers: list[Any] = completer.custom_matchers if _HAS_CONTEXTS else completer.magic_arg_matchers
-    return matchers
+    """Return the shell's list of the matchers that can suppress all other completions.
+
+    A shell with another kind of completer gets a list that nothing reads, and so has no completions of ours.
+    """
+    name = "custom_matchers" if _HAS_CONTEXTS else "magic_arg_matchers"
+    matchers = getattr(getattr(shell, "Completer", None), name, None)
+    return matchers if isinstance(matchers, list) else []
 
 
 def _complete(

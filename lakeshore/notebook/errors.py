@@ -4,7 +4,12 @@ from __future__ import annotations
 
 import sys
 import traceback
+from collections.abc import Callable
 from typing import Any
+
+from lakeshore.patching import Patches, tolerating
+
+_patches = Patches()
 
 
 def show_syntax_error(shell: Any, error: SyntaxError, *, header: str, body: str, number: str) -> None:
@@ -20,11 +25,21 @@ def show_syntax_error(shell: Any, error: SyntaxError, *, header: str, body: str,
     place = f"  Cell In[{number}], line {error.lineno}\n"
     shown = [line.rstrip("\n") for line in (place, *details)]
 
-    def show(*args: Any, **kwargs: Any) -> None:
-        del shell.showsyntaxerror
-        if sys.exc_info()[1] is error and hasattr(shell, "_showtraceback"):  # private to IPython
-            shell._showtraceback(type(error), error, shown)
-        else:
-            shell.showsyntaxerror(*args, **kwargs)
+    def showing_once(original: Callable[..., Any]) -> Callable[..., None]:
+        def show(*args: Any, **kwargs: Any) -> None:
+            restore_syntax_errors()
+            if sys.exc_info()[1] is error:
+                with tolerating("shorten the display of a syntax error"):
+                    shell._showtraceback(type(error), error, shown)  # private to IPython
+                    return
+            original(*args, **kwargs)
 
-    shell.showsyntaxerror = show
+        return show
+
+    restore_syntax_errors()  # the previous error was never displayed if other code caught it
+    _patches.add(lambda: shell, "showsyntaxerror", showing_once)
+
+
+def restore_syntax_errors() -> None:
+    """Give the shell its own `showsyntaxerror` back, or the one that another library has installed."""
+    _patches.restore()

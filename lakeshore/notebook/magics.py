@@ -22,7 +22,7 @@ from IPython.core.magic import Magics, line_cell_magic, magics_class, needs_loca
 from lakeshore import settings
 from lakeshore.errors import Detached, DispatchError, LakeshoreError, UnknownInvocation
 from lakeshore.notebook import commands, completion, jobs
-from lakeshore.notebook.errors import show_syntax_error
+from lakeshore.notebook.errors import restore_syntax_errors, show_syntax_error
 from lakeshore.notebook.planes import TAB_SECONDS, answers, impatient, named_planes, plane_at, switch_to
 from lakeshore.notebook.run.session import session_of
 from lakeshore.notebook.tables import Count, Record, Table, Text
@@ -713,5 +713,8 @@ def _remove(ipython: Any) -> None:
     matcher = getattr(magics, "matcher", None)
     matchers = completion.matchers_of(ipython)
     matchers[:] = [other for other in matchers if other is not matcher]
+    if magics in ipython.configurables:  # `Magics` adds itself, for %config
+        ipython.configurables.remove(magics)
+    restore_syntax_errors()
     session_of(ipython).lineage.stop()
     Detached.command = "lakeshore cancel"
