@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from dataclasses import replace
 from typing import Final
 
 from lakeshore.metrics.bars import Bar
@@ -30,34 +31,48 @@ class Advance:
         self._epochs: float | None = None
         self._epoch = self._finished = 0.0
         self._starts_at_zero = False
-        self._bar_done, self._is_bar_over = 0.0, False
+        self._bar_done = 0.0
+        self._is_bar_over = False
 
     def epoch(self, number: float, total: float | None, *, is_finished: bool) -> None:
         """Take an epoch's counter, which may count from 0 or from 1."""
         if self._epochs is None and not total and number == self._epoch != 0:
-            return
-        if number < self._epoch or (total and self._epochs and not self._epochs - 1 <= total <= self._epochs):
-            self._epochs, self._starts_at_zero = None, False  # another training has begun
+            return  # the same epoch again, and there is no total to show
+        if number < self._epoch or self._is_other_total(total):  # another training has begun
+            self._epochs = None
+            self._starts_at_zero = False
         self._epoch = number
-        self._starts_at_zero |= number == 0
-        finished = number - (not self._starts_at_zero) + is_finished
+        if number == 0:
+            self._starts_at_zero = True
         if total and self._epochs is None:
-            self._epochs, self._progress = total, None
-        if self._epochs is not None:
-            self._finished, self._is_bar_over = finished, is_finished and self._bar_done > 0
-            self._epochs = max(self._epochs, number + self._starts_at_zero)
-            self._within_epoch(0.0)
+            self._epochs = total
+            self._progress = None
+        if self._epochs is None:
+            return
+        begun = number + 1 if self._starts_at_zero else number
+        self._finished = begun if is_finished else begun - 1
+        self._is_bar_over = is_finished and self._bar_done > 0
+        self._epochs = max(self._epochs, begun)  # "Epoch 0/9" may mean ten epochs
+        self._within_epoch(0.0)
+
+    def _is_other_total(self, total: float | None) -> bool:
+        if not total or not self._epochs:
+            return False
+        return not self._epochs - 1 <= total <= self._epochs  # `epoch` may have added one
 
     def bar(self, bar: Bar) -> None:
         """Take the outermost bar, or a counter of steps."""
         # The last update of an epoch's bar may be read after the line that ends the epoch.
-        self._is_bar_over, self._bar_done = self._is_bar_over and bar.done >= self._bar_done, bar.done
-        if self._epochs is not None and self._finished < self._epochs and self._progress is not None:
-            self._within_epoch(min(1.0, bar.done / bar.total) if bar.total and not self._is_bar_over else 0.0)
+        self._is_bar_over = self._is_bar_over and bar.done >= self._bar_done
+        self._bar_done = bar.done
+        is_in_epoch = self._epochs is not None and self._finished < self._epochs
+        if not is_in_epoch or self._progress is None:
+            note = bar.description[:_NOTE_CHARACTERS] or None
+            self._set(Progress(bar.done, bar.total, note, bar.left, is_captured=True))
+        elif bar.total and not self._is_bar_over:
+            self._within_epoch(min(1.0, bar.done / bar.total))
         else:
-            self._set(
-                Progress(bar.done, bar.total, bar.description[:_NOTE_CHARACTERS] or None, bar.left, True)
-            )
+            self._within_epoch(0.0)
 
     def forget(self) -> None:
         """Drop the progress, for example when a notebook starts its next cell."""
@@ -65,8 +80,9 @@ class Advance:
 
     def _within_epoch(self, fraction: float) -> None:
         before = 0.0 if self._progress is None else self._progress.done  # a validation bar starts at 0 again
-        done = max(before, int((self._finished + fraction) * 100) / 100)
-        self._set(Progress(done, self._epochs, EPOCHS, None, True))
+        rounded = int((self._finished + fraction) * 100) / 100  # so that not every step is news
+        done = max(before, rounded)
+        self._set(Progress(done, self._epochs, EPOCHS, is_captured=True))
         if self._epochs is not None and done >= self._epochs:
             self._epochs = None
 
@@ -78,20 +94,25 @@ class Advance:
             return
         self._changed_at = time.monotonic()
         self._first = self._first or (self._changed_at, progress.done)
-        self._progress, self.has_news = progress, True
+        self._progress = progress
+        self.has_news = True
 
     def take(self) -> Progress | None:
         """Return the current progress. A finished bar says nothing about the rest, so it gives None."""
         self.has_news = False
         progress = self._progress
-        if progress is None or self._first is None or (progress.total and progress.done >= progress.total):
+        if progress is None or self._first is None:
             return None
-        left, (began_at, first) = progress.left, self._first
+        if progress.total and progress.done >= progress.total:
+            return None
+        left = progress.left
+        began_at, first_done = self._first
         seconds = self._changed_at - began_at
-        if left is None and progress.total and progress.done > first and seconds >= _LEAST_SECONDS:
-            left = seconds / (progress.done - first) * (progress.total - progress.done)
+        if left is None and progress.total and progress.done > first_done and seconds >= _LEAST_SECONDS:
+            seconds_per_unit = seconds / (progress.done - first_done)
+            left = seconds_per_unit * (progress.total - progress.done)
         if left is not None:
             left -= time.monotonic() - self._changed_at
-        return Progress(
-            progress.done, progress.total, progress.note, left if left and left > 0 else None, True
-        )
+            if left <= 0:  # the estimate has been overtaken
+                left = None
+        return replace(progress, left=left)

@@ -49,13 +49,20 @@ def tqdm_bar(line: str) -> Bar | None:
     if times is None:
         return None
     head, _, counts = line[: times.start()].rpartition(" ")
-    description = head.rsplit("|", 2)[0] if head.endswith("|") else head
+    description = head
+    if head.endswith("|"):  # the drawn bar is between two of these
+        description = head.rsplit("|", 2)[0]
     percent = _PERCENT.search(description[-4:])
-    description = description.removesuffix(percent[0] if percent else "").strip(" :")
-    if exact := _COUNTS.fullmatch(counts):
-        done, total = float(exact[1]), float(exact[2]) if exact[2] not in (None, "?", "0") else None
+    if percent:
+        description = description.removesuffix(percent[0])
+    description = description.strip(" :")
+    exact = _COUNTS.fullmatch(counts)
+    if exact:
+        done = float(exact[1])
+        total = None if exact[2] in (None, "?", "0") else float(exact[2])
     elif percent:  # the counts are abbreviated, as in 1.2M/3.4M
-        done, total = int(percent[1]) / 100, 1.0
+        done = int(percent[1]) / 100
+        total = 1.0
     else:
         return None
     postfix = times["postfix"] or ""
@@ -69,15 +76,19 @@ def keras_bar(line: str) -> Bar | None:
     found = _KERAS.match(line)
     if found is None:
         return None
-    total = None if found[2] in ("Unknown", "0") else float(found[2])
-    return Bar(float(found[1]), total, _seconds(found[3]) if total else None, postfix=found[4] or "")
+    done, total, time, postfix = found.groups("")
+    if total in ("Unknown", "0"):  # Keras then shows the elapsed time instead of the remaining time
+        return Bar(float(done), None, postfix=postfix)
+    return Bar(float(done), float(total), _seconds(time), postfix=postfix)
 
 
 def html_bar(markup: str) -> Bar | None:
     """Return the first ``<progress>`` element of a display."""
     found = _PROGRESS.search(markup)
-    attributes = dict(_ATTRIBUTE.findall(found[1])) if found else {}
-    if found is None or len(attributes) < 2:
+    if found is None:
+        return None
+    attributes = dict(_ATTRIBUTE.findall(found[1]))
+    if len(attributes) < 2:
         return None
     left = _HTML_LEFT.search(markup[found.end(1) : found.end(1) + 200])
     return Bar(float(attributes["value"]), float(attributes["max"]) or None, _seconds(left and left[1]))
@@ -86,13 +97,17 @@ def html_bar(markup: str) -> Bar | None:
 def html_rows(markup: str, start: int) -> tuple[list[str], list[list[str]]]:
     """Return the header of a display's first table, and its other rows from the one at index `start`."""
     rows = markup.partition("</table>")[0].split("<tr")[1:]
-    cells = [
-        [html.unescape(cell).strip() for cell in _CELL.findall(row)] for row in rows[:1] + rows[1 + start :]
-    ]
-    return (cells[0], cells[1:]) if cells else ([], [])
+    if not rows:
+        return [], []
+    return _cells(rows[0]), [_cells(row) for row in rows[1 + start :]]
+
+
+def _cells(row: str) -> list[str]:
+    return [html.unescape(cell).strip() for cell in _CELL.findall(row)]
 
 
 def _seconds(text: str | None) -> float | None:
+    """Parse a time such as ``12s``, ``03:20`` or ``1:03:20``."""
     parts = (text or "").removesuffix("s").split(":")
     if len(parts) > 3 or not all(part.isdecimal() and len(part) < 10 for part in parts):
         return None

@@ -6,7 +6,7 @@ import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache
-from typing import Final
+from typing import Final, NamedTuple
 
 from lakeshore.metrics.advance import Advance
 from lakeshore.metrics.bars import Bar, html_bar, html_rows, keras_bar, tqdm_bar
@@ -14,17 +14,48 @@ from lakeshore.metrics.curves import Curves
 from lakeshore.metrics.labels import Labels
 from lakeshore.metrics.lines import LONGEST_LINE, NOTHING, Layout, Pair, read_line
 from lakeshore.metrics.names import is_never_metric, key_of, split_in, with_split
+from lakeshore.metrics.numbers import AXES
 
 _UP: Final = "\x1b[A"
 """tqdm moves the cursor up once for each bar around the one that it has drawn."""
 _CONTROL: Final = re.compile(r"\x1b\[[0-9;:?]*[A-Za-z]|[\x00\x08]+")
 _LARGEST_COUNT: Final = 2.0**53
 _MOST_REMEMBERED: Final = 256
+"""The limit on loops, on keys of a loop and on doubted keys, since a job may print anything."""
 _MOST_DOUBTED: Final = 100
+"""The number of values that are held back for a key that may not be a metric."""
 _PLATEAU_STEPS: Final = 2
+"""A bar that ends without a change gets last points only if it has advanced by more than this."""
 
 _Point = tuple[float, str, float]
 """A value, an axis and a step."""
+
+
+class _Shown(NamedTuple):
+    """The latest value of a key in a bar, as text, and its x value."""
+
+    text: str
+    place: float
+
+
+class _Description(NamedTuple):
+    """What the description of a tqdm bar says.
+
+    Attributes
+    ----------
+    epoch, epochs : float or None
+        The numbers in a text such as ``Epoch 3/10``.
+    is_named_epochs : bool
+        Whether the whole description is "epoch" or "epochs".
+    values : dict
+        The text of each metric, by key.
+    """
+
+    epoch: float | None
+    epochs: float | None
+    is_named_epochs: bool
+    split: str
+    values: dict[str, str]
 
 
 @dataclass(slots=True)
@@ -70,11 +101,15 @@ class _Loop:
     ----------
     offset, done : float
         The steps of the earlier bars, and of the current one.
+    reached : float
+        The highest step of the current bar that was drawn or got a point.
+    has_values : bool
+        Whether the bar had any metrics when it was last drawn.
     first_keys : frozenset of str
         The keys of the first postfix, which get a point whenever any value changes. A later key, such as a
         validation loss, is usually set less often, so it gets a point only when it changes itself.
     shown : dict
-        The text and the x value of each key's latest value.
+        The latest value of each key.
     """
 
     offset: float = 0.0
@@ -82,7 +117,43 @@ class _Loop:
     reached: float = 0.0
     has_values: bool = False
     first_keys: frozenset[str] = frozenset()
-    shown: dict[str, tuple[str, float]] = field(default_factory=dict)
+    shown: dict[str, _Shown] = field(default_factory=dict)
+
+    def advance_to(self, bar: Bar, *, has_values: bool) -> None:
+        """Take the next state of the current bar, or the first state of the next bar."""
+        is_blank = not bar.done and not has_values
+        if bar.done < self.done or (is_blank and self.has_values):
+            # The last steps of a bar that is erased are never drawn, so one that got halfway counts in full.
+            if bar.total is not None and bar.total <= 2 * self.reached:
+                self.offset += bar.total
+            else:
+                self.offset += self.reached
+            self.reached = 0.0
+        self.done = bar.done
+        self.has_values = has_values
+        self.reached = max(self.reached, bar.done)
+
+    def new_points(self, bar: Bar, values: dict[str, str]) -> dict[str, _Shown]:
+        """Return the values that get a point. A postfix stays until it is set again, so most do not."""
+        self.first_keys = self.first_keys or frozenset(values)
+        changed = {
+            key for key, text in values.items() if key not in self.shown or self.shown[key].text != text
+        }
+        is_end = bar.total is not None and bar.done >= bar.total
+        if not (changed or is_end) or len(self.shown) >= _MOST_REMEMBERED:
+            return {}
+        least_gap = 0 if changed else _PLATEAU_STEPS
+        last_step = max(bar.done, bar.total or _LARGEST_COUNT)
+        points = {}
+        for key, text in values.items():
+            previous = self.shown[key].place if key in self.shown else -1.0
+            # In a fast loop, tqdm's count lags behind the postfix.
+            step = min(max(bar.done, previous - self.offset + 1), last_step)
+            place = self.offset + step
+            if key in changed or (key in self.first_keys and place - previous > least_gap):
+                points[key] = self.shown[key] = _Shown(text, place)
+                self.reached = max(self.reached, step)
+        return points
 
 
 class Capture:
@@ -95,7 +166,8 @@ class Capture:
     """
 
     def __init__(self, curves: Curves) -> None:
-        self._curves, self.advance = curves, Advance()
+        self._curves = curves
+        self.advance = Advance()
         self._labels = Labels(curves)
         self._streams: dict[str, _Stream] = {}
         self._loops: dict[tuple[int, float | None, str], _Loop] = {}
@@ -108,15 +180,19 @@ class Capture:
         text = stream.unfinished + text
         *lines, last = text.replace("\r", "\n").split("\n")
         breaks = text[: len(text) - len(last)][-2:]
-        stream.unfinished = (breaks if breaks == "\n\r" else breaks[-1:]) + last[: 2 * LONGEST_LINE]
+        if breaks != "\n\r":  # with these two, tqdm moves down to a nested bar
+            breaks = breaks[-1:]
+        stream.unfinished = breaks + last[: 2 * LONGEST_LINE]
         for line in lines:
             if line:
                 self._line(stream, line)
         # A bar is not followed by a line break until its next update. Reading it twice has no effect.
         may_be_nested = stream.follows_bar and breaks == "\n\r" and _UP not in last
         line = _CONTROL.sub("", last[:LONGEST_LINE]).rstrip()
-        if line.endswith("]") and not may_be_nested and (bar := tqdm_bar(line)) is not None:
-            self._tqdm(bar, last.count(_UP))
+        if line.endswith("]") and not may_be_nested:
+            bar = tqdm_bar(line)
+            if bar is not None:
+                self._tqdm(bar, last.count(_UP))
 
     def finish(self) -> None:
         """Read the last line of each stream, even without a line break."""
@@ -124,124 +200,134 @@ class Capture:
             self.text(name, "\n")
 
     def _line(self, stream: _Stream, line: str) -> None:
-        depth, stream.follows_bar = 0, False
+        depth = 0
+        stream.follows_bar = False
         if not line.isprintable():
-            depth, line = line.count(_UP), _CONTROL.sub("", line)
-        if "/" in line and len(line) <= LONGEST_LINE:
+            depth = line.count(_UP)
+            line = _CONTROL.sub("", line)
+        if "/" in line and len(line) <= LONGEST_LINE:  # every bar has a slash, and most other lines do not
             if (bar := tqdm_bar(line)) is not None:
                 self._tqdm(bar, depth)
-                line, stream.follows_bar = bar.rest, True
+                line = bar.rest
+                stream.follows_bar = True
             elif (bar := keras_bar(line)) is not None:
                 self._keras(stream, bar)
                 return
+
         layout, numbers = read_line(line)
-        announced, stream.next_line = stream.next_line, layout.next_line
-        split, stream.split = stream.split, layout.heading or (stream.split if line[:1].isspace() else "")
-        if layout is NOTHING or layout.heading or (announced == "source" and line.startswith(" ")):
+        announced = stream.next_line
+        stream.next_line = layout.next_line
+        split = stream.split
+        if layout.heading:
+            stream.split = layout.heading
+            return
+        if split and not line[:1].isspace():  # a heading applies to further lines only if they are indented
+            stream.split = ""
+        if layout is NOTHING or (announced == "source" and line.startswith(" ")):
             return
         if announced == "best":
             for pair in layout.pairs:
                 self._add(pair._replace(key=f"best_{pair.key}"), numbers[pair.at], "", 0.0)
             return
-        if split and layout.epoch < 0:
-            layout = layout._replace(
-                pairs=tuple(p._replace(key=with_split(split, p.key)) for p in layout.pairs)
-            )
+        if split and layout.epoch < 0:  # a line with an epoch is about the training again
+            pairs = tuple(pair._replace(key=with_split(split, pair.key)) for pair in layout.pairs)
+            layout = layout._replace(pairs=pairs)
         if layout.label or self._labels.has_any:
             layout = layout._replace(pairs=self._labels.pairs_of(layout.label, layout.pairs))
         self._counted(stream, layout, numbers)
 
     def _counted(self, stream: _Stream, layout: Layout, numbers: Sequence[str]) -> None:
-        pairs, epoch_at, epochs_at, step_at, steps_at, axis, _, _, _ = layout
+        """Take the counters of a line as progress, and add its values at the finest counter."""
+        pairs, epoch_at, epochs_at, step_at, steps_at, axis, _, _, _ = layout  # faster than its attributes
         step = total = epoch = None
-        if epoch_at >= 0 and (epoch := _count(numbers, epoch_at)) is not None:
+        if epoch_at >= 0:
+            epoch = _count(numbers, epoch_at)
+        if epoch is not None:
             epochs = None if epochs_at < 0 else _count(numbers, epochs_at)
-            if epoch.is_integer():
+            if epoch.is_integer():  # Transformers prints fractions of an epoch, and has its own bar
                 self.advance.epoch(epoch, epochs, is_finished=bool(pairs) and step_at < 0)
-            if epochs and not pairs and step_at < 0:
-                stream.epoch, stream.last_of_epoch = epoch, None
-        if step_at >= 0 and (step := _count(numbers, step_at)) is not None:
-            if steps_at >= 0 and (total := _count(numbers, steps_at)) and step <= total:
+            if epochs and not pairs and step_at < 0:  # a heading, as Keras prints above its bar
+                stream.epoch = epoch
+                stream.last_of_epoch = None
+        if step_at >= 0:
+            step = _count(numbers, step_at)
+        if step is not None:
+            if steps_at >= 0:
+                total = _count(numbers, steps_at)
+            if total and step <= total:
                 self.advance.bar(Bar(step, total))
         elif epoch is not None:
-            axis, step = "epoch", epoch
-        if step is None:
-            for pair in pairs:
+            axis = "epoch"
+            step = epoch
+        else:
+            for pair in pairs:  # they belong to the latest counter, unless their curve has another axis
                 fits = self._curves.axis_of(pair.key) in (None, stream.axis)
                 self._add(pair, numbers[pair.at], stream.axis if fits else "", stream.step)
             return
-        stream.axis, stream.step = axis, step
+        stream.axis = axis
+        stream.step = step
         if not self._curves.is_logged:
             self._curves.add_line(pairs, numbers, axis, step, total or 0.0)
 
     def _add(self, pair: Pair, text: str, axis: str, step: float, *, may_repeat: bool = False) -> None:
         """Add a value, or hold it back until there is enough evidence that its key is a metric."""
-        curves, key, points = self._curves, pair.key, [(float(text), axis, step)]
-        if curves.is_logged:
+        if self._curves.is_logged:
             return
-        if key not in curves:
+        key = pair.key
+        points = [(float(text), axis, step)]
+        if key not in self._curves:
             if key in self._doubted:
                 points = self._doubted.pop(key)[-_MOST_DOUBTED:] + points
-            is_evidence = not pair.needs_decimals or not text.lstrip("+-").isdecimal()
-            if not (is_evidence and (pair.is_sure or repr(points[0][0]) != repr(points[-1][0]))):
+            if not _is_evidence(pair, text, points):
                 if len(self._doubted) >= _MOST_REMEMBERED:
-                    del self._doubted[next(iter(self._doubted))]
+                    del self._doubted[next(iter(self._doubted))]  # the key that was printed longest ago
                 self._doubted[key] = points
                 return
         for point in points:
-            curves.add(key, *point, may_repeat=may_repeat)
+            self._curves.add(key, *point, may_repeat=may_repeat)
 
     def _tqdm(self, bar: Bar, depth: int) -> None:
-        """Read a bar. Its postfix stays until it is set again, so only a change gives new points."""
-        epoch, epochs, is_named_epochs, split, described = _read_description(bar.description)
-        counts_epochs = epochs == bar.total if epochs else is_named_epochs
-        if epoch is not None and not counts_epochs and not depth:
-            self.advance.epoch(epoch, epochs, is_finished=False)
+        """Read a tqdm bar. `depth` is the number of bars around it."""
+        described = _read_description(bar.description)
+        split = described.split
+        # In a bar "Epoch 3/10", the steps are either those ten epochs or the batches of the third one.
+        counts_epochs = described.epochs == bar.total if described.epochs else described.is_named_epochs
         if not depth:
+            if described.epoch is not None and not counts_epochs:
+                self.advance.epoch(described.epoch, described.epochs, is_finished=False)
             self.advance.bar(bar)
-        values = described | _texts(*read_line(bar.postfix))
+
+        values = described.values | _texts(*read_line(bar.postfix))
+        if split:
+            values = {with_split(split, key): text for key, text in values.items()}
         if len(self._loops) >= _MOST_REMEMBERED:
             self._loops.clear()
         loop = self._loops.setdefault((depth, bar.total, split), _Loop())
-        if bar.done < loop.done or (loop.has_values and not values and not bar.done):
-            # The last steps of a bar that is erased are never drawn.
-            is_complete = bar.total is not None and bar.total <= 2 * loop.reached
-            loop.offset, loop.reached = loop.offset + (bar.total or 0 if is_complete else loop.reached), 0.0
-        loop.done, loop.has_values = bar.done, bool(values)
-        loop.reached = max(loop.reached, bar.done)
-        values = {with_split(split, name) if split else name: text for name, text in values.items()}
-        loop.first_keys = loop.first_keys or frozenset(values)
-        changed = {key for key, text in values.items() if key not in loop.shown or loop.shown[key][0] != text}
-        is_end = bar.total is not None and bar.done >= bar.total
-        for key, text in values.items() if (changed or is_end) and len(loop.shown) < _MOST_REMEMBERED else ():
-            place = loop.shown[key][1] if key in loop.shown else -1.0
-            # In a fast loop, tqdm's count lags behind the postfix.
-            step = min(max(bar.done, place - loop.offset + 1), max(bar.done, bar.total or _LARGEST_COUNT))
-            gap = loop.offset + step - place  # without a change, only a plateau at the bar's end gets a point
-            if key in changed or (key in loop.first_keys and gap > (0 if changed else _PLATEAU_STEPS)):
-                loop.shown[key], loop.reached = (text, loop.offset + step), max(loop.reached, step)
-                axis = "epoch" if counts_epochs else f"{split} step".lstrip()  # validation has its own count
-                self._add(Pair(key, -1), text, axis, loop.offset + step, may_repeat=True)
+        loop.advance_to(bar, has_values=bool(values))
+        axis = "epoch" if counts_epochs else f"{split} step".lstrip()  # validation has its own count
+        for key, point in loop.new_points(bar, values).items():
+            self._add(Pair(key, -1), point.text, axis, point.place, may_repeat=True)
 
     def _keras(self, stream: _Stream, bar: Bar) -> None:
         self.advance.bar(bar)
         if bar.total is None:
             return
-        values, last = _texts(*read_line(bar.postfix)), stream.last_of_epoch
         is_complete = bar.done >= bar.total
-        # The last line of an epoch may be drawn again with the validation metrics.
-        is_extended = (
-            last is not None and last[:2] == bar[:2] and bar.postfix.count(":") > last.postfix.count(":")
-        )
-        if stream.epoch is None:
-            prefix, axis, step = "", "step", bar.done
-        elif last is None or is_extended:
-            prefix, axis, step = "", "epoch", stream.epoch - 1 + min(1.0, bar.done / bar.total)
+        prefix = ""
+        if stream.epoch is None:  # a `fit` of one epoch prints no heading
+            axis = "step"
+            step = bar.done
+        elif stream.last_of_epoch is None or _is_extended(stream.last_of_epoch, bar):
+            axis = "epoch"
+            step = stream.epoch - 1 + min(1.0, bar.done / bar.total)
             stream.last_of_epoch = bar if is_complete else None
-        elif is_complete:  # `evaluate` uses the same names as `fit`
-            prefix, axis, step = "eval_", "", 0.0
+        elif is_complete:  # a bar after an epoch has ended is from `evaluate`, which uses the same names
+            prefix = "eval_"
+            axis = ""
+            step = 0.0
         else:
             return
+        values = _texts(*read_line(bar.postfix))
         for key, text in values.items():
             if (key, text, step) not in stream.drawn:
                 self._add(Pair(prefix + key, -1), text, axis, step, may_repeat=True)
@@ -249,38 +335,62 @@ class Capture:
 
     def html(self, id: str | None, markup: str) -> None:
         """Read a display that has a progress bar, and a table with a row for each step or epoch."""
-        if (bar := html_bar(markup)) is not None:
+        bar = html_bar(markup)
+        if bar is not None:
             self.advance.bar(bar)
-        elif id not in self._tables:
+        elif id not in self._tables:  # any other table is data, such as a DataFrame
             return
         if id is None:  # without an id, an update cannot be told from a new table
             return
         start, seen = self._tables.get(id, (0, set()))
         header, rows = html_rows(markup, start)
         axis, *keys = [key_of(name) for name in header] or [""]
-        for n, row in enumerate(rows if axis in ("step", "epoch") else ()):
-            seen = set() if n else seen  # the last row may get more cells later
-            counter, *cells = [_only_number(cell) for cell in row] or [None]
-            for key, text in zip(keys, cells, strict=False):
-                step = None if counter is None else _count([counter], 0)
-                if step is not None and text and key and key not in seen and not is_never_metric(key):
-                    seen.add(key)
-                    self._add(Pair(key, -1), text, axis, step, may_repeat=True)
+        if axis in AXES:
+            for n, row in enumerate(rows):
+                if n:  # the first row was the last one of the previous update, and may have new cells
+                    seen = set()
+                self._table_row(axis, keys, row, seen)
         self._tables[id] = start + max(0, len(rows) - 1), seen
+
+    def _table_row(self, axis: str, keys: list[str], row: list[str], seen: set[str]) -> None:
+        """Add the numbers of a row that starts with a counter, except for the keys in `seen`."""
+        if not row or not _is_number(row[0]):
+            return
+        step = _count(row, 0)
+        if step is None:
+            return
+        for key, text in zip(keys, row[1:], strict=False):
+            if key and key not in seen and _is_number(text) and not is_never_metric(key):
+                seen.add(key)
+                self._add(Pair(key, -1), text, axis, step, may_repeat=True)
+
+
+def _is_evidence(pair: Pair, text: str, points: list[_Point]) -> bool:
+    """Return whether the values of a key, the last of which is `text`, show that the key is a metric."""
+    if pair.needs_decimals and text.lstrip("+-").isdecimal():
+        return False
+    if pair.is_sure:
+        return True
+    first, _, _ = points[0]
+    last, _, _ = points[-1]
+    return repr(first) != repr(last)  # as text, because nan differs from itself
+
+
+def _is_extended(last: Bar, bar: Bar) -> bool:
+    """Return whether Keras has drawn the last bar of an epoch again, with the validation metrics."""
+    is_same_step = last.done == bar.done and last.total == bar.total
+    return is_same_step and bar.postfix.count(":") > last.postfix.count(":")
 
 
 @lru_cache(maxsize=64)
-def _read_description(text: str) -> tuple[float | None, float | None, bool, str, dict[str, str]]:
-    """Return a bar's epoch and their total, whether it is named "epochs", its split, and its values."""
+def _read_description(text: str) -> _Description:
     layout, numbers = read_line(text)
-    name, split = key_of(text), split_in(text)
-    values = {} if text.startswith("Best trial") else _texts(layout, numbers)  # Optuna also logs that value
-    return (
-        _count(numbers, layout.epoch),
-        _count(numbers, layout.epochs),
-        name in ("epoch", "epochs"),
-        split,
-        values,
+    return _Description(
+        epoch=_count(numbers, layout.epoch),
+        epochs=_count(numbers, layout.epochs),
+        is_named_epochs=key_of(text) in ("epoch", "epochs"),
+        split=split_in(text),
+        values={} if text.startswith("Best trial") else _texts(layout, numbers),  # Optuna also logs it
     )
 
 
@@ -296,9 +406,9 @@ def _texts(layout: Layout, numbers: Sequence[str]) -> dict[str, str]:
     return {pair.key: numbers[pair.at] for pair in layout.pairs}
 
 
-def _only_number(text: str) -> str | None:
+def _is_number(text: str) -> bool:
     try:
         float(text)
     except ValueError:
-        return None
-    return text
+        return False
+    return True

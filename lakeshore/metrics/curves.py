@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from lakeshore.metrics.numbers import MAX_KEYS, MAX_POINTS, Metric, as_float, is_number
 from lakeshore.metrics.reports import OUTLINE_POINTS, piece
@@ -16,7 +16,9 @@ if TYPE_CHECKING:
 _EXACT_POINTS: Final = 2 * MAX_POINTS
 """The number of points of a curve that are all written. Each doubling after that adds about 1,400."""
 _MOST_WAITING: Final = 16_384
+"""The number of unwritten points of a curve at which they are downsampled, to bound the memory."""
 _MOST_REPEATS: Final = 3
+"""A counter that is the same for this many first values is not the axis of their curve."""
 
 
 @dataclass(slots=True)
@@ -29,6 +31,8 @@ class _Curve:
         The points that are no longer in `waiting`, as a reader has them.
     waiting : list of float
         x and y of each new point. It is one list, so that a cancellation cannot leave half of a point.
+    place, value, count
+        The latest point, and the number of points so far, including those that downsampling has dropped.
     step, gap, offset : float
         The counter's latest value, its latest increase, and what its earlier runs add to x.
     is_whole : bool
@@ -50,14 +54,38 @@ class _Curve:
 
     def put(self, place: float, value: float) -> None:
         self.waiting += (place, value)
-        self.place, self.value = place, value
+        self.place = place
+        self.value = value
         self.count += 1
         if len(self.waiting) > 2 * _MOST_WAITING:
             self.waiting = [each for point in zip(*self.new_points(), strict=True) for each in point]
 
     def new_points(self) -> tuple[list[float], list[float]]:
+        """Return x and y of the waiting points, downsampled to their share of the whole curve."""
         share = (self.count - self.written.index - 1) / self.count
-        return thinned(self.waiting[::2], self.waiting[1::2], max(5, round(_EXACT_POINTS * share)))
+        most = max(5, round(_EXACT_POINTS * share))
+        return thinned(self.waiting[::2], self.waiting[1::2], most)
+
+    def restart_counter(self, step: float, period: float) -> None:
+        """Continue to the right of the curve, because its counter has gone back to `step`."""
+        if period >= self.step:  # the last steps of the period may not have been printed
+            self.offset += period
+        elif step:
+            self.offset += self.step
+        else:  # step 0 would be on top of the previous point
+            self.offset += self.step + self.gap
+
+
+class _Position(NamedTuple):
+    """The fields of a `_Curve` at a checkpoint. They are stored as a list of numbers, in this order."""
+
+    place: float
+    value: float
+    n_points: float
+    step: float
+    gap: float
+    offset: float
+    is_exact: float
 
 
 class Curves:
@@ -87,13 +115,21 @@ class Curves:
     def log(self, key: str, value: float, axis: str, step: float) -> None:
         """Add a value of `run.log`, at exactly its step. The first one discards the captured curves."""
         if not self.is_logged:
-            self.is_logged, self._curves = True, {}
+            self.is_logged = True
+            self._curves = {}
         curve = self._curves.get(key)
         if curve is not None and axis and not curve.written.axis:
-            curve.written.axis, curve.is_whole = axis, True
-        if (curve := self._curve(key, axis)) is not None:
-            unnumbered = curve.place if curve.written.axis else curve.count
-            curve.put(step if axis else float(unnumbered), value)
+            curve.written.axis = axis
+            curve.is_whole = True
+        curve = self._curve(key, axis)
+        if curve is None:
+            return
+        if axis:
+            curve.put(step, value)
+        elif curve.written.axis:  # a value without a step belongs to the curve's latest step
+            curve.put(float(curve.place), value)
+        else:
+            curve.put(float(curve.count), value)
 
     def add_exact(self, key: str, value: float, axis: str, step: float) -> None:
         """Add a value that a library computed. It replaces the curve that was read from printed text."""
@@ -102,7 +138,7 @@ class Curves:
             self._curves.pop(key, None)
             curve = self._curve(key, axis)
         if curve is not None:
-            curve.is_exact = False
+            curve.is_exact = False  # `add` leaves an exact curve alone
             self.add(key, value, axis, step, may_repeat=True)
             curve.is_exact = True
 
@@ -116,7 +152,9 @@ class Curves:
             if curve is None or curve.is_exact or step <= curve.step or curve.written.axis != axis:
                 self.add(key, float(numbers[at]), axis, step, period=period, may_repeat=not step.is_integer())
             else:
-                curve.gap, curve.step, self.has_news = step - curve.step, step, True
+                curve.gap = step - curve.step
+                curve.step = step
+                self.has_news = True
                 curve.put(step + curve.offset, float(numbers[at]))
 
     def add(
@@ -146,8 +184,10 @@ class Curves:
             step = curve.step
         if step > curve.step:
             curve.gap = step - curve.step
-        elif step < curve.step and curve.count and not (axis == "trial" and step):  # trials may overtake
-            curve.offset += period if period >= curve.step else curve.step + (0 if step else curve.gap)
+        elif step < curve.step and curve.count:
+            is_overtaken = axis == "trial" and step != 0  # concurrent trials finish in any order
+            if not is_overtaken:
+                curve.restart_counter(step, period)
         curve.step = step
         curve.put(step + curve.offset, value)
         if curve.count == _MOST_REPEATS and not may_repeat:
@@ -155,10 +195,14 @@ class Curves:
 
     def rename(self, key: str, new: str) -> None:
         """Give a printed curve another key, if it exists."""
-        if (curve := self._curves.get(key)) is not None and not curve.is_exact and new not in self._curves:
-            self._curves[new] = self._curves.pop(key)
-            curve.written.key, curve.is_whole, self.has_news = new, True, True
-            self.renamed.add(key)
+        curve = self._curves.get(key)
+        if curve is None or curve.is_exact or new in self._curves:
+            return
+        self._curves[new] = self._curves.pop(key)
+        curve.written.key = new
+        curve.is_whole = True
+        self.has_news = True
+        self.renamed.add(key)
 
     def axis_of(self, key: str) -> str | None:
         """Return the axis of a curve, or None if there is no such curve."""
@@ -182,7 +226,10 @@ class Curves:
         metric = curve.written
         if len({*metric.places, *curve.waiting[::2]}) == 1:
             values = [*metric.points, *curve.waiting[1::2]]
-            curve.written, curve.waiting, curve.count, curve.is_whole = Metric(metric.key), [], 0, True
+            curve.written = Metric(metric.key)
+            curve.waiting = []
+            curve.count = 0
+            curve.is_whole = True
             for value in values:
                 curve.put(float(curve.count), value)
 
@@ -190,12 +237,17 @@ class Curves:
         """Return the new points of each curve, and consider them written."""
         pieces = []
         for key, curve in self._curves.items():
-            metric, places, points = curve.written, *(curve.new_points() if curve.waiting else ([], []))
-            if points:
+            metric = curve.written
+            places: list[float] = []
+            points: list[float] = []
+            if curve.waiting:
+                places, points = curve.new_points()
                 metric.extend(places, points)
-            metric.index, curve.waiting = curve.count - 1, []
+            metric.index = curve.count - 1
+            curve.waiting = []
             if curve.is_whole:
-                places, points = metric.places, metric.points
+                places = metric.places
+                points = metric.points
             if points:
                 pieces.append(piece(key, metric.axis, places, points, curve.is_whole))
                 curve.is_whole = False
@@ -204,8 +256,13 @@ class Curves:
 
     def outline(self) -> list[list[Any]]:
         """Return a coarse piece for each whole curve, as of the last `take_pieces`."""
-        metrics = (curve.written for curve in self._curves.values() if curve.count)
-        return [piece(m.key, m.axis, *thinned(m.places, m.points, OUTLINE_POINTS), True) for m in metrics]
+        pieces = []
+        for curve in self._curves.values():
+            if curve.count:
+                metric = curve.written
+                places, points = thinned(metric.places, metric.points, OUTLINE_POINTS)
+                pieces.append(piece(metric.key, metric.axis, places, points, is_whole=True))
+        return pieces
 
     def latest(self) -> list[list[Any]]:
         """Return the key, axis, x and value of each curve's latest point."""
@@ -214,7 +271,7 @@ class Curves:
     def positions(self) -> dict[str, list[float]]:
         """Return what `restore` needs to continue each curve from its latest point."""
         return {
-            key: [c.place, c.value, c.count, c.step, c.gap, c.offset, int(c.is_exact)]
+            key: list(_Position(c.place, c.value, c.count, c.step, c.gap, c.offset, int(c.is_exact)))
             for key, c in self._curves.items()
         }
 
@@ -226,19 +283,33 @@ class Curves:
             return
         restored = {}
         for key, metric in metrics.items():
-            position = positions.get(key)
-            if type(position) is not list or len(position) != 7 or not all(map(is_number, position)):
-                continue
-            place, value, count, step, gap, offset, is_exact = position
-            n = len(metric.places)
-            while n and metric.places[n - 1] > place:
-                n -= 1
-            kept = Metric(key, points=metric.points[:n], places=metric.places[:n], axis=metric.axis)
-            if not n or kept.places[-1] < place:  # downsampling has dropped it
-                kept.add(value, place)
-            kept.index = int(count) - 1
-            restored[key] = _Curve(
-                kept, [], as_float(place), value, int(count), step, gap, offset, is_exact=bool(is_exact)
-            )
-        own = self._curves if is_logged == self.is_logged else {}
-        self._curves, self.is_logged, self.has_news = {**restored, **own, **restored}, is_logged, True
+            stored = positions.get(key)
+            if type(stored) is list and len(stored) == len(_Position._fields) and all(map(is_number, stored)):
+                restored[key] = _curve_at(key, metric, _Position(*stored))
+        if is_logged == self.is_logged:  # keep the curves that this attempt has begun before it resumed
+            for key, curve in self._curves.items():
+                restored.setdefault(key, curve)
+        self._curves = restored
+        self.is_logged = is_logged
+        self.has_news = True
+
+
+def _curve_at(key: str, metric: Metric, position: _Position) -> _Curve:
+    """Return a curve with the points of `metric` up to a position."""
+    n = len(metric.places)
+    while n and metric.places[n - 1] > position.place:
+        n -= 1
+    kept = Metric(key, points=metric.points[:n], places=metric.places[:n], axis=metric.axis)
+    if not n or kept.places[-1] < position.place:  # downsampling has dropped it
+        kept.add(position.value, position.place)
+    kept.index = int(position.n_points) - 1
+    return _Curve(
+        kept,
+        place=as_float(position.place),
+        value=position.value,
+        count=int(position.n_points),
+        step=position.step,
+        gap=position.gap,
+        offset=position.offset,
+        is_exact=bool(position.is_exact),
+    )

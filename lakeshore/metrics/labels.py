@@ -22,18 +22,21 @@ class Labels:
     """
 
     def __init__(self, curves: Curves) -> None:
-        self._curves, self.has_any = curves, False
+        self._curves = curves
+        self.has_any = False
         self._labels: dict[str, list[str]] = {}
 
     def pairs_of(self, label: str, pairs: tuple[Pair, ...]) -> tuple[Pair, ...]:
         """Return the pairs of a line with their final keys. A key that has too many labels is left out."""
-        keys = [self._key_of(label, pair.key) for pair in pairs]
         self.has_any = True
-        return tuple(
-            pair if key == pair.key else pair._replace(key=key)
-            for pair, key in zip(pairs, keys, strict=True)
-            if key
-        )
+        labelled = []
+        for pair in pairs:
+            key = self._key_of(label, pair.key)
+            if key == pair.key:  # the usual case, which needs no copy
+                labelled.append(pair)
+            elif key:
+                labelled.append(pair._replace(key=key))
+        return tuple(labelled)
 
     def _key_of(self, label: str, key: str) -> str:
         labels = self._labels.get(key)
@@ -46,7 +49,7 @@ class Labels:
         if label not in labels:
             if len(labels) >= _MOST_LABELS:
                 return ""
-            if len(labels) == 1:
+            if len(labels) == 1:  # the curve of the first label has had the plain key until now
                 self._curves.rename(key, _joined(labels[0], key))
             labels.append(label)
         return key if len(labels) == 1 else _joined(label, key)

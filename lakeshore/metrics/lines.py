@@ -9,9 +9,9 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Sequence
 from functools import lru_cache
-from itertools import pairwise, starmap
+from itertools import pairwise, starmap, takewhile
 from operator import itemgetter
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from lakeshore.metrics.names import (
     COUNTERS,
@@ -60,6 +60,8 @@ _BARE_COUNTERS: Final = re.compile(
     r"^\[(?P<iteration>\0)\]\t|^(?P<line>\0):\t|^\[(?P<epoch>\0), +(?P<batch>\0)\]"
     r"|(?:^|[\[|]) *(?P<step>\0) */ *(?P<total>\0)(?=[\] :])"
 )
+_BARE_AXES: Final = {"iteration": "iteration", "line": "iteration", "epoch": "epoch", "batch": "step"}
+"""The axis of each bare counter without a total, as XGBoost, CatBoost and PyTorch's tutorial print them."""
 _WORD: Final = r"[^\W\d][\w/@^.\-]*(?:'s|\([A-Za-z]+\))?"
 _NAME: Final = re.compile(rf"(?<![\w/@.\-])({_WORD}(?: {_WORD})*)(['\"]?)[ \t]*([:=│|]|(?<=\s))\s*['\"]?$")
 _NAME_CHARACTERS: Final = 120
@@ -144,16 +146,18 @@ def read_line(line: str) -> tuple[Layout, Sequence[str]]:
     if known is None:
         if not _has_cue(shape):
             return NOTHING, ()
-        if (shorter := _ID.sub("~", line)) != line:
+        shorter = _ID.sub("~", line)  # every id would give its line a new shape
+        if shorter != line:
             return read_line(shorter)
         if len(_shapes) >= _MOST_SHAPES:
             _shapes.clear()
         known = _shapes[shape] = _analysis(line, shape)
     cut, layout = known
-    parts = cut(line)
+    parts = cut(line)  # text and numbers alternate
     if layout is not None:
         return layout, parts[1::2]
-    return _layout_of("\0".join(parts[::2])), [_without_commas(n) if "," in n else n for n in parts[1::2]]
+    numbers = [_without_commas(number) if "," in number else number for number in parts[1::2]]
+    return _layout_of("\0".join(parts[::2])), numbers
 
 
 def _has_cue(shape: bytes) -> bool:
@@ -178,18 +182,29 @@ def _without_commas(number: str) -> str:
 def _analysis(line: str, shape: bytes) -> tuple[_Cut, Layout | None]:
     """Return the function that cuts such lines into text and numbers, and their layout if they share it."""
     edges = [edge for number in _NUMBER.finditer(shape) for edge in number.span()]
-    cut: _Cut = (
-        itemgetter(*starmap(slice, pairwise([0, *edges, len(shape)]))) if edges else lambda line: (line,)
-    )
+    cut: _Cut = _uncut
+    if edges:
+        slices = starmap(slice, pairwise([0, *edges, len(shape)]))
+        cut = itemgetter(*slices)
     parts = cut(line)
     layout = _layout_of("\0".join(parts[::2]))
-    has_digits = any(map(str.isdigit, layout.label + "".join(pair.key for pair in layout.pairs)))
-    return cut, None if has_digits or b"?" in shape or "," in "".join(parts[1::2]) else layout
+    # A shape hides which digits a name has (top1, top5), and all characters that are not ASCII.
+    names = layout.label + "".join(pair.key for pair in layout.pairs)
+    may_differ = any(map(str.isdigit, names)) or b"?" in shape
+    has_commas = "," in "".join(parts[1::2])
+    if may_differ or has_commas:
+        return cut, None
+    return cut, layout
+
+
+def _uncut(line: str) -> Sequence[str]:
+    return (line,)
 
 
 @lru_cache(maxsize=512)
 def _layout_of(template: str) -> Layout:
-    if trial := _TRIAL.search(template):
+    trial = _TRIAL.search(template)
+    if trial:
         return _trial_layout(template, trial)
     if _NOISE.search(template):
         return Layout(next_line="source" if _QUOTES_SOURCE.search(template) else "")
@@ -197,39 +212,51 @@ def _layout_of(template: str) -> Layout:
         return Layout(next_line="best")
     if _SERIES_ROW.fullmatch(template):
         return NOTHING
-    if _HEADING.fullmatch(template) and (split := split_in(template)):
-        return Layout(heading=split)
+    if _HEADING.fullmatch(template) and split_in(template):
+        return Layout(heading=split_in(template))
     text = _masked(template)
     counters, text = _counters(template, text)
     pairs: dict[str, Pair] = {}
     for pair in _pairs(template, text, is_counted=counters != NOTHING):
-        key, n = pair.key, 1
-        while key in pairs:
+        key = pair.key
+        n = 1
+        while key in pairs:  # the line has the same name twice
             n += 1
             key = f"{pair.key}_{n}"
         pairs[key] = pair._replace(key=key)
     if not pairs:
-        return counters if counters != NOTHING else NOTHING
-    return counters._replace(
-        pairs=tuple(pairs.values()), label=_label(template, text, next(iter(pairs.values())))
-    )
+        return counters if counters != NOTHING else NOTHING  # callers compare with it by identity
+    first = next(iter(pairs.values()))
+    return counters._replace(pairs=tuple(pairs.values()), label=_label(template, text, first))
 
 
 def _label(template: str, text: str, first: Pair) -> str:
     """Return the words before the first metric that are not a part of its name."""
-    head = text[: [number.start() for number in re.finditer("\0", template)][first.at]]
-    head = head[prefix.end() :] if (prefix := _BEFORE_LABEL.match(head)) else head
+    starts = [number.start() for number in re.finditer("\0", template)]
+    head = text[: starts[first.at]]
+    prefix = _BEFORE_LABEL.match(head)
+    if prefix:
+        head = head[prefix.end() :]
     known = {*SPLITS, *re.split(r"[\W_]+", first.key), first.key}
-    words = [word for word in re.findall(r"(?<![\w~])[^\W\d]\w*", head.lower()) if word not in known]
-    return "_".join([word for word in words if not _FILLER.fullmatch(word)][:_MOST_WORDS])
+    words = re.findall(r"(?<![\w~])[^\W\d]\w*", head.lower())
+    words = [word for word in words if word not in known and not _FILLER.fullmatch(word)]
+    return "_".join(words[:_MOST_WORDS])
+
+
+def _position(template: str, index: int) -> int:
+    """Return the position among a line's numbers of the one at an index of its template, or -1 for -1."""
+    return -1 if index < 0 else template.count("\0", 0, index)
 
 
 def _trial_layout(template: str, trial: re.Match[str]) -> Layout:
     """Return the layout of Optuna's line, whose parameters are not metrics."""
-    step, n = template.count("\0", 0, trial.start(1)), trial[2].count("\0")
-    pairs = [Pair(f"value_{index}" if n > 1 else "value", step + 1 + index) for index in range(n)]
-    if best := _BEST_TRIAL.search(template):
-        pairs.append(Pair("best_value", template.count("\0", 0, best.start(1))))
+    step = _position(template, trial.start(1))
+    n_values = trial[2].count("\0")
+    keys = ["value"] if n_values == 1 else [f"value_{index}" for index in range(n_values)]
+    pairs = [Pair(key, at) for at, key in enumerate(keys, step + 1)]
+    best = _BEST_TRIAL.search(template)
+    if best:
+        pairs.append(Pair("best_value", _position(template, best.start(1))))
     return Layout(tuple(pairs), step=step, axis="trial")
 
 
@@ -256,11 +283,15 @@ def _masked(template: str) -> str:
 
 def _counters(template: str, text: str) -> tuple[Layout, str]:
     """Return a layout with the first epoch and the first other counter, and the text without any counter."""
-    found: dict[bool, tuple[str, int, int]] = {}
+    found: dict[str, Any] = {}
 
-    def note(axis: str, at: int, total_at: int) -> None:
-        total = -1 if total_at < 0 else template.count("\0", 0, total_at)
-        found.setdefault(axis == "epoch", (axis, template.count("\0", 0, at), total))
+    def note(axis: str, index: int, total_index: int) -> None:
+        at = _position(template, index)
+        total_at = _position(template, total_index)
+        if axis == "epoch" and "epoch" not in found:
+            found.update(epoch=at, epochs=total_at)
+        elif axis != "epoch" and "step" not in found:
+            found.update(step=at, steps=total_at, axis=axis)
 
     def named(counter: re.Match[str]) -> str:
         name = key_of(counter[1])
@@ -268,7 +299,7 @@ def _counters(template: str, text: str) -> tuple[Layout, str]:
         return "|" * len(counter[0])
 
     def bare(counter: re.Match[str]) -> str:
-        for group, axis in (("iteration",) * 2, ("line", "iteration"), ("epoch",) * 2, ("batch", "step")):
+        for group, axis in _BARE_AXES.items():
             if counter[group]:
                 note(axis, counter.start(group), -1)
         if counter["step"]:
@@ -276,51 +307,75 @@ def _counters(template: str, text: str) -> tuple[Layout, str]:
         return "|" * len(counter[0])
 
     text = _BARE_COUNTERS.sub(bare, _COUNTER.sub(named, text))
-    _, epoch, epochs = found.get(True, ("", -1, -1))
-    axis, step, steps = found.get(False, ("", -1, -1))
-    return Layout((), epoch, epochs, step, steps, axis), text
+    return Layout(**found), text
 
 
 def _pairs(template: str, text: str, *, is_counted: bool) -> list[Pair]:
-    pairs, end = [], 0
-    level = _LEVEL.search(text)  # the name of a logger says nothing about the data
+    """Return the named numbers in `text`, which is the template with everything else overwritten."""
+    pairs = []
+    end = 0  # of the previous number and its unit
+    level = _LEVEL.search(text)  # what precedes it, such as a logger's name, says nothing about the data
+    message_start = level.end() if level else 0
     is_arguments = text.startswith(" ") and template.endswith((",", ")"))  # of a call that spans lines
     for number in re.finditer("\0", text):
-        at, start = number.start(), max(end, number.start() - _NAME_CHARACTERS)
-        name, end = _NAME.search(text, start, at), at + 1
+        at = number.start()
+        name = _NAME.search(text, max(end, at - _NAME_CHARACTERS), at)
+        end = at + 1
         unit = _UNIT.match(text, end)
-        if percentage := _PERCENTAGE.match(text, end):
-            at, end = percentage.start(1), percentage.end()
+        percentage = _PERCENTAGE.match(text, end)
+        if percentage:  # in "Accuracy: 98/100 (98%)", the last number is the metric
+            at = percentage.start(1)
+            end = percentage.end()
         elif unit:
             end = unit.end()
         elif _CONTINUES.match(text, end):
             continue
-        if name is None or (pair := _named(name, is_counted=is_counted)) is None:
+        if name is None or at < message_start:
             continue
-        if (is_arguments and not pair.is_sure) or (level and at < level.start()):
+        pair = _named(name, is_counted=is_counted)
+        if pair is None or (is_arguments and not pair.is_sure):
             continue
-        key = f"{pair.key}_{unit[1].lower()}" if unit and unit[1] else pair.key
-        splits = _SPLIT.findall(text, level.end() if level else 0, name.end(1))
-        key = with_split(splits[-1].lower(), key) if splits else key  # as in "val Loss: 0.4 Acc: 0.9"
+        key = pair.key
+        if unit and unit[1]:
+            key = f"{key}_{unit[1].lower()}"
+        splits = _SPLIT.findall(text, message_start, name.end(1))
+        if splits:  # as in "val Loss: 0.4 Acc: 0.9"
+            key = with_split(splits[-1].lower(), key)
         needs_decimals = pair.needs_decimals and not (unit or percentage)
-        pairs.append(Pair(key, template.count("\0", 0, at), pair.is_sure, needs_decimals))
+        pairs.append(Pair(key, _position(template, at), pair.is_sure, needs_decimals))
     return pairs
 
 
 def _named(name: re.Match[str], *, is_counted: bool) -> Pair | None:
     """Judge the words and the separator before a number. The result has no position."""
-    every = name[1].split()
-    n = next((n for n, word in enumerate(reversed(every)) if _FILLER.fullmatch(word)), len(every))
-    n = 1 if name[2] and not n else n
-    words = every[len(every) - n :] if n <= _MOST_WORDS else every[-1:]
+    text, quote, separator = name.groups()
+    every = text.split()
+    words = _words_of_name(every, is_quoted=bool(quote))
     key = key_of(" ".join(words))
     if not key or is_never_metric(key):
         return None
-    is_prose, separator = len(words) < len(every), name[3]
-    if separator not in (":", "="):
-        is_metric = (is_counted or not is_prose) if is_score(key) else (is_counted and is_measure(key))
-        return Pair(key, -1, needs_decimals=not is_counted) if is_metric else None
-    is_code = separator == "=" or bool(name[2])
-    if is_counted or is_score(key):  # an integer precision is a setting, as in precision=16
-        return Pair(key, -1, needs_decimals=not (is_counted or (is_code and key != "precision")))
-    return None if is_prose and not is_code else Pair(key, -1, False, not is_code)
+    is_prose = len(words) < len(every)
+
+    if separator not in (":", "="):  # any sentence has a word before its numbers, so the name must be known
+        if is_counted and (is_score(key) or is_measure(key)):
+            return Pair(key, -1)
+        if is_score(key) and not is_prose:
+            return Pair(key, -1, needs_decimals=True)
+        return None
+
+    if is_counted:
+        return Pair(key, -1)
+    is_code = separator == "=" or bool(quote)
+    if is_score(key):  # an integer precision is a setting, as in precision=16
+        return Pair(key, -1, needs_decimals=not is_code or key == "precision")
+    if is_prose and not is_code:
+        return None
+    return Pair(key, -1, is_sure=False, needs_decimals=not is_code)
+
+
+def _words_of_name(words: list[str], *, is_quoted: bool) -> list[str]:
+    """Return those of the words before a number that name it: the ones after the last filler."""
+    name = list(takewhile(lambda word: not _FILLER.fullmatch(word), reversed(words)))
+    if len(name) > _MOST_WORDS or (is_quoted and not name):  # a sentence, or a dict key such as "steps"
+        return words[-1:]
+    return name[::-1]

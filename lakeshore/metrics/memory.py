@@ -26,6 +26,7 @@ def _group_files(*names: str) -> list[Path]:
     """Return the files with these names in this process's memory control group and its ancestors."""
     try:
         groups = [line.split(":", 2) for line in OWN_GROUPS.read_text().splitlines()]
+        # Version 1 has a hierarchy for each kind of resource. Version 2 has one for all, without a kind.
         paths = [f"memory{path}" for _, kinds, path in groups if "memory" in kinds.split(",")]
         paths += [path.lstrip("/") for _, kinds, path in groups if not kinds]
         # A container sees its own group at the top, so the lower directories may not exist.
@@ -70,5 +71,6 @@ class MemoryKills:
 
     def has_risen(self) -> bool:
         """Return whether the kernel has killed a process in the last few seconds."""
-        before, now = self._counts[0][1], self._count()
+        _, before = self._counts[0]
+        now = self._count()
         return before is not None and now is not None and now > before

@@ -42,7 +42,8 @@ class Meter:
     """
 
     def __init__(self, pid: int, *, is_shared: bool, is_new: bool) -> None:
-        self._pid, self._is_shared = pid, is_shared
+        self._pid = pid
+        self._is_shared = is_shared
         self._began_at = self.due_at = time.monotonic()
         self._before: tuple[float, float] | None = None  # the time and the processor seconds
         self._earlier_high_water = 0 if is_new else self._high_water()
@@ -52,7 +53,8 @@ class Meter:
 
     def measure(self) -> Usage | None:
         """Return the current use, or None if this is the first call or the process has exited."""
-        now, began = time.monotonic(), time.thread_time()
+        now = time.monotonic()
+        began = time.thread_time()
         try:
             usage = self._read(now)
         except (psutil.Error, OSError):
@@ -61,13 +63,15 @@ class Meter:
         pause = min(longest, max(shortest, (now - self._began_at) / _MEASUREMENTS_PER_AGE))
         if usage is not None:  # the first call also loads libraries
             self.usage = usage
-            pause = max(pause, min(_LONGEST_PAUSE, (time.thread_time() - began) * _PAUSE_PER_COST))
+            cost = time.thread_time() - began
+            pause = max(pause, min(_LONGEST_PAUSE, cost * _PAUSE_PER_COST))
         self.due_at = now + pause
         return usage
 
     def _read(self, now: float) -> Usage | None:
         root = psutil.Process(self._pid)
-        seconds, memory = sum(root.cpu_times()[:4]), root.memory_info().rss
+        seconds = _processor_seconds(root)
+        memory = root.memory_info().rss
         if not memory:  # it is exiting
             return None
         descendants = root.children(recursive=True) if _may_have_children(self._pid) else []
@@ -75,19 +79,36 @@ class Meter:
             memory = _proportional_bytes(root)
         for process in descendants:
             with contextlib.suppress(psutil.Error, OSError):  # it has exited, or belongs to another user
-                seconds += sum(process.cpu_times()[:4])
+                seconds += _processor_seconds(process)
                 memory += _proportional_bytes(process)
-        high_water = self._high_water()
-        self._peak = max(self._peak, memory, high_water if high_water > self._earlier_high_water else 0)
+        self._peak = max(self._peak, memory)
+        high_water = self._high_water()  # it also catches a peak between two measurements
+        if high_water > self._earlier_high_water:
+            self._peak = max(self._peak, high_water)
         gpu = gpu_use([self._pid, *(process.pid for process in descendants)])
-        self._gpu_peak = max(self._gpu_peak, 0 if gpu is None else gpu.memory_bytes)
-        before, self._before = self._before, (now, seconds)
-        if before is None or now <= before[0]:
+        if gpu is not None:
+            self._gpu_peak = max(self._gpu_peak, gpu.memory_bytes)
+
+        before = self._before
+        self._before = (now, seconds)
+        if before is None:
             return None
-        cpu = round(100 * max(0.0, seconds - before[1]) / (now - before[0]), 1)
-        percent, used, limit = gpu or (None, None, None)
-        figures = cpu, memory, self._peak, self._limit, self._is_shared
-        return Usage(*figures, percent, used, self._gpu_peak or None, limit)
+        measured_at, seconds_before = before
+        if now <= measured_at:
+            return None
+        usage = Usage(
+            cpu=round(100 * max(0.0, seconds - seconds_before) / (now - measured_at), 1),
+            memory_bytes=memory,
+            peak_memory_bytes=self._peak,
+            memory_limit_bytes=self._limit,
+            is_shared=self._is_shared,
+            peak_gpu_memory_bytes=self._gpu_peak or None,
+        )
+        if gpu is None:
+            return usage
+        return usage._replace(
+            gpu=gpu.percent, gpu_memory_bytes=gpu.memory_bytes, gpu_limit_bytes=gpu.limit_bytes
+        )
 
     def _high_water(self) -> int:
         """Return the most memory that the process has ever used, or 0 on systems other than Linux."""
@@ -96,6 +117,12 @@ class Meter:
         except OSError:
             return 0
         return 1024 * int(found[1]) if found else 0
+
+
+def _processor_seconds(process: psutil.Process) -> float:
+    """Return the processor time of a process and of its children that have exited."""
+    times = process.cpu_times()
+    return float(times.user + times.system + times.children_user + times.children_system)
 
 
 def _may_have_children(pid: int) -> bool:

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from dataclasses import dataclass, field
-from itertools import islice
+from dataclasses import dataclass, field, replace
 from numbers import Integral, Real
 from typing import Any, TypeGuard
 
@@ -90,7 +89,8 @@ class Metric:
 
     def add(self, value: Any, place: float | None = None) -> None:
         """Add a newer value. `place` defaults to the previous place plus one."""
-        self.value, self.place = value, self.place + 1 if place is None else place
+        self.value = value
+        self.place = self.place + 1 if place is None else place
         self.points.append(as_float(value))
         self.places.append(self.place)
         if len(self.points) > self.limit:
@@ -98,11 +98,16 @@ class Metric:
 
     def extend(self, places: Sequence[float], points: Sequence[float]) -> None:
         """Add one or more newer points."""
-        self.value, self.place = points[-1], places[-1]
+        self.value = points[-1]
+        self.place = places[-1]
         self.points += points
         self.places += places
         if len(self.points) > self.limit:
             self._thin()
+
+    def copy(self) -> Metric:
+        """Return a copy that later values do not change."""
+        return replace(self, points=list(self.points), places=list(self.places))
 
     def _thin(self) -> None:
         self.places, self.points = thinned(self.places, self.points, self.limit // 2)
@@ -111,7 +116,8 @@ class Metric:
         """Give up the axis, and spread the points evenly over the indexes from 0 to `last`."""
         gaps = max(1, len(self.places) - 1)
         self.places = [last * n / gaps for n in range(len(self.places))]
-        self.axis, self.place = "", last
+        self.axis = ""
+        self.place = last
 
 
 @dataclass(slots=True)
@@ -144,9 +150,11 @@ class Progress:
 
 def yielded_progress(value: dict[Any, Any]) -> tuple[Progress | None, str]:
     """Return the progress in a yielded dict, and the key that should then be excluded from the metrics."""
-    fraction, step, total = value.get("progress"), value.get("step"), value.get("total")
+    fraction = value.get("progress")
     if is_number(fraction) and 0 <= fraction <= 1:
         return Progress(as_float(fraction), 1.0), "progress"
+    step = value.get("step")
+    total = value.get("total")
     if is_number(step) and is_number(total) and total > 0:
         return Progress(as_float(step), as_float(total)), "total"
     return None, ""
@@ -154,10 +162,18 @@ def yielded_progress(value: dict[Any, Any]) -> tuple[Progress | None, str]:
 
 def numbers_in(value: object) -> dict[str, float]:
     """Return the numeric items of a dict as ints and floats, or an empty dict for any other value."""
-    found = value.items() if type(value) is dict else ()
-    numbers = ((key, number_of(item)) for key, item in found if type(key) is str)
-    found_numbers = ((key, plain_number(number)) for key, number in numbers if number is not None)
-    return dict(islice(found_numbers, MAX_KEYS))
+    numbers: dict[str, float] = {}
+    if type(value) is not dict:
+        return numbers
+    for key, item in value.items():
+        if type(key) is not str:
+            continue
+        number = number_of(item)
+        if number is not None:
+            numbers[key] = plain_number(number)
+            if len(numbers) == MAX_KEYS:
+                break
+    return numbers
 
 
 def plain_number(value: float) -> float:
@@ -172,10 +188,12 @@ def add_numbers(
 
     A curve uses the dict's step or epoch as its x value for as long as that increases, and then the index.
     """
-    axis, place = "", 0.0
+    axis = ""
+    place = 0.0
     for name in AXES:
         if name in value and is_number(value[name]) and abs(value[name]) < 2**63:
-            axis, place = name, value[name]
+            axis = name
+            place = value[name]
             break
     for key, item in value.items():
         number = number_of(item)

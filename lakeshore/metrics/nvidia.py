@@ -18,6 +18,14 @@ class GpuUse(NamedTuple):
     limit_bytes: int
 
 
+class _Device(NamedTuple):
+    """A GPU, with NVML's handle and its records of the processes that use the GPU."""
+
+    number: int
+    handle: Any
+    processes: list[Any]
+
+
 @cache
 def _library() -> Any:
     try:
@@ -36,39 +44,43 @@ def gpu_use(pids: Collection[int]) -> GpuUse | None:
         return None
     try:
         busy = _busy_devices(nvml)
-        used = {
-            n: [process.usedGpuMemory for process in processes if process.pid in pids]
-            for n, (_, processes) in busy.items()
-        }
-        used = {n: amounts for n, amounts in used.items() if amounts}
+        used = []
+        for device in busy:
+            amounts = [process.usedGpuMemory for process in device.processes if process.pid in pids]
+            if amounts:
+                used.append((device.handle, amounts))
         if not used and any(map(_has_loaded_cuda, pids)):
             # In a container, the driver reports the host's process ids. Use the figures of whole devices.
-            used = {n: [None] for n, (device, _) in busy.items() if _is_visible(nvml, n, device)}
-        return _sum(nvml, [(busy[n][0], amounts) for n, amounts in used.items()]) if used else None
+            used = [(each.handle, [None]) for each in busy if _is_visible(nvml, each.number, each.handle)]
+        return _sum(nvml, used) if used else None
     except nvml.NVMLError:
         return None
 
 
-def _busy_devices(nvml: Any) -> dict[int, tuple[Any, list[Any]]]:
-    """Return the handle and the processes of each device that has any, by number."""
-    busy = {}
-    for n in range(nvml.nvmlDeviceGetCount()):
+def _busy_devices(nvml: Any) -> list[_Device]:
+    """Return the devices that have any process."""
+    busy = []
+    for number in range(nvml.nvmlDeviceGetCount()):
         with contextlib.suppress(nvml.NVMLError):  # it belongs to another allocation, or has failed
-            device = nvml.nvmlDeviceGetHandleByIndex(n)
-            if processes := nvml.nvmlDeviceGetComputeRunningProcesses(device):
-                busy[n] = device, processes
+            handle = nvml.nvmlDeviceGetHandleByIndex(number)
+            processes = nvml.nvmlDeviceGetComputeRunningProcesses(handle)
+            if processes:
+                busy.append(_Device(number, handle, processes))
     return busy
 
 
 def _sum(nvml: Any, devices: list[tuple[Any, list[int | None]]]) -> GpuUse:
-    percents, memory, limit = [], 0, 0
+    """Add up devices, each with the bytes of the job's processes. None stands for an unknown amount."""
+    percents = []
+    memory = limit = 0
     for device, amounts in devices:
         whole = nvml.nvmlDeviceGetMemoryInfo(device)
         memory += whole.used if None in amounts else sum(filter(None, amounts))
         limit += whole.total
         with contextlib.suppress(nvml.NVMLError):  # a partitioned GPU has no such figure
             percents.append(nvml.nvmlDeviceGetUtilizationRates(device).gpu)
-    return GpuUse(sum(percents) / len(percents) if percents else None, int(memory), int(limit))
+    percent = sum(percents) / len(percents) if percents else None
+    return GpuUse(percent, int(memory), int(limit))
 
 
 def _has_loaded_cuda(pid: int) -> bool:

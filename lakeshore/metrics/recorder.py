@@ -16,7 +16,7 @@ from lakeshore.locks import Lock
 from lakeshore.metrics.curves import Curves
 from lakeshore.metrics.logged import GOALS
 from lakeshore.metrics.names import key_of
-from lakeshore.metrics.numbers import Metric, Progress
+from lakeshore.metrics.numbers import Progress
 from lakeshore.metrics.reports import Reported, reports_of
 from lakeshore.metrics.usage import Usage
 
@@ -77,13 +77,16 @@ class Recorder:
 
     def progress(self, progress: Progress, *, is_stage: bool) -> None:
         """Set the progress. If it is only a stage, a bar that the job draws afterwards takes precedence."""
-        self._progress, self._is_stage, self._has_progress_news = progress, is_stage, True
+        self._progress = progress
+        self._is_stage = is_stage
+        self._has_progress_news = True
         if is_stage:
             self._queue(_STAGE, None, _EVENT_SIZE)
 
     def use(self, usage: Usage) -> None:
         """Set the resource use."""
-        self._usage, self._has_usage_news = usage, True
+        self._usage = usage
+        self._has_usage_news = True
 
     def _queue(self, kind: str, data: Any, size: int) -> None:
         self._events.append((kind, data))
@@ -98,6 +101,7 @@ class Recorder:
 
     def _read(self) -> None:
         self._size = 0
+        # Other threads may keep appending, so take only the events that are there now.
         events = starmap(self._events.popleft, repeat((), len(self._events)))
         for kind, group in groupby(events, itemgetter(0)):
             items = list(map(itemgetter(1), group))
@@ -135,7 +139,7 @@ class Recorder:
         elif kind == _END:
             self._capture.finish()
         elif kind == _HTML:
-            for id, markup in dict(items).items():
+            for id, markup in dict(items).items():  # only the latest update of each display matters
                 self._capture.html(id, markup)
         else:
             self._capture.text(kind, "".join(items))
@@ -150,7 +154,8 @@ class Recorder:
         if not (self._events or self._has_news):
             return math.inf
         shortest, longest = METRICS_EVERY
-        pause = min(longest, max(shortest, (self._written_at - self._began_at) / _REPORTS_PER_AGE))
+        age = self._written_at - self._began_at
+        pause = min(longest, max(shortest, age / _REPORTS_PER_AGE))
         return max(self._written_at + pause, self._taken_at + shortest)
 
     @property
@@ -165,7 +170,8 @@ class Recorder:
             if last:
                 self._events.append((_END, None))
             self._read()
-            curves, has_news = self._curves, self._has_news
+            curves = self._curves
+            has_news = self._has_news
             needs_outline = self._needs_outline or (last and bool(curves))
             if not (has_news or self._has_usage_news or needs_outline or mark):
                 return []
@@ -192,7 +198,9 @@ class Recorder:
 
     def _current_progress(self) -> Progress | None:
         captured = None if self._capture is None else self._capture.advance.take()
-        return captured if self._progress is None or (self._is_stage and captured) else self._progress
+        if self._progress is None or (self._is_stage and captured):
+            return captured
+        return self._progress
 
     def mark(self, tag: int) -> dict[str, Any] | None:
         """Return the value that ties the current curves to the checkpoint with this tag, if there are any."""
@@ -206,18 +214,18 @@ class Recorder:
         `reports` are the values of the journal after its first frame, with None at the start of each attempt.
         """
         attempt = Reported()
-        found: tuple[dict[str, Metric], dict[str, Any], bool] | None = None
+        saved: Reported | None = None
+        positions: dict[str, Any] = {}
         for report in reports:
             if report is None:
                 attempt = Reported()
             attempt.take(report)
             if type(report) is dict and report.get("saved") == tag and type(report.get("curves")) is dict:
-                copies = {
-                    k: replace(m, points=m.points[:], places=m.places[:]) for k, m in attempt.curves.items()
-                }
-                found = copies, report["curves"], attempt.is_logged
-        if found is not None:
+                copies = {key: metric.copy() for key, metric in attempt.curves.items()}
+                saved = replace(attempt, curves=copies)
+                positions = report["curves"]
+        if saved is not None:
             with self._lock:
                 self._read()
-                self._curves.restore(found[0], found[1], is_logged=found[2])
+                self._curves.restore(saved.curves, positions, is_logged=saved.is_logged)
                 self._needs_outline = True

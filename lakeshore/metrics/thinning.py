@@ -18,23 +18,32 @@ def thinned(places: Sequence[float], points: Sequence[float], most: int) -> tupl
     n = len(points)
     if n <= most:
         return list(places), list(points)
-    is_finite = math.isfinite(sum(points))
-    columns = (most - 2) // (2 if is_finite else 3)
-    distances = list(places)
-    if distances != sorted(distances):  # measure the way along the axis instead
-        distances = [0.0, *accumulate(map(abs, map(sub, places[1:], places)))]
-    if not 0 < distances[-1] - distances[0] < math.inf:
-        distances = list(range(n))
-    first, width = distances[0], (distances[-1] - distances[0]) / columns
-    edges = [bisect_left(distances, first + width * column) for column in range(columns)]
+    is_finite = math.isfinite(sum(points))  # much faster than testing each point
+    kept_per_column = 2 if is_finite else 3
+    columns = (most - 2) // kept_per_column
+    distances = _distances(places)
+    width = (distances[-1] - distances[0]) / columns
+    edges = [bisect_left(distances, distances[0] + width * column) for column in range(columns)]
     kept = {0, n - 1}
-    for start, stop in pairwise(dict.fromkeys((*edges, n))):
+    for start, stop in pairwise(dict.fromkeys((*edges, n))):  # empty columns repeat an edge
         finite = column = points[start:stop]
         if not is_finite:
-            kept.add(next((start + k for k, point in enumerate(column) if not math.isfinite(point)), 0))
+            gaps = (start + k for k, point in enumerate(column) if not math.isfinite(point))
+            kept.add(next(gaps, 0))
             finite = list(filter(math.isfinite, column))
         if finite:
             kept.add(start + column.index(min(finite)))
             kept.add(start + column.index(max(finite)))
     order = sorted(kept)
     return [places[index] for index in order], [points[index] for index in order]
+
+
+def _distances(places: Sequence[float]) -> list[float]:
+    """Return ascending positions for the points, which span a finite distance above zero."""
+    distances = list(places)
+    if distances != sorted(distances):  # the steps go back and forth, so measure the way along the axis
+        strides = map(abs, map(sub, places[1:], places))
+        distances = [0.0, *accumulate(strides)]
+    if not 0 < distances[-1] - distances[0] < math.inf:
+        return list(range(len(places)))
+    return distances

@@ -71,8 +71,8 @@ class Followed:
             if job.read_at != state:
                 job.metrics.poll(seconds)
                 job.read_at = state if row["state"] in TERMINAL and not job.metrics.is_behind else ()
-            read = job.metrics
-            curves = {key: _copy(metric) for key, metric in read.curves.items()}
+            read = job.metrics  # another thread may poll it once the lock is released, hence the copies
+            curves = {key: metric.copy() for key, metric in read.curves.items()}
             return Measured(curves, read.goals, read.progress, read.usage, read.is_behind)
 
     def outputs(self, row: Mapping[str, Any], envelope: wire.Envelope | None) -> Outputs:
@@ -96,7 +96,7 @@ class Followed:
                 envelope = listed_envelope(self._plane, id)
                 sources[id] = "" if envelope is None else Origin.of(envelope).source
             comparison = compare(list(sweep.jobs.values()), sources, wanted)
-            curves = {id: replace(each, metric=_copy(each.metric)) for id, each in comparison.curves.items()}
+            curves = {id: replace(each, metric=each.metric.copy()) for id, each in comparison.curves.items()}
             is_behind = sweep.is_behind
         # A sweep has only a sample of each curve, which may lack a spike.
         for row in (run.row for run in comparison.runs if run.row["id"] in curves):
@@ -122,8 +122,3 @@ def _kept(readers: OrderedDict[Hashable, T], key: Hashable, most: int, make: Cal
     if len(readers) > most:
         readers.popitem(last=False)
     return readers[key]
-
-
-def _copy(metric: Metric) -> Metric:
-    """Return a copy that a later read in another thread does not change."""
-    return replace(metric, points=list(metric.points), places=list(metric.places))
