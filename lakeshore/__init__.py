@@ -64,19 +64,7 @@ def __dir__() -> list[str]:
 
 
 if "joblib" in sys.modules:
-    sys.modules["joblib"].register_parallel_backend("lakeshore", hooks.lazy("joblib", "Backend"))
-hooks.register("start_worker", hooks.lazy("worker.thread", "start_worker"))
-hooks.register("show_stream", hooks.lazy("notebook.panel", "show_stream"))
-hooks.register("show_queue", hooks.lazy("notebook.panel", "show_queue"))
-hooks.register("show_worker", hooks.lazy("notebook.worker", "show_worker"))
-hooks.register("load_pickled", hooks.lazy("functions.pickler", "loads"))
-hooks.register("save_notebook", hooks.lazy("notebook_jobs.saved", "save_notebook"))
-hooks.register("keep_variables", hooks.lazy("cells.ending", "keeping"))
-hooks.register("collect_files", hooks.lazy("shipping.shipment", "Shipment"))
-hooks.register("provide_files", hooks.lazy("shipping.workspace", "workspace"))
-hooks.register("load_variables", hooks.lazy("cells.load", "variables"))
-hooks.register("identify_call", hooks.lazy("reuse.call_identity", "identify"))
-hooks.register("fetch_key", hooks.lazy("planes.default", "fetch_key"))
+    sys.modules["joblib"].register_parallel_backend("lakeshore", hooks.joblib_backend)
 
 
 def load_ipython_extension(ipython: Any) -> None:

@@ -1,45 +1,61 @@
-"""A registry through which lower layers call functions of higher layers by name.
+"""The functions of higher layers that lower layers call. Each is imported when it is called.
 
-It lets a queue start a worker, or a stream display itself in a notebook, without importing the higher layer.
-`lakeshore/__init__.py` registers the functions.
+They let a queue start a worker, or a stream display itself in a notebook, without importing the higher layer.
+`lakeshore.hook_targets` has mypy check that each function accepts the calls that are declared here.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import AbstractContextManager
 from importlib import import_module
-from typing import Any
+from typing import TYPE_CHECKING, Any, Protocol
 
-_FUNCTIONS: dict[str, Callable[..., Any]] = {}
-
-
-def register(name: str, function: Callable[..., Any]) -> None:
-    """Register `function` under `name`.
-
-    Parameters
-    ----------
-    name : str
-        ``"start_worker"`` takes a queue and returns a running `WorkerThread`. ``"show_stream"``,
-        ``"show_queue"`` and ``"show_worker"`` display a panel. ``"fetch_key"`` downloads a key's file.
-        ``"load_pickled"`` loads the pickle of a result. ``"save_notebook"`` writes an executed notebook.
-        ``"keep_variables"`` stores the variables of a cell's job, and ``"load_variables"`` fetches them.
-        ``"collect_files"`` finds the files that a job needs on a host, and ``"provide_files"`` places them.
-        ``"identify_call"`` returns the digests that a schedule uses to recognize the same call.
-    function : callable
-        The function that `call` passes its arguments to.
-    """
-    _FUNCTIONS[name] = function
+if TYPE_CHECKING:
+    import os
+    from pathlib import Path
 
 
-def lazy(module: str, name: str) -> Callable[..., Any]:
-    """Return a function that imports `name` from ``lakeshore.<module>`` and calls it."""
+class _StartWorker(Protocol):
+    def __call__(self, q: Any, **options: Any) -> Any: ...
 
+
+class _ShowWorker(Protocol):
+    def __call__(self, worker: Any, /, *, plane: Any, kind: str) -> object: ...
+
+
+class _SaveNotebook(Protocol):
+    def __call__(self, plane: Any, id: str, file: str | os.PathLike[str], /, *, html: bool) -> Path: ...
+
+
+class _LoadVariables(Protocol):
+    def __call__(
+        self, plane: Any, id: str, names: tuple[str, ...], /, *, allow_pickled: bool
+    ) -> dict[str, Any]: ...
+
+
+def _lazy(module: str, name: str) -> Any:
     def call(*args: Any, **kwargs: Any) -> Any:
         return getattr(import_module(f"lakeshore.{module}"), name)(*args, **kwargs)
 
     return call
 
 
+fetch_key: Callable[[str, Path], bool] = _lazy("planes.default", "fetch_key")
+identify_call: Callable[[Any], list[str]] = _lazy("reuse.call_identity", "identify")
+inherit_public_methods: Callable[[type], None] = _lazy("planes.base", "inherit_public_methods")
+joblib_backend: Callable[..., Any] = _lazy("joblib", "Backend")
+keep_variables: Callable[[dict[str, Any], Any, Any], AbstractContextManager[object]]
+keep_variables = _lazy("cells.ending", "keeping")
+load_pickled: Callable[[Any, Any], Any] = _lazy("functions.pickler", "loads")
+load_variables: _LoadVariables = _lazy("cells.load", "variables")
+save_notebook: _SaveNotebook = _lazy("notebook_jobs.saved", "save_notebook")
+show_queue: Callable[[Any], object] = _lazy("notebook.panel", "show_queue")
+show_stream: Callable[[Any], object] = _lazy("notebook.panel", "show_stream")
+show_worker: _ShowWorker = _lazy("notebook.worker", "show_worker")
+start_worker: _StartWorker = _lazy("worker.thread", "start_worker")
+
+
 def call(name: str, *args: Any, **kwargs: Any) -> Any:
-    """Call the function registered as `name`, and return its result."""
-    return _FUNCTIONS[name](*args, **kwargs)
+    """Call a hook by name."""
+    return globals()[name](*args, **kwargs)

@@ -15,11 +15,11 @@ from contextvars import ContextVar
 from types import CellType, CodeType, FunctionType, ModuleType
 from typing import Any
 
+from lakeshore.shipping.moved_paths import moved
+
 FUNCTION_ATTRIBUTES = ("__qualname__", "__module__", "__doc__", "__defaults__", "__kwdefaults__")
 
 _keeps_modules = ContextVar("lakeshore_keeps_modules", default=False)
-moved: ContextVar[tuple[str, str] | None] = ContextVar("lakeshore_moved", default=None)
-"""On the host of an agent, the notebook's directory and the job's directory."""
 
 
 def function(code: CodeType, names: Any, name: str, closure: tuple[CellType, ...] | None) -> FunctionType:
@@ -38,10 +38,10 @@ def set_attributes(obj: object, attributes: dict[str, Any]) -> None:
 
 def _is_moved(sent: object, own: object) -> bool:
     """Return whether a module has computed the host's counterpart of a path, typically from ``__file__``."""
-    folders = moved.get()
-    if folders is None or type(sent) is not str or type(own) is not str or not sent.startswith(os.sep):
+    move = moved.get()
+    if move is None or type(sent) is not str or type(own) is not str or not sent.startswith(os.sep):
         return False
-    return own.startswith(os.sep) and os.path.relpath(sent, folders[0]) == os.path.relpath(own, folders[1])
+    return own.startswith(os.sep) and os.path.relpath(sent, move.old) == os.path.relpath(own, move.new)
 
 
 @contextlib.contextmanager

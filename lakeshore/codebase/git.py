@@ -18,8 +18,10 @@ from pathlib import Path
 from typing import IO, Any, Final, NamedTuple
 from urllib.parse import urlsplit, urlunsplit
 
+from lakeshore.analysis.modules import PACKAGE_FOLDERS
 from lakeshore.codebase.archive import BOUNDS, Entry, Names, pack
 from lakeshore.errors import TransportError
+from lakeshore.shipping.hidden import CLUTTER, INCLUDE_FILE, HiddenFiles, how_to_send
 
 TREE_BYTES: Final = 256 * 1024 * 1024
 """The maximum total size of the files in a work tree."""
@@ -27,6 +29,8 @@ TREE_FILES: Final = 50_000
 IGNORE_FILE: Final = ".lakeshoreignore"
 STORAGE: Final = "code"
 """The name of the storage for code archives on a control plane."""
+_NOT_MISSED: Final = CLUTTER | {".gitattributes", ".gitignore", IGNORE_FILE, INCLUDE_FILE}
+"""Hidden names that no job needs, which are left out without a warning."""
 _SECONDS: Final = 120.0
 _READ: Final = 1024 * 1024
 _GIT_VARIABLES: Final = (
@@ -89,6 +93,7 @@ class Repository:
         head = _run(self.top, ["rev-parse", "-q", "--verify", "HEAD"], {}, check=False).stdout
         files = _run(self.top, ["ls-files", "-z", "-v", "-c", "-o", "-m", "--exclude-standard"], {}).stdout
         changed = {row[2:] for row in _split(files) if not row.startswith(b"H ")}
+        changed.add(INCLUDE_FILE.encode())  # it counts even if git ignores it
         staged = _run(self.top, ["diff-index", "--cached", "-z", "HEAD"], {}, check=False).stdout
         return head, staged, tuple((name, _stamp(self.top, name)) for name in sorted(changed))
 
@@ -175,13 +180,23 @@ class _StagedTree:
         self._note(
             [name for name in new if name.endswith(b"/")], "a nested repository that is not a submodule"
         )
-        new = [name for name in new if not name.endswith(b"/")]
+        new = self._without_hidden([name for name in new if not name.endswith(b"/")])
         names = list(dict.fromkeys((*new, *_split(self._git("ls-files", "-z", "-m").stdout))))
         stamps = [(os.fsdecode(name), _stamp(self._top, name)) for name in names]
         _check_size([(name, stamp[2] if stamp else 0) for name, stamp in stamps])
         if names:
             flags = ("--add", "--remove", "--replace")
             self._git("update-index", "-z", *flags, "--stdin", input=b"".join(name + b"\0" for name in names))
+
+    def _without_hidden(self, untracked: list[bytes]) -> list[bytes]:
+        """Leave out the hidden files among the untracked ones. Adding a file to git asks for it."""
+        hidden = HiddenFiles(self._top)
+        withheld = {name for name in untracked if hidden.withholds(os.fsdecode(name))}
+        self._note(
+            sorted(name for name in withheld if _NOT_MISSED.isdisjoint(os.fsdecode(name).split("/"))),
+            f"hidden, and not tracked by git. {how_to_send('that directory')}",
+        )
+        return [name for name in untracked if name not in withheld]
 
     def _note(self, names: list[bytes], reason: str) -> None:
         if names:
@@ -276,7 +291,7 @@ class _StagedTree:
 
 
 @dataclass(frozen=True, slots=True)
-class Shipment:
+class PackedTree:
     """A packed work tree.
 
     Attributes
@@ -299,7 +314,7 @@ class Shipment:
 
 
 @contextlib.contextmanager
-def shipped(repository: Repository) -> Iterator[Shipment]:
+def shipped(repository: Repository) -> Iterator[PackedTree]:
     """Pack the current state of the work tree.
 
     Raises
@@ -353,7 +368,7 @@ def shipped(repository: Repository) -> Iterator[Shipment]:
             "storageName": STORAGE,
             "sizeBytes": packed.size_bytes,
         }
-        yield Shipment(stamp, frozenset(file.path for file in files), tree.notes, archive)
+        yield PackedTree(stamp, frozenset(file.path for file in files), tree.notes, archive)
 
 
 def clean_url(url: str) -> str:
@@ -482,10 +497,6 @@ def roots(top: Path, file: Path, module: str, search: list[str], *, package: boo
         return None
     # Exclude installed packages, such as those of a .venv inside the tree.
     paths = [Path(entry or ".").resolve() for entry in search]
-    paths = [
-        path
-        for path in paths
-        if path.name not in ("site-packages", "dist-packages") and path.suffix != ".zip"
-    ]
+    paths = [path for path in paths if path.name not in PACKAGE_FOLDERS and path.suffix != ".zip"]
     inside = [path for path in (folder, *paths) if path.is_relative_to(top)]
     return list(dict.fromkeys(path.relative_to(top).as_posix() for path in inside))

@@ -21,9 +21,9 @@ from pathlib import Path
 from types import ModuleType
 from typing import BinaryIO, Final
 
+from lakeshore.analysis.modules import is_standard_or_ours
 from lakeshore.codebase.archive import BOUNDS, ArchiveRefused, Bounds, check_digest, fault, unpack, verify
 
-_OURS: Final = __name__.partition(".")[0]
 _WAIT_SECONDS: Final = 0.1
 _PARTIAL: Final = "unpacking-"
 _PARTIAL_SECONDS: Final = 86400.0
@@ -40,7 +40,7 @@ class Mount:
     def brings(self, module: str) -> bool:
         """Return whether the mount provides this module, without importing anything."""
         parts = module.split(".")
-        if parts[0] == _OURS or parts[0] in sys.stdlib_module_names or not all(map(str.isidentifier, parts)):
+        if is_standard_or_ours(module) or not all(map(str.isidentifier, parts)):
             return False
         for path in self.paths:
             base = Path(path, *parts)

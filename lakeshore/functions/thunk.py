@@ -9,8 +9,9 @@ import inspect
 import math
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
+from pathlib import Path
 from types import FunctionType
-from typing import Any, NamedTuple, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 from weakref import WeakKeyDictionary
 
 from lakeshore.context import active_context
@@ -30,10 +31,14 @@ from lakeshore.planes.contract import (
     check_number,
     check_tags,
 )
+from lakeshore.planes.hosted import host_of
 from lakeshore.planes.place import working_folder
 from lakeshore.wire import WIRE_VERSION, Envelope, ResultOf, pack, pack_apart
 from lakeshore.wire.content import Split
 from lakeshore.wire.values import whole
+
+if TYPE_CHECKING:
+    from lakeshore.shipping.manifest import FileOptions
 
 MAX_RETRIES = 100
 MAX_BACKOFF = 86400.0
@@ -466,16 +471,42 @@ class Thunk:
         if setup is not None:
             cfg["logging"] = setup
         cfg.update(self._cfg)
-        if plane is not None and (placement := capabilities(plane).placement()) is not None:
+        placement = None if plane is None else host_of(plane).placement()
+        if placement is not None:
             cfg["origin"] = {"folder": working_folder(), **cfg.get("origin", {}), **placement}
-        if callable(shipment := cfg.get("files")):  # see `lakeshore.shipping.shipment`
-            cfg["files"] = shipment(split)
+            cfg.update(self._file_options(cfg["origin"]["folder"], shared, split))
         context = active_context()
         prefix = "" if context is None else context.prefix
         if parent is None and context is not None:
             parent = context.invocation_id
         content = () if split is None else tuple(split.parts)
         return Envelope(id, described, args, kwargs, prefix, key, cfg, parent, 1, content, WIRE_VERSION)
+
+    def _file_options(
+        self, folder: str | None, batch: dict[Any, Any] | None, split: Split | None
+    ) -> FileOptions:
+        """Return the options that send the call's files and modules from `folder` to a host."""
+        # Only a submit to a host needs these modules.
+        from lakeshore.functions.capture import warn
+        from lakeshore.shipping.call_files import CallFiles
+        from lakeshore.shipping.shipment import Shipment
+
+        shipment = self._cfg.get("files")
+        if isinstance(shipment, Shipment):  # of a cell or a notebook
+            return {"files": shipment.option(split)}
+        if folder is None:
+            return {}
+        if batch is None:
+            batch = {}
+        key = (CallFiles, id(self.fn), folder)
+        if key not in batch:
+            batch[key] = CallFiles(Path(folder), self.fn, lambda text: warn(text, UserWarning))
+        files: CallFiles = batch[key]
+        return files.options(self._arguments(), split)
+
+    def _arguments(self) -> list[Any]:
+        """Return the values that the function is called with, which may name files."""
+        return [*self.args, *self.kwargs.values()]
 
     def _with_uses(self, described: dict[str, Any], *, has_code: bool) -> dict[str, Any]:
         """Replace the ``modules`` of a serialized function with the packages that the call uses."""

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 import cloudpickle
 
+from lakeshore.analysis.primitives import ATOMS
 from lakeshore.errors import (
     CaptureError,
     CaptureTooLarge,
@@ -304,7 +305,6 @@ def resolve(
 _SMALL = 64 * 1024
 _last: tuple[Mapping[str, Any], str, FunctionType | None] | None = None
 """The most recently loaded small by-value function: its `fn`, the policy that it passed, and a copy."""
-_FIXED = frozenset((type(None), bool, int, float, complex, str, bytes))
 
 
 def _copy(function: object) -> FunctionType | None:
@@ -327,7 +327,7 @@ def _is_fixed(part: object) -> bool:
     """Return whether a value is immutable, or is shared by all jobs in the process anyway."""
     if isinstance(part, ModuleType):
         return sys.modules.get(part.__name__) is part
-    return type(part) in _FIXED or (type(part) is type and part.__module__ == "builtins")
+    return type(part) in ATOMS or (type(part) is type and part.__module__ == "builtins")
 
 
 def _load(

@@ -12,6 +12,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from types import MethodType
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, cast, overload
 
+from lakeshore.analysis.modules import is_installed
 from lakeshore.context import current
 from lakeshore.errors import (
     Detached,
@@ -22,7 +23,7 @@ from lakeshore.errors import (
     WaitTimeout,
 )
 from lakeshore.functions.body import BodyWrapper, call_local
-from lakeshore.functions.reference import is_installed, reference_of
+from lakeshore.functions.reference import reference_of
 from lakeshore.functions.source import Kind, kind_of, label_of, signature_of
 from lakeshore.functions.thunk import Options, Thunk
 from lakeshore.planes.contract import check_name

@@ -41,6 +41,7 @@ from lakeshore.planes.contract import (
     Plane,
     Submission,
 )
+from lakeshore.planes.hosted import host_of
 from lakeshore.queues.batch import Batch
 from lakeshore.queues.differences import EnvironmentWarning
 from lakeshore.queues.job import submission
@@ -131,7 +132,7 @@ def submit(
         )
         plan = replace(plan, hints=(*plan.hints, *filter(None, lines_shown)))
         _record_origin(shell, calls, number, text)
-        if capabilities(plane).placement() is not None:
+        if host_of(plane).placement() is not None:
             used = (part for call in calls for part in (call.fn, call.args, call.kwargs))
             shipment = Shipment(Path.cwd(), [plan.code, *used])
             for call in calls:

@@ -11,13 +11,16 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from lakeshore import hooks, settings
+from lakeshore import settings
 from lakeshore.functions.thunk import Options, Thunk, thunk
 from lakeshore.install import install_command
-from lakeshore.notebook_jobs import files, parameters
+from lakeshore.notebook_jobs import parameters
+from lakeshore.notebook_jobs.carried import carried_files
 from lakeshore.notebook_jobs.effect import check_effect
-from lakeshore.planes.base import capabilities
+from lakeshore.planes.base import capabilities, stores_content
 from lakeshore.planes.contract import Plane
+from lakeshore.planes.hosted import host_of
+from lakeshore.shipping.shipment import Shipment
 from lakeshore.wire import Envelope
 from lakeshore.worker.outcome import Document
 
@@ -48,19 +51,20 @@ class _NotebookCall(Thunk):
         check_effect(fn.content, self.kwargs)
 
     def __envelope__(self, *, plane: Plane | None = None, **options: Any) -> Envelope:
-        call, fn = copy.copy(self), self.fn
+        fn = self.fn
         assert isinstance(fn, Notebook)
-        if plane is not None and capabilities(plane).placement() is not None:
-            call.fn = hosted = copy.copy(fn)
+        call = copy.copy(self)
+        if plane is not None and host_of(plane).placement() is not None:
+            hosted = copy.copy(fn)
             hosted.folder = os.curdir  # the worker enters the job's directory
-            texts, sources = files.mentioned(fn.code())
-            shipment = hooks.call(
-                "collect_files", Path(fn.folder), [texts, self.kwargs], sources, with_loaded=False
-            )
-            call._cfg = {**call._cfg, "files": shipment}
-            call._cfg["origin"] = {**call._cfg.get("origin", {}), "folder": fn.folder}
+            call.fn = hosted
+            call._cfg = {
+                **call._cfg,
+                "files": Shipment(Path(fn.folder), [self.kwargs], fn.code(), kind="notebook"),
+                "origin": {**call._cfg.get("origin", {}), "folder": fn.folder},
+            }
         elif plane is not None and capabilities(plane).path is None and not capabilities(plane).in_memory:
-            call.fn = fn.with_files(self.kwargs)
+            call.fn = fn.with_files(self.kwargs, stores_content=stores_content(plane))
         envelope = Thunk.__envelope__(call, plane=plane, **options)
         envelope.fn["where"] = str(Path(fn.folder, fn.__name__))
         return envelope
@@ -130,14 +134,10 @@ class Notebook:
         """Return the source of each code cell."""
         return [cell["source"] for cell in self.content["cells"] if cell["cell_type"] == "code"]
 
-    def with_files(self, given: Mapping[str, Any]) -> Notebook:
+    def with_files(self, given: Mapping[str, Any], *, stores_content: bool = True) -> Notebook:
         """Return a copy that includes the neighboring files that its code or a parameter names."""
-        texts = self.code()
-        for value in given.values():
-            items = value if isinstance(value, (list, tuple)) else [value]
-            texts += [repr(os.fspath(item)) for item in items if isinstance(item, (str, os.PathLike))]
         notebook = copy.copy(self)
-        notebook.files = files.beside(Path(self.folder), texts)
+        notebook.files = carried_files(Path(self.folder), self.code(), given, stores_content=stores_content)
         return notebook
 
     async def __call__(self, /, **given: Any) -> Document:

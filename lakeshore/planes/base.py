@@ -10,7 +10,7 @@ import time
 import zlib
 from abc import abstractmethod
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, cast
@@ -47,6 +47,8 @@ from lakeshore.planes.contract import (
     ids_of,
     linked,
 )
+from lakeshore.planes.hosted import Destination as Destination
+from lakeshore.planes.hosted import WithoutHost
 from lakeshore.planes.limits import Limits, NameLimits, check_changes
 from lakeshore.planes.search import Search
 from lakeshore.states import TERMINAL, State
@@ -57,7 +59,6 @@ if TYPE_CHECKING:
     from lakeshore.planes.content.store import ContentStore
     from lakeshore.planes.health import Finding, Measure
     from lakeshore.planes.remote import RemotePlane
-    from lakeshore.planes.requirements import Difference
     from lakeshore.planes.schedules import Schedule
     from lakeshore.planes.workers import DescribedWorker
 
@@ -99,33 +100,7 @@ class Newest(NamedTuple):
     is_all: bool = True
 
 
-class WorkerNote(NamedTuple):
-    """What a plane that starts its own workers is doing about a queue: it may be stuck, or wait for SLURM."""
-
-    text: str
-    is_stuck: bool
-    is_delayed: bool = False
-
-
-class Destination(NamedTuple):
-    """An environment in which jobs run.
-
-    Attributes
-    ----------
-    name : str
-        The subject of a message, as in "NAME has no torch".
-    inventory : Inventory
-        What the environment contains.
-    advise : callable
-        Returns a sentence, without a final period, that says how to remove the given differences.
-    """
-
-    name: str
-    inventory: Inventory
-    advise: Callable[[Sequence[Difference]], str]
-
-
-class BasePlane(Plane):
+class BasePlane(WithoutHost, Plane):
     """The base class of lakeshore's planes.
 
     Each public method validates its arguments and then calls a private method, which a subclass implements
@@ -409,21 +384,6 @@ class BasePlane(Plane):
     def has_jobs_for(self, worker_id: str, queue: str) -> bool:
         """Return whether the queue contains a job that this worker accepts, even if it is not due yet."""
         return self.count(queue, State.QUEUED) > 0
-
-    def prepare(self) -> None:
-        """Get ready for a submit. A plane that copies this Python environment updates its copy."""
-
-    def placement(self) -> dict[str, Any] | None:
-        """Return the entries that a job's ``origin`` option needs on a plane that starts its own workers."""
-        return None
-
-    def worker_note(self, queue: str) -> WorkerNote | None:
-        """Explain why a queue has no worker for a job, or return None if users start the workers."""
-        return None
-
-    def destination(self) -> Destination | None:
-        """Return the environment that will run this process's jobs, or None if users start the workers."""
-        return None
 
     def describe_worker(self, worker_id: str, inventory: Inventory | None) -> None:
         """Send an inventory with the future claims of a worker, or stop doing so. This does not block."""
@@ -888,7 +848,7 @@ class _ForeignPlane:
         self._plane = plane
 
     def __getattr__(self, name: str) -> Any:
-        default = None if name in vars(Plane) else vars(BasePlane).get(name)
+        default = None if name in vars(Plane) else {**vars(WithoutHost), **vars(BasePlane)}.get(name)
         # A private attribute of the plane has nothing to do with the private method of that name.
         if default is None or (not name.startswith("_") and hasattr(self._plane, name)):
             return getattr(self._plane, name)

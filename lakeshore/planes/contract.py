@@ -237,7 +237,7 @@ class Plane(Protocol):
     def __init_subclass__(cls, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)
         if Plane in cls.__bases__ and not cls.__module__.startswith("lakeshore."):
-            hooks.lazy("planes.base", "inherit_public_methods")(cls)  # backward compatibility
+            hooks.inherit_public_methods(cls)  # backward compatibility
 
     @property
     def trusted(self) -> bool:

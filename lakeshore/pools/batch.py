@@ -8,10 +8,10 @@ from collections.abc import AsyncGenerator, Callable, Generator, Iterable
 from itertools import islice
 from typing import Any, Final
 
+from lakeshore.analysis.primitives import ATOMS
 from lakeshore.context import current, redirected_checkpoints
 from lakeshore.functions.body import run_body
 from lakeshore.functions.pickler import dumps, loads
-from lakeshore.functions.pooled import ATOMS
 
 Call = tuple[Callable[..., Any], tuple[Any, ...], dict[str, Any]]
 

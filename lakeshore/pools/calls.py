@@ -8,12 +8,12 @@ import pickle
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from itertools import chain
-from typing import Any
+from typing import Any, Self
 
-from lakeshore.functions import pool_imports
+from lakeshore.analysis.primitives import ATOMS
 from lakeshore.functions.body import BodyWrapper
 from lakeshore.functions.pickler import loads
-from lakeshore.functions.pooled import ATOMS, needs_pickle
+from lakeshore.functions.pooled import needs_pickle
 from lakeshore.functions.reference import by_reference
 from lakeshore.functions.source import label_of
 from lakeshore.functions.thunk import Thunk
@@ -21,6 +21,7 @@ from lakeshore.planes.base import stores_content
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.place import machine_id, working_folder
 from lakeshore.pools import mapped
+from lakeshore.shipping.job_imports import describe_caller
 from lakeshore.wire import Envelope
 
 
@@ -30,11 +31,20 @@ class PooledCall(Thunk):
     `pool` uniquely identifies the executor or backend that submits the call.
     """
 
-    __slots__ = ("_pool",)
+    __slots__ = ("_pickled_values", "_pool")
 
     def __init__(self, pool: str, *call: Any, **options: Any) -> None:
         super().__init__(*call, **options)
         self._pool = pool
+        self._pickled_values: Sequence[Any] = ()
+
+    def using(self, values: Sequence[Any]) -> Self:
+        """Return this call, noting values that its arguments contain as pickles, for finding their files."""
+        self._pickled_values = values
+        return self
+
+    def _arguments(self) -> list[Any]:
+        return [*super()._arguments(), *self._pickled_values]
 
     def __envelope__(
         self, *, plane: Plane | None = None, shared: dict[Any, Any] | None = None, **others: Any
@@ -45,7 +55,7 @@ class PooledCall(Thunk):
         if self._pool not in known:
             is_trusted = plane is not None and plane.trusted
             is_elsewhere = envelope.cfg.get("origin", {}).get("machine", "") is None
-            caller = None if is_elsewhere else pool_imports.describe(self._pool)
+            caller = None if is_elsewhere else describe_caller(self._pool)
             known[self._pool] = (
                 {"loads_pickles": is_trusted, "caller": caller},
                 {"folder": working_folder(), "machine": machine_id()},

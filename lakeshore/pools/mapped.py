@@ -10,19 +10,15 @@ from pathlib import Path
 from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any
 
+from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells import arrays
 from lakeshore.errors import TransportError
 from lakeshore.functions import capture
 from lakeshore.functions.pickler import Pickler
-from lakeshore.functions.pooled import ATOMS
 from lakeshore.planes.place import machine_id
 from lakeshore.wire import Pickled
 
-
-def writes_to_file(obj: Any) -> bool:
-    """Return whether `obj` is an array through which a task can modify a file."""
-    whole = arrays.mapping_of(obj)
-    return whole is not None and whole.mode != "c" and bool(obj.flags.writeable)
+writes_to_file = arrays.writes_to_file
 
 
 class MappingPickler(Pickler):
@@ -33,7 +29,7 @@ class MappingPickler(Pickler):
         whole = arrays.mapping_of(obj)
         if whole is None:
             return super().reducer_override(obj)
-        if writes_to_file(obj) and whole.filename is not None and Path(whole.filename).is_file():
+        if arrays.writes_to_file(obj) and whole.filename is not None and Path(whole.filename).is_file():
             place = arrays.reduce_mapped(obj)[1]
             return open_mapped, (machine_id(), Path(whole.filename).stat().st_ino, type(obj), *place)
         # A writable map of an unnamed file also becomes read-only.

@@ -11,6 +11,7 @@ from lakeshore.errors import CaptureTooLarge, DispatchError, PackError
 from lakeshore.planes.base import capabilities, stores_content
 from lakeshore.planes.content.store import Use
 from lakeshore.planes.contract import Plane, Submission, check_submission
+from lakeshore.planes.hosted import host_of
 from lakeshore.planes.requirements import Requirements
 from lakeshore.planes.workers import traceable_id
 from lakeshore.queues.differences import warn_of_differences
@@ -47,7 +48,7 @@ class Batch:
         self._needed: dict[Requirements, None] = {}
 
     def __enter__(self) -> Batch:
-        capabilities(self.plane).prepare()
+        host_of(self.plane).prepare()
         return self
 
     def __exit__(self, *exc_info: object) -> None:

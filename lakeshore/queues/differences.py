@@ -13,8 +13,9 @@ from typing import Final
 from weakref import WeakKeyDictionary
 
 from lakeshore.operations.compare import destinations, mismatch
-from lakeshore.planes.base import Destination, capabilities
+from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
+from lakeshore.planes.hosted import Destination
 from lakeshore.planes.requirements import Requirements
 
 LOOK_SECONDS = 2.0

@@ -191,7 +191,7 @@ class Stream:
             )
 
     def _ipython_display_(self) -> None:
-        hooks.call("show_stream", self)
+        hooks.show_stream(self)
 
 
 class Topic:

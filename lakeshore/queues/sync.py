@@ -297,8 +297,7 @@ class SyncQueue:
         UnknownInvocation
             If no job has this id.
         """
-        path: Path = hooks.call("save_notebook", self.plane, check_id(id), file, html=html)
-        return path
+        return hooks.save_notebook(self.plane, check_id(id), file, html=html)
 
     def variables(self, id: str, *names: str, allow_pickled: bool = False) -> dict[str, Any]:
         """Return the variables that a notebook cell's job assigned or changed, by name.
@@ -322,10 +321,7 @@ class SyncQueue:
         DispatchError
             If the job has not finished, stored no variables, or did not store one of `names`.
         """
-        values: dict[str, Any] = hooks.call(
-            "load_variables", self.plane, check_id(id), names, allow_pickled=allow_pickled
-        )
-        return values
+        return hooks.load_variables(self.plane, check_id(id), names, allow_pickled=allow_pickled)
 
     def stream(self, id: str, since: int = -1, timeout: float | None = 30.0) -> Stream:
         """Return a `Stream` of the values that a job yields, starting after the frame `since`.
@@ -662,7 +658,7 @@ class SyncQueue:
         In a notebook, repeating the call with the same options returns the running worker, so that a cell can
         be run again. With different options, or in a script, each call starts another worker.
         """
-        return hooks.call("start_worker", self, **options)
+        return hooks.start_worker(self, **options)
 
     def topic(self, name: str) -> Topic:
         """Return a topic of this plane."""
@@ -673,7 +669,7 @@ class SyncQueue:
         return self.topic(topic).post(value, final=final)
 
     def _ipython_display_(self) -> None:
-        hooks.call("show_queue", self)
+        hooks.show_queue(self)
 
 
 def _fetch_local(inv_id: str, key: str, full: str, dest: str | os.PathLike[str] | None) -> Path:

@@ -8,85 +8,145 @@ import linecache
 import os
 import tempfile
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Hashable, Iterator, Mapping
+from dataclasses import dataclass
 from importlib.util import decode_source
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
-from lakeshore import settings, wire
-from lakeshore.cells import rebuild
-from lakeshore.cells.stored import write_workspace
+from lakeshore import settings
+from lakeshore.operations.stored import WorkspaceReport
 from lakeshore.planes.place import short_id
-from lakeshore.shipping import own_modules
-from lakeshore.shipping.copies import Copies
-from lakeshore.shipping.neighbours import STATE
-from lakeshore.shipping.relocate import relocate
-from lakeshore.shipping.shipment import read_manifest
+from lakeshore.shipping.cluster_sharing import STATE
+from lakeshore.shipping.hidden import how_to_send
+from lakeshore.shipping.host_copies import Copies
+from lakeshore.shipping.job_imports import importing
+from lakeshore.shipping.manifest import HIDDEN, FileOptions, LeftFile, Manifest, OpenContent, SentModule
+from lakeshore.shipping.moved_paths import Move, moved, relocate
 from lakeshore.shipping.written import Snapshot, store_all
 from lakeshore.text import some
 from lakeshore.tracking.accesses import Access, watching
 from lakeshore.tracking.reads import MOST_FILES
-from lakeshore.worker.os_process import NOTEBOOK_FOLDERS, process_token
-from lakeshore.worker.output import Sink
+
+if TYPE_CHECKING:
+    from lakeshore.codebase.mount import Mount
 
 _COPY_IT: Final = "copy the data to the host, and pass its directory to `connect --cd`"
-_NAME_IT: Final = "write its relative path as a string in the cell"
+_NAME_IT: Final = "write its relative path as a string in the job's code"
+
+
+@dataclass(frozen=True, slots=True)
+class HostedJob:
+    """What a workspace needs from the worker that runs a job. The job's directory is the current one.
+
+    Attributes
+    ----------
+    submitted_from : str
+        The directory on the submitter's machine.
+    is_in_users_folder : bool
+        Whether the job runs in the directory of ``--cd``, in which nothing may be replaced.
+    root, notebook_folders : Path
+        The worker's root directory, and the directory with the counterparts of all submitters' directories.
+    mount : Mount or None
+        The git tree that was sent with the job.
+    note : callable
+        Writes a sentence to the job's log.
+    report : callable
+        Writes facts to the job's journal.
+    store : callable
+        Stores a file under a key of the job, and returns whether that succeeded.
+    is_forked : callable
+        Returns whether this is a process that the job has forked.
+    """
+
+    options: FileOptions
+    submitted_from: str
+    is_in_users_folder: bool
+    root: Path
+    notebook_folders: Path
+    mount: Mount | None
+    open_content: OpenContent
+    note: Callable[[str], None]
+    report: Callable[[WorkspaceReport], None]
+    store: Callable[[Path, str], bool]
+    is_forked: Callable[[], bool]
 
 
 @contextlib.contextmanager
-def workspace(
-    cfg: Mapping[str, Any], root: Path, sink: Sink, store: Callable[[Path, str], bool]
-) -> Iterator[Callable[[object], None]]:
-    """Provide a job's files and modules in the working directory. Yield `relocate` for the job's function.
-
-    Parameters
-    ----------
-    root : Path
-        The worker's root directory.
-    store : callable
-        Stores a file under a key of the job, and returns whether that succeeded.
-    """
-
-    def note(text: str) -> None:
-        sink.write("stderr", f"lakeshore: {text}\n")
-
-    folder, state = Path.cwd(), root / STATE
+def workspace(job: HostedJob) -> Iterator[Callable[[object], None]]:
+    """Provide a job's files and modules. Yield a function that adjusts the paths in the job's function."""
+    folder = Path.cwd()
+    move = Move(job.submitted_from, str(folder))
+    moved.set(move)  # each job has its own context
+    manifest, owner = _read(job, folder)
+    state = job.root / STATE
     state.mkdir(exist_ok=True)
-    rebuild.moved.set((cfg["origin"]["folder"], str(folder)))  # each job has its own context
-    manifest = read_manifest(cfg["files"], sink.content.open)
-    copies = Copies(state, folder, manifest, is_users=cfg["origin"]["directory"] is not None)
-    with copies.placed(sink.content.open, note), _importing(manifest["modules"], folder):
-        _note_left(manifest["left"], copies, note)
-        write_workspace(sink, {"folder": os.fsencode(folder)})
-        accesses, before = _Accesses(copies, folder, manifest), Snapshot(folder)
+    copies = Copies(state, folder, manifest, is_users=job.is_in_users_folder)
+    with copies.placed(job.open_content, job.note), _importing(manifest.modules, folder, job.mount, owner):
+        _note_left(manifest.left, copies, job.note)
+        accesses = _Accesses(copies, folder, manifest)
+        before = None
+        # Many calls run in one directory at once, and each would store the files of all the others.
+        if not job.options.get("is_call"):
+            job.report(WorkspaceReport(folder=os.fsencode(folder)))
+            before = Snapshot(folder)
         try:
             with watching(accesses.note):
-                yield lambda fn: relocate(fn, manifest["modules"], cfg["origin"]["folder"], str(folder))
+                yield lambda fn: relocate(fn, manifest.modules, move)
         except Exception as error:
             if _is_missing_file(error):
-                note(
-                    "the job ran on another machine. If the missing file is beside your notebook, "
+                job.note(
+                    "the job ran on another machine. If the missing file is on your own machine, "
                     f"{_NAME_IT}, so that the file is sent with the job. If the file is large, {_COPY_IT}"
                 )
             raise
         finally:
-            if sink.process == process_token():  # not in a process that the job forked
-                accesses.explain(note)
-                near = (f"{folder}{os.sep}", f"{(root / NOTEBOOK_FOLDERS).resolve()}{os.sep}")
-                changed = before.changed(path for path in accesses.paths if path.startswith(near))
-                changed = {path: found for path, found in changed.items() if not copies.is_copy(path)}
-                if not copies.is_users and (found := sorted(filter(before.has, accesses.unsent))):
-                    names = [os.path.relpath(path, folder) for path in found if not copies.is_copy(path)]
-                    write_workspace(sink, {"found": [name for name in names if name.isprintable()]})
-                if written := store_all(folder, changed, store):
-                    sent = {each.name: manifest["files"].get(each.name, [None])[0] for each in written}
-                    sent = {name: content for name, content in sent.items() if content}
-                    report = {
-                        "written": list(map(list, written)),
-                        "sent": sent,
-                        "is_shared": copies.is_shared,
-                    }
-                    write_workspace(sink, report)
+            if not job.is_forked():
+                accesses.explain(job.note)
+                if before is not None:
+                    _report_found(job, folder, copies, accesses, before)
+                    _store_written(job, folder, copies, accesses, before, manifest)
+
+
+def _read(job: HostedJob, folder: Path) -> tuple[Manifest, Hashable]:
+    """Return the job's whole manifest, and the owner of its imports."""
+    files = job.options["files"]
+    manifest = Manifest.read(files, job.open_content)
+    if not job.options.get("is_call"):
+        return manifest, None
+    # Calls share their modules only while the files are the same, since an import may read a file.
+    owner = [str(folder), files]
+    if "argument_files" in job.options:
+        of_arguments = Manifest.read(job.options["argument_files"], job.open_content)
+        manifest = manifest.joined(of_arguments)
+        if of_arguments.modules:
+            owner.append(job.options["argument_files"])
+    return manifest, tuple(owner)
+
+
+def _report_found(
+    job: HostedJob, folder: Path, copies: Copies, accesses: _Accesses, before: Snapshot
+) -> None:
+    """Report the files that the job used, and that an earlier job has left on the host."""
+    found = sorted(filter(before.has, accesses.unsent))
+    if found and not copies.is_users:
+        names = [os.path.relpath(path, folder) for path in found if not copies.is_copy(path)]
+        job.report(WorkspaceReport(found=[name for name in names if name.isprintable()]))
+
+
+def _store_written(
+    job: HostedJob, folder: Path, copies: Copies, accesses: _Accesses, before: Snapshot, manifest: Manifest
+) -> None:
+    """Store and report the files that the job wrote in or near its directory."""
+    near = (f"{folder}{os.sep}", f"{job.notebook_folders.resolve()}{os.sep}")
+    changed = before.changed(path for path in accesses.paths if path.startswith(near))
+    changed = {path: found for path, found in changed.items() if not copies.is_copy(path)}
+    written = store_all(folder, changed, job.store)
+    if written:
+        sent = {
+            each.name: manifest.files[each.name].content for each in written if each.name in manifest.files
+        }
+        job.report(WorkspaceReport(written=list(map(list, written)), sent=sent, is_shared=copies.is_shared))
 
 
 class _Accesses:
@@ -94,18 +154,21 @@ class _Accesses:
 
     Attributes
     ----------
+    paths : set of str
+        The files that were sent, and those that the job has opened.
     unsent : set of str
         The paths that the job read or checked for, and that were not sent with it.
     """
 
-    def __init__(self, copies: Copies, folder: Path, manifest: Mapping[str, Any]) -> None:
-        self.paths = {os.path.normpath(folder / name) for name in manifest["files"]}
-        self._copies, self._folder = copies, folder
-        self._partial = {os.path.normpath(folder / name) for name in manifest["partial"]}
+    def __init__(self, copies: Copies, folder: Path, manifest: Manifest) -> None:
+        self.paths = {os.path.normpath(folder / name) for name in manifest.files}
+        self.unsent: set[str] = set()
+        self._copies = copies
+        self._folder = folder
+        self._partial = {os.path.normpath(folder / name) for name in manifest.partial}
         if copies.is_users:  # a directory that the user has put there need not match the local one
             self._partial = set(filter(copies.has_created, self._partial))
         self._sent = set(self.paths)
-        self.unsent: set[str] = set()
         self._listed: set[str] = set()
         self._foreign: set[str] = set()
 
@@ -125,7 +188,7 @@ class _Accesses:
             note(
                 f"the job listed the directory {some([repr(name) for name in sorted(self._listed)])}, but "
                 "only some of its files were sent. To send the files, write a pattern such as 'data/*.csv' "
-                f"in the cell. Alternatively, {_COPY_IT}"
+                f"in the job's code. Alternatively, {_COPY_IT}"
             )
         if self._foreign:
             note(
@@ -134,63 +197,84 @@ class _Accesses:
             )
 
 
-def _note_left(left: Mapping[str, list[Any]], copies: Copies, note: Callable[[str], None]) -> None:
+def _note_left(left: Mapping[str, LeftFile], copies: Copies, note: Callable[[str], None]) -> None:
     """Name the paths that were not sent, unless the host has them."""
-    by_reason = defaultdict[str, list[str]](list)
-    for name, (why, n_bytes) in left.items():
-        path = os.path.abspath(os.path.expanduser(name))  # noqa: PTH100, PTH111 - they raise no error
-        found = [path] if os.path.exists(path) else glob.iglob(path, recursive=True)  # noqa: PTH110, PTH207
-        if all(map(copies.has_created, found)):
-            by_reason[f"was not sent, because {why}. If the job needs it, {_COPY_IT}"].append(name)
-        elif n_bytes is not None and Path(path).is_file() and Path(path).stat().st_size != n_bytes:
-            by_reason[
-                f"on the host differs from your version. Your version was not sent, because {why}"
-            ].append(name)
-    for text, names in by_reason.items():
+    by_text = defaultdict[str, list[str]](list)
+    for name, file in left.items():
+        path = Path(os.path.abspath(os.path.expanduser(name)))  # noqa: PTH100, PTH111 - they raise no error
+        if not _is_on_host(str(path), copies):
+            fix = f"If the job needs it, {_COPY_IT}"
+            if file.reason == HIDDEN:
+                fix = how_to_send("the directory that you submit from")
+            by_text[f"was not sent, because {file.reason}. {fix}"].append(name)
+        elif file.size_bytes is not None and path.is_file() and path.stat().st_size != file.size_bytes:
+            text = f"on the host differs from your version. Your version was not sent, because {file.reason}"
+            by_text[text].append(name)
+    for text, names in by_text.items():
         note(f"{some(names)} {text}")
 
 
+def _is_on_host(pattern: str, copies: Copies) -> bool:
+    """Return whether a path or pattern matches anything other than what was created for a job."""
+    if os.path.exists(pattern):  # noqa: PTH110 - it raises no error
+        return not copies.has_created(pattern)
+    matches = glob.iglob(pattern, recursive=True)  # noqa: PTH207 - the pattern is absolute
+    return not all(map(copies.has_created, matches))
+
+
 def _is_missing_file(error: BaseException) -> bool:
-    causes = (error, error.__cause__, error.__context__)
-    texts = ("FileNotFoundError", "No such file or directory")
-    return any(isinstance(each, FileNotFoundError) for each in causes) or any(
-        text in str(getattr(error, "type", "")) or text in str(error.args[:2]) for text in texts
-    )
+    if any(isinstance(each, FileNotFoundError) for each in (error, error.__cause__, error.__context__)):
+        return True
+    # The error of a notebook's kernel or of a C library only describes its cause.
+    description = f"{getattr(error, 'type', '')} {error.args[:2]}"
+    return "FileNotFoundError" in description or "No such file or directory" in description
 
 
-@contextlib.contextmanager
-def _importing(modules: Mapping[str, list[Any]], folder: Path) -> Iterator[None]:
+def _importing(
+    modules: Mapping[str, SentModule], folder: Path, mount: Mount | None, owner: Hashable
+) -> contextlib.AbstractContextManager[None]:
     """Import the modules that were sent as if they were in `folder`, which other jobs share."""
-    carried = {
-        name: [file and os.path.normpath(folder / file), source] for name, (file, source) in modules.items()
-    }
-    for file, source in carried.values():
-        with contextlib.suppress(SyntaxError, UnicodeError):  # the import reports it
-            if file:
-                linecache.cache[file] = (len(source), None, decode_source(source).splitlines(True), file)
-    path = [str(_unpacked(modules))] if modules else []
-    if path:  # for the programs that the job starts; the worker restores its environment after each job
-        os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, [*path, os.environ.get("PYTHONPATH")]))
-    with own_modules.importing([*path, ""], carried):
-        yield
+    path = [""]
+    if mount is not None:
+        # The job's function must come from its git tree, so nothing may hide the packages of that tree.
+        mounted = {name.partition(".")[0] for name in modules if mount.brings(name)}
+        modules = {name: each for name, each in modules.items() if name.partition(".")[0] not in mounted}
+        path = []
+    in_folder = {}
+    for name, module in modules.items():
+        if module.file is not None:
+            file = os.path.normpath(folder / module.file)
+            _register_source(file, module.source)
+            module = SentModule(file, module.source)
+        in_folder[name] = module
+    if modules:  # for the programs that the job starts; the worker restores its environment after each job
+        unpacked = str(_unpacked(modules))
+        path.insert(0, unpacked)
+        os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, [unpacked, os.environ.get("PYTHONPATH")]))
+    return importing(path, in_folder, owner=owner)
 
 
-def _unpacked(modules: Mapping[str, list[Any]]) -> Path:
+def _register_source(file: str, source: bytes) -> None:
+    """Let tracebacks show the lines of a module whose file does not exist."""
+    with contextlib.suppress(SyntaxError, UnicodeError):  # the import reports it
+        linecache.cache[file] = (len(source), None, decode_source(source).splitlines(True), file)
+
+
+def _unpacked(modules: Mapping[str, SentModule]) -> Path:
     """Return a directory that contains these versions of the modules."""
-    target = settings.read().home / "modules" / short_id(wire.pack(dict(modules)).hex())
-    if not target.is_dir():
-        target.parent.mkdir(parents=True, exist_ok=True)
-        with tempfile.TemporaryDirectory(dir=target.parent) as scratch:
-            top = Path(scratch, "modules")
-            top.mkdir()
-            for name, (file, source) in modules.items():
-                if file:
-                    place = top.joinpath(*name.split("."))
-                    place = (
-                        place / "__init__.py" if Path(file).stem == "__init__" else place.with_suffix(".py")
-                    )
-                    place.parent.mkdir(parents=True, exist_ok=True)
-                    place.write_bytes(source)
-            with contextlib.suppress(OSError):  # another job has just done the same
-                top.rename(target)
+    version = short_id(Manifest(modules=dict(modules)).packed().hex())
+    target = settings.read().home / "modules" / version
+    if target.is_dir():
+        return target
+    target.parent.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory(dir=target.parent) as scratch:
+        top = Path(scratch, "modules")
+        top.mkdir()
+        for name, module in modules.items():
+            if module.file is not None:
+                place = top / module.import_path(name)
+                place.parent.mkdir(parents=True, exist_ok=True)
+                place.write_bytes(module.source)
+        with contextlib.suppress(OSError):  # another job has just done the same
+            top.rename(target)
     return target

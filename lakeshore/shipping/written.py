@@ -10,68 +10,85 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from itertools import islice
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from lakeshore.operations.stored import Written, key_of
-from lakeshore.shipping.named_paths import is_hidden
-from lakeshore.shipping.shipment import content_name
+from lakeshore.shipping.hidden import is_hidden
+from lakeshore.shipping.manifest import content_name
 
 STORED_FILES: Final = 200
 STORED_BYTES: Final = 1024 * 1024 * 1024
 """The limits for the files that are stored with one job. Other files remain only in its directory."""
 _MOST_ENTRIES: Final = 20_000
 _MOST_PER_FOLDER: Final = 5000
+_TICK_SECONDS: Final = 0.02
+"""How far file times may lag behind the clock."""
+
+
+class _Scan(NamedTuple):
+    """The files nearest to the top of a directory. Other entries are in `is_listed`, true if fully read."""
+
+    files: dict[str, os.stat_result]
+    is_listed: dict[str, bool]
 
 
 class Snapshot:
     """The files in a directory before a job starts. Libraries that write in C raise no audit event."""
 
     def __init__(self, folder: Path) -> None:
-        self._folder, self._at = folder, time.time()
-        self._files, self._complete = _scan(folder)
+        self._folder = folder
+        self._at = time.time()
+        self._before = _scan(folder)
 
     def has(self, path: str) -> bool:
         """Return whether a file existed before the job started."""
-        return path in self._files
+        return path in self._before.files
 
     def changed(self, others: Iterable[str]) -> dict[str, os.stat_result]:
         """Return the files that are new or modified, in the directory and among the `others`."""
-        files = _scan(self._folder)[0]
+        files = _scan(self._folder).files
         for path in set(others) - files.keys():
             with contextlib.suppress(OSError):
-                if stat.S_ISREG((found := os.lstat(path)).st_mode):
+                found = os.lstat(path)
+                if stat.S_ISREG(found.st_mode):
                     files[path] = found
         return {path: found for path, found in files.items() if self._is_changed(path, found)}
 
     def _is_changed(self, path: str, now: os.stat_result) -> bool:
-        if (before := self._files.get(path)) is not None:
+        before = self._before.files.get(path)
+        if before is not None:
             return (before.st_size, before.st_mtime_ns) != (now.st_size, now.st_mtime_ns)
+        return self._was_absent(path) or now.st_ctime >= self._at - _TICK_SECONDS
+
+    def _was_absent(self, path: str) -> bool:
+        """Return whether the first scan would have found a file. The nearest directory it saw decides."""
         for parent in map(str, Path(path).parents):
-            if parent in self._complete:
-                if self._complete[parent]:
-                    return True
-                break
-        return now.st_ctime >= self._at - 0.02  # file times lag behind the clock by up to a tick
+            if parent in self._before.is_listed:
+                return self._before.is_listed[parent]
+        return False
 
 
-def _scan(folder: Path) -> tuple[dict[str, os.stat_result], dict[str, bool]]:
-    """Return the files nearest to the top, and for each directory found, whether all of it was listed."""
-    files, complete = dict[str, os.stat_result](), {str(folder): False}
-    waiting = deque(complete)
-    while waiting and len(files) + len(complete) < _MOST_ENTRIES:
+def _scan(folder: Path) -> _Scan:
+    scan = _Scan(files={}, is_listed={str(folder): False})
+    waiting = deque([str(folder)])
+    while waiting and len(scan.files) + len(scan.is_listed) < _MOST_ENTRIES:
         here = waiting.popleft()
-        with contextlib.suppress(OSError), os.scandir(here) as listing:
-            entries = list(islice(listing, _MOST_PER_FOLDER))
-            complete[here] = len(entries) < _MOST_PER_FOLDER
-            for entry in entries:
-                with contextlib.suppress(OSError):  # it has just been removed
-                    if is_hidden(entry.name) or not entry.is_file(follow_symlinks=False):
-                        complete[entry.path] = False
-                        if not is_hidden(entry.name) and entry.is_dir(follow_symlinks=False):
-                            waiting.append(entry.path)
-                    else:
-                        files[entry.path] = entry.stat()
-    return files, complete
+        try:
+            with os.scandir(here) as listing:
+                entries = list(islice(listing, _MOST_PER_FOLDER))
+        except OSError:
+            continue
+        scan.is_listed[here] = len(entries) < _MOST_PER_FOLDER
+        for entry in entries:
+            is_visible = not is_hidden(entry.name)
+            with contextlib.suppress(OSError):  # it has just been removed
+                if is_visible and entry.is_file(follow_symlinks=False):
+                    scan.files[entry.path] = entry.stat()
+                    continue
+                scan.is_listed[entry.path] = False
+                if is_visible and entry.is_dir(follow_symlinks=False):
+                    waiting.append(entry.path)
+    return scan
 
 
 def store_all(
@@ -79,12 +96,18 @@ def store_all(
 ) -> list[Written]:
     """Store files up to the limits. Those nearest to the top come first, as a data set has subdirectories."""
     names = {os.path.relpath(path, folder): found for path, found in files.items()}
-    written, room, n_stored = [], STORED_BYTES, 0
+    written = []
+    room_bytes = STORED_BYTES
+    n_stored = 0
     for name in sorted(names, key=lambda name: (name.count("/"), names[name].st_size, name)):
-        found, content = names[name], None
         if is_hidden(name) or not name.isprintable():
             continue
-        if n_stored < STORED_FILES and found.st_size <= room and store(folder / name, key_of(name)):
-            content, room, n_stored = content_name(folder / name), room - found.st_size, n_stored + 1
+        found = names[name]
+        content = None
+        fits = n_stored < STORED_FILES and found.st_size <= room_bytes
+        if fits and store(folder / name, key_of(name)):
+            content = content_name(folder / name)
+            room_bytes -= found.st_size
+            n_stored += 1
         written.append(Written(name, found.st_size, found.st_mtime_ns, content))
     return written

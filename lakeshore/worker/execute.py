@@ -13,7 +13,7 @@ from contextvars import copy_context
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 from lakeshore import hooks, settings, wire
 from lakeshore.context import RunContext, current, job_context, stamp_of
@@ -55,6 +55,7 @@ from lakeshore.worker.written_keys import record_keys
 
 if TYPE_CHECKING:
     from lakeshore.codebase.mount import Mount
+    from lakeshore.shipping.manifest import FileOptions
     from lakeshore.worker.remote import RemoteFiles
 
 T = TypeVar("T")
@@ -139,7 +140,7 @@ class _Run:
         self._saving = Lock()  # a function may save from several threads
         self.refused: LakeshoreError | None = None
         self.refused_frame: ClaimLost | None = None
-        self._names: Mapping[str, Any] = {}
+        self._names: dict[str, Any] = {}
         self._checkpoint_content: tuple[str, ...] = ()  # the content that the last stored checkpoint uses
 
     def steps(self) -> Done | Failed:
@@ -174,7 +175,11 @@ class _Run:
 
     def _call_hosted(self, mount: Mount | None, origin: dict[str, Any], remote: RemoteFiles) -> Done | Failed:
         """Call the function in its directory on the host of an agent, with the files that were sent."""
-        cfg, root, claimed = self._envelope.cfg, self._rules.root, self._claimed
+        from lakeshore.shipping.job_imports import unload_kept_modules  # only a host needs shipping
+
+        cfg = self._envelope.cfg
+        root = self._rules.root
+        claimed = self._claimed
         try:
             os_process.enter_hosted_folder(origin, root)
         except OSError as exc:
@@ -197,8 +202,25 @@ class _Run:
             return full not in self._published
 
         if "files" not in cfg:
+            unload_kept_modules()
             return self._call(mount)
-        with hooks.call("provide_files", cfg, root, self._sink, store) as relocate:
+        from lakeshore.operations.stored import workspace_frames
+        from lakeshore.shipping.workspace import HostedJob, workspace
+
+        job = HostedJob(
+            options=cast("FileOptions", cfg),
+            submitted_from=origin["folder"],
+            is_in_users_folder=origin["directory"] is not None,
+            root=root,
+            notebook_folders=root / os_process.NOTEBOOK_FOLDERS,
+            mount=mount,
+            open_content=self._open,
+            note=lambda text: self._sink.write("stderr", f"lakeshore: {text}\n"),
+            report=lambda facts: self._sink.variables(workspace_frames(facts)),
+            store=store,
+            is_forked=self._is_forked,
+        )
+        with workspace(job) as relocate:
             return self._call(mount, relocate)
 
     def _call(self, mount: Mount | None, relocate: Callable[[object], None] | None = None) -> Done | Failed:
@@ -264,8 +286,7 @@ class _Run:
         keep = self._envelope.cfg.get("keep")
         if not isinstance(keep, dict) or not self._rules.allow_pickled:
             return nullcontext()
-        context: AbstractContextManager[object] = hooks.call("keep_variables", self._names, keep, self._sink)
-        return context
+        return hooks.keep_variables(self._names, keep, self._sink)
 
     def _notify(self) -> Done | Failed:
         """Send a notification. A job may supply its own address only if it could also run arbitrary code."""
@@ -614,11 +635,12 @@ def _for_pool(
     fn: Callable[..., Any], pool: Mapping[str, Any], rules: Rules
 ) -> tuple[Callable[..., Any], AbstractContextManager[object]]:
     """Wrap the function of an `Executor` or joblib job, and return it with the context for its imports."""
-    from lakeshore.functions import pool_imports, pooled  # only such jobs need them
+    from lakeshore.functions import pooled  # only such jobs need them
+    from lakeshore.shipping.job_imports import importing_like
 
     may_pickle = rules.trusted and rules.allow_pickled and pool.get("loads_pickles") is True
     caller = pool.get("caller") if rules.allow_pickled else None  # its import path could load arbitrary code
-    return pooled.Pooled(fn, may_pickle=may_pickle), pool_imports.importing(caller)
+    return pooled.Pooled(fn, may_pickle=may_pickle), importing_like(caller)
 
 
 def _hint(value: Any) -> str:

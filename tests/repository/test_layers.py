@@ -10,49 +10,24 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[2]
-LEVELS = {
-    "text": -1,
-    "errors": 0,
-    "states": 0,
-    "settings": 0,
-    "hooks": 0,
-    "locks": 0,
-    "version": 0,
-    "install": 0,
-    "posix": 0,
-    "gpus": 0,
-    "patching": 0,
-    "analysis": 1,
-    "tracking": 2,
-    "shipping": 6.5,
-    "reuse": 7.5,
-    "ids": 1,
-    "inventory": 1,
-    "retry": 0,
-    "wire": 1,
-    "context": 1,
-    "keys": 1,
-    "codebase": 1,
-    "metrics": 1,
-    "planes": 2,
-    "charts": 2,
-    "operations": 3,
-    "queues": 4,
-    "server": 4,
-    "conformance": 4,
-    "functions": 5,
-    "worker": 6,
-    "notebook_jobs": 7,
-    "cells": 7,
-    "pools": 8,
-    "notebook": 8,
-    "executor": 9,
-    "joblib": 9,
-    "agent": 9,
-    "cli": 9,
-    "daemon": 9,
-    "__init__": 10,
+LAYERS = {
+    -1: "text",
+    0: "errors states settings hooks locks version install posix gpus patching retry shipping.hidden",
+    1: "analysis ids inventory wire context keys metrics",
+    2: "tracking charts codebase shipping.git_trees",
+    3: "planes",
+    4: "operations",
+    5: "shipping queues server conformance",
+    6: "functions",
+    7: "worker",
+    8: "notebook_jobs cells",
+    9: "reuse",
+    10: "pools notebook",
+    11: "executor joblib agent cli daemon",
+    12: "__init__ hook_targets",
 }
+"""The packages and modules of each level. A dotted name differs from the rest of its package."""
+LEVELS = {package: level for level, packages in LAYERS.items() for package in packages.split()}
 # The command line checks a worker's flags with the daemon's own parser. `context` uses the rules of `keys`.
 SAME_LEVEL = {("cli", "daemon"), ("context", "keys"), ("posix", "errors")}
 IMPORTED_IN = {
@@ -61,7 +36,11 @@ IMPORTED_IN = {
     "traitlets": ("lakeshore/notebook/", "lakeshore/cells/shell.py", "widgets/"),
     "httpx": ("lakeshore/planes/http/connection.py", "lakeshore/worker/webhook.py"),
     "cloudpickle": ("lakeshore/functions/",),
-    "joblib": ("lakeshore/joblib.py", "lakeshore/pools/earlier_studies.py"),
+    "joblib": (
+        "lakeshore/joblib.py",
+        "lakeshore/pools/earlier_studies.py",
+        "lakeshore/reuse/earlier_studies.py",
+    ),
     "jupyter_client": ("lakeshore/notebook_jobs/",),
     "nbclient": ("lakeshore/notebook_jobs/",),
     "nbconvert": ("lakeshore/notebook_jobs/",),
@@ -88,7 +67,9 @@ def name(path: Path) -> str:
 
 
 def package_of(parts: tuple[str, ...]) -> str:
-    """Return the package or top module of a module path without its leading ``lakeshore``."""
+    """Return the name in `LEVELS` for a module path without its leading ``lakeshore``."""
+    if ".".join(parts[:2]) in LEVELS:
+        return ".".join(parts[:2])
     return parts[0] if parts else "__init__"
 
 
@@ -125,7 +106,7 @@ def upward(path: Path) -> Iterator[str]:
             continue
         parts = tuple(rest)
         target = package_of(parts) if package_of(parts) in LEVELS else "__init__"
-        if (target == here and len(own) > 1) or (here, target) in SAME_LEVEL:
+        if (target == here and len(own) > len(here.split("."))) or (here, target) in SAME_LEVEL:
             continue
         if LEVELS[target] >= LEVELS[here]:
             yield f"{name(path)}:{line} imports {module}: level {LEVELS[target]} from level {LEVELS[here]}"
@@ -224,7 +205,7 @@ def is_allowed_in_init(node: ast.stmt, *, is_top: bool) -> bool:
             return name in ("__getattr__", "__dir__", *entry_points)
         case ast.If():
             return all(is_allowed_in_init(each, is_top=is_top) for each in (*node.body, *node.orelse))
-        case ast.Expr(ast.Call(ast.Attribute(attr="register" | "register_parallel_backend"))):
+        case ast.Expr(ast.Call(ast.Attribute(attr="register_parallel_backend"))):
             return is_top
     return False
 
@@ -248,12 +229,23 @@ def test_init_files_contain_no_implementation(path: Path) -> None:
         ("if True:\n    def f(): ...", False),
         ("LIMIT = 3", False),
         ("TABLE = {'a': make()}", False),
-        ("hooks.register('a', b)", False),
+        ("joblib.register_parallel_backend('a', b)", False),
         ("def load_ipython_extension(shell): ...", False),
     ],
 )
 def test_the_rule_of_init_files(source: str, is_allowed: bool) -> None:
     assert is_allowed_in_init(ast.parse(source).body[0], is_top=False) is is_allowed
+
+
+def test_mypy_checks_the_function_that_each_hook_calls() -> None:
+    targets = ROOT / "lakeshore/hook_targets.py"
+    imported = {module for _, module in imports(targets)}
+    source = (ROOT / "lakeshore/hooks.py").read_text("utf-8")
+    hooks = re.findall(r'^(\w+).* = _lazy\("(.+)", "(.+)"\)', source, re.MULTILINE)
+    assert len(hooks) == len(imported - {"typing.TYPE_CHECKING", "lakeshore.hooks"})
+    for hook, module, function in hooks:
+        assert f"lakeshore.{module}.{function}" in imported
+        assert f"hooks.{hook} = {function}\n" in targets.read_text("utf-8")
 
 
 def test_locks_come_from_one_module() -> None:
@@ -279,6 +271,9 @@ def test_the_widgets_know_nothing_of_lakeshore() -> None:
         ("lakeshore/queues/a.py", "import_module('lakeshore.notebook.panel')", 1),
         ("lakeshore/queues/a.py", "from lakeshore import SyncQueue", 1),
         ("lakeshore/queues/a.py", "from lakeshore import errors, wire\nfrom .stream import Stream", 0),
+        ("lakeshore/planes/a.py", "from lakeshore.shipping.hidden import is_hidden", 0),
+        ("lakeshore/planes/a.py", "from lakeshore.shipping import shipment", 1),
+        ("lakeshore/shipping/hidden.py", "from lakeshore.shipping.manifest import Manifest", 1),
         ("lakeshore/context.py", "from lakeshore.wire import pack", 1),
         ("lakeshore/errors.py", "from lakeshore.states import State", 1),
         ("lakeshore/functions/a.py", "from lakeshore.planes.contract import Plane", 0),

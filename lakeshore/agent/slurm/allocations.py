@@ -21,7 +21,7 @@ from lakeshore.agent.slurm.messages import Orders, Report
 from lakeshore.agent.workers import Demand
 from lakeshore.locks import Lock
 from lakeshore.planes.ssh.protocol import SlurmOptions, known_fields, options_of
-from lakeshore.shipping.neighbours import forget_ended
+from lakeshore.shipping.cluster_sharing import forget_ended
 from lakeshore.text import duration, one_line
 from lakeshore.worker.record import last_output
 

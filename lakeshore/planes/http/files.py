@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import IO, Any, Final
 from urllib.parse import urlencode, urlsplit
 
-from lakeshore.codebase.git import Repository, Shipment, shipped
+from lakeshore.codebase.git import PackedTree, Repository, shipped
 from lakeshore.errors import DispatchError, NotSupported, PlaneUnavailable
 from lakeshore.locks import Lock
 from lakeshore.planes.http.client import HttpClient, RetryableError
@@ -46,11 +46,15 @@ _FINISH_SECONDS: Final = 600.0
 
 @dataclass(frozen=True, slots=True)
 class Pushed:
-    """Uploaded code: the root of its work tree, the stamp that identifies it, and the paths of its files."""
+    """Uploaded code: the root of its work tree, the stamp that identifies it, and the paths of its files.
+
+    `notes` says which files were left out.
+    """
 
     top: Path
     stamp: dict[str, Any]
     paths: frozenset[str]
+    notes: list[str]
 
 
 class _PushedTrees:
@@ -74,7 +78,8 @@ class FileTransfers:
 
         An identical tree is stored only once. Uncommitted changes and untracked files that are not in
         ``.gitignore`` are included, and the stamp is then marked ``dirty``. List further files to exclude in
-        ``.lakeshoreignore``. The index, the files and ``.git`` are not modified, and no git hook runs.
+        ``.lakeshoreignore``. An untracked hidden file is included only if ``.lakeshoreinclude`` lists it. The
+        index, the files and ``.git`` are not modified, and no git hook runs.
 
         Parameters
         ----------
@@ -115,9 +120,9 @@ class FileTransfers:
                 stored = before is not None and before[1].stamp["digest"] == shipment.stamp["digest"]
                 if not stored:
                     self._store(shipment)
-                pushed = Pushed(repository.top, shipment.stamp, shipment.paths)
+                pushed = Pushed(repository.top, shipment.stamp, shipment.paths, shipment.notes)
             pushed_trees.trees[repository.top] = (state, pushed)
-        if shipment.notes and before is None:
+        if shipment.notes and (before is None or before[1].notes != shipment.notes):
             warnings.warn(
                 f"push_code: some files in {str(repository.top)!r} were left out of the code archive: "
                 f"{'; '.join(shipment.notes)}",
@@ -125,7 +130,7 @@ class FileTransfers:
             )
         return pushed
 
-    def _store(self, shipment: Shipment) -> None:
+    def _store(self, shipment: PackedTree) -> None:
         stamp = shipment.stamp
         digest = stamp["digest"].removeprefix("sha256:")
         self.put_file(stamp["storageName"], stamp["archiveKey"], shipment.archive, stamp["sizeBytes"], digest)

@@ -160,7 +160,7 @@ class HttpDispatch(FileTransfers, HttpRules):
             return False
 
     def placement(self) -> dict[str, Any] | None:
-        """In a job on an agent's worker, submit for the same environment. See `BasePlane.placement`."""
+        """In a job on an agent's worker, submit for the same environment. See `HostedPlane.placement`."""
         environment = settings.client_environment() if self._client.address.socket else None
         return None if environment is None else {"environment": environment, "directory": str(Path.cwd())}
 

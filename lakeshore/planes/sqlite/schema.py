@@ -134,15 +134,6 @@ def version_of(path: Path) -> Version:
     return Version(found, engine.newest(_ENGINE), found, engine.pending(_ENGINE, found))
 
 
-def sql_from(version: int) -> str:
-    """Return the SQL that migrates a file from `version`. Version 0 stands for an empty file."""
-    if version == 0:
-        newest = engine.newest(_ENGINE)
-        tail = f"PRAGMA application_id = {APPLICATION_ID};\nPRAGMA user_version = {newest};\n"
-        return f"{engine.load('sqlite.sql')['schema']}\n{tail}"
-    return sql_of(engine.pending(_ENGINE, version))
-
-
 def sql_of(steps: tuple[Migration, ...]) -> str:
     """Return the SQL of these steps as one transaction, or an empty string if there are no steps."""
     if not steps:

@@ -29,6 +29,7 @@ from lakeshore.planes.ssh.packages import (
     has_native_code,
     package_folders,
     too_large,
+    without_links,
 )
 from lakeshore.planes.ssh.tools import UV, Report, UvFailed
 from lakeshore.text import plural
@@ -117,7 +118,11 @@ def _portable_files(host: Host, package: Package, notes: list[str]) -> Files:
     ):
         problem = "its compiled files only work on this machine"
     else:
-        notes += [too_large(package, large)] if large else []
+        if large:
+            notes.append(too_large(package, large))
+        links = package.hidden_links()
+        if links:
+            notes.append(without_links(package, links))
         return files
     notes.append(f"{package.name} {package.version} was not copied: {reason}, and {problem}")
     return {}

@@ -27,6 +27,7 @@ from packaging.utils import canonicalize_name
 from lakeshore.errors import NotSupported
 from lakeshore.install import NAME, install_command
 from lakeshore.planes.place import short_id
+from lakeshore.shipping.hidden import HiddenFiles, how_to_send
 from lakeshore.text import size
 
 Files = dict[str, Path | bytes]
@@ -100,7 +101,10 @@ class Package:
         files: Files = {f"{folder}/{name}": text.encode() for name, text in texts.items() if text}
         large = []
         if self.name == NAME or self.is_editable:
+            hidden = self.hidden_links()
             for name, path in (each for root in self.roots for each in walk(root)):
+                if name in hidden:
+                    continue
                 if path.stat().st_size > LARGEST_BYTES:
                     large.append(path)
                 else:
@@ -111,6 +115,16 @@ class Package:
             if not (top in ("..", "/") or top.endswith("-info") or file.suffix == ".pyc") and path.is_file():
                 files[file.as_posix()] = path
         return files, large
+
+    def hidden_links(self) -> list[str]:
+        """Return the files of an editable package that are not sent, because they link to hidden files."""
+        if self.name == NAME or not self.is_editable:  # an installer may link any file to its own cache
+            return []
+        names = []
+        for root in self.roots:
+            hidden = HiddenFiles(root.parent)
+            names += [name for name, path in walk(root) if path.is_symlink() and hidden.withholds(name)]
+        return names
 
 
 def _locate(modules: Iterable[str]) -> Iterator[Path]:
@@ -295,6 +309,12 @@ def too_large(package: Package, files: list[Path]) -> str:
     """Return the note about the files of a package that were not sent."""
     names = ", ".join(path.name for path in files)
     return f"{package.name} was copied without its files that are larger than {size(LARGEST_BYTES)}: {names}"
+
+
+def without_links(package: Package, names: list[str]) -> str:
+    """Return the note about the `Package.hidden_links` of a package."""
+    fix = how_to_send("the directory that contains the package")
+    return f"{package.name} was copied without its links to hidden files: {', '.join(names)}. {fix}"
 
 
 def _digest(files: Files) -> str:

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 from lakeshore.errors import DispatchError, NotSupported, PlaneUnavailable
 from lakeshore.inventory import Inventory, current_inventory
 from lakeshore.locks import Lock
-from lakeshore.planes.base import Destination, WorkerNote
+from lakeshore.planes.hosted import Destination, WorkerNote
 from lakeshore.planes.http import HttpDispatch
 from lakeshore.planes.http.access import Address, Secret
 from lakeshore.planes.place import environment_id, short_id
@@ -104,14 +104,14 @@ class SshDispatch(HttpDispatch):
         self._link.close()
 
     def placement(self) -> dict[str, Any]:
-        """Return where the agent runs the jobs of this process. See `BasePlane.placement`."""
+        """Return where the agent runs the jobs of this process. See `HostedPlane.placement`."""
         placement: dict[str, Any] = {"machine": None, "directory": self._ssh.address.directory}
         if (own := self._known.registration) is not None:  # `prepare` has been called
             placement |= {"environment": own.choices.id_for(own.client), "python": own.choices.python}
         return placement
 
     def worker_note(self, queue: str) -> WorkerNote:
-        """Return what the agent is doing about a queue without a worker. See `BasePlane.worker_note`."""
+        """Return what the agent is doing about a queue without a worker. See `HostedPlane.worker_note`."""
         known = self._known
         if known.status is None or time.monotonic() > known.status_at + _PROBLEMS_SECONDS:
             known.status_at = time.monotonic()
@@ -123,7 +123,7 @@ class SshDispatch(HttpDispatch):
         return WorkerNote(f"the agent on {self.host} starts a worker when a job is ready", is_stuck=False)
 
     def destination(self) -> Destination | None:
-        """Return the host's environment for this process's jobs. See `BasePlane.destination`."""
+        """Return the host's environment for this process's jobs. See `HostedPlane.destination`."""
         own = self._known.registration
         if own is None:
             return None

@@ -80,15 +80,7 @@ TABLES: Final = (
     Table("content_use", 4, ("ns", "owner", "kind", "name", "held_at")),
     Table("content_piece", 3, ("ns", "name", "start", "body")),
 )
-STAYS: Final = {
-    "worker": "workers belong to one store; a worker registers again with its first claim",
-    "schema_version": "the target has its own schema version",
-    "migration": "the target has its own migration history",
-    "frame_day": "it lists PostgreSQL's frame partitions; moved frames all go into the first one",
-    "span": "it records the period since that database's last crash",
-    "sqlite_sequence": "it holds the sequence counters, which `set_high` sets",
-}
-"""The tables that are not moved, and why."""
+"""The tables that are moved. The others describe one store: its workers, its schema and its counters."""
 PRESENT_SECONDS: Final = 30.0
 """A worker that polled for jobs within this many seconds counts as running."""
 

@@ -1,14 +1,17 @@
 """Modules and files follow jobs to the host, and the files that they write come back."""
 
 import contextlib
+import importlib
 import json
 import os
+import subprocess
+import sys
 
 import pytest
 from lab_machine import SYSTEM_PYTHON
 
 import lakeshore
-from lakeshore.shipping.shipment import read_manifest
+from lakeshore.shipping.manifest import Manifest
 from tests.notebook.conftest import Kernel
 
 SECONDS = 300
@@ -205,14 +208,56 @@ def test_jobs_run_in_the_given_directory_and_leave_its_files_alone(notebook, lab
     assert raised.value.type == "FileNotFoundError"
 
 
+TASKS = """\
+import pathlib, lakeshore
+def read(name):
+    import lazy
+    return lazy.TEXT + (pathlib.Path(__file__).parent / "words.txt").read_text()[:1] + open(name).read()
+@lakeshore.udf(queue="gpu")
+def remote(name):
+    return read(name)
+"""
+
+
+@pytest.mark.parametrize("is_in_git", [False, True])
+def test_function_calls_get_their_files_and_modules(is_in_git, connect, tmp_path, monkeypatch):
+    project = tmp_path / "project"
+    project.mkdir()
+    files = {"my_tasks.py": TASKS, "lazy.py": "TEXT = 'a'", "words.txt": "w" * 30_000, ".env": "secret"}
+    for name, text in (files | {f"{n}.csv": str(n) for n in range(3)}).items():
+        (project / name).write_text(text)
+    if is_in_git:
+        (project / ".gitignore").write_text(".env\n*.csv")
+        subprocess.run(["git", "init", "-q", project], check=True)
+    monkeypatch.chdir(project)
+    monkeypatch.syspath_prepend(project)
+    tasks = importlib.import_module("my_tasks")
+    try:
+        q = lakeshore.SyncQueue("gpu", dispatch=connect())
+        job = q.submit(lakeshore.thunk(tasks.read, "0.csv"))
+        assert q.result(job, timeout=SECONDS) == "aw0"
+        assert ("code" in lakeshore.wire.Envelope.from_bytes(q.plane.envelope(job)).cfg) is is_in_git
+        (project / "lazy.py").write_text("TEXT = 'edited'")
+        assert tasks.remote("1.csv") == "editedw1"
+        with lakeshore.Executor(q) as pool:
+            assert list(pool.map(tasks.read, ["0.csv", "2.csv"])) == ["editedw0", "editedw2"]
+            assert list(pool.map(tasks.read, ["1.csv", "2.csv"], chunksize=2)) == ["editedw1", "editedw2"]
+            with pytest.warns(UserWarning, match=r"\.env.*\.lakeshoreinclude"):
+                assert not pool.submit(os.path.exists, ".env").result(SECONDS)
+            (project / ".lakeshoreinclude").write_text(".env")
+            assert pool.submit(os.path.exists, ".env").result(SECONDS)
+    finally:
+        del sys.modules["my_tasks"]
+
+
 def test_a_notebook_job_takes_the_files_beside_its_notebook(tmp_path, connect):
     cells = [{"cell_type": "code", "source": "%matplotlib inline\nimport helper\nopen('a.csv')"}]
     (tmp_path / "train.ipynb").write_text(json.dumps({"nbformat": 4, "cells": cells}))
     (tmp_path / "helper.py").write_text("")
     (tmp_path / "a.csv").write_text("a")
     cfg = lakeshore.notebook_job(tmp_path / "train.ipynb").__envelope__(id="a", plane=connect()).cfg
-    manifest = read_manifest(cfg["files"], {}.get)
-    assert (list(manifest["files"]), list(manifest["modules"])) == (["a.csv"], ["helper"])
+    manifest = Manifest.read(cfg["files"], {}.get)
+    assert (list(manifest.files), list(manifest.modules)) == (["a.csv"], ["helper"])
     assert cfg["origin"]["folder"] == str(tmp_path)
 
 

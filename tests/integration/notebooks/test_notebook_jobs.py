@@ -23,7 +23,7 @@ from waiting import wait_until
 
 from lakeshore import Dispatch, HttpDispatch, InvocationFailed, SyncQueue, notebook_job, result_of, thunk
 from lakeshore.functions.capture import LargeCaptureWarning
-from lakeshore.notebook_jobs.files import MOST_BYTES, beside
+from lakeshore.notebook_jobs.carried import IN_ENVELOPE_BYTES, carried_files
 from lakeshore.notebook_jobs.job import submits_itself
 from lakeshore.notebook_jobs.saved import NoNotebook, read_notebook
 from lakeshore.planes.workers import exists
@@ -324,10 +324,10 @@ def test_what_travels_has_a_limit(tmp_path):
     for name in ("lone.py", "unused.py", "small.csv", "é.txt"):
         (tmp_path / name).write_text("x")
     with (tmp_path / "big.csv").open("wb") as big:
-        big.truncate(MOST_BYTES)
+        big.truncate(IN_ENVELOPE_BYTES + 1)
     code = "import numpy, pack.deep as p\nopen('big.csv'); open(\"é.txt\"); open('/etc/hosts'); open('..')"
-    with pytest.warns(LargeCaptureWarning, match=r"big.csv \(10.0 MiB\)"):
-        taken = beside(tmp_path, [code])
+    with pytest.warns(LargeCaptureWarning, match="big.csv.*10.0 MiB"):
+        taken = carried_files(tmp_path, [code], {}, stores_content=False)
     assert sorted(taken) == ["lone.py", "pack/deep/__init__.py", "small.csv", "é.txt"]
 
 
@@ -337,7 +337,7 @@ def test_a_long_line_is_saved(make, q):
 
 
 def test_a_text_that_is_too_long_for_a_path_names_no_file(tmp_path):
-    assert beside(tmp_path, [f"prompt = '{'語' * 100}'"]) == {}
+    assert carried_files(tmp_path, [f"prompt = '{'語' * 100}'"], {}, stores_content=True) == {}
 
 
 def test_a_file_that_a_parameter_names_as_a_path_or_in_a_list_travels(make):

@@ -24,7 +24,7 @@ from lakeshore.cli.app import run
 from lakeshore.planes.contract import Submission
 from lakeshore.planes.sqlite.transfer import SqliteEndpoint
 from lakeshore.planes.store import transfer
-from lakeshore.planes.store.transfer import STAYS, TABLES
+from lakeshore.planes.store.transfer import TABLES
 from lakeshore.server.namespaces import NamespaceStore
 from lakeshore.server.tokens import Tokens
 
@@ -260,8 +260,9 @@ def test_every_table_and_column_is_moved_or_said_to_stay(fresh):
             "WHERE n.nspname = 'lakeshore' AND c.relkind IN ('r', 'p') AND NOT c.relispartition"
         ):
             found.setdefault(table, set()).add(column)
+    stays = {"worker", "schema_version", "migration", "frame_day", "span"}
     moved = {table.name: set(table.columns) for table in TABLES}
-    assert {name: columns for name, columns in found.items() if name not in STAYS} == moved
+    assert {name: columns for name, columns in found.items() if name not in stays} == moved
 
 
 # -- closed

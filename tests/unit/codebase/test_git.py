@@ -105,6 +105,18 @@ def test_a_dirty_tree_is_packed_without_changing_the_repository(repo, tmp_path):
     assert stamp["base"] == run(repo, "rev-parse", "HEAD").strip()
 
 
+def test_an_untracked_hidden_file_is_packed_only_on_request(repo):
+    (repo / ".aws").mkdir()
+    for name in (".env", ".aws/credentials", ".added", ".DS_Store"):
+        (repo / name).write_text("s")
+    run(repo, "add", ".added")
+    _, paths, (note,) = ship(repo)
+    assert paths == {"mod.py", ".gitignore", "run.sh", ".added"}
+    assert "'.aws/credentials', '.env':" in note and ".lakeshoreinclude" in note
+    (repo / ".lakeshoreinclude").write_text(".env\n")
+    assert ship(repo)[1] - paths == {".env"}
+
+
 def test_a_dirty_tree_has_the_digest_of_its_later_commit(repo):
     (repo / "mod.py").write_text("x = 2\n")
     dirty, _, _ = ship(repo)

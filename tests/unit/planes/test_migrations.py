@@ -106,21 +106,12 @@ def test_a_step_that_fails_changes_nothing(old: Path, next_version: list[Migrati
     assert content(old) == before
 
 
-def test_the_text_for_an_empty_file_makes_a_plane(tmp_path: Path) -> None:
-    path = tmp_path / "p.sqlite"
-    db = apsw.Connection(str(path))
-    db.execute(sqlite_schema.sql_from(0))
-    db.close()
-    with Dispatch(path) as plane:
-        assert plane.submit("gpu", b"e", id="a") == "a"
-
-
 def test_the_text_for_an_older_file_brings_it_up_to_date(old: Path, next_version: list[Migration]) -> None:
     db = apsw.Connection(str(old))
-    db.execute(sqlite_schema.sql_from(NOW))
+    db.execute(sqlite_schema.sql_of(sqlite_schema.version_of(old).pending))
     db.close()
     assert sqlite_schema.version_of(old).pending == ()
-    assert sqlite_schema.sql_from(NOW + 1) == ""
+    assert sqlite_schema.sql_of(()) == ""
     with Dispatch(old) as plane:
         assert plane.count("gpu") == 1
 

@@ -16,7 +16,7 @@ from lakeshore import Dispatch, DispatchError, PlaneUnavailable
 from lakeshore.planes.sqlite.transfer import SqliteEndpoint
 from lakeshore.planes.store import transfer
 from lakeshore.planes.store.engine import CLOSED, RESERVED
-from lakeshore.planes.store.transfer import STAYS, TABLES, ClosedNote
+from lakeshore.planes.store.transfer import TABLES, ClosedNote
 from lakeshore.server.namespaces import NamespaceStore
 from lakeshore.server.tokens import Tokens
 
@@ -66,8 +66,9 @@ def test_every_table_and_column_is_moved_or_said_to_stay(tmp_path):
             for name in names
         }
         raw.close()
+    stays = {"worker", "sqlite_sequence"}
     moved = {table.name: set(table.columns) for table in TABLES}
-    assert {name: columns[name] for name in names if name not in STAYS} == moved
+    assert {name: columns[name] for name in names if name not in stays} == moved
 
 
 def test_a_copy_is_the_same_row_for_row(source, target):

@@ -84,8 +84,10 @@ def test_an_editable_project_is_sent_without_its_data_and_edits_are_noticed(add,
         (project / name).write_text("")
     with (project / "mine" / "big.bin").open("wb") as file:
         file.truncate(packages.LARGEST_BYTES + 1)
+    (project / "mine" / "settings.txt").symlink_to(".env")
     add("mine", "1.0", files={"mine.pth": str(project)}, source={"dir_info": {"editable": True}})
     before = Environment()
+    assert before.packages["mine"].hidden_links() == ["mine/settings.txt"]
     files, large = before.packages["mine"].files()
     assert set(files) == {"mine/__init__.py", "tool.py", "mine-1.0.dist-info/METADATA"}
     assert large == [project / "mine" / "big.bin"] and before.is_current

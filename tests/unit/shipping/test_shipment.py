@@ -7,9 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from lakeshore.shipping import neighbours, shipment, written
-from lakeshore.shipping.copies import Copies
-from lakeshore.shipping.shipment import Shipment, read_manifest
+from lakeshore import wire
+from lakeshore.shipping import cluster_sharing, shipment, written
+from lakeshore.shipping.host_copies import Copies
+from lakeshore.shipping.manifest import Manifest
+from lakeshore.shipping.shipment import Shipment
 
 FILES = ["a.csv", "b.txt", "fold1.csv", ".env", "data/x.csv", "data/y.json", "data/.hidden", "big/huge.bin"]
 FILES += ["big/small.csv", "big/part_1.npy", "../shared.csv", "../private.txt"]
@@ -27,7 +29,7 @@ def folder(tmp_path, monkeypatch):
 
 
 def manifest_of(folder, source, *values):
-    return read_manifest(Shipment(folder, values, [source], with_loaded=False)(None), {}.get)
+    return Shipment(folder, values, [source], kind="function").manifest
 
 
 @pytest.mark.parametrize(
@@ -53,13 +55,26 @@ def manifest_of(folder, source, *values):
 )
 def test_the_files_that_code_names(folder, source, sent, left):
     manifest = manifest_of(folder, source)
-    assert (sorted(manifest["files"]), sorted(manifest["left"])) == (sent, left)
+    assert (sorted(manifest.files), sorted(manifest.left)) == (sent, left)
 
 
 def test_the_files_that_values_name(folder):
     options = argparse.Namespace(paths={"train": [Path("data/x.csv")]})
     manifest = manifest_of(folder, "", options, folder / "a.csv")
-    assert (list(manifest["files"]), list(manifest["left"])) == (["data/x.csv"], [str(folder / "a.csv")])
+    assert (list(manifest.files), list(manifest.left)) == (["data/x.csv"], [str(folder / "a.csv")])
+
+
+def test_a_manifest_keeps_its_stored_form():
+    stored = {
+        "files": {"a.csv": ["digest-1", 1.5, False, b"a"]},
+        "folders": [".", "data"],
+        "partial": ["."],
+        "left": {"big": ["why", None]},
+        "modules": {"pack": [None, b""], "pack.a": ["pack/a.py", b"x = 1"]},
+    }
+    manifest = Manifest.read("name", {"name": wire.pack(stored)}.get)
+    assert manifest.files["a.csv"].data == b"a" and manifest.modules["pack.a"].file == "pack/a.py"
+    assert manifest.packed() == wire.pack(stored)
 
 
 def test_a_job_waits_for_one_that_uses_another_version(folder, tmp_path):
@@ -99,7 +114,7 @@ def test_the_copies_of_a_killed_job_are_removed(folder, tmp_path):
 @pytest.fixture
 def in_allocation(folder, tmp_path, monkeypatch):
     """Return the `Copies` of a job in an allocation, which has its own disk for locks."""
-    (tmp_path / neighbours.STATE).mkdir()
+    (tmp_path / cluster_sharing.STATE).mkdir()
     (tmp_path / "host").mkdir()
 
     def copies(allocation, source="open('a.csv')"):
@@ -107,7 +122,7 @@ def in_allocation(folder, tmp_path, monkeypatch):
         monkeypatch.setenv("LAKESHORE_HOME", str(tmp_path / allocation))
         monkeypatch.setenv("LAKESHORE_ALLOCATION", allocation)
         return Copies(
-            tmp_path / neighbours.STATE, tmp_path / "host", manifest_of(folder, source), is_users=False
+            tmp_path / cluster_sharing.STATE, tmp_path / "host", manifest_of(folder, source), is_users=False
         )
 
     return copies
@@ -136,11 +151,11 @@ def test_the_lock_and_the_copies_of_an_ended_allocation_are_removed(tmp_path, in
     killed, copy = in_allocation("1"), tmp_path / "host" / "a.csv"
     with killed._use.with_suffix(".new").open("w") as use:
         killed._try_to_place(use, {str(copy): b"x"}, print)
-    lock = tmp_path / neighbours.STATE / "copies.lock"
+    lock = tmp_path / cluster_sharing.STATE / "copies.lock"
     lock.symlink_to("1")
-    neighbours.forget_ended(tmp_path, {"1", "2"})
+    cluster_sharing.forget_ended(tmp_path, {"1", "2"})
     assert lock.is_symlink()
-    neighbours.forget_ended(tmp_path, {"2"})
+    cluster_sharing.forget_ended(tmp_path, {"2"})
     assert copy.exists()
     with in_allocation("2", "").placed({}.get, print):
         assert not copy.exists()

@@ -1,8 +1,8 @@
 """Let the jobs of different SLURM allocations share directories, without file locks between machines.
 
-Each allocation publishes what its jobs use, in a file beside the ledger of `lakeshore.shipping.copies`. The
-lock is a symbolic link to the allocation's id, since creating one is atomic on network file systems. Nothing
-expires by time: the agent removes an allocation's file and lock when SLURM says that it has ended.
+Each allocation publishes what its jobs use, in a file beside the ledger of `lakeshore.shipping.host_copies`.
+The lock is a symbolic link to the allocation's id, since creating one is atomic on network file systems.
+Nothing expires by time: the agent removes an allocation's file and lock when SLURM says that it has ended.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ import os
 import time
 from collections.abc import Collection, Iterable, Iterator
 from pathlib import Path
-from typing import Any, Final
+from typing import Final, TypedDict
 
 STATE: Final = ".lakeshore"
 """The directory of the ledger, in the root directory of the workers."""
@@ -21,15 +21,24 @@ _LOCK: Final = "copies.lock"
 _SUFFIX: Final = ".uses"
 _LOOK_SECONDS: Final = 0.02
 
-Uses = dict[str, dict[str, Any]]
-"""The directory and the paths of running jobs, by an id for each."""
+
+class Use(TypedDict):
+    """The directory of a running job, and the files and directories that must stay in place for it."""
+
+    folder: str
+    paths: list[str]
+
+
+Uses = dict[str, Use]
+"""The uses of running jobs, by an id for each."""
 
 
 class Neighbours:
     """The other allocations, as one sees them. Only one of its processes may use this at a time."""
 
     def __init__(self, state: Path, allocation: str) -> None:
-        self._state, self._allocation = state, allocation
+        self._state = state
+        self._allocation = allocation
         self._own = state / f"{allocation}{_SUFFIX}"
 
     @contextlib.contextmanager
@@ -79,8 +88,10 @@ def forget_ended(root: Path, active: Collection[str]) -> None:
     for path in (root / STATE).glob(f"*{_SUFFIX}"):
         if path.stem not in active:
             path.unlink(missing_ok=True)
-    if (holder := _holder(root / STATE / _LOCK)) is not None and holder not in active:
-        (root / STATE / _LOCK).unlink()
+    lock = root / STATE / _LOCK
+    holder = _holder(lock)
+    if holder is not None and holder not in active:
+        lock.unlink()
 
 
 def _holder(lock: Path) -> str | None:

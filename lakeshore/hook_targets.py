@@ -1,0 +1,30 @@
+"""Lets mypy check `lakeshore.hooks` against the real functions. Nothing imports this module."""
+
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from lakeshore import hooks
+    from lakeshore.cells.ending import keeping
+    from lakeshore.cells.load import variables
+    from lakeshore.functions.pickler import loads
+    from lakeshore.joblib import Backend
+    from lakeshore.notebook.panel import show_queue, show_stream
+    from lakeshore.notebook.worker import show_worker
+    from lakeshore.notebook_jobs.saved import save_notebook
+    from lakeshore.planes.base import inherit_public_methods
+    from lakeshore.planes.default import fetch_key
+    from lakeshore.reuse.call_identity import identify
+    from lakeshore.worker.thread import start_worker
+
+    hooks.fetch_key = fetch_key
+    hooks.identify_call = identify
+    hooks.inherit_public_methods = inherit_public_methods
+    hooks.joblib_backend = Backend
+    hooks.keep_variables = keeping
+    hooks.load_pickled = loads
+    hooks.load_variables = variables
+    hooks.save_notebook = save_notebook
+    hooks.show_queue = show_queue
+    hooks.show_stream = show_stream
+    hooks.show_worker = show_worker
+    hooks.start_worker = start_worker

@@ -1,0 +1,52 @@
+"""The files that a notebook carries inside its pickle, on a plane whose workers users start.
+
+Such workers may be from an earlier release. They all write these files into a temporary directory.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Final
+
+from lakeshore.functions.capture import LargeCaptureWarning, warn
+from lakeshore.shipping.hidden import not_sent
+from lakeshore.shipping.manifest import HIDDEN, JOB_BYTES
+from lakeshore.shipping.shipment import ABSOLUTE, Shipment
+from lakeshore.text import some
+
+IN_ENVELOPE_BYTES: Final = 10 * 1024 * 1024
+"""The limit for the files on a plane that cannot store content, where a job must fit into one request."""
+_OUTSIDE: Final = "this plane only sends what is inside the notebook's directory"
+
+
+def carried_files(
+    folder: Path, cells: list[str], parameters: Mapping[str, Any], *, stores_content: bool
+) -> dict[str, bytes]:
+    """Return the contents of a notebook's files and modules by relative path, and warn about the others."""
+    most_bytes = JOB_BYTES if stores_content else IN_ENVELOPE_BYTES
+    shipment = Shipment(folder, [parameters], cells, kind="notebook", most_bytes=most_bytes)
+    files = {}
+    left = defaultdict[str, list[str]](list)
+    for name, module in shipment.manifest.modules.items():
+        if module.file is not None:
+            files[module.import_path(name)] = module.source
+    for name in shipment.manifest.files:
+        if name.startswith("../"):
+            left[_OUTSIDE].append(name)
+        else:
+            files[name] = shipment.content(name)
+    for name, file in shipment.manifest.left.items():
+        if file.reason != ABSOLUTE:  # the worker may well have the same path
+            left[file.reason].append(name)
+    for reason, names in left.items():
+        if reason == HIDDEN:
+            warn(not_sent(names, repr(str(folder))), UserWarning)
+            continue
+        warn(
+            f"{some(names)} was not sent with the notebook, because {reason}. If the worker is on another "
+            "machine, copy the data to that machine, and pass its location to the notebook as a parameter.",
+            LargeCaptureWarning if reason == shipment.too_large else UserWarning,
+        )
+    return files

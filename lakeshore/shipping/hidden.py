@@ -1,0 +1,96 @@
+"""The rule that no hidden file leaves this machine unless the user asks for it.
+
+A file is hidden if its name, or that of a directory above it, starts with a dot. A symbolic link is hidden
+if its target is. Only the part of a path below the project counts, so a project may itself be in a hidden
+directory. The user asks for a hidden file by listing it in the project's `INCLUDE_FILE`.
+"""
+
+from __future__ import annotations
+
+import fnmatch
+import functools
+import os
+import posixpath
+from pathlib import Path, PurePath
+from typing import Final
+
+from lakeshore.text import some
+
+INCLUDE_FILE: Final = ".lakeshoreinclude"
+CLUTTER: Final = frozenset({".DS_Store", ".git", ".ipynb_checkpoints", ".venv", "__pycache__"})
+"""Hidden names that tools create, and that code mentions only to skip them. They stay without a warning."""
+
+
+def is_hidden(name: str) -> bool:
+    """Return whether a relative path contains a hidden file or directory, or Python's cache."""
+    return any(map(_is_hidden_part, name.split("/")))
+
+
+def _is_hidden_part(part: str) -> bool:
+    if part in (".", ".."):
+        return False
+    return part.startswith(".") or part == "__pycache__"
+
+
+def how_to_send(where: str) -> str:
+    """Return the sentence, without a final period, that says how to ask for a hidden file."""
+    return f"To send a hidden file on purpose, add its path to the file {INCLUDE_FILE} in {where}"
+
+
+def not_sent(names: list[str], where: str) -> str:
+    """Return the warning about hidden files that a job names."""
+    fix = how_to_send(where)
+    return f"the job names {some(names)}, but hidden files and links to them are not sent. {fix}."
+
+
+class HiddenFiles:
+    """The hidden files of the project in `folder`. All names are relative to it, with forward slashes."""
+
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder
+
+    def withholds(self, name: str) -> bool:
+        """Return whether a file or directory must stay on this machine."""
+        if is_hidden(name) or self.leads_to_hidden(name):
+            return not self._is_included(name)
+        return False
+
+    def leads_to_hidden(self, name: str) -> bool:
+        """Return whether a path is hidden once all links are followed. The path may be absolute."""
+        target = PurePath(os.path.realpath(self._folder / name)).parts
+        n_shared = len(os.path.commonprefix([target, self._real_parts]))  # noqa: RUF071 - of parts
+        return any(map(_is_hidden_part, target[n_shared:]))
+
+    @functools.cached_property
+    def _real_parts(self) -> tuple[str, ...]:
+        return PurePath(os.path.realpath(self._folder)).parts
+
+    def _is_included(self, name: str) -> bool:
+        parts = posixpath.normpath(name).split("/")
+        return any(_starts_with(parts, pattern) for pattern in self._included)
+
+    @functools.cached_property
+    def _included(self) -> list[list[str]]:
+        """The patterns in `INCLUDE_FILE`, each split at its slashes."""
+        try:
+            text = (self._folder / INCLUDE_FILE).read_text("utf-8-sig", "replace")
+        except OSError:
+            return []
+        lines = (line.strip() for line in text.splitlines())
+        patterns = (line for line in lines if line and not line.startswith("#"))
+        return [posixpath.normpath(pattern).lstrip("/").split("/") for pattern in patterns]
+
+
+def _starts_with(parts: list[str], pattern: list[str]) -> bool:
+    """Return whether a pattern matches a path, or a directory that contains it."""
+    if len(parts) < len(pattern):
+        return False
+    for part, wanted in zip(parts, pattern, strict=False):
+        # As in a shell, a wildcard does not match a leading dot. Otherwise `*` would ask for everything.
+        if part.startswith(".") and not wanted.startswith("."):
+            return False
+        if not fnmatch.fnmatchcase(part, wanted):
+            return False
+    # Listing `data` does not ask for `data/.env`, whereas listing `.config` asks for all that it contains.
+    is_hidden_folder = any(map(_is_hidden_part, parts[: len(pattern)]))
+    return is_hidden_folder or not any(map(_is_hidden_part, parts[len(pattern) :]))

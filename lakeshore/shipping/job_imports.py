@@ -1,0 +1,184 @@
+"""The import context of a job, in which it gets the submitter's version of the user's own modules.
+
+On another machine, the modules are imported from source that was sent with the job. On the same machine,
+they are imported from the submitter's `sys.path`.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import importlib.util
+import os
+import sys
+from collections.abc import Hashable, Iterator, Mapping, Sequence
+from importlib.abc import SourceLoader
+from importlib.machinery import FileFinder, ModuleSpec
+from pathlib import Path
+from types import ModuleType
+from typing import Any, Final, TypedDict
+
+from lakeshore.analysis.modules import is_own_source
+from lakeshore.planes.place import machine_id
+from lakeshore.shipping.manifest import SentModule, modules_in
+
+_INTERPRETER: Final = (sys.prefix, sys.base_prefix)
+
+_kept: dict[str, Hashable] = {}
+"""The modules that stayed loaded after a job, each with the owner of that job."""
+_running: list[Hashable] = []
+"""The owners of the contexts that have been entered and not left."""
+_last_owner: Hashable = None
+
+
+class _SentImporter(SourceLoader):
+    """A finder and loader for the modules whose source was sent with a job."""
+
+    def __init__(self, modules: Mapping[str, SentModule]) -> None:
+        self._modules = modules
+        self._sources = {self.get_filename(name): module.source for name, module in modules.items()}
+
+    def find_spec(
+        self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
+    ) -> ModuleSpec | None:
+        if fullname not in self._modules:
+            return None
+        return importlib.util.spec_from_loader(fullname, self)
+
+    def get_filename(self, name: str) -> str:
+        # A loader recognizes a package by this file name, which a namespace package lacks.
+        return self._modules[name].file or str(Path(*name.split("."), "__init__.py"))
+
+    def get_data(self, path: str) -> bytes:
+        if path not in self._sources:
+            raise FileNotFoundError(path)
+        return bytes(self._sources[path])
+
+
+@contextlib.contextmanager
+def importing(
+    path: Sequence[str], modules: Mapping[str, Sequence[Any]], *, owner: Hashable = None
+) -> Iterator[None]:
+    """Import from the sources in `modules`, and then from `path`, before any other place.
+
+    Parameters
+    ----------
+    modules : mapping
+        The fields of a `SentModule` for each name. Another version that is loaded is set aside meanwhile.
+    owner : hashable, optional
+        Consecutive jobs with an equal owner share the user's modules that they import, as the calls of a
+        process pool do. Without an owner, the modules are unloaded after the block.
+    """
+    _running.append(owner)
+    try:
+        _change_owner(owner, path)
+        with _first_on_path(path, owner), _sent_first(modules, owner):
+            before = list(sys.modules)
+            try:
+                yield
+            finally:
+                if list(sys.modules) != before:
+                    _keep_or_unload(set(sys.modules).difference(before), owner)
+    finally:
+        _running.remove(owner)
+
+
+def unload_kept_modules() -> None:
+    """Unload the modules that earlier jobs left loaded, since their files may have been edited since."""
+    for name, owner in list(_kept.items()):
+        if owner not in _running:
+            _kept.pop(name, None)
+            sys.modules.pop(name, None)
+
+
+def _change_owner(owner: Hashable, path: Sequence[str]) -> None:
+    global _last_owner
+    if owner is not None and owner == _last_owner:
+        return
+    _last_owner = owner
+    unload_kept_modules()
+    # A module may be new, and the working directory may have changed.
+    with contextlib.suppress(OSError):  # the working directory was deleted
+        for entry in [*path, ""]:
+            finder = sys.path_importer_cache.get(entry or str(Path.cwd()))
+            if isinstance(finder, FileFinder) and not entry.startswith(_INTERPRETER):
+                finder.invalidate_caches()
+
+
+def _keep_or_unload(names: set[str], owner: Hashable) -> None:
+    own = [name for name in names if is_own_source(sys.modules.get(name))]
+    for name in own:
+        if owner is None:
+            sys.modules.pop(name, None)
+        else:
+            _kept[name] = owner
+
+
+@contextlib.contextmanager
+def _first_on_path(path: Sequence[str], owner: Hashable) -> Iterator[None]:
+    if owner is None:
+        before = list(sys.path)
+        sys.path[:] = dict.fromkeys([*path, *before])
+        try:
+            yield
+        finally:
+            sys.path[:] = before
+        return
+    # The modules that stay loaded may have extended the path, so only our own entries are removed.
+    sys.path[:0] = path
+    try:
+        yield
+    finally:
+        for entry in path:
+            with contextlib.suppress(ValueError):  # the job has removed it
+                sys.path.remove(entry)
+
+
+def _sent_first(
+    modules: Mapping[str, Sequence[Any]], owner: Hashable
+) -> contextlib.AbstractContextManager[None]:
+    if not modules:
+        return contextlib.nullcontext()
+    return _with_importer(modules_in(modules), owner)
+
+
+@contextlib.contextmanager
+def _with_importer(modules: Mapping[str, SentModule], owner: Hashable) -> Iterator[None]:
+    aside = {}
+    for name in modules:
+        is_this_version = name in _kept and _kept[name] == owner
+        if name in sys.modules and not is_this_version:
+            aside[name] = sys.modules.pop(name)
+    importer = _SentImporter(modules)
+    sys.meta_path.insert(0, importer)
+    try:
+        yield
+    finally:
+        sys.meta_path.remove(importer)
+        for name, module in aside.items():
+            sys.modules[name] = module
+            if _kept.get(name) == owner:  # the loaded module is no longer the owner's
+                _kept.pop(name, None)
+
+
+class Caller(TypedDict):
+    """The process that submits the calls of an executor or a joblib backend, which `pool` identifies."""
+
+    pool: str
+    machine: str
+    pid: int
+    path: list[bytes]
+
+
+def describe_caller(pool: str) -> Caller:
+    """Describe this process for `importing_like`."""
+    path = [entry for entry in sys.path if type(entry) is str and not entry.startswith(_INTERPRETER)]
+    with contextlib.suppress(OSError):  # the working directory was deleted
+        path = [os.path.abspath(entry) for entry in path]  # noqa: PTH100 - several times as fast
+    return Caller(pool=pool, machine=machine_id(), pid=os.getpid(), path=list(map(os.fsencode, path)))
+
+
+def importing_like(caller: Caller | None) -> contextlib.AbstractContextManager[None]:
+    """Return the context in which a job imports like its caller, if that is another process nearby."""
+    if caller is None or caller["machine"] != machine_id() or caller["pid"] == os.getpid():
+        return contextlib.nullcontext()
+    return importing(list(map(os.fsdecode, caller["path"])), {}, owner=caller["pool"])

@@ -1,0 +1,102 @@
+"""The files of function calls are found once, stored once, and only for a host."""
+
+import os
+import sys
+from pathlib import Path
+
+import pytest
+
+from lakeshore import Dispatch, SyncQueue, thunk, wire
+from lakeshore.shipping import file_versions
+from lakeshore.shipping.job_imports import importing, unload_kept_modules
+from lakeshore.shipping.manifest import Manifest
+from lakeshore.shipping.shipment import Shipment
+
+
+class Hosted(Dispatch):
+    def placement(self):
+        return {"machine": None, "directory": None}
+
+
+@pytest.fixture
+def q(tmp_path, monkeypatch):
+    (tmp_path / "project").mkdir()
+    monkeypatch.chdir(tmp_path / "project")
+    with Hosted(tmp_path / "plane.sqlite") as plane:
+        yield SyncQueue("gpu", dispatch=plane)
+
+
+def options_of(q, id):
+    return wire.Envelope.from_bytes(q.plane.envelope(id)).cfg
+
+
+def files_in(q, option):
+    manifest = Manifest.read(option, lambda name: b"".join(q.plane.content_store.pieces(name)))
+    return sorted(manifest.files)
+
+
+def reader():
+    """Return a function that is not part of this module, whose other strings would name files too."""
+    names = {"__name__": "__main__"}
+    exec("def read(name):\n    return open('shared.txt').read() + open(f'{name}.csv').read()", names)
+    return names["read"]
+
+
+def test_calls_share_the_files_of_their_function_and_get_those_of_their_own_arguments(q):
+    Path("shared.txt").write_text("s" * 30_000)
+    read = reader()
+
+    def calls():
+        for name in "ab":
+            Path(f"{name}.csv").write_text(name)  # after the first call has listed the directory
+            yield thunk(read, name)
+        yield thunk(read, "missing")
+
+    ids = q.submit_many(calls())
+    a, b, missing = (options_of(q, id) for id in ids)
+    assert a["files"] == b["files"] == missing["files"] and files_in(q, a["files"]) == ["shared.txt"]
+    assert [files_in(q, each["argument_files"]) for each in (a, b)] == [["a.csv"], ["b.csv"]]
+    assert "argument_files" not in missing
+    assert all(len(q.plane.envelope(id)) < 3000 for id in ids)
+
+
+def test_a_call_that_names_nothing_has_no_manifest(q):
+    Path("shared.txt").touch()
+    assert "files" not in options_of(q, q.submit(thunk(len, "some text")))
+
+
+def test_a_local_store_gets_no_files(q):
+    Path("shared.txt").touch()
+    with Dispatch(":memory:") as plane:
+        local = SyncQueue("gpu", dispatch=plane)
+        assert "files" not in options_of(local, local.submit(thunk(reader(), "a")))
+
+
+def test_a_large_file_is_read_again_only_after_an_edit(tmp_path, monkeypatch):
+    monkeypatch.setattr(file_versions, "_SETTLED_SECONDS", 0.0)
+    path = tmp_path / "large.bin"
+    path.write_bytes(b"a" * file_versions.INLINE_BYTES)
+    os.utime(path, (1e9, 1e9))
+    reads, read_bytes = [], Path.read_bytes
+    monkeypatch.setattr(Path, "read_bytes", lambda self: reads.append(self) or read_bytes(self))
+    first, second = (Shipment(tmp_path, ["large.bin"], kind="function") for _ in range(2))
+    assert reads == [path] and first.manifest == second.manifest
+    assert second.content("large.bin") == first.content("large.bin")
+    path.write_bytes(b"b" * file_versions.INLINE_BYTES)
+    assert Shipment(tmp_path, ["large.bin"], kind="function").content("large.bin")[:1] == b"b"
+
+
+def test_jobs_share_modules_only_while_they_have_the_same_owner(tmp_path):
+    def imported(version, owner):
+        with importing([], {"sent": [str(tmp_path / "sent.py"), b"VERSION = %d" % version]}, owner=owner):
+            import sent
+        return sent
+
+    first = imported(1, "a")
+    assert imported(1, "a") is first
+    assert imported(2, "b").VERSION == 2
+    assert imported(3, None).VERSION == 3 and "sent" not in sys.modules
+    with importing([], {}, owner="outer"):
+        imported(4, "inner")
+    unload_kept_modules()
+    assert "sent" not in sys.modules
