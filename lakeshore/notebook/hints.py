@@ -12,7 +12,7 @@ from pathlib import PurePath
 from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any
 
-from lakeshore.notebook.source import FUNCTIONS, bindings, own_nodes
+from lakeshore.analysis.scopes import FUNCTIONS, bindings, leaves_unbound, own_nodes
 
 NAMES_SHOWN = 6
 _TRAINS = re.compile(r"(?!train_test_split$)(partial_)?(fit|train|optimize|learn|fine_?tune)(_\w+)?")
@@ -44,16 +44,12 @@ def local_work(statements: Sequence[ast.stmt], job: str) -> str | None:
 
 def assigned_names(bound: Mapping[str, list[ast.AST]]) -> tuple[str, ...]:
     """Return the variables that a cell assigns, excluding imports, functions and classes."""
-    others = (ast.Import, ast.ImportFrom, ast.ClassDef, ast.ExceptHandler, *FUNCTIONS)
+    others = (ast.Import, ast.ImportFrom, ast.ClassDef, *FUNCTIONS)
     return tuple(
         name
         for name, nodes in bound.items()
-        if name != "_" and not all(isinstance(node, others) or _is_deleted(node) for node in nodes)
+        if name != "_" and not all(isinstance(node, others) or leaves_unbound(node) for node in nodes)
     )
-
-
-def _is_deleted(node: ast.AST) -> bool:
-    return isinstance(node, ast.Name) and isinstance(node.ctx, ast.Del)
 
 
 def may_change(value: Any) -> bool:

@@ -197,6 +197,16 @@ def test_a_sweep_is_one_table_of_what_differs(served: Served) -> None:
     assert (column(text, "State")[-1], column(text, "loss")[-1]) == ("queued", "")
 
 
+def test_a_stated_goal_ranks_the_jobs_and_gives_the_best_step(served: Served) -> None:
+    status = [{"done": None, "goals": {"speed": 1}}]
+    curves = [
+        [{"epoch": n, "speed": speed} for n, speed in enumerate((1.0, 9.0, last))] for last in (2.0, 3.0)
+    ]
+    ids = [plant(served, {}, curve, progress=status) for curve in curves]
+    assert column(view(served, f"compare={'+'.join(ids)}"), "Job") == ["fit #2 best", "fit #1"]
+    assert table(view(served, f"job={ids[0]}"), "metrics")[1:] == [["speed", "2", "1", "9", "epoch 1"]]
+
+
 def test_jobs_without_curves_are_plotted_against_an_argument(served: Served) -> None:
     for others in ([0, 0, 0], [1, 2, 3]):  # a grid, and a random search
         ids = [
