@@ -1,13 +1,14 @@
 """The repository's commands. They require only Python 3.11+ and git, and use only the standard library.
 
-    python3 tasks.py demo     run the tutorial's training job and watch it stream
-    python3 tasks.py test     run every test, including the notebooks; `test quick` runs only the fast ones
-    python3 tasks.py lint     ruff and mypy --strict
-    python3 tasks.py docs     build the guide into build/docs
-    python3 tasks.py lab      open the notebooks in JupyterLab
+    python3 tasks.py demo        run the tutorial's training job and watch it stream
+    python3 tasks.py test        run the quick tests, which cover every feature; `test all` runs all tests
+    python3 tasks.py lint        run ruff and mypy --strict
+    python3 tasks.py docs        build the guide into build/docs
+    python3 tasks.py lab         open the notebooks in JupyterLab
     python3 tasks.py notebooks   run the notebooks afresh and save their outputs
+    python3 tasks.py programs    as root on Debian, install the programs that `test all` uses
 
-Each command creates `.venv` if it is missing, installs what it needs there, and runs in it.
+A command creates `.venv` if it is missing, installs the packages that it needs there, and runs in it.
 This file avoids new syntax, so that an old interpreter can report that it is too old.
 """
 
@@ -36,10 +37,16 @@ EXTRAS = {
     "lab": "notebooks",
     "notebooks": "notebooks",
 }
-UNIT_TESTS = ("-p", "no:nbval", "tests/unit", "tests/repository", "tests/conformance", "tests/released")
-PROCESS_TESTS = ("-p", "no:nbval", "tests/integration", "tests/notebook", "tests/browser")
 NBVAL = ("--nbval", "--nbval-current-env", "--nbval-sanitize-with", "notebooks/sanitize.cfg")
-CHROMIUM = ("chromium", "chromium-browser", "google-chrome", "google-chrome-stable")
+PROGRAMS = {  # each program that some tests use, with its Debian packages
+    "chromium": ["chromium", "fonts-dejavu-core"],
+    "nginx": ["nginx-light"],
+    "pgbouncer": ["pgbouncer"],
+    "/usr/sbin/sshd": ["openssh-server", "openssh-client"],
+    "sshfs": ["sshfs"],
+    "/usr/sbin/slurmctld": ["slurm-wlm", "munge"],
+    "ip": ["iproute2"],
+}
 TORCH = "2.13.0"
 TORCH_CPU_INDEX = "https://download.pytorch.org/whl/cpu"
 
@@ -239,13 +246,15 @@ def demo(arguments):
         return run([PYTHON, "notebooks/demo.py", "--started", repr(STARTED), *arguments], env=env)
 
 
-def find_chromium():
-    """Return the browser for the browser tests; install Debian's if possible."""
-    named = os.environ.get("CHROMIUM")
-    found = named or next((path for path in map(shutil.which, CHROMIUM) if path), None)
-    if found is None and as_root() and apt_install("chromium", "fonts-dejavu-core"):
-        found = next((path for path in map(shutil.which, CHROMIUM) if path), None)
-    return found
+def programs(_):
+    """Install the missing programs of the tests if that is possible, and name those that stay missing."""
+    missing = [name for name in PROGRAMS if shutil.which(name) is None]
+    if missing and as_root():
+        apt_install(*(package for name in missing for package in PROGRAMS[name]))
+    for name in missing:
+        if shutil.which(name) is None:
+            say(f"{name} is not on the PATH, so the tests that need it may be skipped")
+    return 0
 
 
 def torch_installers():
@@ -262,24 +271,28 @@ def torch_installers():
 
 
 def install_torch():
-    """Install a CPU build of PyTorch unless `.venv` has any build; report it if that fails."""
+    """Install a CPU build of PyTorch unless `.venv` has any build; return whether it has one now."""
     if run([PYTHON, "-c", "import importlib.util as u, sys; sys.exit(u.find_spec('torch') is None)"]) == 0:
-        return
+        return True
     say(f"installing a CPU build of PyTorch {TORCH} into .venv")
     for command in torch_installers():
         with tempfile.TemporaryFile() as log:
             if run(command, stdout=log, stderr=log) == 0:
-                return
+                return True
             log.seek(0)
             reason = log.read().decode(errors="replace").strip().rpartition("\n")[2]
     say(f"PyTorch could not be installed: its tests will be skipped. pip said: {reason}")
+    return False
 
 
-def pytest(env, *arguments, processes=0, share="loadfile"):
-    """Run pytest once, serially or in `processes` that `share` the files or tests between them."""
-    # Sorting the files by size would undo the order that tests/conftest.py needs.
-    parallel = ["-n", str(processes), "--dist", share, "--no-loadscope-reorder"] if processes else []
-    return run([PYTHON, "-m", "pytest", "-q", *parallel, *arguments], env=env)
+def run_in_parallel(env, markers):
+    """Run the tests and notebooks that `markers` select in one run, so that waiting overlaps computing."""
+    processes = min(2 * (os.cpu_count() or 1), 16)
+    # Sorting the files by size would undo the order that tests/conftest.py gives them.
+    parallel = ["-n", str(processes), "--dist", "loadfile", "--no-loadscope-reorder"]
+    return run(
+        [PYTHON, "-m", "pytest", "-q", *parallel, *NBVAL, "-m", markers, "tests", "notebooks"], env=env
+    )
 
 
 def timing_files():
@@ -289,31 +302,24 @@ def timing_files():
 
 
 def test(arguments):
-    """Run every test and the notebooks. A failed test is never rerun.
+    """Run the quick tests, `all` tests, or the `rest` that are not quick. A failed test is never rerun.
 
-    `quick` runs only the fast unit tests that need no server. Any other arguments are passed to pytest.
+    Any other arguments are passed to pytest.
     """
-    cores = os.cpu_count() or 1
-    unit = {"processes": min(2 * cores, 16), "share": "worksteal"}
+    has_torch = install_torch()
     with isolated() as env:
-        if arguments == ["quick"]:
-            ignored = ("--ignore=tests/unit/planes_http", "--ignore=tests/unit/planes_postgres")
-            return pytest(env, "-m", "not slow and not timing", *ignored, *UNIT_TESTS, **unit)
-        install_torch()
-        chromium = find_chromium()
-        if chromium is None:
-            say("Chromium was not found and cannot be installed, so the browser tests will be skipped")
-        else:
-            env["CHROMIUM"] = chromium
-        if arguments:
+        if not arguments:
+            return run_in_parallel(env, "quick")
+        if arguments not in (["all"], ["rest"]):
             return run([PYTHON, "-m", "pytest", *arguments], env=env)
-        codes = [
-            pytest(env, "-m", "not timing", *UNIT_TESTS, **unit),
-            pytest(env, "-m", "not timing", *PROCESS_TESTS, processes=min(cores + 1, 8)),
-            pytest(env, "-m", "timing", "-p", "no:nbval", *timing_files()),
-            pytest(env, *NBVAL, "notebooks", processes=min(cores, 8)),
-        ]
-        return next((code for code in codes if code != 0), 0)
+        programs([])
+        if has_torch:  # otherwise these libraries would install a CUDA build of several GB
+            install("test-libraries")
+        markers = "not timing" if arguments == ["all"] else "not timing and not quick"
+        code = run_in_parallel(env, markers)
+        timing = [PYTHON, "-m", "pytest", "-q", "-m", "timing", "-p", "no:nbval", *timing_files()]
+        timing_code = run(timing, env=env)
+        return code or timing_code
 
 
 def lint(_):
@@ -344,7 +350,15 @@ def notebooks(arguments):
         return run([PYTHON, "notebooks/execute.py", *arguments], env=env)
 
 
-TASKS = {"demo": demo, "test": test, "lint": lint, "docs": docs, "lab": lab, "notebooks": notebooks}
+TASKS = {
+    "demo": demo,
+    "test": test,
+    "lint": lint,
+    "docs": docs,
+    "lab": lab,
+    "notebooks": notebooks,
+    "programs": programs,
+}
 STARTED = time.time()
 
 
@@ -359,7 +373,8 @@ def main(arguments):
         return 2
     try:
         check_python()
-        install(EXTRAS[name])
+        if name in EXTRAS:
+            install(EXTRAS[name])
         return TASKS[name](arguments[1:])
     except TaskError as error:
         print(f"tasks.py {name}: {error}", file=sys.stderr)

@@ -37,6 +37,18 @@ _ENVIRONMENT = {
     "LAKESHORE_SSH": "false",  # no test may reach a real host
     "PYDEVD_DISABLE_FILE_VALIDATION": "1",
 }
+_UNIT_TESTS = ("tests/unit/", "tests/conformance/", "tests/released/", "tests/repository/")
+"""Tests in these directories are quick unless they are marked as slow. Others need the marker ``quick``."""
+_QUICK_TUTORIAL = "notebooks/01_training_stream.ipynb"
+_LONGEST = (
+    "tests/integration/connect/test_slurm.py",
+    "tests/libraries/",
+    "tests/notebook/test_connect.py",
+    "tests/notebook/test_run",
+    "tests/browser/test_panels.py",
+    "tests/browser/test_run.py",
+)
+"""These files start first in their stage, so that no process works on alone at the end."""
 
 for _name in [name for name in os.environ if name.startswith("LAKESHORE_")]:
     del os.environ[_name]
@@ -84,21 +96,40 @@ def chromium() -> str | None:
     return os.environ.get("CHROMIUM") or next((path for path in map(shutil.which, names) if path), None)
 
 
-def _place(item: pytest.Item) -> int:
-    here = Path(__file__).parent
-    rooms = item.path.relative_to(here).parts if item.path.is_relative_to(here) else ()
-    return 2 if "browser" in rooms else 1 if "notebook" in rooms else 0
+def _path(item: pytest.Item) -> str:
+    """Return the path of a test's file, relative to the repository."""
+    return item.nodeid.partition("::")[0]
 
 
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Run what changes the process last; skip the browser tests, by name, where there is no browser.
+def _is_quick(item: pytest.Item) -> bool:
+    if _path(item) == _QUICK_TUTORIAL:
+        return True
+    is_excluded = item.get_closest_marker("slow") or item.get_closest_marker("timing")
+    return _path(item).startswith(_UNIT_TESTS) and not is_excluded
+
+
+def _place(item: pytest.Item) -> tuple[int, bool]:
+    """Return the sort key of a test.
 
     A shell that was made in this process makes it look like a kernel to whatever comes after, and
-    Playwright keeps an event loop running in the main thread until the session ends. Long forms end by
-    themselves, after up to an hour.
+    Playwright keeps an event loop running in the main thread until the session ends. Such tests come last.
     """
+    path = _path(item)
+    stage = 0
+    if path.startswith("tests/unit/notebook/"):
+        stage = 1
+    elif path.startswith("tests/browser/"):
+        stage = 2
+    return stage, not path.startswith(_LONGEST)
+
+
+@pytest.hookimpl(tryfirst=True)  # before `-m` selects tests by their markers
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Order the tests, mark the quick ones, and skip the browser tests where there is no browser."""
     items.sort(key=_place)
-    if os.environ.get("LONG_TESTS"):
+    for item in filter(_is_quick, items):
+        item.add_marker(pytest.mark.quick)
+    if os.environ.get("LONG_TESTS"):  # long forms end by themselves, after up to an hour
         for item in items:
             item.add_marker(pytest.mark.timeout(3600))
     if chromium() is not None:

@@ -15,12 +15,11 @@ from types import TracebackType, coroutine
 from typing import Any, NoReturn
 
 from lakeshore import posix
+from lakeshore.analysis.primitives import PLAIN_TYPES
 from lakeshore.context import BodyContext, RunContext, active_context, child, current
 from lakeshore.functions.yields import Yields
 from lakeshore.keys import strings
 from lakeshore.locks import Lock
-
-_PLAIN_TYPES = frozenset((type(None), bool, int, float, str, bytes, list, dict, tuple, set))
 
 
 class BodyWrapper:
@@ -72,7 +71,7 @@ def run_body(
     yields: Yields | None = None
     with carrying():
         result = fn(*args, **kwargs)
-        while type(result) not in _PLAIN_TYPES:
+        while type(result) not in PLAIN_TYPES:
             if isinstance(result, Generator):
                 yields = yields or Yields()
                 result = _run_generator(result, emit, yields)

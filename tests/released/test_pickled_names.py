@@ -27,6 +27,7 @@ PICKLED = {
     "joblib": "Backend _Initializer _fetch_result _run",
     "notebook.whole": "settle start",
     "notebook_jobs.job": "Notebook notebook_job",
+    "notebook_jobs.parameters": "Code",
     "pools.batch": "on_copies",
     "pools.mapped": "copy_of_mapped open_mapped",
     "wire.codecs": "_decode_result_of load_pickle",

@@ -5,7 +5,9 @@ value. The commands and flags in ``bash`` blocks must exist. Other blocks are no
 """
 
 import ast
+import contextlib
 import functools
+import io
 import re
 import shlex
 import subprocess
@@ -15,6 +17,9 @@ from pathlib import Path
 
 import pytest
 from jupyter_client.manager import KernelManager
+
+from lakeshore import daemon
+from lakeshore.cli import app as cli
 
 ROOT = Path(__file__).parents[2]
 PAGES = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *sorted((ROOT / "docs").rglob("*.md"))]
@@ -66,7 +71,10 @@ def kernel(tmp_path, home):
 def with_cells():
     """Return the pages to run. tests/notebook/test_connect.py runs those that need another machine."""
     pages = [page for page in PAGES if page.is_file() and page.name not in ("lab-machine.md", "slurm.md")]
-    return [page for page in pages if blocks(page, "python", "ipython")]
+    runnable = [page for page in pages if blocks(page, "python", "ipython")]
+    return [
+        pytest.param(page, marks=[pytest.mark.quick] if page.name == "start.md" else []) for page in runnable
+    ]
 
 
 @pytest.mark.slow
@@ -98,9 +106,10 @@ def commands():
 
 
 @functools.cache
-def usage(*command):
-    done = subprocess.run([*command, "--help"], capture_output=True, text=True, cwd=ROOT, check=True)
-    return done.stdout
+def usage(*verbs):
+    with contextlib.redirect_stdout(io.StringIO()) as text:
+        assert cli.run([*verbs, "--help"]) == 0
+    return text.getvalue()
 
 
 @pytest.mark.parametrize(("page", "line"), commands())
@@ -109,19 +118,17 @@ def test_the_commands_and_flags_of_the_guide_exist(page, line):
     while words and "=" in words[0]:
         words.pop(0)
     if words[:2] == ["python3", "tasks.py"]:
-        tasks = subprocess.run([sys.executable, "tasks.py", "-h"], capture_output=True, text=True, cwd=ROOT)
-        assert f"tasks.py {words[2]} " in tasks.stdout
+        assert f"tasks.py {words[2]} " in (ROOT / "tasks.py").read_text("utf-8").split('"""')[1]
         return
     if words[0] == "lakeshore":
-        program = [str(Path(sys.executable).parent / "lakeshore")]
         verbs = list(takewhile(re.compile(r"[a-z]+").fullmatch, words[1:]))
+        text = usage(*verbs)
+        if verbs[:1] == ["worker"]:
+            text += daemon.parser().format_help()
     elif words[:3] == ["python", "-m", "lakeshore.daemon"]:
-        program, verbs = [sys.executable, *words[1:3]], []
+        text = daemon.parser().format_help()
     else:
         return
-    text = usage(*program, *verbs)
-    if verbs[:1] == ["worker"]:
-        text += usage(sys.executable, "-m", "lakeshore.daemon")
     for flag in [word.partition("=")[0] for word in words if word.startswith("--")]:
         assert re.search(rf"(?<![\w-]){re.escape(flag)}(?![\w-])", text), f"{page}: no flag {flag}: {line}"
 

@@ -115,21 +115,44 @@ def test_any_installed_torch_is_kept(tasks, monkeypatch):
     tasks.install_torch()
 
 
-@pytest.mark.parametrize("failing", range(4))
-@pytest.mark.parametrize("code", [1, -9])
-def test_a_failed_stage_fails_the_task_and_is_not_rerun(tasks, monkeypatch, failing, code):
-    ran = []
+@pytest.fixture
+def stages(tasks, monkeypatch):
+    """Record the runs of pytest and the installations; the runs return `codes`, and then 0."""
+    stages = SimpleNamespace(runs=[], installed=[], codes=[])
 
     def run(command, **_):
-        ran.append(command)
-        return code if len(ran) == failing + 1 else 0
+        stages.runs.append(command)
+        return stages.codes.pop(0) if stages.codes else 0
 
     monkeypatch.setattr(tasks, "run", run)
-    monkeypatch.setattr(tasks, "install_torch", lambda: None)
-    monkeypatch.setattr(tasks, "find_chromium", lambda: None)
-    assert tasks.test([]) == code
-    assert len(ran) == 4
-    assert ["-n" in command for command in ran if "timing" in command] == [False]
+    monkeypatch.setattr(tasks, "install_torch", lambda: True)
+    monkeypatch.setattr(tasks, "install", stages.installed.append)
+    monkeypatch.setattr(tasks, "programs", lambda _: stages.installed.append("programs"))
+    return stages
+
+
+@pytest.mark.parametrize("codes", [[1], [0, -9], [1, -9]])
+def test_a_failed_stage_fails_the_task_and_is_not_rerun(tasks, stages, codes):
+    stages.codes += codes
+    assert tasks.test(["all"]) == next(filter(None, codes))
+    assert ["-n" in command for command in stages.runs] == [True, False]
+
+
+def test_the_quick_tests_install_no_programs_or_large_libraries(tasks, stages):
+    assert tasks.test([]) == 0
+    assert stages.installed == []
+    tasks.test(["all"])
+    assert stages.installed == ["programs", "test-libraries"]
+
+
+@pytest.mark.parametrize("forms", [[[], ["rest"]], [["all"]]])
+@pytest.mark.parametrize("marker", ["quick", "timing", "slow"])
+def test_each_test_runs_once(tasks, stages, forms, marker):
+    for arguments in forms:
+        tasks.test(arguments)
+    names = {name: name == marker for name in ("quick", "timing")}
+    expressions = [command[command.index("-m", 2) + 1] for command in stages.runs]
+    assert sum(eval(expression, names) for expression in expressions) == 1
 
 
 def test_an_old_python_is_told_what_to_install(tasks, monkeypatch):
