@@ -238,7 +238,7 @@ class RunContext:
         if self._on_missing is not None:
             return self._on_missing(full, path)
         in_job = self.invocation_id is not None
-        return not in_job and settings.read().url is not None and bool(hooks.call("fetch_key", full, path))
+        return not in_job and settings.read().url is not None and hooks.fetch_key(full, path)
 
     def written(self, keys: Iterable[str] | None = None) -> dict[str, Path]:
         """Return the paths of the keys written so far under the current root, indexed by root-relative key.

@@ -9,8 +9,9 @@ from typing import Any, Final
 
 from lakeshore.errors import DispatchError
 from lakeshore.inventory import Inventory, current_inventory
-from lakeshore.planes.base import Destination, capabilities
+from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
+from lakeshore.planes.hosted import Destination, host_of
 from lakeshore.planes.requirements import Requirements, listed, worker_advice
 from lakeshore.planes.workers import DescribedWorker, share_of
 
@@ -54,7 +55,7 @@ def destination_of(worker: DescribedWorker) -> Destination:
 
 def destinations(plane: Plane, queue: str) -> list[Destination]:
     """Return where this process's jobs may run, or nothing if they can run in its own environment."""
-    if (destination := capabilities(plane).destination()) is not None:
+    if (destination := host_of(plane).destination()) is not None:
         return [destination]
     workers = described_workers(plane, queue)
     if not workers or any(map(is_like_this_process, workers)):
@@ -100,7 +101,9 @@ def job_mismatch(plane: Plane, row: Mapping[str, Any]) -> str | None:
     if row["worker_id"] is not None:  # the job's own error names a module that nobody has
         needed = needed._replace(packages=tuple(each for each in needed.packages if each.name))
     places = [destination_of(worker) for worker in workers]
-    if any(share_of(worker.worker_id) for worker in workers) and (destination := own.destination()):
+    if any(share_of(worker.worker_id) for worker in workers) and (
+        destination := host_of(plane).destination()
+    ):
         places = [destination]
     lacking = [place for place in places if needed.unmet(place.inventory)]
     if (text := mismatch(needed, lacking)) is None:

@@ -18,6 +18,7 @@ from lakeshore.operations.why import Render, Suggestion
 from lakeshore.planes.base import BasePlane, capabilities
 from lakeshore.planes.contract import Plane, check_name
 from lakeshore.planes.health import Finding
+from lakeshore.planes.hosted import host_of
 from lakeshore.planes.limits import Limits
 from lakeshore.planes.requirements import Requirements, listed
 from lakeshore.planes.sqlite.connection import check_sqlite_version
@@ -180,7 +181,7 @@ def queue_checks(plane: Plane, queues: dict[str, dict[str, int]], render: Render
             seen = max((worker["seen_at"] for worker in workers), default=None)
             last = "never" if seen is None else f"{duration(now - seen)} ago"
             problems.append(f"{waiting} queued; last poll by a worker: {last}")
-        note = capabilities(plane).worker_note(queue) if problems else None
+        note = host_of(plane).worker_note(queue) if problems else None
         if note is not None and note.is_stuck:
             yield Finding(f"queue {queue}", "fault", "; ".join(problems), note.text)
         elif problems and not present and note is None:
@@ -189,7 +190,7 @@ def queue_checks(plane: Plane, queues: dict[str, dict[str, int]], render: Render
         elif waiting and is_paused:
             found = f"{waiting} queued, and the queue is paused"
             yield Finding(f"queue {queue}", "note", found, render(Suggestion("resume", queue)))
-        elif waiting and (delay := capabilities(plane).worker_note(queue)) and delay.is_delayed:
+        elif waiting and (delay := host_of(plane).worker_note(queue)) and delay.is_delayed:
             yield Finding(f"queue {queue}", "note", f"{waiting} queued; {delay.text}")
         elif (finding := _unfit(plane, queue, waiting)) is not None:
             yield finding

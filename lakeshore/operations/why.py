@@ -20,6 +20,7 @@ from lakeshore.operations.metrics import status_of
 from lakeshore.operations.status import open_needs, origin_of, queue_limits
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
+from lakeshore.planes.hosted import host_of
 from lakeshore.planes.limits import Limits, name_in
 from lakeshore.planes.workers import PRESENT_SECONDS, absence, has_died, is_gone
 from lakeshore.states import State
@@ -164,7 +165,7 @@ def why(plane: Plane, row: Mapping[str, Any]) -> Why:
             text += f"not responding: its lease expired {duration(now - row['lease_expires_at'])} ago"
         else:
             text += "gone"
-        if _is_served(plane, row) or capabilities(plane).worker_note(row["queue"]) is not None:
+        if _is_served(plane, row) or host_of(plane).worker_note(row["queue"]) is not None:
             return Why("lost", f"{text}. Another worker will run the job again")
         text += ", and no other worker is available"
         return _suggesting("lost", text, Suggestion("worker start", row["queue"]))
@@ -182,7 +183,7 @@ def without_worker(plane: Plane, queue: str) -> Why | None:
     """Return the cause ``no_worker`` if no worker serves a queue, and otherwise None."""
     if any(_serving(plane, queue)):
         return None
-    if (note := capabilities(plane).worker_note(queue)) is not None:
+    if (note := host_of(plane).worker_note(queue)) is not None:
         return Why("no_worker", note.text) if note.is_stuck else None
     text = f"no worker has polled queue {queue!r} recently"
     return _suggesting("no_worker", text, Suggestion("worker start", queue))
@@ -220,7 +221,7 @@ def _of_queued(plane: Plane, row: Mapping[str, Any]) -> Iterator[Why]:
         yield Why("later", f"the job is waiting for its start time: it is due in {wait}")
     if (problem := without_worker(plane, queue)) is not None:
         yield problem
-    note = capabilities(plane).worker_note(queue)
+    note = host_of(plane).worker_note(queue)
     if note is not None and note.is_stuck:
         yield Why("no_worker", note.text)
     if note is None and not _is_served(plane, row):

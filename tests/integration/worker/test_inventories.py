@@ -12,8 +12,8 @@ from waiting import wait_until
 from lakeshore import Dispatch, HttpDispatch, SyncQueue, run_worker, thunk
 from lakeshore.inventory import current_inventory
 from lakeshore.operations.doctor import examine
-from lakeshore.planes.base import Destination
 from lakeshore.planes.contract import ClaimSpec, Ending
+from lakeshore.planes.hosted import Destination
 from lakeshore.planes.store import inventories
 from lakeshore.planes.store.engine import RESERVED
 from lakeshore.planes.workers import Share, traceable_id
