@@ -116,6 +116,10 @@ _ANY_TERM: Final = rf"(?<!\w)(?:{'|'.join(f'({term.pattern})' for term in _TERMS
 _SCORE: Final = re.compile("|".join(["score", *(term.pattern for term in _TERMS if term.is_score)]))
 
 _NEGATIONS: Final = frozenset({"neg", "negative", "negated"})
+_KINDS_OF_ERROR: Final = frozenset(
+    {"log", "root", "squared", "absolute", "percentage", "median", "max", "gamma"}
+)
+"""The words between "neg" and the error in the names of scikit-learn's scorers, apart from "mean"."""
 _QUALIFIERS: Final = frozenset({*SPLITS, "step", "epoch", "mean", "avg", "best"})
 """Words that do not change what is measured."""
 _BESIDE_SCORE: Final = re.compile(r"(?:split|fold)?\d*|s|cv|agg|oob|final|average")
@@ -201,15 +205,23 @@ def goal(key: str) -> Goal:
     other_words = re.sub(_ANY_TERM, "", text).split()
     if _NEGATIONS.isdisjoint(other_words):
         return found
-
-    # scikit-learn negates its errors, as in neg_log_loss. But "neg" can also name the negative class or the
-    # negative samples, as in neg_recall, loss_neg or neg_loss.
-    words_before = text[: matches[0].start()].split()
-    is_prefix = not _NEGATIONS.isdisjoint(words_before)
-    is_plain_loss = matches[0][0] == "loss" and "log" not in words_before
-    if found == Goal.LOWER and is_prefix and not is_plain_loss:
+    if found == Goal.LOWER and _is_negated_error(text[: matches[0].start()].split(), matches[0][0]):
         return Goal.HIGHER
     return Goal.UNKNOWN
+
+
+def _is_negated_error(words_before: list[str], error: str) -> bool:
+    """Return whether a name is that of an error with its sign reversed, such as ``neg_log_loss``.
+
+    "neg" can also stand for the negative class or the negative samples, as in ``neg_class_error``,
+    ``loss_neg`` or ``neg_loss``. So it must directly precede the full name of a particular error.
+    """
+    at = next((n for n, word in enumerate(words_before) if word in _NEGATIONS), None)
+    if at is None:
+        return False
+    between = set(words_before[at + 1 :]) - _QUALIFIERS
+    is_particular = bool(between) or error not in ("loss", "error", "err")
+    return is_particular and between <= _KINDS_OF_ERROR
 
 
 def _goal_of_plain_score(words: tuple[str, ...]) -> Goal:

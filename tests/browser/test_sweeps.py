@@ -41,7 +41,7 @@ def sweep(rates):
     return ids
 """
 CELLS = "rows => rows.map(row => [...row.children].map(cell => cell.innerText))"
-FIRST_LOSS = "loss => +document.querySelectorAll('.lk-jobs td')[4].innerText === loss"
+FIRST_LOSS = "loss => +document.querySelectorAll('.lk-jobs td')[3].innerText === loss"
 HOVERED = """text => [...document.querySelectorAll('.lk-hover i')].some(
     strip => getComputedStyle(strip, '::after').content.includes(text))"""
 RECORD = """

@@ -39,7 +39,7 @@ UNKNOWN = (
     "entropy elbo value result anomaly_score mean_fit_time mean_score_time std_test_score rank_test_score "
     "std_test_neg_log_loss test-rmse-std l2-stdv loss_scale loss_weight l2_norm reward_std accuracy_drop "
     "reward_loss acc_error neg_loss loss_neg neg_recall negative_f1 best_loss_epoch target_accuracy "
-    "grad_acc_steps"
+    "grad_acc_steps neg_error negative_class_error neg_val_loss"
 )
 PREFIXES = ["", "val_", "eval_", "train/", "test_", "mean_test_", "split0_test_"]
 PREFIXES += ["validation_0-", "valid_1's ", "cv_agg's valid "]
