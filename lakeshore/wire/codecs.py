@@ -324,7 +324,7 @@ class Pickled:
 
 def load_pickle(data: bytes, buffers: list[Any]) -> Any:
     """Load a pickle with its buffers. Stored pickles refer to this function by name."""
-    return hooks.call("load_pickled", data, buffers)
+    return hooks.load_pickled(data, buffers)
 
 
 @dataclass(slots=True)

@@ -180,7 +180,7 @@ class WorkerThread:
     def _ipython_display_(self) -> None:
         slots = self._worker.options.concurrency
         kind = "thread" if slots == 1 else f"{slots} threads"
-        hooks.call("show_worker", self, plane=self._worker.plane, kind=kind)
+        hooks.show_worker(self, plane=self._worker.plane, kind=kind)
 
     def _stop_at_exit(self) -> None:
         if not self.stop(drain=False, timeout=EXIT_WAIT):

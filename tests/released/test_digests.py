@@ -1,6 +1,5 @@
 """Digests are those of 49769ae, so the cells, studies and schedules that it stored are recognized."""
 
-import os
 import subprocess
 import sys
 
@@ -8,6 +7,13 @@ import pytest
 
 pytestmark = pytest.mark.usefixtures("home")
 
+# Not PYTHONPATH, which is part of the environment that a cell's job is reused in.
+AS_RELEASED = """
+import sys
+sys.path.insert(0, {folder!r})
+import lakeshore
+assert lakeshore.__file__.startswith(sys.path.pop(0))
+"""
 HELPERS = """
 import pathlib
 SCALE = {"by": 2}
@@ -105,16 +111,15 @@ def test_work_of_the_release_is_recognized(program, expected, third_release, tmp
     (project / "helpers.py").write_text(HELPERS)
     (project / "factor.txt").write_text("3")
 
-    def printed(**variables):
-        command = [sys.executable, "-c", program]
-        done = subprocess.run(
-            command, cwd=project, env=os.environ | variables, capture_output=True, text=True
-        )
-        stop = [sys.executable, "-m", "lakeshore.cli", "worker", "stop", "--now"]
-        if program is CELL:
-            subprocess.run(stop, capture_output=True)
+    def printed(start):
+        command = [sys.executable, "-c", start + program]
+        done = subprocess.run(command, cwd=project, capture_output=True, text=True)
         assert done.returncode == 0, done.stdout + done.stderr
         return done.stdout.rpartition("> ")[2].strip()
 
-    assert printed(PYTHONPATH=str(third_release)) == expected
-    assert printed() == expected
+    try:
+        assert printed(AS_RELEASED.format(folder=str(third_release))) == expected
+        assert printed("") == expected
+    finally:
+        stop = [sys.executable, "-m", "lakeshore.cli", "worker", "stop", "--now"]
+        subprocess.run(stop, capture_output=True)
