@@ -181,6 +181,14 @@ def is_installed(module: ModuleType) -> bool:
     return _is_installed(module.__name__, _file_attribute(module), module)
 
 
+def names_installed_module(name: object) -> bool:
+    """Return whether a ``__module__`` attribute names a loaded module that `is_installed`."""
+    if not isinstance(name, str):
+        return False
+    module = sys.modules.get(name)
+    return module is not None and is_installed(module)
+
+
 def _is_installed(name: str, file: str | None, module: object) -> bool:
     installed = _installed.get((name, file))
     if installed is None:

@@ -23,8 +23,8 @@ from blake3 import blake3
 
 from lakeshore.analysis.bytecode import globals_read as globals_read
 from lakeshore.analysis.code_objects import function_content
-from lakeshore.analysis.modules import is_installed, loaded_class
 from lakeshore.analysis.modules import is_own as is_own
+from lakeshore.analysis.modules import loaded_class, names_installed_module
 from lakeshore.analysis.primitives import ATOMS, PLAIN_TYPES
 from lakeshore.cells import arrays, rebuild
 from lakeshore.cells.table import LONG_TEXT, Table
@@ -93,7 +93,8 @@ class VariablePickler(Pickler):
         self, file: Any, table: Table, anchors: arrays.Anchors, buffer_callback: Callable[[Any], object]
     ) -> None:
         super().__init__(file, "", buffer_callback)
-        self.table, self.anchors = table, anchors
+        self.table = table
+        self.anchors = anchors
         self.codes: set[CodeType] = set()
         self.modules: set[str] = set()
         self.files: set[str] = set()
@@ -159,7 +160,8 @@ class VariablePickler(Pickler):
 
     def _is_local(self, obj: Any) -> bool:
         """Record the user's module that defines a function or class, which is then pickled by name."""
-        if isinstance(name := obj.__module__, str) and is_own(sys.modules.get(name)):
+        name = obj.__module__
+        if isinstance(name, str) and is_own(sys.modules.get(name)):
             self.modules.add(name)
         return False
 
@@ -208,15 +210,14 @@ class VariablePickler(Pickler):
 
     def _reduce_instance(self, obj: Any, kind: type) -> Any:
         self.last = obj
-        home = sys.modules.get(kind.__module__)
-        is_users = home is None or not is_installed(home)
-        if (
-            not (is_users or self.table.is_constant(kind))
-            and home
-            and (name := self.table.name_in(home, obj))
-        ):
-            return rebuild.module_global, (home.__name__, name, kind.__name__)
-        if (name := self.table.shared_attributes(obj)) is not None:
+        is_of_package = names_installed_module(kind.__module__)
+        if is_of_package and not self.table.is_constant(kind):
+            # A library's own instance, such as a sentinel, stands for the one in the other process.
+            home = sys.modules[kind.__module__]
+            if name := self.table.name_in(home, obj):
+                return rebuild.module_global, (home.__name__, name, kind.__name__)
+        name = self.table.shared_attributes(obj)
+        if name is not None:
             return rebuild.sharing_instance, (kind, name), dict(vars(obj))
         if _is_optimizer(kind):
             # Its own state leaves out hooks, what a scheduler has added, and the attributes of a subclass.
@@ -240,7 +241,7 @@ class VariablePickler(Pickler):
         reduced = super().reducer_override(obj)
         if (
             reduced is NotImplemented
-            and is_users
+            and not is_of_package
             and _has_plain_state(kind)
             and kind not in self.dispatch_table
         ):
@@ -280,7 +281,9 @@ class _Hash:
     """A file that hashes and counts what is written to it."""
 
     def __init__(self, limit: float) -> None:
-        self.hash, self.size, self._limit = blake3(), 0, limit
+        self.hash = blake3()
+        self.size = 0
+        self._limit = limit
 
     def write(self, data: Any) -> None:
         view = data.raw() if hasattr(data, "raw") else memoryview(data)

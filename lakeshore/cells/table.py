@@ -61,7 +61,8 @@ class Table:
     """
 
     def __init__(self, namespace: dict[str, Any], *, shares_files: bool = True) -> None:
-        self.namespace, self.shares_files = namespace, shares_files
+        self.namespace = namespace
+        self.shares_files = shares_files
         self.objects: list[Any] = []
         self.numbers: dict[int, int] = {}
         self.ordinary: set[type] = set()

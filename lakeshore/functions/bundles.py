@@ -22,7 +22,8 @@ class _Bundled:
 
 def bundled(data: bytes, buffers: list[memoryview]) -> tuple[bytes, list[memoryview]]:
     """Return a pickle equivalent to `data` with `buffers`, and its own buffers, all of which are large."""
-    bundle, places = bytearray(), list[Any]()
+    bundle = bytearray()
+    places = list[Any]()
     for view in buffers:
         if view.nbytes >= LARGE:
             places.append(pickle.PickleBuffer(view))

@@ -16,7 +16,7 @@ from weakref import WeakKeyDictionary
 
 from lakeshore.analysis import bytecode
 from lakeshore.analysis.dynamic import may_use_undefined_names
-from lakeshore.analysis.modules import is_installed
+from lakeshore.analysis.modules import is_installed, names_installed_module
 from lakeshore.functions.body import BodyWrapper
 from lakeshore.functions.reference import reference_of
 from lakeshore.functions.source import (
@@ -45,9 +45,11 @@ class UndefinedNameWarning(UserWarning):
 
 def warn(text: str, category: type[Warning]) -> None:
     """Issue a warning that points at the user's code, which is the first stack frame outside lakeshore."""
-    frame, level = sys._getframe(1), 2
+    frame = sys._getframe(1)
+    level = 2
     while frame.f_back is not None and frame.f_code.co_filename.startswith(_OURS):
-        frame, level = frame.f_back, level + 1
+        frame = frame.f_back
+        level += 1
     warnings.warn(text, category, stacklevel=level)
 
 
@@ -69,9 +71,7 @@ def travels(value: object) -> bool:
         value = value.fn
     if isinstance(value, ModuleType):
         return not is_installed(value)
-    name = getattr(value, "__module__", None)
-    module = sys.modules.get(name) if isinstance(name, str) else None
-    if module is None or not is_installed(module):
+    if not names_installed_module(getattr(value, "__module__", None)):
         return True
     return isinstance(value, (FunctionType, type)) and reference_of(value) is None
 
@@ -324,6 +324,7 @@ def name_holding(part: object, fn: object, args: Sequence[Any], kwargs: Mapping[
             variables = list(vars(sys.modules["__main__"]).items())
             own = next((key for key, it in variables if it is value and not key.startswith("_")), name)
             return name if own == name else f"{own}, passed as {name}"
-    if len(large := [name for name, value in named if not isinstance(value, _SMALL)]) == 1:
+    large = [name for name, value in named if not isinstance(value, _SMALL)]
+    if len(large) == 1:
         return large[0]
     return f"the data of {label_of(fn)}()"

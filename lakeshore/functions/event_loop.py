@@ -34,7 +34,9 @@ class _Loop:
             return runner.run(self._run_until_cancelled(body))
 
     async def _run_until_cancelled(self, body: Coroutine[Any, Any, Any]) -> Any:
-        loop, task, pid = asyncio.get_running_loop(), asyncio.current_task(), os.getpid()
+        loop = asyncio.get_running_loop()
+        task = asyncio.current_task()
+        pid = os.getpid()
         assert task is not None
 
         def check() -> None:
@@ -100,7 +102,8 @@ def _loop_runs() -> bool:
 def _in_thread(loop: _Loop, body: Coroutine[Any, Any, Any]) -> Any:
     outcome: list[Any] = []
     error: list[BaseException] = []
-    context, ended = copy_context(), threading.Event()
+    context = copy_context()
+    ended = threading.Event()
 
     def work() -> None:
         try:

@@ -69,7 +69,8 @@ def logs_as(setup: dict[str, Any]) -> Iterator[None]:
         if setup.get("root", True):
             forms[""] = [setup.get("format"), setup.get("date_format"), True]
         for name, (text, date_format, propagates) in forms.items():
-            logger, handler = logging.getLogger(name), logging.StreamHandler()
+            logger = logging.getLogger(name)
+            handler = logging.StreamHandler()
             if logger.handlers:  # the module configures its own logger
                 continue
             handler.setFormatter(

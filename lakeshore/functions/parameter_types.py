@@ -76,7 +76,8 @@ def expected_by(fn: Callable[..., Any], parameter: inspect.Parameter | None) -> 
     """Return what a parameter of `fn` accepts. String annotations are resolved without `eval`."""
     if parameter is None:
         return Expected()
-    annotated, default = _of_annotation(parameter.annotation, _globals_of(fn)), parameter.default
+    annotated = _of_annotation(parameter.annotation, _globals_of(fn))
+    default = parameter.default
     if not annotated.is_known:
         return _of_default(default)
     if default is None:
@@ -115,7 +116,8 @@ def _of_annotation(annotation: Any, names: Mapping[str, Any], depth: int = 0) ->
     def of(inner: Any) -> Expected:
         return _of_annotation(inner, names, depth + 1)
 
-    origin, arguments = typing.get_origin(annotation) or annotation, typing.get_args(annotation)
+    origin = typing.get_origin(annotation) or annotation
+    arguments = typing.get_args(annotation)
     if depth > 8:  # an alias may refer to itself
         return Expected()
     if isinstance(annotation, (str, typing.ForwardRef)):

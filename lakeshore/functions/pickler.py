@@ -87,7 +87,8 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         if splits is not None:
             buffer_callback = functools.partial(_keep_inside, self.buffers, splits, least_bytes)
         super().__init__(file, protocol=PROTOCOL, buffer_callback=buffer_callback)
-        self._splits, self._least_bytes = splits, least_bytes
+        self._splits = splits
+        self._least_bytes = least_bytes
         self.last: object = None
         self.risky = False
         self.by_name_only = True
@@ -113,7 +114,8 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             local = self._is_local(obj) and obj not in engine._BUILTIN_TYPE_NAMES
             reduced = engine._dynamic_class_reduce(obj) if local else super().reducer_override(obj)
             if isinstance(reduced, tuple) and reduced[0] in _CLASS_MAKERS:
-                self.risky, self.by_name_only = True, False
+                self.risky = True
+                self.by_name_only = False
                 return _complete_class(obj, reduced)
             return reduced
         elif kind is ModuleType:
@@ -301,7 +303,8 @@ class Unpickler(pickle.Unpickler):
         self, file: Any, *, trial: bool = False, quiet: bool = False, buffers: Iterable[Any] | None = None
     ) -> None:
         super().__init__(file, buffers=buffers)
-        self._trial, self._quiet = trial, quiet
+        self._trial = trial
+        self._quiet = quiet
         self._classes: set[type] = set()
         # Pass None for the tracking id, which cloudpickle would use to find an existing class.
         self._makers: dict[str, Callable[..., Any]] = {

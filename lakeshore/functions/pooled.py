@@ -53,7 +53,9 @@ class Pooled:
     """
 
     def __init__(self, fn: Callable[..., Any], *, may_pickle: bool) -> None:
-        self._fn, self._may_pickle, self._pid = fn, may_pickle, os.getpid()
+        self._fn = fn
+        self._may_pickle = may_pickle
+        self._pid = os.getpid()
         self.__globals__ = getattr(fn, "__globals__", {})  # used to find the classes in a checkpoint
 
     def __call__(self, /, *args: Any, **kwargs: Any) -> Any:

@@ -14,7 +14,7 @@ from typing import Any
 
 from cloudpickle import cloudpickle as engine
 
-from lakeshore.analysis.modules import is_installed
+from lakeshore.analysis.modules import names_installed_module
 from lakeshore.functions.reference import by_reference
 
 
@@ -22,7 +22,8 @@ def _lru_cache(cached: Any) -> Any:
     """Reduce a caching wrapper to its function and settings, without the cached results."""
     if by_reference(cached) is not None:
         return cached.__qualname__
-    inner, options = cached.__wrapped__, cached.cache_parameters()
+    inner = cached.__wrapped__
+    options = cached.cache_parameters()
     arguments = (inner, options["maxsize"], options["typed"], functools._CacheInfo)
     return type(cached), arguments, dict(vars(cached))
 
@@ -40,8 +41,8 @@ def _partial_method(value: functools.partialmethod[Any]) -> Any:
 
 def _named_type(value: Any) -> Any:
     """Reduce a NewType, ParamSpec, TypeVarTuple or ``type`` alias, by value unless it is installed."""
-    module, make = sys.modules.get(value.__module__), type(value)
-    if module is not None and is_installed(module):
+    make = type(value)
+    if names_installed_module(value.__module__):
         return value.__name__
     if make is typing.NewType:
         return make, (value.__name__, value.__supertype__)

@@ -17,7 +17,7 @@ from types import MethodType, ModuleType
 from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakKeyDictionary
 
-from lakeshore.analysis.modules import MAIN_MODULES, is_installed_package
+from lakeshore.analysis.modules import MAIN_MODULES, is_installed_package, names_installed_module
 from lakeshore.analysis.modules import is_among_packages as is_among_packages
 from lakeshore.analysis.modules import is_installed as is_installed
 from lakeshore.analysis.udf_names import udf_names
@@ -32,7 +32,8 @@ if TYPE_CHECKING:
 
 def reference_of(fn: object) -> tuple[str, str] | None:
     """Return ``(module, qualname)`` if that name currently refers to `fn` or a UDF of it, else None."""
-    module, qualname = getattr(fn, "__module__", None), getattr(fn, "__qualname__", None)
+    module = getattr(fn, "__module__", None)
+    qualname = getattr(fn, "__qualname__", None)
     if not isinstance(module, str) or not isinstance(qualname, str) or "<" in qualname:
         return None
     value: Any = sys.modules.get(module)
@@ -55,12 +56,15 @@ def goes_by_value(module: str) -> bool:
 def by_reference(fn: Callable[..., Any], *, force: bool = False) -> dict[str, Any] | None:
     """Return a reference to `fn`, or None if only this process can import it and `force` is false."""
     name = reference_of(fn)
-    if name is None or not (force or (is_installed(sys.modules[name[0]]) and not goes_by_value(name[0]))):
+    if name is None:
+        return None
+    module, qualname = name
+    if not force and (not names_installed_module(module) or goes_by_value(module)):
         return None
     source = source_hash(fn)
     if source.edited and not force:
         return None
-    return {"kind": "ref", "module": name[0], "qualname": name[1], "src_hash": source.hash}
+    return {"kind": "ref", "module": module, "qualname": qualname, "src_hash": source.hash}
 
 
 def _name(module: object, qualname: object) -> str:
@@ -71,7 +75,8 @@ def from_registry(
     registry: Mapping[str, Callable[..., Any]], fn: Mapping[str, Any]
 ) -> Callable[..., Any] | None:
     """Look up a function in the registry by ``module:qualname`` and then by ``qualname``, or return None."""
-    module, qualname = fn.get("module"), fn.get("qualname")
+    module = fn.get("module")
+    qualname = fn.get("qualname")
     registered = registry.get(_name(module, qualname)) if module else None
     if registered is None and isinstance(qualname, str):
         registered = registry.get(qualname)
@@ -86,7 +91,9 @@ def resolve_reference(
     Raises `NotImportable` if the function is not allowed or not found. Raises `StaleSource` if `check_source`
     is true and the worker's source differs from the submitted source.
     """
-    module, qualname, expected = fn.get("module"), fn.get("qualname"), fn.get("src_hash")
+    module = fn.get("module")
+    qualname = fn.get("qualname")
+    expected = fn.get("src_hash")
     if not (isinstance(module, str) and isinstance(qualname, str) and module and qualname):
         raise NotImportable(
             f"invalid function reference {_name(module, qualname)!r}: expected a module and a function name. "
@@ -110,7 +117,8 @@ _PERMIT = (
 
 def _refuse_program(module: str, qualname: str) -> None:
     """Reject ``package.__main__``, because importing it runs a program."""
-    name, last = _name(module, qualname), module.rpartition(".")[2]
+    name = _name(module, qualname)
+    last = module.rpartition(".")[2]
     if last in MAIN_MODULES:
         raise NotImportable(
             f"cannot import {name!r}: a module named {last} is a program's entry point, so importing it "
@@ -154,7 +162,8 @@ def _check_before_import(module: str, qualname: str) -> None:
 
 def _check_imported(module: str, qualname: str, value: object, allowed: bool) -> None:
     """Reject a function from an untrusted plane if it belongs to another module or is not a udf."""
-    name, owner = _name(module, qualname), getattr(value, "__module__", None)
+    name = _name(module, qualname)
+    owner = getattr(value, "__module__", None)
     if owner != module:
         raise NotImportable(
             f"{name!r} is defined in {owner}, not in {module}. Jobs from a shared store or control plane "
@@ -278,7 +287,8 @@ def with_code(
         return None
     if pushed is None:
         return None
-    top, real = pushed.top.resolve(), Path(file).resolve()
+    top = pushed.top.resolve()
+    real = Path(file).resolve()
     if not real.is_relative_to(top) or real.relative_to(top).as_posix() not in pushed.paths:
         return None  # ignored by git, or excluded from the upload
     import_roots = roots(top, real, name[0], sys.path, package=hasattr(module, "__path__"))
@@ -293,7 +303,9 @@ def resolve_mounted(fn: Mapping[str, Any], mount: Mount, *, check_source: bool) 
 
     Raises the same errors as `resolve_reference`.
     """
-    module, qualname, expected = fn.get("module"), fn.get("qualname"), fn.get("src_hash")
+    module = fn.get("module")
+    qualname = fn.get("qualname")
+    expected = fn.get("src_hash")
     if not (isinstance(module, str) and isinstance(qualname, str) and qualname) or not mount.brings(module):
         return None
     _refuse_program(module, qualname)

@@ -106,7 +106,8 @@ def source_hash(fn: object) -> SourceHash:
 
 
 def _hash(function: FunctionType) -> SourceHash:
-    file, module = function.__code__.co_filename, sys.modules.get(function.__module__)
+    file = function.__code__.co_filename
+    module = sys.modules.get(function.__module__)
     try:
         lines, _ = inspect.findsource(function)
         # An import hook, such as pytest's assertion rewriting, produces code that differs from the file.

@@ -52,7 +52,8 @@ def track(iterable: Iterable[T], total: float | None = None, description: str | 
 
 
 def _in_job(iterable: Iterable[T], total: float | None, description: str | None) -> Iterator[T]:
-    report, done = run.progress, 0
+    report = run.progress
+    done = 0
     report(0, total, description)
     for done, item in enumerate(iterable, 1):
         yield item
@@ -69,7 +70,8 @@ def _in_terminal(iterable: Iterable[T], total: float | None, description: str | 
 
 def _in_notebook(iterable: Iterable[T], total: float | None, description: str | None) -> Iterator[T]:
     started = shown = time.monotonic()
-    done, width = 0, 0
+    done = 0
+    width = 0
 
     def show() -> None:
         nonlocal width

@@ -71,7 +71,8 @@ class Reader:
 
     def value(self, text: str) -> Any:
         """Parse one value."""
-        word, expected = text.strip(), self.expected
+        word = text.strip()
+        expected = self.expected
         literal = _literal(word)
         if word == "None":
             return None
@@ -138,7 +139,8 @@ class Reader:
         return found[0] if found else _NO_VALUE
 
     def _scalar(self, text: str, literal: Any) -> Any:
-        word, takes = text.strip(), self.expected.takes
+        word = text.strip()
+        takes = self.expected.takes
         if self.expected.takes_text:
             if word == "null" and takes(NoneType):
                 return None
@@ -183,7 +185,8 @@ class Reader:
         return _NO_VALUE
 
     def _sequence(self, text: str, literal: Any) -> Any:
-        word, expected = text.strip(), self.expected
+        word = text.strip()
+        expected = self.expected
         kinds = [kind for kind in _SEQUENCES if expected.takes(kind)]
         if not kinds or isinstance(literal, dict):
             return _NO_VALUE
@@ -220,7 +223,8 @@ class Reader:
 
     def _of_another_type(self, text: str, literal: Any) -> Any:
         """Accept a value that is clearly meant to have another type than expected, and reject any other."""
-        word, expected = text.strip(), self.expected
+        word = text.strip()
+        expected = self.expected
         is_clear = literal is not _NO_VALUE and (
             len(_split(word)) == 1 or not expected.takes(bool, int, float)
         )
@@ -299,7 +303,8 @@ def _spelling(choice: object) -> str:
 
 def _marks(word: str) -> list[tuple[int, str, int]]:
     """Return the index, character and nesting depth of each bracket and comma outside quotes."""
-    marks, depth = [], 0
+    marks = []
+    depth = 0
     for match in re.finditer(rf"{_STRING}|[][(){{}},]", word):
         if len(mark := match[0]) == 1:
             depth -= mark in ")]}"

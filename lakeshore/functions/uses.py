@@ -12,7 +12,13 @@ from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 from typing import Any, Final
 
 from lakeshore.analysis.imports import Import, all_imports, direct_imports
-from lakeshore.analysis.modules import is_importable, is_installed, is_standard_or_ours, location_of
+from lakeshore.analysis.modules import (
+    is_importable,
+    is_installed,
+    is_standard_or_ours,
+    location_of,
+    names_installed_module,
+)
 from lakeshore.analysis.parsing import compile_source
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.inventory import Inventory, canonical, current_inventory, distributions_in
@@ -46,7 +52,7 @@ def third_party(names: Iterable[str]) -> set[str]:
 
 def installed(names: Iterable[str]) -> set[str]:
     """Return the third-party modules that this process has imported from an installed package."""
-    return {name for name in third_party(names) if (module := sys.modules.get(name)) and is_installed(module)}
+    return {name for name in third_party(names) if names_installed_module(name)}
 
 
 @functools.lru_cache(maxsize=1024)
@@ -70,10 +76,15 @@ def codec_modules(values: Iterable[object], depth: int = _DEPTH) -> set[str]:
     found = set()
     for value in itertools.islice(values, _MOST_ITEMS):
         kind = type(value)
+        if kind in ATOMS:
+            continue
         if kind is list or kind is tuple or kind is dict:
             items: Any = value
-            found |= codec_modules(items.values() if kind is dict else items, depth - 1) if depth else set()
-        elif kind not in ATOMS and (top := module_of(value).partition(".")[0]) in CODEC_PACKAGES:
+            if depth:
+                found |= codec_modules(items.values() if kind is dict else items, depth - 1)
+            continue
+        top = module_of(value).partition(".")[0]
+        if top in CODEC_PACKAGES:
             found.add(top)
     return found
 
@@ -83,7 +94,8 @@ def packages_of(modules: Iterable[str], any_version: Iterable[str] = ()) -> list
 
     A module of the user's own stands for the modules that its top level has imported.
     """
-    inventory, found = current_inventory(), {}
+    inventory = current_inventory()
+    found = {}
     for name in any_version:
         if package := _package(inventory, name):
             found[package.name] = package._replace(is_pinned=False)
@@ -146,7 +158,8 @@ def _is_namespace(path: Path) -> bool:
 @functools.lru_cache(maxsize=1024)
 def _installer(folder: str, software: str, path: str) -> str | None:
     """Return the distribution whose metadata lists a module. `software` only invalidates the cache."""
-    distributions, likely = distributions_in(folder), canonical(path.replace("/", "-"))
+    distributions = distributions_in(folder)
+    likely = canonical(path.replace("/", "-"))
     for name in sorted(distributions, key=lambda name: name != likely):
         place = distributions[name][1]
         files = f"\n{_text(place / 'RECORD')}"

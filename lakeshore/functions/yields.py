@@ -41,7 +41,8 @@ class Yields:
             parts = tuple(strings(value))
             self._values = None
         if not all(type(part) is str for part in parts):
-            self._values, parts = None, tuple(strings(value))
+            self._values = None
+            parts = tuple(strings(value))
         self.keys.update(parts)
         self._length += sum(map(len, parts))
         if self._length > MANIFEST_BYTES:

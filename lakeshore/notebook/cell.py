@@ -25,7 +25,7 @@ from IPython.core.error import UsageError
 from lakeshore.analysis.bytecode import globals_assigned
 from lakeshore.analysis.dynamic import may_use_undefined_names
 from lakeshore.analysis.imports import modules_named_by
-from lakeshore.analysis.modules import find_own, is_installed
+from lakeshore.analysis.modules import find_own, is_installed, names_installed_module
 from lakeshore.analysis.name_flow import free_names, required_names
 from lakeshore.analysis.scopes import DEFINITIONS, FUNCTIONS, has_star_import, loads, name_of_alias
 from lakeshore.notebook.earlier import with_results
@@ -142,8 +142,11 @@ class _Planner:
         name: str | None,
         flags: int,
     ) -> None:
-        self.source, self.namespace, self.number = source, namespace, number
-        self.name, self.flags = name, flags
+        self.source = source
+        self.namespace = namespace
+        self.number = number
+        self.name = name
+        self.flags = flags
         self.body = source.tree.body
         self.callees = _Callees(source.bound, namespace)
         self.defs = {stmt.name: stmt for stmt in self.body if isinstance(stmt, FUNCTIONS)}
@@ -399,8 +402,7 @@ class _Callee:
     @property
     def is_users(self) -> bool:
         """Whether the function is the user's own code rather than part of an installed library."""
-        module = sys.modules.get(self.module or "")
-        return module is None or not is_installed(module)
+        return not names_installed_module(self.module)
 
 
 def is_function(value: object) -> bool:
@@ -419,7 +421,8 @@ class _Callees:
     """
 
     def __init__(self, bound: Mapping[str, list[ast.AST]], namespace: Mapping[str, Any]) -> None:
-        self._bound, self._namespace = bound, namespace
+        self._bound = bound
+        self._namespace = namespace
 
     def of(self, func: ast.expr, shadowed: frozenset[str] = frozenset()) -> _Callee | None:
         """Return the function that ``func(...)`` calls if it can be submitted, otherwise None.

@@ -25,10 +25,15 @@ def _steps(notebook: Mapping[str, Any]) -> Iterator[tuple[int, Statement, set[st
     """Yield each statement with its cell's index and the names it reads, directly or through functions."""
     later: dict[str, frozenset[str]] = {}
     for index, cell in enumerate(notebook["cells"]):
-        for statement in () if has_tag(cell, INJECTED) else statements_of(notebook, cell):
-            reads = new = set(statement.reads)
-            while new := {name for used in new for name in later.get(used, ())} - reads:
-                reads = reads | new
+        if has_tag(cell, INJECTED):
+            continue
+        for statement in statements_of(notebook, cell):
+            reads = set(statement.reads)
+            waiting = list(reads)
+            while waiting:
+                new = later.get(waiting.pop(), frozenset()) - reads
+                reads |= new
+                waiting += new
             later |= statement.later
             yield index, statement, reads
 
@@ -39,8 +44,10 @@ def _doubts(
     name: str,
     given: Collection[str],
 ) -> Iterator[str]:
-    start, cells = injection_index(notebook), notebook["cells"]
-    is_read, set_in = False, None
+    start = injection_index(notebook)
+    cells = notebook["cells"]
+    is_read = False
+    set_in = None
     for index, statement, reads in steps:
         is_default = has_tag(cells[index], DEFAULTS)
         if index < start:

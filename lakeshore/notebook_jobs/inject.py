@@ -56,7 +56,8 @@ def inject(notebook: Any, parameters: Mapping[str, Any], folder: Path) -> None:
 
 
 def _python(parameters: Mapping[str, Any], folder: Path) -> str:
-    lines, modules = [], set()
+    lines = []
+    modules = set()
     for name, given in parameters.items():
         value = _plain(given)
         if isinstance(value, float) and not math.isfinite(value):

@@ -145,8 +145,11 @@ def _class_of(node: ast.expr) -> str | None:
         case ast.UnaryOp(operand=inner):
             return _class_of(inner)
         case ast.BinOp(left=left, right=right):
-            first, second = _class_of(left), _class_of(right)
-            return first if first == "Path" or first == second not in ("date", "datetime") else None
+            first = _class_of(left)
+            second = _class_of(right)
+            keeps_class = first == second and first not in ("date", "datetime")  # these give a timedelta
+            if first == "Path" or keeps_class:
+                return first
         case ast.IfExp(body=one, orelse=other) if _class_of(one) == _class_of(other):
             return _class_of(one)
     return None
