@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import time
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import partial
 from typing import Any
+from weakref import WeakKeyDictionary
 
 from lakeshore import settings
-from lakeshore.errors import CaptureTooLarge, DispatchError, PackError
+from lakeshore.errors import CaptureTooLarge, ContentError, DispatchError, PackError
 from lakeshore.planes.base import capabilities, stores_content
 from lakeshore.planes.content.store import Use
 from lakeshore.planes.contract import Plane, Submission, check_submission
@@ -16,10 +19,15 @@ from lakeshore.planes.requirements import Requirements
 from lakeshore.planes.workers import traceable_id
 from lakeshore.queues.differences import warn_of_differences
 from lakeshore.text import size
-from lakeshore.wire.content import Split, size_of
+from lakeshore.wire.content import Part, Split, size_of
 
 _NAMED = 3
 """How many of the largest parts an error message lists."""
+_RECENT_SECONDS = 10.0
+"""How long after an upload a host is expected to still have the content."""
+
+_uploaded_at: WeakKeyDictionary[Plane, dict[str, float]] = WeakKeyDictionary()
+"""For each host, the monotonic time at which single submits have stored each content."""
 
 
 class Batch:
@@ -33,16 +41,27 @@ class Batch:
         A cache, so that calls of the same function serialize it only once.
     max_size : int, optional
         The maximum size of each job in bytes, from ``--max-size``.
+    is_single : bool
+        Whether the batch is one job that is submitted through `commit`. A loop of such submits to a host
+        sends the same files each time, so content that was just stored is not offered again.
     """
 
-    __slots__ = ("_held", "_limit", "_max_size", "_needed", "_use", "plane", "shared", "split")
+    __slots__ = ("_held", "_limit", "_max_size", "_needed", "_skipped", "_use", "plane", "shared", "split")
 
     def __init__(
-        self, plane: Plane, shared: dict[Any, Any] | None = None, *, max_size: int | None = None
+        self,
+        plane: Plane,
+        shared: dict[Any, Any] | None = None,
+        *,
+        max_size: int | None = None,
+        is_single: bool = False,
     ) -> None:
-        self.plane, self.shared = plane, shared
+        self.plane = plane
+        self.shared = shared
         self.split = Split(partial(stores_content, plane))
-        self._limit, self._max_size = settings.payload_limit(), max_size
+        self._limit = settings.payload_limit()
+        self._max_size = max_size
+        self._skipped: dict[str, Part] | None = {} if is_single else None
         self._use: Use | None = None
         self._held: set[str] = set()
         self._needed: dict[Requirements, None] = {}
@@ -75,7 +94,30 @@ class Batch:
         if not self.split.parts:
             return
         check_submission(replace(item, parent=item.parent or None))  # a schedule's parent is ""
-        parts, store = self.split.take(), capabilities(self.plane).content_store
+        parts = self.split.take()
+        if self._skipped is None or host_of(self.plane).placement() is None:
+            self._upload(parts)
+            return
+        since = time.monotonic() - _RECENT_SECONDS
+        recent = {name: at for name, at in _uploaded_at.get(self.plane, {}).items() if at > since}
+        if recent.keys() >= parts.keys():
+            self._skipped = parts
+            return
+        self._upload(parts)
+        _uploaded_at[self.plane] = recent | dict.fromkeys(parts, time.monotonic())
+
+    def commit(self, submit: Callable[[], str]) -> str:
+        """Call `submit`. If the plane lacks content that was skipped, upload it and call `submit` again."""
+        try:
+            return submit()
+        except ContentError:  # nothing was submitted
+            if not self._skipped:
+                raise
+        self._upload(self._skipped)
+        return submit()
+
+    def _upload(self, parts: Mapping[str, Part]) -> None:
+        store = capabilities(self.plane).content_store
         sources = {name: part.source for name, part in parts.items() if name not in self._held}
         if sources and store is not None:
             self._use = self._use or Use("upload", traceable_id())

@@ -26,6 +26,7 @@ from lakeshore.planes.contract import (
     ClaimSpec,
     JobRow,
     Plane,
+    Submission,
     WorkerRow,
     check_id,
     check_name,
@@ -149,7 +150,7 @@ class SyncQueue:
         ValueError
             If `notify` is neither a URL nor a command.
         """
-        with Batch(self.plane) as batch:
+        with Batch(self.plane, is_single=True) as batch:
             item = submission(
                 payload,
                 *more,
@@ -165,21 +166,24 @@ class SyncQueue:
                 tags=tags,
             )
             batch.compare(self.name)
-            if notify is not False:
-                id = submit_with_notice(self.plane, self.name, [item], notify)[0]
-            else:
-                names = ("after", "after_any", "tags")
-                id = self.plane.submit(
-                    self.name,
-                    item.envelope,
-                    id=item.id,
-                    key=key,
-                    priority=priority,
-                    parent=item.parent,
-                    delay=delay,
-                    **{name: value for name in names if (value := getattr(item, name))},
-                )
+            id = batch.commit(lambda: self._submit_one(item, notify))
         return payload.take_id(id) if id != item.id and is_call(payload) else id  # `key` matched an older job
+
+    def _submit_one(self, item: Submission, notify: Notify) -> str:
+        if notify is not False:
+            return submit_with_notice(self.plane, self.name, [item], notify)[0]
+        # A third-party plane may not accept these arguments, so they are passed only if they are used.
+        optional = {"after": item.after, "after_any": item.after_any, "tags": item.tags}
+        return self.plane.submit(
+            self.name,
+            item.envelope,
+            id=item.id,
+            key=item.key,
+            priority=item.priority,
+            parent=item.parent,
+            delay=item.delay,
+            **{name: value for name, value in optional.items() if value},
+        )
 
     def submit_many(
         self,

@@ -237,6 +237,8 @@ def test_function_calls_get_their_files_and_modules(is_in_git, connect, tmp_path
         job = q.submit(lakeshore.thunk(tasks.read, "0.csv"))
         assert q.result(job, timeout=SECONDS) == "aw0"
         assert ("code" in lakeshore.wire.Envelope.from_bytes(q.plane.envelope(job)).cfg) is is_in_git
+        q.plane.prune(older_than=0)  # the files go with the job, although they were uploaded a moment ago
+        assert q.call(lakeshore.thunk(tasks.read, "0.csv"), timeout=SECONDS) == "aw0"
         (project / "lazy.py").write_text("TEXT = 'edited'")
         assert tasks.remote("1.csv") == "editedw1"
         with lakeshore.Executor(q) as pool:

@@ -60,6 +60,18 @@ def test_calls_share_the_files_of_their_function_and_get_those_of_their_own_argu
     assert all(len(q.plane.envelope(id)) < 3000 for id in ids)
 
 
+def test_a_loop_of_submits_offers_its_files_once_unless_they_were_pruned(q, monkeypatch):
+    Path("shared.txt").write_text("s" * 30_000)
+    kind, holds = type(q.plane.content_store), []
+    hold = kind.hold
+    monkeypatch.setattr(kind, "hold", lambda *args: holds.append(args) or hold(*args))
+    for id in [q.submit(thunk(reader(), n)) for n in range(3)]:
+        q.cancel(id)
+    assert len(holds) == 1
+    assert q.plane.prune(older_than=0) == 3
+    assert files_in(q, options_of(q, q.submit(thunk(reader(), 0)))["files"]) == ["shared.txt"]
+
+
 def test_a_call_that_names_nothing_has_no_manifest(q):
     Path("shared.txt").touch()
     assert "files" not in options_of(q, q.submit(thunk(len, "some text")))
