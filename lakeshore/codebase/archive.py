@@ -46,7 +46,9 @@ class Packed:
 def pack(entries: Iterable[Entry], into: BinaryIO, *, level: int = 6) -> Packed:
     """Write an archive of `entries`, in order. Raise `ValueError` if an entry's size is wrong."""
     compressor = zlib.compressobj(level, zlib.DEFLATED, 31)
-    digest, size, unpacked = hashlib.sha256(), 0, 0
+    digest = hashlib.sha256()
+    size = 0
+    unpacked = 0
     for block in _tar(entries):
         unpacked += len(block)
         data = compressor.compress(block)
@@ -188,7 +190,9 @@ def unpack(archive: BinaryIO, into: Path, bounds: Bounds = BOUNDS) -> int:
     ArchiveRefused
         At the first entry that is not safe to unpack. The caller must remove what has been unpacked so far.
     """
-    stream, names, files = _Stream(archive, bounds), Names(), 0
+    stream = _Stream(archive, bounds)
+    names = Names()
+    files = 0
     folders: set[Path] = {into}
     for member in _members(stream):
         path = member.path[:-1] if member.folder and member.path.endswith("/") else member.path
@@ -250,7 +254,8 @@ def _members(stream: _Stream) -> Iterator[Entry]:
         if kind not in (b"0", b"\0", b"5"):
             what = _KINDS.get(kind, f"an entry of type {kind!r}")
             raise _rejected(f"{name!r:.200} is {what}, but only regular files and directories are allowed")
-        path, long_name = long_name or name, None
+        path = long_name or name
+        long_name = None
         folder = kind == b"5"
         if folder and size:
             raise _damaged(f"the entry {path!r:.200} is a directory, but its size is not zero")
@@ -268,7 +273,8 @@ def _read_header(header: bytes) -> tuple[bytes, int, int, bytes]:
         raise _damaged("a tar header is missing")
     if _number(header[148:156]) != sum(header[:148]) + 32 * 8 + sum(header[156:]):
         raise _damaged("a tar header has an incorrect checksum")
-    name, prefix = _text(header[:100]), _text(header[345:500]) if posix else b""
+    name = _text(header[:100])
+    prefix = _text(header[345:500]) if posix else b""
     path = prefix + b"/" + name if prefix else name
     return path, _number(header[124:136]), _number(header[100:108]), header[156:157]
 
@@ -316,7 +322,8 @@ class _Stream:
     """Reads the decompressed data of a gzip file, and enforces the size limits."""
 
     def __init__(self, archive: BinaryIO, bounds: Bounds) -> None:
-        self._archive, self._bounds = archive, bounds
+        self._archive = archive
+        self._bounds = bounds
         self._decompressor = zlib.decompressobj(31)
         self._buffer = bytearray()
         self._packed = self._unpacked = 0
@@ -428,7 +435,8 @@ class Names:
             return invalid
         parts = path.split("/")
         for end in range(1, len(parts) + 1):
-            name, last = "/".join(parts[:end]), end == len(parts)
+            name = "/".join(parts[:end])
+            last = end == len(parts)
             is_folder = folder or not last
             known = self._known.setdefault(_folded(name), (name, is_folder))
             if known[0] != name:

@@ -115,7 +115,8 @@ class _StagedTree:
     """
 
     def __init__(self, top: Path, scratch: Path) -> None:
-        self._top, self._env = top, dict[str, str]()
+        self._top = top
+        self._env: dict[str, str] = {}
         self.notes: list[str] = []
         paths = self._git("rev-parse", "--git-path", "index", "--git-path", "objects").stdout.splitlines()
         index, objects = (top / os.fsdecode(path) for path in paths)
@@ -220,7 +221,8 @@ class _StagedTree:
         """Return the regular files and the submodules of a tree."""
         files: list[_File] = []
         submodules: list[dict[str, str]] = []
-        links, undecodable = [], []
+        links = []
+        undecodable = []
         for row in _split(self._git("ls-tree", "-r", "-z", "-l", "--full-tree", tree).stdout):
             fields, _, name = row.partition(b"\t")
             mode, kind, hash, size = fields.split()
@@ -254,7 +256,8 @@ class _StagedTree:
             stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL,
         )
-        stdin, stdout = process.stdin, process.stdout
+        stdin = process.stdin
+        stdout = process.stdout
         assert stdin is not None
         assert stdout is not None
 
@@ -329,7 +332,9 @@ def shipped(repository: Repository) -> Iterator[PackedTree]:
         tempfile.TemporaryFile(prefix="lakeshore-code-") as archive,
     ):
         tree = _StagedTree(repository.top, Path(scratch))
-        files, faults, names = list[_File](), list[str](), Names()
+        files: list[_File] = []
+        faults: list[str] = []
+        names = Names()
         for file in sorted(tree.files):
             fault = names.add(file.path)
             if fault is None:
@@ -488,7 +493,9 @@ def roots(top: Path, file: Path, module: str, search: list[str], *, package: boo
     The module's own import root comes first. It is followed by the entries of `search`, the submitter's
     ``sys.path``, that are inside the tree. Return None if the module's file path does not match its name.
     """
-    top, folder, parts = top.resolve(), file.resolve().parent, module.split(".")
+    top = top.resolve()
+    folder = file.resolve().parent
+    parts = module.split(".")
     for part in reversed(parts if package else parts[:-1]):
         if folder.name != part:
             return None

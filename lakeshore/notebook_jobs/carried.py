@@ -27,23 +27,25 @@ def carried_files(
     """Return the contents of a notebook's files and modules by relative path, and warn about the others."""
     most_bytes = JOB_BYTES if stores_content else IN_ENVELOPE_BYTES
     shipment = Shipment(folder, [parameters], cells, kind="notebook", most_bytes=most_bytes)
+    # The worker has nothing else of the directory, so a package comes whole, with its data and plugins.
+    packages = shipment.continued({name.partition(".")[0] for name in shipment.manifest.modules})
     files = {}
     left = defaultdict[str, list[str]](list)
-    for name, module in shipment.manifest.modules.items():
-        if module.file is not None:
-            files[module.import_path(name)] = module.source
-    for name in shipment.manifest.files:
-        if name.startswith("../"):
-            left[_OUTSIDE].append(name)
-        else:
-            files[name] = shipment.content(name)
-    for name, file in shipment.manifest.left.items():
-        if file.reason != ABSOLUTE:  # the worker may well have the same path
+    for each in filter(None, (shipment, packages)):
+        for name, module in each.manifest.modules.items():
+            if module.file is not None:
+                files[module.import_path(name)] = module.source
+        for name in each.manifest.files:
+            if name.startswith("../"):
+                left[_OUTSIDE].append(name)
+            else:
+                files[name] = each.content(name)
+        for name, file in each.manifest.left.items():
             left[file.reason].append(name)
+    left.pop(ABSOLUTE, None)  # the worker may well have the same path
+    if HIDDEN in left:
+        warn(not_sent(left.pop(HIDDEN), repr(str(folder))), UserWarning)
     for reason, names in left.items():
-        if reason == HIDDEN:
-            warn(not_sent(names, repr(str(folder))), UserWarning)
-            continue
         warn(
             f"{some(names)} was not sent with the notebook, because {reason}. If the worker is on another "
             "machine, copy the data to that machine, and pass its location to the notebook as a parameter.",

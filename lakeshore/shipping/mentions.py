@@ -42,10 +42,6 @@ class Mentions:
         self._is_separate = is_separate
         self._submodule_folders: dict[str, tuple[str, ...]] = {}
 
-    def add_loaded_modules(self) -> None:
-        """Add the user's modules that this process has imported."""
-        self.add_modules(modules.loaded_own_modules())
-
     def add_modules(self, names: Iterable[str]) -> None:
         """Add those of these modules that are the user's, and whatever they mention."""
         for name in names:

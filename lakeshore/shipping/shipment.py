@@ -7,6 +7,7 @@ them on the worker.
 
 from __future__ import annotations
 
+import contextlib
 import copy
 import os
 import posixpath
@@ -91,13 +92,12 @@ class Shipment:
             else:
                 mentions.add_source(source)
         if kind == "cell":
-            for name in visible_loaded_modules(self._hidden):
-                mentions.add_source(f"import {name}")
+            mentions.add_modules(visible_loaded_modules(self._hidden))
         self._collect(mentions)
 
     def continued(self, values: Iterable[Any]) -> Self | None:
         """Return a shipment of what further values need in addition to this one, or None for nothing."""
-        mentions = Mentions(self._folder)
+        mentions = Mentions(self._folder, is_separate=self._is_notebook)
         mentions.add_values(values)
         if not mentions.texts and not mentions.modules:
             return None
@@ -169,7 +169,9 @@ class Shipment:
         return {base for base in bases if not self._hidden.withholds(base)}
 
     def _relative(self, path: str | Path) -> str:
-        return PurePath(os.path.relpath(path, self._folder)).as_posix()
+        with contextlib.suppress(ValueError):  # on Windows, it may be on another drive
+            path = os.path.relpath(path, self._folder)
+        return PurePath(path).as_posix()
 
     def _size(self, name: str) -> int:
         try:

@@ -321,14 +321,14 @@ def test_no_kernel_outlives_its_job(isolation, make, home):
 def test_what_travels_has_a_limit(tmp_path):
     (tmp_path / "pack" / "deep").mkdir(parents=True)
     (tmp_path / "pack/deep/__init__.py").write_text("import lone\nopen('small.csv')")
-    for name in ("lone.py", "unused.py", "small.csv", "é.txt"):
+    for name in ("lone.py", "unused.py", "pack/plugin.py", "small.csv", "é.txt"):
         (tmp_path / name).write_text("x")
     with (tmp_path / "big.csv").open("wb") as big:
         big.truncate(IN_ENVELOPE_BYTES + 1)
     code = "import numpy, pack.deep as p\nopen('big.csv'); open(\"é.txt\"); open('/etc/hosts'); open('..')"
     with pytest.warns(LargeCaptureWarning, match="big.csv.*10.0 MiB"):
         taken = carried_files(tmp_path, [code], {}, stores_content=False)
-    assert sorted(taken) == ["lone.py", "pack/deep/__init__.py", "small.csv", "é.txt"]
+    assert sorted(taken) == ["lone.py", "pack/deep/__init__.py", "pack/plugin.py", "small.csv", "é.txt"]
 
 
 def test_a_long_line_is_saved(make, q):

@@ -74,7 +74,7 @@ def test_a_notebook_on_a_control_plane_carries_no_hidden_file(folder):
     cells = [{"cell_type": "code", "source": source}]
     (folder / "train.ipynb").write_text(json.dumps({"nbformat": 4, "cells": cells}))
     notebook = notebook_job(folder / "train.ipynb").fn
-    with pytest.warns(UserWarning, match=r"\.aws/key, \.env, data/key.txt and 1 more.*\.lakeshoreinclude"):
+    with pytest.warns(UserWarning, match=r"\.aws/key, \.env, data/key.txt and .*\.lakeshoreinclude"):
         files = notebook.with_files({"key": ".aws/key"}).files
     assert files == {"data/a.csv": b"", "pack/__init__.py": b""}
 
