@@ -54,8 +54,3 @@ show_queue: Callable[[Any], object] = _lazy("notebook.panel", "show_queue")
 show_stream: Callable[[Any], object] = _lazy("notebook.panel", "show_stream")
 show_worker: _ShowWorker = _lazy("notebook.worker", "show_worker")
 start_worker: _StartWorker = _lazy("worker.thread", "start_worker")
-
-
-def call(name: str, *args: Any, **kwargs: Any) -> Any:
-    """Call a hook by name."""
-    return globals()[name](*args, **kwargs)

@@ -47,7 +47,6 @@ from lakeshore.planes.contract import (
     ids_of,
     linked,
 )
-from lakeshore.planes.hosted import Destination as Destination
 from lakeshore.planes.hosted import WithoutHost
 from lakeshore.planes.limits import Limits, NameLimits, check_changes
 from lakeshore.planes.search import Search
