@@ -116,8 +116,9 @@ def is_standard_or_ours(name: str) -> bool:
 
 
 def _editable_finders() -> list[ModuleType]:
-    # Some editable installs of setuptools add no path entry, only a finder that maps top-level names.
-    return [module for name, module in list(sys.modules.items()) if name.startswith("__editable__")]
+    """Return the modules with which setuptools maps the names of editable installs that add no path entry."""
+    names = (str(getattr(finder, "__module__", "")) for finder in sys.meta_path)
+    return [sys.modules[name] for name in names if name.startswith("__editable__") and name in sys.modules]
 
 
 def _has_editable_finder(top: str) -> bool:
@@ -205,13 +206,14 @@ def _is_installed_at(name: str, location: Location) -> bool:
         return True
     if is_standard_or_ours(name):  # unless a file of the user's hides the standard module
         return location.file is None or is_among_packages(location.file)
+    package = sys.modules.get(top)
+    package_file = _file_in(namespace_of(package)) or _file_attribute(package)
+    if package_file is not None and (name, location.file) != (top, package_file):
+        # An installed package finds its own submodules, wherever their files are. Its answer is cached, so
+        # the thousands of modules of a large library cost no further system calls.
+        return _is_installed(top, package_file, package)
     if _has_editable_finder(top):
         return True
-    package = sys.modules.get(top)
-    package_file = location_of(package).file or _file_attribute(package)
-    if package_file is not None:
-        # An installed package finds its own submodules, wherever their files are.
-        return _is_importable_as(top, package_file)
     if location.file is not None:
         return _is_importable_as(name, location.file)
     return any(map(is_among_packages, location.folders))

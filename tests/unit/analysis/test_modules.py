@@ -3,6 +3,7 @@
 import functools
 import importlib
 import importlib.util
+import os
 import sys
 from types import ModuleType
 
@@ -76,6 +77,41 @@ def test_a_module_with_a_class_of_its_own_is_listed_once(write):
     write("project/ls_a.py", source)
     sys.modules["ls_alias"] = importlib.import_module("ls_a")
     assert [name for name in modules.loaded_own_modules() if name.startswith("ls_")] == ["ls_a"]
+
+
+def test_an_editable_install_with_a_finder_is_installed_but_not_fixed(write, monkeypatch):
+    file = write("project/source/__init__.py", on_path=False)
+    finder = ModuleType("__editable___ls_a_finder")
+    finder.MAPPING = {"ls_a": str(file.parent)}
+
+    class Finder:
+        __module__ = finder.__name__
+
+        @staticmethod
+        def find_spec(name, path=None, target=None):
+            return importlib.util.spec_from_file_location(name, file) if name == "ls_a" else None
+
+    finder._EditableFinder = Finder
+    monkeypatch.setitem(sys.modules, finder.__name__, finder)
+    monkeypatch.setattr(sys, "meta_path", [*sys.meta_path, Finder])
+    assert (modules.find_source("ls_a"), modules.find_own("ls_a")) == (str(file), None)
+    assert modules.is_installed(importlib.import_module("ls_a"))
+    assert not modules.is_fixed_module("ls_a")
+
+
+def test_the_submodules_of_an_installed_package_need_no_search(write, monkeypatch):
+    folder = write("site-packages/ls_a/__init__.py").parent
+    importlib.import_module("ls_a")
+    modules.loaded_own_modules()
+    for n in range(100):
+        spec = importlib.util.spec_from_file_location(f"ls_a.m{n}", folder / f"m{n}.py")
+        sys.modules[spec.name] = importlib.util.module_from_spec(spec)
+    calls = []
+    with monkeypatch.context() as patch:
+        patch.setattr(os.path, "realpath", lambda path: calls.append(path) or path)
+        patch.setattr(modules, "_editable_finders", lambda: calls.append("finders") or [])
+        assert "ls_a.m0" not in modules.loaded_own_modules()
+    assert calls == []
 
 
 def test_a_lazy_module_is_not_loaded(write):
