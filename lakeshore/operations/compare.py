@@ -101,10 +101,10 @@ def job_mismatch(plane: Plane, row: Mapping[str, Any]) -> str | None:
     if row["worker_id"] is not None:  # the job's own error names a module that nobody has
         needed = needed._replace(packages=tuple(each for each in needed.packages if each.name))
     places = [destination_of(worker) for worker in workers]
-    if any(share_of(worker.worker_id) for worker in workers) and (
-        destination := host_of(plane).destination()
-    ):
-        places = [destination]
+    if any(share_of(worker.worker_id) for worker in workers):
+        destination = host_of(plane).destination()
+        if destination is not None:
+            places = [destination]
     lacking = [place for place in places if needed.unmet(place.inventory)]
     if (text := mismatch(needed, lacking)) is None:
         return None

@@ -18,6 +18,7 @@ from lakeshore.operations.compare import job_mismatch
 from lakeshore.operations.find import recent_names
 from lakeshore.operations.metrics import status_of
 from lakeshore.operations.status import open_needs, origin_of, queue_limits
+from lakeshore.operations.summary import run_time
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.hosted import host_of
@@ -158,7 +159,7 @@ def why(plane: Plane, row: Mapping[str, Any]) -> Why:
         return next(_of_queued(plane, row))
     if state == State.RUNNING:
         if not (fault := absence(row, now)):
-            since = duration(now - (row["started_at"] or now))
+            since = duration(run_time(row, now) or 0.0)
             return Why("running", f"the job has been running for {since} on worker {row['worker_id']}")
         text = f"the job's worker {row['worker_id']} is "
         if fault == "silent":
