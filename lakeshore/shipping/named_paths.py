@@ -23,7 +23,7 @@ _MOST_BASES: Final = 100
 _FIELD: Final = re.compile(r"\{[^{}/]*\}|%\d*[sd]")
 _WILDCARD: Final = re.compile(r"[*?]|\[\w-\w\]")
 _EXTENSION: Final = re.compile(r"\.\w+$")
-_BETWEEN_WORDS: Final = re.compile(r"[\s='\"<>|;]+")
+_SEPARATORS: Final = str.maketrans(dict.fromkeys("='\"<>|;", " "))
 
 
 @dataclass(slots=True)
@@ -64,18 +64,15 @@ class _Clues:
         The first and last components, from which code may assemble a file name.
     """
 
-    def __init__(self, texts: Iterable[str]) -> None:
+    def __init__(self, texts: set[str]) -> None:
         self.by_start: dict[str, set[str]] = {}
         self.patterns: set[str] = set()
         self.pieces: set[str] = set()
         self.absolute: set[str] = set()
-        for text in texts:
+        # Any string may be a command line. The arguments of a `map` may be many, so each word is tried once.
+        words = set(" ".join(texts).translate(_SEPARATORS).split())
+        for text in texts.union(word for word in words if "." in word or "/" in word):
             self._add(text)
-            words = _BETWEEN_WORDS.split(text)
-            if len(words) > 1:  # it may be a command line
-                for word in words:
-                    if "." in word or "/" in word:
-                        self._add(word)
 
     def _add(self, text: str) -> None:
         looks_absolute = text.startswith("~/") or (text.startswith("/") and text.count("/") > 1)
@@ -83,7 +80,7 @@ class _Clues:
             self.absolute.add(text)
             return
         text = text.removeprefix("sqlite:").lstrip("/")  # as in f"{folder}/train.csv"
-        if not text:
+        if not text or "://" in text:
             return
         text = posixpath.normpath(text)
         pattern = _as_pattern(text)
@@ -91,11 +88,13 @@ class _Clues:
             self.patterns.add(pattern)
         start = text.partition("/")[0]
         self.by_start.setdefault(start, set()).add(text)
-        self.pieces.update((start, posixpath.basename(text)))
+        self.pieces.update((start, text.rpartition("/")[2]))
 
 
 def _as_pattern(text: str) -> str | None:
     """Return a string as a glob pattern, or None if it is none or would match almost everything."""
+    if " " in text and "{" not in text:  # a sentence, which is not worth searching
+        return None
     pattern = _FIELD.sub("*", text)
     if not _WILDCARD.search(pattern) or len(pattern.split()) != 1:
         return None
