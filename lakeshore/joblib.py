@@ -13,7 +13,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Any, NamedTuple
 
 import joblib  # type: ignore[import-untyped]
 from joblib.parallel import (  # type: ignore[import-untyped]
@@ -35,21 +35,19 @@ from lakeshore.planes.contract import JobRow, Plane, check_name, check_whole
 from lakeshore.pools import mapped, outcomes, shared_values, study
 from lakeshore.pools.batch import Batch, Call
 from lakeshore.pools.calls import PooledCall
-from lakeshore.pools.earlier_studies import EarlierStudy
 from lakeshore.pools.futures import Watcher
-from lakeshore.pools.identity import Identity, Unidentified
 from lakeshore.pools.threads import limited
 from lakeshore.queues.sync import SyncQueue
+from lakeshore.reuse.studies import Instructions, StudyCall, function_of
+from lakeshore.reuse.study_identity import Unidentified
 from lakeshore.states import State
 from lakeshore.text import nearest
+from lakeshore.tracking.patches import reporting_looks
 
-AHEAD, STUDY_AHEAD = 16, 100
+AHEAD = 16
+STUDY_AHEAD = 100
 """The default `n_jobs` without and with a study, since a queue has no fixed number of workers. joblib submits
 twice as many tasks in advance, and the tasks of a study keep running if this process exits."""
-_NOT_IN_DIGEST: Final = frozenset(
-    ("verbose", "split_progress", "candidate_progress", "caller", "callback_ctx")
-)
-"""Arguments of scikit-learn's fits that do not affect the result. Some of them change with the grid."""
 
 
 class Backend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
@@ -106,12 +104,13 @@ class Backend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
         super().__init__(**options)
         self._queue = SyncQueue(queue, dispatch=dispatch) if isinstance(queue, str) else queue
         self._study = None if study is None else check_name(study, "study")
-        self._id, self._watcher = new_id(), Watcher(self._queue)
+        self._id = new_id()
+        self._watcher = Watcher(self._queue)
         self._default_initializer = self._initializer = _Initializer.of(initializer, initargs)
         self._open: set[str] = set()
-        self._call = _Call()
         self._seconds = 0.0
         self._large_bytes: int | None = None
+        self.start_call()
         self._run = functools.partial(_run, _FetchOfJob())
         self._described: list[Any] = []  # caches the serialized form of `_run`
 
@@ -131,8 +130,7 @@ class Backend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
                     f"Parallel does not accept {name}=. Set it in a "
                     f"`with joblib.parallel_config('lakeshore', {name}=...):` block instead."
                 )
-        job = current().invocation_id if self.nesting_level else None
-        if job is not None and (row := self._queue.status(job)) and row["queue"] == self._queue.name:
+        if self.nesting_level and self._is_in_own_queue():
             # Tasks that wait for jobs of their own queue could occupy all of its workers.
             raise FallbackToBackend(ThreadingBackend(nesting_level=self.nesting_level))
         given = _Initializer.of(options.get("initializer"), options.get("initargs", ()))
@@ -140,13 +138,24 @@ class Backend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
         self._large_bytes = options.get("max_nbytes")
         return super().configure(n_jobs, parallel, **options)  # type: ignore[no-any-return]
 
+    def _is_in_own_queue(self) -> bool:
+        """Return whether the caller is a job of the queue that its tasks would go to."""
+        job = current().invocation_id
+        if job is None:
+            return False
+        row = self._queue.status(job)
+        return row is not None and row["queue"] == self._queue.name
+
     def start_call(self) -> None:
         """Reset the task counts at the start of a call."""
         self._call = _Call()
+        if self._study is not None:
+            self._call.study = StudyCall(self._queue, self._study, self._large_bytes)
 
     def stop_call(self) -> None:
         """Report how many tasks of the study were reused, and how many cannot be reused."""
-        call, study = self._call, f"study {self._study!r}"
+        call = self._call
+        study = f"study {self._study!r}"
         if call.known:
             print(f"{study}: {call.known} of {call.tasks} tasks were already done")  # noqa: T201
         for reason, count in call.unidentified.items():
@@ -175,70 +184,76 @@ class Backend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
         options: dict[str, Any] = {}
         if self.inner_max_num_threads is not None:
             options["threads"] = check_whole(self.inner_max_num_threads, "inner_max_num_threads", 1)
-        key, call, earlier = None, self._call, None
-        name = label_of(_function_of(tasks[0][0]))
+        call = self._call
         call.tasks += len(tasks)
-        if self._study is not None:
+        first_function, _, _ = tasks[0]
+        name = label_of(function_of(first_function))
+        key = None
+        earlier = None
+        if call.study is not None:
             try:
-                identity = Identity((list(map(_identifying, tasks)), self._initializer), call.packages)
+                key, options["record"], earlier = call.study.key_of(name, tasks, self._initializer)
             except Unidentified as reason:
                 call.unidentified[str(reason)] += len(tasks)
-            else:
-                call.equal[identity.digest] += 1  # equal tasks may draw random numbers
-                key = f"{self._study}/{identity.digest}/{call.equal[identity.digest]}"
-                options["record"] = study.instructions(identity)
-                if not identity.files and self._initializer is None:
-                    call.earlier = call.earlier or EarlierStudy(self._queue, self._study, self._large_bytes)
-                    earlier = call.earlier.find(name, list(map(_as_hashed_earlier, tasks)))
         job = PooledCall(
             self._id, self._run, ("", *self._pickled(tasks)), options, Options(retries=0, name=name)
         )
-        sent = outcomes.Sent((_function_of(fn), args, kwargs) for fn, args, kwargs in tasks)
-        self._start(job.sharing(self._described), key, sent, len(tasks), outcome, earlier=earlier)
+        job = job.using([tasks, self._initializer])  # a host's files are searched in these, not in a pickle
+        sent = outcomes.Sent((function_of(fn), args, kwargs) for fn, args, kwargs in tasks)
+        self._start(_Request(job.sharing(self._described), key, sent, len(tasks), outcome), earlier=earlier)
 
-    def _start(
-        self,
-        job: Thunk,
-        key: str | None,
-        sent: outcomes.Sent,
-        n_tasks: int,
-        outcome: concurrent.futures.Future[Any],
-        after: str = "",
-        earlier: JobRow | None = None,
-    ) -> None:
-        """Submit a job, unless the study has a pending job or a still valid result under this key.
+    def _start(self, request: _Request, *, replaced: str = "", earlier: JobRow | None = None) -> None:
+        """Submit a job, unless the study has a pending job or a still valid result under its key.
 
-        A job that replaces another job has that job's id appended to its key, as `after`. `earlier` is the
-        row of a job that an earlier release submitted for the same tasks.
+        `replaced` is the id of a job whose result is stale. `earlier` is the row of a job that an earlier
+        release submitted for the same tasks.
         """
-        call, new = self._call, new_id()
-        id, state = (earlier["id"], earlier["state"]) if earlier else ("", None)
-        while not earlier and (id := self._queue.submit(job, id=new, key=key and key + after)) != new:
-            state = row["state"] if (row := self._queue.status(id)) else None
-            if state not in (State.FAILED, State.CANCELLED):
-                break
-            after = f"/{id}"  # submit a new job, because a requeued one would use outdated data
-        # Keep the arguments alive only if the job may have to be resubmitted.
-        again = None if id == new else functools.partial(self._start, job, key, sent, n_tasks, outcome)
+        if earlier is None:
+            id, is_new, state = self._submit_once(request, replaced)
+        else:
+            id = earlier["id"]
+            is_new = False
+            state = earlier["state"]
+        call = self._call
+        outcome = request.outcome
+        n_known = request.n_tasks if state == State.SUCCEEDED else 0
+        # Keep the arguments alive only if the job may have to be submitted again.
+        unchecked = None if is_new or earlier is not None else request
 
         def end(future: concurrent.futures.Future[Any]) -> None:
             self._open.discard(id)
             with _failing(outcome):
-                if not future.cancelled() and (error := future.exception()) is not None:
+                error = None if future.cancelled() else future.exception()
+                if error is not None:
                     outcome.set_exception(error)  # not raised, because it may be a `KeyboardInterrupt`
                     return
-                results, seconds, *record = outcomes.of_batch(future.result(), id)
-                is_current = (
-                    earlier or again is None or (record and study.is_current(record[0], call.checked))
-                )
-                if again is not None and not is_current:
-                    again(f"/{id}")
-                    return
-                call.known += n_tasks if again is not None and state == State.SUCCEEDED else 0
+                results, seconds, *records = outcomes.of_batch(future.result(), id)
+                if unchecked is not None:
+                    assert call.study is not None  # only its jobs have a key
+                    if not call.study.is_current(next(iter(records), None)):
+                        self._start(unchecked, replaced=id)
+                        return
+                call.known += n_known
                 outcome.set_result((results, seconds))
 
         self._open.add(id)
-        self._watcher.follow(id, sent).add_done_callback(end)
+        self._watcher.follow(id, request.sent).add_done_callback(end)
+
+    def _submit_once(self, request: _Request, replaced: str) -> _Job:
+        """Submit a job, or find the job that has its key. The key of a replacement ends in the old id."""
+        new = new_id()
+        while True:
+            key = request.key
+            if key is not None and replaced:
+                key += f"/{replaced}"
+            id = self._queue.submit(request.job, id=new, key=key)
+            if id == new:
+                return _Job(id, is_new=True)
+            row = self._queue.status(id)
+            state = None if row is None else row["state"]
+            if state not in (State.FAILED, State.CANCELLED):
+                return _Job(id, is_new=False, state=state)
+            replaced = id  # submit a new job, because a requeued one would use outdated data
 
     def _pickled(self, tasks: list[Call]) -> list[Any]:
         """Return one pickle for a batch or, if it has large buffers, an empty batch and a pickle per task.
@@ -247,7 +262,8 @@ class Backend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
         """
         if self._initializer is not None:
             tasks = [(self._initializer.call, (fn, *args), kwargs) for fn, args, kwargs in tasks]
-        splits, nested = functools.partial(stores_content, self._queue.plane), self.get_nested_backend()
+        splits = functools.partial(stores_content, self._queue.plane)
+        nested = self.get_nested_backend()
         whole = mapped.dumps(BatchedCalls(tasks, nested), splits)
         if not whole.buffers:
             return [whole.data]
@@ -266,21 +282,37 @@ class Backend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
 
     def abort_everything(self, ensure_ready: bool = True) -> None:
         """Cancel the tasks after an error or Ctrl-C. The tasks of a study keep running, to be reused."""
-        for id in list(self._open) if self._study is None else ():
-            self._queue.cancel(id)
+        if self._study is None:
+            for id in list(self._open):
+                self._queue.cancel(id)
 
 
 @dataclass(slots=True)
 class _Call:
-    """The counts and caches of a study during one call of `Parallel`."""
+    """The counts of a study, and its decisions, during one call of `Parallel`."""
 
     tasks: int = 0
     known: int = 0
     unidentified: Counter[str] = field(default_factory=Counter)  # the number of tasks per reason
-    equal: Counter[str] = field(default_factory=Counter)  # the number of tasks per digest
-    packages: dict[str, object] = field(default_factory=dict)
-    checked: dict[Any, bool] = field(default_factory=dict)
-    earlier: EarlierStudy | None = None
+    study: StudyCall | None = None
+
+
+class _Request(NamedTuple):
+    """A batch of tasks as a job, with its key in the study and the future that joblib waits for."""
+
+    job: Thunk
+    key: str | None
+    sent: outcomes.Sent
+    n_tasks: int
+    outcome: concurrent.futures.Future[Any]
+
+
+class _Job(NamedTuple):
+    """The job for a request. `state` is that of a job which already existed."""
+
+    id: str
+    is_new: bool
+    state: str | None = None
 
 
 @contextlib.contextmanager
@@ -290,33 +322,6 @@ def _failing(outcome: concurrent.futures.Future[Any]) -> Iterator[None]:
         yield
     except Exception as error:  # noqa: BLE001 - as above
         outcome.set_exception(error)
-
-
-def _is_of_scikit_learn(fn: object) -> bool:
-    return type(fn).__module__ == "sklearn.utils.parallel"
-
-
-def _function_of(fn: Any) -> Any:
-    """Return a task's function without scikit-learn's wrapper."""
-    return fn.function if _is_of_scikit_learn(fn) else fn
-
-
-def _identifying(task: Call) -> tuple[Any, ...]:
-    """Return the parts of a task on which its result can depend."""
-    fn, args, kwargs = task
-    settings = None
-    if _is_of_scikit_learn(fn):
-        errors = [each for each in getattr(fn, "warning_filters", ()) if each[0] == "error"]
-        fn, settings = _function_of(fn), (getattr(fn, "config", None), sorted(map(repr, errors)))
-    if str(getattr(fn, "__module__", "")).startswith("sklearn."):
-        kwargs = {name: value for name, value in kwargs.items() if name not in _NOT_IN_DIGEST}
-    return fn, settings, args, kwargs
-
-
-def _as_hashed_earlier(task: Call) -> tuple[Any, ...]:
-    """Return the parts of a task by which an earlier release identified it."""
-    fn, settings, args, kwargs = _identifying(task)
-    return fn, settings and settings[0], args, kwargs
 
 
 # The code below runs on a worker. Stored jobs refer to these functions and classes by name.
@@ -364,27 +369,34 @@ def _run(
     data: bytes,
     *tasks: wire.Pickled,
     threads: int | None = None,
-    record: dict[str, Any] | None = None,
+    record: Instructions | None = None,
 ) -> tuple[Any, ...]:
     """Run a batch. Return its results, its run time in seconds and, in a study, the files that it read."""
-    batched, own = shared_values.load_batch(data, search, fetch), shared_values.for_task
-    # Use generators, so that the copied arguments of all tasks are never in memory at once.
-    calls = (
-        (function, tuple(map(own, args)), {name: own(value) for name, value in kwargs.items()})
-        for function, args, kwargs in batched.items
-    )
-    if tasks:
-        calls = (loads(task.data, task.buffers) for task in tasks)
-    batch = Batch()
-    batched.items = [(batch.run, (calls,), {})]  # `batched` sets the backend for nested calls
     with contextlib.ExitStack() as stack:
+        if record is not None:
+            stack.enter_context(reporting_looks())
+        batched = shared_values.load_batch(data, search, fetch)
+        # Use generators, so that the copied arguments of all tasks are never in memory at once.
+        if tasks:
+            calls = (loads(task.data, task.buffers) for task in tasks)
+        else:
+            calls = (_with_own_arguments(call) for call in batched.items)
+        batched.items = [(Batch().run, (calls,), {})]  # `batched` sets the backend for nested calls
         if threads is not None:
             stack.enter_context(limited(threads, Backend.MAX_NUM_THREADS_VARS))
-        records = [] if record is None else [stack.enter_context(study.recording(record))]
+        records = []
+        if record is not None:
+            records.append(stack.enter_context(study.recording(record)))
         began = time.monotonic()
         (results,) = batched()
         seconds = time.monotonic() - began
     return results, seconds, *records
+
+
+def _with_own_arguments(call: Call) -> Call:
+    function, args, kwargs = call
+    own = shared_values.for_task
+    return function, tuple(map(own, args)), {name: own(value) for name, value in kwargs.items()}
 
 
 joblib.register_parallel_backend("lakeshore", Backend)

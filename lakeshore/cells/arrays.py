@@ -13,7 +13,10 @@ import mmap
 import pickle
 import sys
 from collections.abc import Iterable
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
+
+from lakeshore.analysis.modules import loaded_class
+from lakeshore.cells import libraries
 
 _COPIED_BYTES: Final = 1 << 20
 """Arrays below this size are copied out of the buffer, so that they own their data like new arrays."""
@@ -21,24 +24,37 @@ _COPIED_BYTES: Final = 1 << 20
 
 def is_array(obj: object) -> bool:
     """Return whether `obj` is a plain, non-empty NumPy array that contains no Python objects."""
-    numpy: Any = sys.modules.get("numpy")
     array: Any = obj
-    return type(obj) is getattr(numpy, "ndarray", None) and not array.dtype.hasobject and array.nbytes > 0
+    return _is_exactly(obj, "ndarray") and not array.dtype.hasobject and array.nbytes > 0
+
+
+def _is_exactly(obj: object, name: str) -> bool:
+    """Return whether `obj` is of the NumPy class with this name, and not of a subclass."""
+    kind = type(obj)
+    return kind.__name__ == name and kind is loaded_class("numpy", name)
 
 
 def is_tensor(obj: object) -> bool:
     """Return whether `obj` is a plain, dense PyTorch tensor or parameter."""
-    if type(obj).__module__ not in ("torch", "torch.nn.parameter"):
+    kind = type(obj)
+    if kind.__module__ not in ("torch", "torch.nn.parameter"):
         return False
-    torch, tensor = sys.modules["torch"], obj
-    if type(obj) is not torch.Tensor and type(obj) is not torch.nn.Parameter:
+    torch = sys.modules["torch"]
+    if kind is not torch.Tensor and kind is not torch.nn.Parameter:
         return False
-    return tensor.layout is torch.strided and not (tensor.is_quantized or tensor.is_nested or tensor.is_meta)  # type: ignore[attr-defined]
+    tensor: Any = obj
+    return tensor.layout is torch.strided and not (tensor.is_quantized or tensor.is_nested or tensor.is_meta)
+
+
+def address_of(array: Any) -> int:
+    """Return the address of an array's first item."""
+    address: int = array.__array_interface__["data"][0]
+    return address
 
 
 def bounds(array: Any) -> tuple[int, int]:
     """Return the start and end addresses of an array's memory; the end is exclusive."""
-    low = high = array.__array_interface__["data"][0]
+    low = high = address_of(array)
     for length, stride in zip(array.shape, array.strides, strict=True):
         if stride < 0:
             low += (length - 1) * stride
@@ -64,51 +80,74 @@ class Span:
         return importlib.import_module("numpy").asarray(self)
 
 
+class _Extent(NamedTuple):
+    """An array with its `bounds`."""
+
+    low: int
+    high: int
+    array: Any
+
+
+def _extent_of(array: Any) -> _Extent:
+    low, high = bounds(array)
+    return _Extent(low, high, array)
+
+
 class Anchors:
     """A set of contiguous, non-overlapping arrays that can be looked up by address."""
 
     def __init__(self, arrays: Iterable[Any] = ()) -> None:
-        self._lows: list[int] = []
-        self._entries: list[tuple[int, Any]] = []
-        contiguous = [(*bounds(array), array) for array in arrays if array.flags.forc]
-        for low, high, array in sorted(contiguous, key=lambda entry: (entry[0], -entry[1])):
-            if not self._entries or low >= self._entries[-1][0]:
-                self._lows.append(low)
-                self._entries.append((high, array))
+        self._extents: list[_Extent] = []
+        contiguous = [_extent_of(array) for array in arrays if array.flags.forc]
+        # Of the arrays that start at one address, the longest comes first and covers the others.
+        for extent in sorted(contiguous, key=lambda extent: (extent.low, -extent.high)):
+            if not self._extents or extent.low >= self._extents[-1].high:
+                self._extents.append(extent)
+        self._lows = [extent.low for extent in self._extents]
 
     def __iter__(self) -> Any:
-        return (array for _, array in self._entries)
+        return (extent.array for extent in self._extents)
 
     def around(self, array: Any) -> Any:
         """Return the anchor whose memory contains all of an array, or None."""
         if not self._lows:
             return None
         low, high = bounds(array)
-        at = bisect.bisect_right(self._lows, low) - 1
-        return self._entries[at][1] if at >= 0 and high <= self._entries[at][0] else None
+        index = bisect.bisect_right(self._lows, low) - 1
+        if index < 0 or high > self._extents[index].high:
+            return None
+        return self._extents[index].array
 
     def extended(self, arrays: Iterable[Any]) -> Anchors:
         """Return these anchors plus a new one for each tensor and for each group of overlapping `arrays`."""
-        loose = {id(array): (*bounds(array), array) for array in arrays if self.around(array) is None}
-        groups: list[tuple[int, int, list[Any]]] = []
-        for low, high, array in sorted(loose.values(), key=lambda entry: entry[0]):
-            if groups and low < groups[-1][1]:
-                first, last, members = groups.pop()
-                members.append(array)
-                groups.append((first, max(last, high), members))
-            else:
-                groups.append((low, high, [array]))
-        new = (
-            _anchor_of(low, high, members)
-            for low, high, members in groups
-            if len(members) > 1 or type(members[0].base) is Span
-        )
+        loose = {id(array): _extent_of(array) for array in arrays if self.around(array) is None}
+        new = []
+        for group in _overlapping(loose.values()):
+            is_of_tensor = type(group[0].array.base) is Span
+            if len(group) > 1 or is_of_tensor:
+                new.append(_anchor_of(group))
         return Anchors([*self, *new])
 
 
-def _anchor_of(low: int, high: int, members: list[Any]) -> Any:
+def _overlapping(extents: Iterable[_Extent]) -> list[list[_Extent]]:
+    """Return the groups of arrays whose memory overlaps, each ordered by address."""
+    groups: list[list[_Extent]] = []
+    end = 0
+    for extent in sorted(extents, key=lambda extent: extent.low):
+        if extent.low >= end:
+            groups.append([])
+        groups[-1].append(extent)
+        end = max(end, extent.high)
+    return groups
+
+
+def _anchor_of(group: list[_Extent]) -> Any:
+    """Return a member that covers the memory of a group, or else a new array of that memory."""
+    low = group[0].low
+    high = max(extent.high for extent in group)
+    members = [extent.array for extent in group]
     writable = any(array.flags.writeable for array in members)
-    for array in sorted(members, key=lambda array: array.base is not None):
+    for array in sorted(members, key=lambda array: array.base is not None):  # prefer the memory's owner
         is_whole = array.flags.forc and bounds(array) == (low, high) and type(array.base) is not Span
         if is_whole and array.flags.writeable == writable:
             return array
@@ -117,14 +156,17 @@ def _anchor_of(low: int, high: int, members: list[Any]) -> Any:
 
 def raw(array: Any) -> Any:
     """Return the bytes of an array, without copying them if the array is contiguous."""
-    return (array if array.flags.forc else array.copy()).reshape(-1, order="A").view("u1")
+    if not array.flags.forc:
+        array = array.copy()
+    return array.reshape(-1, order="A").view("u1")
 
 
 def reduce_array(array: Any, anchors: Anchors) -> tuple[Any, ...]:
     """Return how to pickle an array: as a view of its anchor, or with its bytes as a buffer."""
-    anchor, writable = anchors.around(array), array.flags.writeable
+    anchor = anchors.around(array)
+    writable = array.flags.writeable
     if anchor is not None and anchor is not array:
-        offset = array.__array_interface__["data"][0] - anchor.__array_interface__["data"][0]
+        offset = address_of(array) - address_of(anchor)
         return make_view, (anchor, offset, array.shape, array.strides, array.dtype, writable)
     order = "F" if array.flags.fnc else "C"
     return make_array, (pickle.PickleBuffer(raw(array)), array.shape, order, array.dtype, writable)
@@ -151,21 +193,23 @@ def make_view(
 
 def is_mapped(obj: Any) -> bool:
     """Return whether `obj` is a `numpy.memmap` of a named file, and not copy-on-write."""
-    is_memmap = type(obj) is getattr(sys.modules.get("numpy"), "memmap", None)
-    return is_memmap and obj.filename is not None and obj.mode != "c" and mapping_of(obj) is not None
+    if not _is_exactly(obj, "memmap"):
+        return False
+    return obj.filename is not None and obj.mode != "c" and mapping_of(obj) is not None
 
 
 def mapping_of(obj: Any) -> Any:
     """Return the `numpy.memmap` that owns the memory of an array or view, or None if there is none."""
-    numpy = sys.modules.get("numpy")
-    if numpy is None or type(obj) not in (getattr(numpy, "ndarray", None), getattr(numpy, "memmap", None)):
+    if not (_is_exactly(obj, "ndarray") or _is_exactly(obj, "memmap")) or obj.size == 0:
         return None
     whole = obj
-    while (base := whole.obj if type(whole) is memoryview else getattr(whole, "base", None)) is not None:
-        if type(base) is mmap.mmap:
-            return whole if isinstance(whole, numpy.memmap) and obj.size > 0 else None
+    base = obj.base
+    while base is not None and type(base) is not mmap.mmap:
         whole = base
-    return None
+        base = whole.obj if type(whole) is memoryview else getattr(whole, "base", None)
+    if base is None or not libraries.is_instance(whole, "numpy", "memmap"):
+        return None
+    return whole
 
 
 def writes_to_file(obj: Any) -> bool:
@@ -176,17 +220,21 @@ def writes_to_file(obj: Any) -> bool:
 
 def unmapped(array: Any) -> Any:
     """Return a plain view of a memory map, for which `mapping_of` returns None."""
-    span = Span(*bounds(array), array, writable=False).array()
-    offset = array.__array_interface__["data"][0] - bounds(array)[0]
+    low, high = bounds(array)
+    span = Span(low, high, array, writable=False).array()
+    offset = address_of(array) - low
     return make_view(span, offset, array.shape, array.strides, array.dtype, False)
 
 
 def reduce_mapped(array: Any) -> tuple[Any, ...]:
     """Return how to pickle a memory map: as the same part of the same file."""
     whole = mapping_of(array)
-    (low, high), first = bounds(array), array.__array_interface__["data"][0]
-    place = str(whole.filename), whole.offset + low - bounds(whole)[0], high - low
-    return make_mapped, (*place, first - low, array.shape, array.strides, array.dtype, array.flags.writeable)
+    low, high = bounds(array)
+    start_of_whole, _ = bounds(whole)
+    start = whole.offset + low - start_of_whole
+    offset = address_of(array) - low  # not 0 if a stride is negative
+    form = (array.shape, array.strides, array.dtype, array.flags.writeable)
+    return make_mapped, (str(whole.filename), start, high - low, offset, *form)
 
 
 def make_mapped(
@@ -208,24 +256,23 @@ def reduce_tensor(tensor: Any) -> tuple[Any, ...]:
         last = sum((length - 1) * stride for length, stride in zip(plain.shape, plain.stride(), strict=True))
         low = plain.data_ptr()
         data = Span(low, low + (last + 1) * plain.element_size(), plain, writable=True).array()
-    form = plain.dtype, tuple(plain.shape), plain.stride(), str(tensor.device)
-    step = None if tensor.grad_fn is None else type(tensor.grad_fn).__name__
+    form = (plain.dtype, tuple(plain.shape), plain.stride(), str(tensor.device))
     is_parameter = type(tensor) is not type(plain)
-    state = tensor.grad if tensor.is_leaf else None, dict(vars(tensor)), hooks_of(tensor)
-    return (
-        make_tensor,
-        (data, *form, is_parameter, tensor.requires_grad, step),
-        state,
-        None,
-        None,
-        fill_tensor,
-    )
+    step = None
+    if tensor.grad_fn is not None:
+        step = type(tensor.grad_fn).__name__
+    grad = tensor.grad if tensor.is_leaf else None  # PyTorch warns about reading that of another tensor
+    state = (grad, dict(vars(tensor)), hooks_of(tensor))
+    arguments = (data, *form, is_parameter, tensor.requires_grad, step)
+    return make_tensor, arguments, state, None, None, fill_tensor
 
 
 def hooks_of(tensor: Any) -> dict[str, Any]:
     """Return the hooks on a tensor's gradient, by the attribute that holds them."""
-    names = ("_backward_hooks", "_post_accumulate_grad_hooks") if tensor.is_leaf else ()
-    return {name: hooks for name in names if (hooks := getattr(tensor, name, None)) is not None}
+    if not tensor.is_leaf:
+        return {}
+    hooks = {name: getattr(tensor, name, None) for name in ("_backward_hooks", "_post_accumulate_grad_hooks")}
+    return {name: functions for name, functions in hooks.items() if functions is not None}
 
 
 def make_tensor(
@@ -240,15 +287,19 @@ def make_tensor(
 ) -> Any:
     """Rebuild a tensor. It stays on the CPU if this machine does not have its device."""
     torch = importlib.import_module("torch")
-    tensor = torch.empty(shape if data is None else 0, dtype=dtype, device="cpu")
-    if data is not None:
-        data = data if data.flags.writeable else data.copy()
+    if data is None:
+        tensor = torch.empty(shape, dtype=dtype, device="cpu")
+    else:
+        if not data.flags.writeable:  # PyTorch has no read-only tensors
+            data = data.copy()
+        tensor = torch.empty(0, dtype=dtype, device="cpu")
         tensor.set_(torch.from_numpy(data).untyped_storage(), 0, shape, strides)
     place = torch.device(device)
     if place.type != "cpu":
         backend = getattr(torch, place.type)
         if backend.is_available():
-            tensor = tensor.to(place if (place.index or 0) < backend.device_count() else place.type)
+            has_that_device = (place.index or 0) < backend.device_count()
+            tensor = tensor.to(place if has_that_device else place.type)
     if is_parameter:
         return torch.nn.Parameter(tensor, requires_grad)
     if step is None:

@@ -7,20 +7,21 @@ import contextlib
 import copyreg
 import operator
 import struct
-import sys
 import warnings
 from collections.abc import Collection, Iterable, Mapping
 from itertools import chain
 from types import CellType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
-from lakeshore.cells import arrays, rebuild, updates
+from lakeshore.analysis.primitives import ATOMS
+from lakeshore.cells import arrays, libraries, rebuild, updates
 from lakeshore.cells.picklers import CLASS_CACHES, Copy, Probe, can_pickle, module_data, probe
-from lakeshore.cells.table import ATOMS, MISSING, Table
+from lakeshore.cells.table import MISSING, Table
+from lakeshore.cells.updates import Update
 
-Update = tuple[Any, ...]
-
-_PLAIN: Final = (list, dict, set)
+_CONTAINERS: Final = (list, dict, set, bytearray)
+"""The built-in types whose items are all of their state."""
+_NAMESPACES: Final = (type, ModuleType)
 _BLANK_MAKERS: Final = (copyreg.__newobj__, copyreg._reconstructor)  # type: ignore[attr-defined]
 _POINTER: Final = struct.calcsize("P")
 _BINDINGS: Final = ("pybind11", "nanobind")
@@ -41,6 +42,17 @@ class _State(NamedTuple):
 
     content: list[Any] | bytes | None
     form: object = None
+
+
+class _Reduction(NamedTuple):
+    """The result of ``__reduce__``."""
+
+    make: Any
+    arguments: tuple[Any, ...]
+    state: Any = None
+    list_items: Iterable[Any] | None = None
+    dict_items: Iterable[Any] | None = None
+    setter: Any = None
 
 
 class Changes(NamedTuple):
@@ -72,34 +84,40 @@ class Watch:
     """
 
     def __init__(self, table: Table, *, portable: bool = False) -> None:
-        self._table, self._portable = table, portable
+        self._table = table
+        self._portable = portable
         self._anchors = table.anchors()
-        self._numbers = [n for n, obj in enumerate(table.objects) if n and _can_change(obj)]
+        # Number 0 is the namespace, whose variables are compared by name.
+        self._numbers = [n for n, obj in enumerate(table.objects) if n > 0 and _can_change(obj)]
         with warnings.catch_warnings(action="ignore"):
             self._before = {n: self._state(table.objects[n]) for n in self._numbers}
 
     def changes(self, table: Table | None = None) -> Changes:
         """Compare the snapshot with the current objects, or with the same numbers in another `table`."""
-        own, table = self._table, table or self._table
+        own = self._table
+        if table is None:
+            table = own
         self._table = table
         self._anchors = table.anchors()
         changed: dict[int, Update | None] = {}
         lost: list[int] = []
         with warnings.catch_warnings(action="ignore"):
             for n in self._numbers:
-                if table is not own and table.objects[n] is own.objects[n]:
+                if table is not own and table.objects[n] is own.objects[n]:  # such as a module
                     continue
                 now = self._state(table.objects[n])
-                if not _is_same(self._before[n].content, now.content):
-                    if now.content is None:
-                        lost.append(n)
-                    else:
-                        changed[n] = self._update(n, now)
+                if _is_same(self._before[n].content, now.content):
+                    continue
+                if now.content is None:
+                    lost.append(n)
+                else:
+                    changed[n] = self._update(n, now)
             self._add_holders(changed, lost)
         in_place = {n: update for n, update in changed.items() if update is not None}
         # Update arrays first, since they have no parts. Parts usually have higher numbers than their owner.
         order = sorted(in_place, key=lambda n: (not arrays.is_array(table.objects[n]), -n))
-        return Changes([in_place[n] for n in order], sorted(changed.keys() - in_place.keys()), lost)
+        replaced = sorted(changed.keys() - in_place.keys())
+        return Changes([in_place[n] for n in order], replaced, lost)
 
     def _add_holders(self, changed: dict[int, Update | None], lost: list[int]) -> None:
         """Add the objects that refer to a replaced object, and remove replaced objects from the table."""
@@ -110,8 +128,9 @@ class Watch:
         replaced = set(todo)
         while todo:
             number = todo.pop()
-            self._table.numbers.pop(id(self._table.objects[number]), None)
-            if arrays.is_array(self._table.objects[number]):
+            obj = self._table.objects[number]
+            self._table.numbers.pop(id(obj), None)
+            if arrays.is_array(obj):  # its views can no longer refer to it
                 self._anchors = self._table.anchors()
             for n in holders[number] - replaced - set(lost):
                 changed[n] = self._update(n, self._state(self._table.objects[n]))
@@ -129,7 +148,8 @@ class Watch:
 
     def _parts(self, obj: Any) -> Iterable[int]:
         numbers = self._table.numbers
-        if (items := self._known_items(obj)) is not None:
+        items = self._known_items(obj)
+        if items is not None:
             return {numbers[key] for key in map(id, items) if key in numbers}
         reader = Probe(self._table, self._anchors)
         with contextlib.suppress(Exception):  # keep the parts that were found before pickling failed
@@ -145,97 +165,123 @@ class Watch:
             items = [*obj, *obj.values()]
         elif kind in self._table.ordinary:
             attributes = vars(obj)
-            return [kind, *attributes, *attributes.values()] if self._are_known(attributes.values()) else None
-        elif isinstance(obj, (type, ModuleType)):
+            if not self._are_known(attributes.values()):
+                return None
+            return [kind, *attributes, *attributes.values()]
+        elif issubclass(kind, _NAMESPACES):
             return list(chain.from_iterable(_names(obj).items()))
         else:
             return None
         return items if self._are_known(items) else None
 
     def _are_known(self, items: Collection[Any]) -> bool:
+        if ATOMS.issuperset(map(type, items)):  # much faster for a long list of numbers
+            return True
         numbers = self._table.numbers
-        return ATOMS.issuperset(map(type, items)) or all(
-            type(each) in ATOMS or id(each) in numbers for each in items
-        )
+        return all(type(each) in ATOMS or id(each) in numbers for each in items)
 
     def _state(self, obj: Any) -> _State:
-        if not self._portable and (items := self._known_items(obj)) is not None:
-            return _State(items, type(obj) if type(obj) in self._table.ordinary else None)
         try:
-            return _State(probe(_content(obj), self._table, self._anchors).digest, self._form(obj))
+            items = None if self._portable else self._known_items(obj)
+            if items is None:
+                digest = probe(_content(obj), self._table, self._anchors).digest
+                return _State(digest, self._form(obj))
         except Exception:  # noqa: BLE001 - a user's object may raise anything when pickled
             return _State(None)
+        kind = type(obj)
+        return _State(items, kind if kind in self._table.ordinary else None)
 
     def _form(self, obj: Any) -> object:
+        kind = type(obj)
         if _is_any_array(obj):
             return obj.size, obj.dtype
-        if type(obj) in _PLAIN or arrays.is_tensor(obj) or isinstance(obj, (type, ModuleType, bytearray)):
+        if kind in _CONTAINERS or kind is collections.OrderedDict or arrays.is_tensor(obj):
             return None
-        if type(obj) is collections.OrderedDict:
+        if issubclass(kind, (*_NAMESPACES, bytearray)):
             return None
         reduced = self._reduction(obj)
         if isinstance(reduced, str):
             return reduced
-        if reduced[0] is copyreg.__newobj__ and len(reduced[1]) == 1 and not self._portable:  # type: ignore[attr-defined]
-            return reduced[1][0]
-        return probe(reduced[:2], self._table, self._anchors).digest
+        is_only_class = reduced.make is copyreg.__newobj__ and len(reduced.arguments) == 1  # type: ignore[attr-defined]
+        if is_only_class and not self._portable:  # the same form as an ordinary object has, without a probe
+            return reduced.arguments[0]
+        return probe((reduced.make, reduced.arguments), self._table, self._anchors).digest
 
-    def _reduction(self, obj: object) -> Any:
-        return Probe(self._table, self._anchors).reduction(obj)
+    def _reduction(self, obj: object) -> _Reduction | str:
+        """Return how an object is pickled. A string is the name of a global."""
+        reduced = Probe(self._table, self._anchors).reduction(obj)
+        return reduced if isinstance(reduced, str) else _Reduction(*reduced)
 
     def _update(self, number: int, now: _State) -> Update | None:
         """Return the update for the other process's copy, or None if it cannot be changed in place."""
-        obj, before = self._table.objects[number], self._before[number]
+        obj = self._table.objects[number]
+        before = self._before[number]
         kind = type(obj)
-        if kind in _PLAIN or kind is bytearray:
+        if kind in _CONTAINERS:
             return updates.set_items, obj, _content(obj)
         if kind in self._table.ordinary and before.form is kind:
             return updates.set_vars, obj, dict(vars(obj))
-        if isinstance(obj, (type, ModuleType)):
+        if issubclass(kind, _NAMESPACES):
             return self._update_names(obj, before)
         if arrays.is_tensor(obj):
             return updates.set_tensor, obj, Copy(obj)
-        if _is_any_array(obj):
-            can_write = obj.flags.writeable or not self._portable
-            return (updates.set_array, obj, Copy(obj)) if can_write and now.form == before.form else None
+        if not _is_any_array(obj):
+            return self._update_by_reduction(obj, before, now)
+        # In a job, a read-only array can only have changed because the cell has locked it.
+        can_write = obj.flags.writeable or not self._portable
+        if can_write and now.form == before.form:
+            return updates.set_array, obj, Copy(obj)
+        return None
+
+    def _update_by_reduction(self, obj: Any, before: _State, now: _State) -> Update | None:
+        kind = type(obj)
         try:
             reduced = self._reduction(obj)
-        except Exception:  # noqa: BLE001 - as above
+        except Exception:  # noqa: BLE001 - a user's object may raise anything when pickled
             return None
         if isinstance(reduced, str):
             return None
-        make, _, state, items, pairs, setter = (*reduced, None, None, None, None)[:6]
         if kind is CellType:
-            return rebuild.set_cell, obj, state or []
-        if now.form != before.form:
-            return (updates.take_over, obj, Copy(obj)) if _is_python_object(kind) else None
-        if setter is not None:
-            return (setter, obj, state) if kind is FunctionType else None
-        items = pairs if items is None else items
-        if type(kind).__module__.startswith(_BINDINGS) or (
-            items is not None and not isinstance(obj, updates.CONTAINERS)
-        ):
+            return rebuild.set_cell, obj, reduced.state or []
+        if now.form != before.form:  # it must be constructed anew
+            if _is_python_object(kind):
+                return updates.take_over, obj, Copy(obj)
             return None
-        return updates.set_state, obj, state, None if items is None else list(items), make in _BLANK_MAKERS
+        if reduced.setter is not None:
+            if kind is FunctionType:  # any other setter may expect a blank object
+                return reduced.setter, obj, reduced.state
+            return None
+        if type(kind).__module__.startswith(_BINDINGS):
+            return None
+        items = reduced.dict_items if reduced.list_items is None else reduced.list_items
+        if items is not None:
+            if not issubclass(kind, updates.CONTAINERS):  # its old items cannot be removed
+                return None
+            items = list(items)
+        return updates.set_state, obj, reduced.state, items, reduced.make in _BLANK_MAKERS
 
     def _update_names(self, owner: Any, before: _State) -> Update:
-        now, old = _names(owner), {}
-        if isinstance(before.content, list):
+        """Return the update of a class or a module, which sets only the attributes that may have changed."""
+        old = {}
+        if isinstance(before.content, list):  # names and values alternate
             old = dict(zip(before.content[::2], before.content[1::2], strict=True))
-        numbers = self._table.numbers
-        changed = {
-            name: value
-            for name, value in now.items()
-            if old.get(name, MISSING) is not value or (type(value) not in ATOMS and id(value) not in numbers)
-            if not name.startswith("__") or old.get(name, value) is not value or (old and name not in old)
-            if can_pickle(value, self._table)
-        }
-        return updates.set_names, owner, changed, sorted(old.keys() - vars(owner).keys())
+        changed = {}
+        for name, value in _names(owner).items():
+            is_rebound = old.get(name, MISSING) is not value
+            may_hold_replaced = type(value) not in ATOMS and id(value) not in self._table.numbers
+            # Python sets most special attributes itself, so they are only sent if the cell certainly has.
+            if name.startswith("__") and not (is_rebound and old):
+                continue
+            if (is_rebound or may_hold_replaced) and can_pickle(value, self._table):
+                changed[name] = value
+        deleted = sorted(old.keys() - vars(owner).keys())
+        return updates.set_names, owner, changed, deleted
 
 
 def names_holding(numbers: Collection[int], variables: Mapping[str, Any], table: Table) -> list[str]:
     """Return the names of the variables that contain one of the numbered objects, at any depth."""
-    found, todo = set(numbers), list(numbers)
+    found = set(numbers)
+    todo = list(numbers)
     if not found:
         return []
     holders = Watch(table).holders()
@@ -266,9 +312,11 @@ def _is_same(before: list[Any] | bytes | None, now: list[Any] | bytes | None) ->
 def _content(obj: Any) -> Any:
     """Return a shallow copy of a numbered object, which is pickled by value instead of by number."""
     kind = type(obj)
-    if kind in (list, dict, set, bytearray):
+    if kind in _CONTAINERS:
         return kind(obj)
-    return _names(obj) if isinstance(obj, (type, ModuleType)) else Copy(obj)
+    if issubclass(kind, _NAMESPACES):
+        return _names(obj)
+    return Copy(obj)
 
 
 def _names(owner: type | ModuleType) -> dict[str, Any]:
@@ -279,15 +327,13 @@ def _names(owner: type | ModuleType) -> dict[str, Any]:
 
 
 def _is_any_array(obj: object) -> bool:
-    numpy = sys.modules.get("numpy")
-    return numpy is not None and isinstance(obj, numpy.ndarray)
+    return libraries.is_instance(obj, "numpy", "ndarray")
 
 
 def _is_python_object(kind: type) -> bool:
     """Return whether all state of an instance is in its attributes or in a built-in container's items."""
-    base = next(
-        (base for base in (collections.defaultdict, *updates.CONTAINERS) if issubclass(kind, base)), object
-    )
+    bases = (collections.defaultdict, *updates.CONTAINERS, object)
+    base = next(base for base in bases if issubclass(kind, base))
     # Besides its slots, an instance may have a pointer to its dict and one to its weak references.
     pointers = len(updates.slots_of(kind)) + (kind.__dictoffset__ > 0) + (kind.__weakrefoffset__ > 0)
     return kind.__basicsize__ <= base.__basicsize__ + pointers * _POINTER and not kind.__itemsize__

@@ -19,8 +19,9 @@ def has_consent(plane: Plane, id: str | None = None) -> bool:
 
     With `id`, check the variables of that job, which may have been written through a server. Read them first.
     """
-    is_own = plane.trusted if id is None else capabilities(plane).is_own(id + VARIABLES_SUFFIX)
-    return is_own or _is_recorded(plane)
+    if id is None:
+        return plane.trusted or _is_recorded(plane)
+    return capabilities(plane).is_own(id + VARIABLES_SUFFIX) or _is_recorded(plane)
 
 
 def _is_recorded(plane: Plane) -> bool:

@@ -5,14 +5,15 @@ A description never calls `repr` on a user's object, and never shows a string, w
 
 from __future__ import annotations
 
+import contextlib
 import gc
 from collections import deque
 from collections.abc import Collection, Mapping
 from types import FunctionType, ModuleType
 from typing import Any, Final
 
+from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells import arrays
-from lakeshore.cells.table import ATOMS
 from lakeshore.metrics.numbers import is_number
 from lakeshore.text import one_line, plural
 
@@ -27,7 +28,8 @@ def descriptions(
     variables: Mapping[str, Any], assigned: Collection[str], changed: Collection[object] = ()
 ) -> dict[str, str]:
     """Describe the `assigned` variables, and those that contain one of the `changed` objects."""
-    wanted, memory = set(map(id, changed)), arrays.Anchors(filter(arrays.is_array, changed))
+    wanted = set(map(id, changed))
+    memory = arrays.Anchors(filter(arrays.is_array, changed))
     return {
         name: one_line(_describe(value), 80)
         for name, value in variables.items()
@@ -38,23 +40,26 @@ def descriptions(
 def _describe(value: Any) -> str:
     """Return a number's value, or else a value's type with its shape or length."""
     kind = type(value)
-    if word := next((word for base, word in _CODE.items() if issubclass(kind, base)), None):
-        return word
-    if unit := next((unit for base, unit in _UNITS.items() if kind is base), None):
-        return f"{kind.__name__}, {len(value):,} {plural(len(value), unit)}"
-    try:
+    for base, word in _CODE.items():
+        if issubclass(kind, base):
+            return word
+    for base, unit in _UNITS.items():
+        if kind is base:
+            return f"{kind.__name__}, {len(value):,} {plural(len(value), unit)}"
+    with contextlib.suppress(Exception):  # another package's object, such as a model, which has no shape
         if value is None or kind in (bool, int, float):
             return str(value)
         if kind.__module__.partition(".")[0] in _WITH_SHAPE:
-            return str(value) if is_number(value) else f"{kind.__name__}, shape {tuple(value.shape)}"
-    except Exception:  # noqa: BLE001 - another package's object, such as a model, which has no shape
-        return kind.__name__
+            if is_number(value):
+                return str(value)
+            return f"{kind.__name__}, shape {tuple(value.shape)}"
     return kind.__name__
 
 
 def _holds(value: object, wanted: set[int], memory: arrays.Anchors) -> bool:
     """Return whether a value contains an object with one of these ids, or a view of this memory."""
-    seen, todo = set[int](), deque([value])
+    seen: set[int] = set()
+    todo = deque([value])
     while todo and len(seen) < _MOST_SEARCHED:
         obj = todo.popleft()
         if id(obj) in wanted or _is_view(obj, memory):
@@ -70,6 +75,7 @@ def _is_view(obj: Any, memory: arrays.Anchors) -> bool:
     """Return whether an array or a tensor lies in this memory. A change to a view is one to its anchor."""
     if next(iter(memory), None) is None:
         return False
-    if arrays.is_tensor(obj) and obj.is_cpu and (address := obj.data_ptr()):
+    if arrays.is_tensor(obj) and obj.is_cpu and obj.data_ptr():
+        address = obj.data_ptr()
         obj = arrays.Span(address, address + 1, obj, writable=False).array()
     return arrays.is_array(obj) and memory.around(obj) is not None

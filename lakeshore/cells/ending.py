@@ -9,18 +9,20 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells.changes import Changes
 from lakeshore.cells.descriptions import descriptions
 from lakeshore.cells.parcel import Packer, Parcel, unpack
 from lakeshore.cells.picklers import can_pickle, digest_of
 from lakeshore.cells.stored import write_ending
-from lakeshore.cells.table import ATOMS, MISSING, Table
+from lakeshore.cells.table import MISSING, Table
+from lakeshore.cells.updates import Update, target_of
+from lakeshore.operations.stored import Ending
 from lakeshore.text import first_line, size
+from lakeshore.wire.parcel_records import UPDATES, Kind
 from lakeshore.worker.os_process import process_token
 from lakeshore.worker.output import Sink
 
-UPDATES: Final = "cell:updates"
-"""The parcel entry with the changes to the cell's inputs. The colon prevents a clash with a variable."""
 _NOT_VARIABLES: Final = re.compile(r"__\w+__|get_ipython|exit|quit")
 
 
@@ -29,42 +31,57 @@ def variables_in(namespace: Mapping[str, Any]) -> dict[str, Any]:
     return {
         name: value
         for name, value in list(namespace.items())
-        if isinstance(name, str) and ":" not in name and not _NOT_VARIABLES.fullmatch(name)
+        if isinstance(name, str) and Kind.VARIABLE.includes(name) and not _NOT_VARIABLES.fullmatch(name)
     }
 
 
 def pack_changes(
-    table: Table, before: Mapping[str, Any], changes: Changes, more: Mapping[str, Any]
-) -> tuple[dict[str, Any], Parcel]:
+    table: Table, before: Mapping[str, Any], changes: Changes, others: Mapping[str, Any]
+) -> tuple[Ending, Parcel]:
     """Return the summary and the parcel of the changes by a cell that started with the variables `before`.
 
-    `more` contains other values to include. Each of their names contains a colon.
+    `others` contains values to include that are not variables, by their names in the parcel.
     """
-    now, packer, lost = variables_in(table.namespace), Packer(table), list(changes.lost)
-    if changes.updates and packer.add(UPDATES, changes.updates) is None:
-        fit = [can_pickle(update, table) for update in changes.updates]
-        packer.add(UPDATES, [update for update, fits in zip(changes.updates, fit, strict=True) if fits])
-        lost += [
-            table.numbers[id(each[1])] for each, fits in zip(changes.updates, fit, strict=True) if not fits
-        ]
+    now = variables_in(table.namespace)
+    assigned = {name for name, value in now.items() if before.get(name, MISSING) is not value}
+    packer = Packer(table)
+    lost = changes.lost + _add_updates(packer, changes.updates, table)
     for name, value in now.items():
+        # A tuple has no number and no update, so it is sent again in case one of its items was replaced.
         may_hold_replaced = changes.replaced and type(value) not in ATOMS and id(value) not in table.numbers
-        if before.get(name, MISSING) is not value or may_hold_replaced:
+        if name in assigned or may_hold_replaced:
             packer.add(name, value)
-    for name, value in more.items():
+    for name, value in others.items():
         packer.add(name, value, loose=True)
     parcel = packer.pack(first=(UPDATES,))
-    changed = [table.numbers[id(update[1])] for update in changes.updates]
-    refused = {name: why for name, why in packer.refused.items() if ":" not in name}
-    ending = {
-        "changed": changed,
-        "replaced": changes.replaced,
-        "lost": lost + (changed if UPDATES in packer.refused else []),
-        "deleted": sorted(before.keys() - now.keys()),
-        "refused": {name: why for name, why in refused.items() if before.get(name, MISSING) is not now[name]},
-        "descriptions": descriptions(now, packer.probes, [update[1] for update in changes.updates]),
-    }
+    targets = [target_of(update) for update in changes.updates]
+    changed = [table.numbers[id(target)] for target in targets]
+    if UPDATES in packer.refused:
+        lost += changed
+    ending = Ending(
+        changed=changed,
+        replaced=changes.replaced,
+        lost=lost,
+        deleted=sorted(before.keys() - now.keys()),
+        refused={name: why for name, why in packer.refused.items() if name in assigned},
+        descriptions=descriptions(now, packer.probes, targets),
+    )
     return ending, parcel
+
+
+def _add_updates(packer: Packer, updates: list[Update], table: Table) -> list[int]:
+    """Add the updates that can be pickled. Return the numbers of the targets of the others."""
+    if not updates or packer.add(UPDATES, updates) is not None:
+        return []
+    fit = []
+    lost = []
+    for update in updates:
+        if can_pickle(update, table):
+            fit.append(update)
+        else:
+            lost.append(table.numbers[id(target_of(update))])
+    packer.add(UPDATES, fit)
+    return lost
 
 
 @contextlib.contextmanager
@@ -83,18 +100,22 @@ def keeping(namespace: dict[str, Any], keep: Mapping[str, Any], sink: Sink) -> I
             name: value for name, value in variables_in(namespace).items() if not wanted or name in wanted
         }
 
+    def version_of(value: object) -> tuple[int, bytes | None]:
+        return id(value), digest_of(value, namespace)
+
     def store() -> None:
         now = chosen()
         changed = {
             name: value
             for name, value in now.items()
-            if name not in before or before[name] != (id(value), digest_of(value, namespace))
+            if name not in before or before[name] != version_of(value)
         }
         refused, parcel = _pack_up_to(changed, Table(namespace), keep.get("bytes") or math.inf)
-        ending = {"deleted": sorted(before.keys() - now.keys()), "refused": refused}
-        write_ending(sink, {**ending, "descriptions": descriptions(now, changed)}, parcel)
+        deleted = sorted(before.keys() - now.keys())
+        ending = Ending(deleted=deleted, refused=refused, descriptions=descriptions(now, changed))
+        write_ending(sink, ending, parcel)
 
-    before = {name: (id(value), digest_of(value, namespace)) for name, value in chosen().items()}
+    before = {name: version_of(value) for name, value in chosen().items()}
     try:
         yield
     finally:
@@ -104,7 +125,8 @@ def keeping(namespace: dict[str, Any], keep: Mapping[str, Any], sink: Sink) -> I
 
 
 def _pack_up_to(values: Mapping[str, Any], table: Table, most: float) -> tuple[dict[str, str], Parcel]:
-    packer, over = Packer(table), {}
+    packer = Packer(table)
+    over = {}
     for name, value in values.items():
         packer.add(name, value, limit=most)
     room = most
@@ -131,18 +153,18 @@ class Applied:
         The numbers of objects that the cell changed, but that could not be updated in this process.
     displaced : list
         The former attributes of objects that could only be updated as a whole, such as a Keras model.
-    more : dict
-        The other values of the parcel.
+    others : dict
+        The values of the parcel that are not variables, by their names there.
     """
 
     assigned: list[str] = field(default_factory=list)
     missing: dict[str, str] = field(default_factory=dict)
     stale: list[int] = field(default_factory=list)
     displaced: list[Any] = field(default_factory=list)
-    more: dict[str, Any] = field(default_factory=dict)
+    others: dict[str, Any] = field(default_factory=dict)
 
 
-def apply(ending: Mapping[str, Any], parcel: Parcel, table: Table, into: dict[str, Any]) -> Applied:
+def apply(ending: Ending, parcel: Parcel, table: Table, into: dict[str, Any]) -> Applied:
     """Update the objects of a table in place, and set and delete the variables of `into`.
 
     A variable that could not be loaded is also deleted, since its old value would look like the cell's.
@@ -153,9 +175,9 @@ def apply(ending: Mapping[str, Any], parcel: Parcel, table: Table, into: dict[st
             applied.stale += ending["changed"]
         elif name == UPDATES:
             _update_all(value, table, applied)
-        elif ":" in name:
+        elif not Kind.VARIABLE.includes(name):
             if error is None:
-                applied.more[name] = value
+                applied.others[name] = value
         elif error is None:
             into[name] = value
             applied.assigned.append(name)
@@ -166,10 +188,11 @@ def apply(ending: Mapping[str, Any], parcel: Parcel, table: Table, into: dict[st
     return applied
 
 
-def _update_all(updates: list[tuple[Any, ...]], table: Table, applied: Applied) -> None:
+def _update_all(updates: list[Update], table: Table, applied: Applied) -> None:
     for update, target, *arguments in updates:
         try:
-            if (displaced := update(target, *arguments)) is not None:
+            displaced = update(target, *arguments)
+            if displaced is not None:
                 applied.displaced.append(displaced)
         except Exception:  # noqa: BLE001 - it runs the `__setstate__` of the user's classes
             applied.stale.append(table.numbers[id(target)])

@@ -14,7 +14,7 @@ import os
 import re
 from collections.abc import Collection, Iterable, Mapping
 from pathlib import Path
-from typing import Final
+from typing import Final, TypedDict
 
 from lakeshore import posix
 from lakeshore.errors import LakeshoreError
@@ -35,6 +35,13 @@ _OF_THE_PROCESS: Final = re.compile(r"LAKESHORE_|JPY_|PYDEVD_|_$|(?:OLD)?PWD$|MP
 _ROUNDS: Final = 100_000
 
 
+class _HandedOver(TypedDict):
+    """The content of a job's credentials file: the credentials, and the kernel's whole environment."""
+
+    private: Changes
+    all: Changes | None
+
+
 def changes(before: Mapping[str, str], ignored: Collection[str]) -> Changes:
     """Return how the environment differs from `before`, apart from the `ignored` variables."""
     now = dict(os.environ)
@@ -53,10 +60,14 @@ def apply(values: Mapping[str, str | None]) -> None:
 
 def split(values: Changes, allowed: Collection[str] = ()) -> tuple[Changes, Changes]:
     """Return the variables that may be stored, including those `allowed`, and the possible credentials."""
-    private = {
-        name: value for name, value in values.items() if name not in allowed and _is_private(name, value)
-    }
-    return {name: value for name, value in values.items() if name not in private}, private
+    stored: Changes = {}
+    private: Changes = {}
+    for name, value in values.items():
+        if name not in allowed and _is_private(name, value):
+            private[name] = value
+        else:
+            stored[name] = value
+    return stored, private
 
 
 def _is_private(name: str, value: str | None) -> bool:
@@ -80,20 +91,25 @@ def _folder() -> Path:
 
 def hand_over(id: str, private: Changes, *, with_all: bool) -> None:
     """Write the credentials file for a job. `with_all` adds the whole environment of this process."""
+    content = _HandedOver(private=private, all=None)
+    if with_all:
+        content["all"] = changes({}, ())
     descriptor = os.open(_folder() / id, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     with open(descriptor, "w", encoding="ascii") as file:  # noqa: PTH123 - a descriptor
-        json.dump({"private": private, "all": changes({}, ()) if with_all else None}, file)
+        json.dump(content, file)
 
 
 def take_over(id: str, *, take_all: bool) -> None:
     """Set the variables in a job's credentials file. `take_all` also sets the rest of its environment."""
     try:
-        left = json.loads((_folder() / id).read_bytes())
+        content: _HandedOver = json.loads((_folder() / id).read_bytes())
     except FileNotFoundError:
         return
-    if take_all and left["all"] is not None:
-        apply(dict.fromkeys(changes({}, left["all"])) | left["all"])
-    apply(left["private"])
+    if take_all and content["all"] is not None:
+        only_of_the_worker = changes({}, ignored=content["all"])
+        apply(dict.fromkeys(only_of_the_worker))
+        apply(content["all"])
+    apply(content["private"])
 
 
 def named_in(texts: Iterable[str]) -> Changes:

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
+
+from lakeshore.cells import libraries
+from lakeshore.patching import tolerating
 
 _SMALL_SEED: Final = 2**32
 """PyTorch seeds itself with 64 random bits, and people choose smaller numbers."""
@@ -35,8 +37,10 @@ def _get_numpy(random: Any) -> Any:
 
 
 def _get_torch(torch: Any) -> Any:
-    on_gpus = torch.cuda.get_rng_state_all() if torch.cuda.is_initialized() else []
-    return [state.numpy().tobytes() for state in (torch.get_rng_state(), *on_gpus)]
+    states = [torch.get_rng_state()]
+    if torch.cuda.is_initialized():  # otherwise reading the states would allocate memory on each GPU
+        states += torch.cuda.get_rng_state_all()
+    return [state.numpy().tobytes() for state in states]
 
 
 def _put_torch(torch: Any, states: list[bytes]) -> None:
@@ -67,19 +71,29 @@ GENERATORS: Final = {
 """The generators, by the name of the library's module."""
 
 
-def loaded(name: str) -> Any:
-    """Return a module if it is completely imported, otherwise None."""
-    module = sys.modules.get(name)
-    return None if getattr(getattr(module, "__spec__", None), "_initializing", False) else module
-
-
 def states() -> dict[str, Any]:
     """Return the state of each generator whose library is loaded, as plain values."""
-    return {name: each.get(module) for name, each in GENERATORS.items() if (module := loaded(name))}
+    found = {}
+    for name, generator in GENERATORS.items():
+        module = libraries.loaded(name)
+        if module is not None:
+            with tolerating(f"read the random state of {name}"):
+                found[name] = generator.get(module)
+    return found
+
+
+def shows_seed(name: str) -> bool:
+    """Return whether the state of a library's generator shows that it was seeded."""
+    module = libraries.loaded(name)
+    if module is not None:
+        with tolerating(f"read the random state of {name}"):
+            return bool(GENERATORS[name].is_seeded(module))
+    return False
 
 
 def was_just_seeded(name: str, state: Any) -> bool:
     """Return whether a generator that has just changed to `state` was seeded."""
-    if name == "random":
-        return bool(state[1][0] == _FIRST_WORD)
-    return GENERATORS[name].is_seeded(sys.modules[name])
+    if name != "random":
+        return shows_seed(name)
+    _, words, _ = state
+    return bool(words[0] == _FIRST_WORD)

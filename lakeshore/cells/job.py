@@ -6,49 +6,46 @@ The worker calls `run_cell` in a process that runs the cells of one kernel and n
 from __future__ import annotations
 
 import contextlib
-import functools
 import os
 import sys
 import weakref
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 from lakeshore.cells import environment, surroundings
 from lakeshore.cells.changes import Watch
 from lakeshore.cells.ending import pack_changes, variables_in
 from lakeshore.cells.parcel import Parcel, unpack
 from lakeshore.cells.picklers import digest_of
-from lakeshore.cells.shell import JobShell, configure, job_shell, register_sources, settings_of
-from lakeshore.cells.stored import FORMAT, write_ending, write_files
+from lakeshore.cells.request import FORMAT, Cell, sources_of
+from lakeshore.cells.shell import JobShell, apply_settings, job_shell, read_settings, register_sources
+from lakeshore.cells.stored import write_ending
 from lakeshore.cells.table import Table, without_collections
 from lakeshore.context import run
 from lakeshore.errors import JobCancelled, NotImportable, TransportError
 from lakeshore.install import install_command
+from lakeshore.operations.stored import Ending, files_frames
 from lakeshore.planes.place import machine_id
-from lakeshore.shipping import own_modules
+from lakeshore.shipping.job_imports import importing
 from lakeshore.tracking import accesses
+from lakeshore.tracking.patches import reporting_looks
 from lakeshore.tracking.reads import Reads
+from lakeshore.tracking.stamps import FileUse
+from lakeshore.wire.parcel_records import ERROR, SHELL, VALUE, Kind, label_of
 from lakeshore.worker import os_process, output
 from lakeshore.worker.output import Sink
 
-VALUE: Final = "cell:value"
-ERROR: Final = "cell:error"
-SHELL: Final = "cell:shell"
-"""Names in a parcel: the cell's last value, its exception, and the settings of the shell."""
-BESIDE: Final = "beside:"
-"""The prefix of variables that are stored with a job, but that the job itself does not load."""
 
-
-def run_cell(parts: list[Any], *, cell: dict[str, Any]) -> None:
+def run_cell(parts: list[Any], *, cell: Cell) -> None:
     """Run a cell.
 
     Parameters
     ----------
     parts : list
         The bytes of the parcel that contains the cell's variables and settings.
-    cell : dict
-        The cell's code, its environment and the parcel's records. See `lakeshore.notebook.run.inputs`.
+    cell : Cell
+        The cell's code, its environment and the parcel's records.
     """
     sink = output.sink()
     if cell.get("format") != FORMAT or sink is None:
@@ -56,104 +53,115 @@ def run_cell(parts: list[Any], *, cell: dict[str, Any]) -> None:
             "the cell was submitted in a format that this worker does not support (format "
             f"{cell.get('format')}). Upgrade lakeshore on the worker: {install_command(upgrade=True)}"
         )
-    with _surroundings(cell, sink) as notes:
-        accesses.report_looks()
+    # The patches also cover loading and storing, since a variable may hold one of the patched functions.
+    with _surroundings(cell, sink) as notes, reporting_looks():
         shell = job_shell()
         with shell.fresh_names() as namespace:
-            table = Table(namespace, shares_files=cell["machine"] == machine_id())
+            table = Table(namespace, shares_files=_is_beside_kernel(cell))
             notes += _load(shell, cell, Parcel.read(cell["records"], parts), table)
             error = _execute(shell, cell, table, sink, notes)
-    if error is None or not (cell["may_retry"] or isinstance(error, JobCancelled)):
+    may_run_again = error is not None and (cell["may_retry"] or isinstance(error, JobCancelled))
+    if not may_run_again:
         environment.discard(run.invocation_id or "")
     if error is not None:
-        raise error.with_traceback(error.__traceback__ and error.__traceback__.tb_next)  # from the cell on
+        from_the_cell_on = error.__traceback__ and error.__traceback__.tb_next
+        raise error.with_traceback(from_the_cell_on)
+
+
+def _is_beside_kernel(cell: Cell) -> bool:
+    """Return whether the kernel's paths mean the same here."""
+    return cell["machine"] == machine_id()
 
 
 @contextlib.contextmanager
-def _surroundings(cell: dict[str, Any], sink: Sink) -> Iterator[list[str]]:
-    """Set the environment and the import path, which libraries read when they are imported."""
-    id, is_here = run.invocation_id or "", cell["machine"] == machine_id()
-    if is_here:
-        environment.take_over(id, take_all=sink.is_automatic)
-    environment.apply(cell["environment"])
+def _surroundings(cell: Cell, sink: Sink) -> Iterator[list[str]]:
+    """Set the environment and the import path, which libraries read when they are imported. Yield notes."""
     notes = []
-    if withheld := [name for name in cell["private"] if name not in os.environ]:
+    path: list[str] = []
+    modules = cell["modules"]
+    if _is_beside_kernel(cell):
+        environment.take_over(run.invocation_id or "", take_all=sink.is_automatic)
+        path = cell["path"]
+        modules = {}
+        if not Path(cell["folder"]).is_dir():
+            notes.append(f"the directory {cell['folder']} no longer exists, so the cell ran in {Path.cwd()}")
+    if cell["python"] != sys.prefix:  # the kernel's packages may be incompatible with this interpreter
+        path = [entry for entry in path if not entry.startswith(tuple(cell["prefixes"]))]
+    environment.apply(cell["environment"])
+    withheld = [name for name in cell["private"] if name not in os.environ]
+    if withheld:
         flags = " ".join(f"--env {name}" for name in withheld)
         sys.stderr.write(
             "lakeshore: these environment variables may contain credentials and did not reach the job: "
             f"{', '.join(withheld)}. Set them in the worker's environment, or store them with the job by "
             f"adding {flags}\n"
         )
-    if is_here and not Path(cell["folder"]).is_dir():
-        notes.append(f"the directory {cell['folder']} no longer exists, so the cell ran in {Path.cwd()}")
-    path = cell["path"] if is_here else []
-    if cell["python"] != sys.prefix:  # the kernel's packages may be incompatible with this interpreter
-        path = [entry for entry in path if not entry.startswith(tuple(cell["prefixes"]))]
-    with own_modules.importing(path, {} if is_here else cell["modules"]):
+    with importing(path, modules):
         yield notes
 
 
 @without_collections()
-def _load(shell: JobShell, cell: dict[str, Any], parcel: Parcel, table: Table) -> list[str]:
+def _load(shell: JobShell, cell: Cell, parcel: Parcel, table: Table) -> list[str]:
     """Repeat the notebook's imports and load its variables and settings. Return a note for each problem."""
     surroundings.import_all(cell["imports"])
-    register_sources(shell, cell["sources"])
+    register_sources(shell, sources_of(cell))
     table.namespace.update(dict.fromkeys(cell["deletes"]))
-    settings: dict[str, Any] = {}
+    needed = parcel.only(lambda record: not Kind.BESIDE.includes(record.name))
+    others: dict[str, Any] = {}
     notes = []
-    for name, value, error in unpack(parcel.only(lambda record: not record.name.startswith(BESIDE)), table):
-        if error is None:
-            (settings if ":" in name else table.namespace)[name] = value
-        elif name in cell["required"]:
-            kind = NotImportable if isinstance(error, ImportError) else TransportError
-            fix = (
-                "Install the package on the worker."
-                if kind is NotImportable
-                else "Create it in the cell instead."
-            )
-            if (
-                isinstance(error, ImportError)
-                and (top := (error.name or "").partition(".")[0]) in sys.modules
-            ):
-                fix = f"The worker has a different version of {top}. `%lakeshore why` gives the fix."
-            raise kind(
-                f"`{name}` could not be loaded on the worker ({type(error).__name__}: {error}). {fix}"
-            ) from error
+    for name, value, error in unpack(needed, table):
+        if error is not None and name in cell["required"]:
+            raise _load_error(name, error) from error
+        if error is not None:
+            notes.append(_not_loaded(name, error))
+        elif Kind.VARIABLE.includes(name):
+            table.namespace[name] = value
         else:
-            notes.append(
-                f"`{name.rpartition(':')[2]}` could not be loaded on the worker "
-                f"({type(error).__name__}: {error})"
-            )
-    return notes + apply_settings(shell, settings)
+            others[name] = value
+    return notes + apply_settings(shell, others)
 
 
-def apply_settings(shell: Any, values: dict[str, Any]) -> list[str]:
-    """Apply the settings among the values of a parcel. Return a note for each problem."""
-    if SHELL in values:
-        configure(shell, values[SHELL])
-    prefix = surroundings.PREFIX
-    return surroundings.write(
-        {name.removeprefix(prefix): v for name, v in values.items() if name.startswith(prefix)}
-    )
+def _not_loaded(name: str, error: Exception) -> str:
+    return f"`{label_of(name)}` could not be loaded on the worker ({type(error).__name__}: {error})"
 
 
-def read_settings(shell: Any) -> dict[str, Any]:
-    """Return the settings of this process and its shell, by their names in a parcel."""
-    settings = {surroundings.PREFIX + name: value for name, value in surroundings.read().items()}
-    return {SHELL: settings_of(shell), **settings}
+def _load_error(name: str, error: Exception) -> Exception:
+    """Return the error for a variable that the cell needs and that failed to load."""
+    problem = _not_loaded(name, error)
+    if not isinstance(error, ImportError):
+        return TransportError(f"{problem}. Create it in the cell instead.")
+    package = (error.name or "").partition(".")[0]
+    if package in sys.modules:  # it is installed, but lacks a part that the kernel's version has
+        return NotImportable(
+            f"{problem}. The worker has a different version of {package}. `%lakeshore why` gives the fix."
+        )
+    return NotImportable(f"{problem}. Install the package on the worker.")
 
 
-def _execute(
-    shell: JobShell, cell: dict[str, Any], table: Table, sink: Sink, notes: list[str]
-) -> BaseException | None:
+class _Before:
+    """The state of the variables and of the process just before a cell runs."""
+
+    def __init__(self, shell: JobShell, table: Table) -> None:
+        with without_collections():
+            self.variables = variables_in(table.namespace)
+            self.watch = Watch(table)
+        self.settings = read_settings(shell)
+        # The shell's printers are functions, which `==` would compare by identity.
+        self.shell_digest = digest_of(self.settings.get(SHELL), table.namespace)
+        self.environ = dict(os.environ)
+        self.path = list(sys.path)
+        self.folder = str(Path.cwd())
+
+
+def _execute(shell: JobShell, cell: Cell, table: Table, sink: Sink, notes: list[str]) -> BaseException | None:
     """Run the cell and store its changes. Return the error that it raised, or None."""
-    namespace = table.namespace
-    with without_collections():
-        before, watch = variables_in(namespace), Watch(table)
-    settings = read_settings(shell)
-    digests = {name: digest_of(value, namespace) for name, value in settings.items() if name == SHELL}
-    environ, path, folder = dict(os.environ), list(sys.path), os.getcwd()  # noqa: PTH109 - sent as a string
-    reads = Reads(functools.partial(write_files, sink, machine_id()), cell["texts"])
+
+    def write_uses(uses: dict[str, FileUse]) -> None:
+        if uses:
+            sink.variables(files_frames(machine_id(), uses))
+
+    before = _Before(shell, table)
+    reads = Reads(write_uses, cell["texts"])
     error: BaseException | None = None
     try:
         with accesses.watching(reads.note):
@@ -163,53 +171,58 @@ def _execute(
     except JobCancelled as stopped:  # between two statements, or just after the last
         sink.finish()
         error = stopped
-    more = {
-        name: value
-        for name, value in read_settings(shell).items()
-        if (
-            digests[name] != digest_of(value, namespace) if name == SHELL else _differs(settings, name, value)
-        )
-    }
+
+    others = _changed_settings(shell, before, table.namespace)
     if shell.values:
-        more[VALUE] = shell.values[0]
+        others[VALUE] = shell.values[0]
     if error is not None and not isinstance(error, JobCancelled):
-        more[ERROR] = error
+        others[ERROR] = error
     with without_collections():
-        ending, parcel = pack_changes(table, before, watch.changes(), more)
-    stored, private = environment.split(
-        environment.changes(environ, reads.set_by_imports), cell["environment"]
-    )
+        ending, parcel = pack_changes(table, before.variables, before.watch.changes(), others)
+
+    changed = environment.changes(before.environ, reads.set_by_imports)
+    ending["environment"], private = environment.split(changed, cell["environment"])
     if private:
         notes.append(
             f"the cell set {', '.join(private)}, which may contain credentials. These environment variables "
             "were not stored with the job, and were not set in the notebook's kernel"
         )
-    ending |= {"environment": stored, "notes": notes, "traceback": [_text(line) for line in shell.traceback]}
-    ending |= {
-        "has_value": bool(shell.values),
-        "imported": [n for n in cell["own_imports"] if n in sys.modules],
-    }
-    if cell["machine"] == machine_id():
-        first = next((n for n, entry in enumerate(sys.path) if entry in path), 0)
-        for key, entries in (("prepended", sys.path[:first]), ("appended", sys.path[first:])):
-            ending[key] = [str(entry) for entry in entries if entry not in path]
-        with contextlib.suppress(OSError):  # the cell removed its folder
-            ending["folder"] = None if (now := os.getcwd()) == folder else now  # noqa: PTH109 - as above
-    if stamps := reads.rest():
-        write_files(sink, machine_id(), stamps)
+    ending["notes"] = notes
+    ending["traceback"] = [_without_surrogates(line) for line in shell.traceback]
+    ending["has_value"] = bool(shell.values)
+    ending["imported"] = [name for name in cell["own_imports"] if name in sys.modules]
+    if _is_beside_kernel(cell):
+        _add_paths(ending, before)
+    write_uses(reads.rest())
     write_ending(sink, ending, parcel)
+
     for obj in table.objects:
         if type(obj) is weakref.finalize:  # the notebook now owns the resource, such as a temporary directory
             obj.detach()
     return error
 
 
-def _differs(before: dict[str, Any], name: str, value: Any) -> bool:
-    try:
-        return name not in before or bool(before[name] != value)
-    except (TypeError, ValueError):  # it holds an array
-        return True
+def _changed_settings(shell: JobShell, before: _Before, namespace: dict[str, Any]) -> dict[str, Any]:
+    changed = {}
+    for name, value in read_settings(shell).items():
+        if name == SHELL:
+            is_same = digest_of(value, namespace) == before.shell_digest
+        else:
+            is_same = name in before.settings and surroundings.is_equal(before.settings[name], value)
+        if not is_same:
+            changed[name] = value
+    return changed
 
 
-def _text(line: str) -> str:
+def _add_paths(ending: Ending, before: _Before) -> None:
+    """Record how the cell has changed `sys.path` and the working directory."""
+    first_old = next((index for index, entry in enumerate(sys.path) if entry in before.path), 0)
+    ending["prepended"] = [str(entry) for entry in sys.path[:first_old]]
+    ending["appended"] = [str(entry) for entry in sys.path[first_old:] if entry not in before.path]
+    with contextlib.suppress(OSError):  # the cell removed its folder
+        folder = str(Path.cwd())
+        ending["folder"] = None if folder == before.folder else folder
+
+
+def _without_surrogates(line: str) -> str:
     return line.encode("utf-8", "backslashreplace").decode()

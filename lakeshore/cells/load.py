@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import sys
 import warnings
 from collections.abc import Callable, Collection
@@ -12,9 +13,10 @@ from lakeshore.cells import rebuild, surroundings
 from lakeshore.cells.changes import names_holding
 from lakeshore.cells.consent import has_consent
 from lakeshore.cells.ending import apply, variables_in
-from lakeshore.cells.parcel import Record, unpack
+from lakeshore.cells.parcel import unpack
 from lakeshore.cells.picklers import digest_of
-from lakeshore.cells.stored import FORMAT, Stored, parcel_in
+from lakeshore.cells.request import FORMAT, Cell, cell_of
+from lakeshore.cells.stored import Stored, parcel_in
 from lakeshore.cells.table import Table
 from lakeshore.errors import DispatchError, PickleRefused, UnknownInvocation, UnpackError
 from lakeshore.functions.transport import check_runtime
@@ -22,6 +24,7 @@ from lakeshore.install import install_command
 from lakeshore.planes.contract import Plane
 from lakeshore.states import TERMINAL
 from lakeshore.text import nearest
+from lakeshore.wire.parcel_records import Kind, Record, records_from_stored
 
 
 class Loaded(NamedTuple):
@@ -39,18 +42,10 @@ class Loaded(NamedTuple):
     missing: dict[str, str]
 
 
-def cell_of(envelope: wire.Envelope) -> dict[str, Any] | None:
-    """Return the description of the cell in a ``%%lakeshore run`` job, or None for any other job."""
-    if "process" not in envelope.cfg:
-        return None
-    cell = wire.unpack(envelope.kwargs).get("cell")
-    return cell if isinstance(cell, dict) and cell.get("format") == FORMAT else None
-
-
 def inputs_of(
     plane: Plane,
     envelope: wire.Envelope,
-    cell: dict[str, Any],
+    cell: Cell,
     table: Table,
     is_wanted: Callable[[Record], object],
 ) -> dict[str, Any]:
@@ -58,27 +53,22 @@ def inputs_of(
 
     The table must already contain the objects of all records that precede the wanted ones.
     """
-    if not any(is_wanted(Record(*record)) for record in cell["records"]):
+    if not any(map(is_wanted, records_from_stored(cell["records"]))):
         return {}
-    parcel = parcel_in(plane, cell["records"], envelope.args, 0).only(is_wanted).opened(plane)
+    whole = parcel_in(plane, cell["records"], envelope.args, 0)  # the first argument of `run_cell`
+    parcel = whole.only(is_wanted).opened(plane)
     with rebuild.keeping_modules():
         return {name: value for name, value, error in unpack(parcel, table) if error is None}
 
 
 def is_input(record: Record) -> bool:
     """Return whether a record is a variable, or contains objects that variables may refer to."""
-    return ":" not in record.name or bool(record.slots)
+    return Kind.VARIABLE.includes(record.name) or bool(record.slots)
 
 
-def load(
-    plane: Plane, id: str, names: Collection[str], namespace: dict[str, Any], check_trust: Callable[[], None]
-) -> Loaded:
-    """Return the variables of a finished job: those in `names`, or all of them if `names` is empty.
-
-    Loaded functions use `namespace` as their globals; it is not modified. `check_trust` is called after the
-    variables have been read, and raises if they must not be unpickled.
-    """
-    row, stored = plane.get(id), Stored(plane, id)
+def _read_finished(plane: Plane, id: str) -> Stored:
+    """Return the complete journal of a job. Raise if the job has no variables."""
+    row = plane.get(id)
     if row is None:
         raise UnknownInvocation(
             f"job {id!r} not found. Check the id, and check that you are using the store or control plane "
@@ -89,29 +79,46 @@ def load(
             f"job {id} is still {row['state']}. Its variables are not stored until it finishes. Wait for "
             "the job, then try again."
         )
+    stored = Stored(plane, id)
     stored.read_all(row)
-    if stored.ending is None or not stored.is_complete:
+    if not stored.is_complete:
         raise DispatchError(
             f"job {id} ({row['state']}) has no stored variables. A job stores variables only if it runs a "
             "single notebook cell, and only when that cell ends. A job that calls a function stores a "
             "result instead."
         )
+    return stored
+
+
+def load(
+    plane: Plane, id: str, names: Collection[str], namespace: dict[str, Any], check_trust: Callable[[], None]
+) -> Loaded:
+    """Return the variables of a finished job: those in `names`, or all of them if `names` is empty.
+
+    Loaded functions use `namespace` as their globals; it is not modified. `check_trust` is called after the
+    variables have been read, and raises if they must not be unpickled.
+    """
+    stored = _read_finished(plane, id)
+    ending = stored.ending
+    assert ending is not None
     check_trust()
-    if stored.ending["format"] != FORMAT:
+    if ending["format"] != FORMAT:
         raise UnpackError(
             f"the variables of job {id} were stored by a newer version of lakeshore. "
             f"Upgrade: {install_command(upgrade=True)}"
         )
     envelope = wire.Envelope.from_bytes(plane.envelope(id) or b"", copy=False)
     check_runtime(envelope.name, envelope.fn.get("runtime"), exact=False)
-    table, cell = Table(namespace), cell_of(envelope)
-    if cell is not None:
+    table = Table(namespace)
+    values: dict[str, Any] = {}
+    cell = cell_of(envelope)
+    if cell is not None:  # under `run`, a job stores only its changes to the inputs
         surroundings.import_all(cell["imports"])
-    values = {} if cell is None else variables_in(inputs_of(plane, envelope, cell, table, is_input))
-    applied = apply(stored.ending, stored.parcel(), table, values)
+        values = variables_in(inputs_of(plane, envelope, cell, table, is_input))
+    applied = apply(ending, stored.parcel(), table, values)
     stale = names_holding(applied.stale, values, table)
     missing = applied.missing | dict.fromkeys(stale, "the cell changed a part of it that cannot be pickled")
-    changed = {*applied.assigned, *names_holding(stored.ending.get("changed", ()), values, table)}
+    changed = {*applied.assigned, *names_holding(ending.get("changed", ()), values, table)}
     for name in names:
         if name not in values or name in missing:
             known = f"Available variables: {', '.join(sorted(changed)) or 'none'}.{nearest(name, changed)}"
@@ -128,20 +135,19 @@ def _use_own_classes(table: Table, namespace: dict[str, Any], chosen: dict[str, 
     """Make loaded objects instances of the namespace's classes, if those are identical to the job's."""
     own = {}
     for copy in table.objects:
-        if (
-            isinstance(copy, type)
-            and copy.__name__ not in chosen
-            and isinstance(cls := namespace.get(copy.__name__), type)
-        ):
+        if not issubclass(type(copy), type) or copy.__name__ in chosen:
+            continue
+        cls = namespace.get(copy.__name__)
+        if issubclass(type(cls), type):
             digest = digest_of(cls, namespace)
             if digest is not None and digest == digest_of(copy, namespace):
                 own[id(copy)] = cls
-    for obj in table.objects if own else ():
+    if not own:
+        return
+    for obj in table.objects:
         if id(type(obj)) in own:
-            try:
+            with contextlib.suppress(TypeError):  # the layouts differ; it stays an instance of the copy
                 object.__setattr__(obj, "__class__", own[id(type(obj))])
-            except TypeError:  # the layouts differ; it stays an instance of the copy
-                continue
 
 
 def variables(plane: Plane, id: str, names: Collection[str], *, allow_pickled: bool) -> dict[str, Any]:

@@ -11,16 +11,16 @@ import functools
 import io
 import math
 import pickle
-import sys
 import warnings
 from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from types import FunctionType, ModuleType
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from blake3 import blake3
 
 from lakeshore import wire
+from lakeshore.cells import arrays, libraries
 from lakeshore.cells.picklers import Probe, TooLarge, VariablePickler
 from lakeshore.cells.table import MISSING, Table
 from lakeshore.functions import capture
@@ -28,30 +28,12 @@ from lakeshore.functions.pickler import Culprit, Unpickler
 from lakeshore.planes.contract import Plane, linked
 from lakeshore.text import first_line, size
 from lakeshore.wire.codecs import Buffer
+from lakeshore.wire.parcel_records import Kind, Record, StoredRecords, label_of, records_from_stored
 
-_CODE = (type, FunctionType, ModuleType)
+_CODE: Final = (type, FunctionType, ModuleType)
 
-PROGRESS_BAR = "a progress bar belongs to the process that draws it"
-"""Why a tqdm bar cannot be pickled."""
-
-
-class Record(NamedTuple):
-    """One value of a parcel.
-
-    Attributes
-    ----------
-    sizes : list of int
-        The size of its pickle in bytes, followed by the size of each buffer.
-    slots : list of int
-        The indexes, in the pickle's memo, of the objects that it adds to the table.
-    shape : bytes
-        A digest of the types of those objects. Two processes use the same numbers if all shapes are equal.
-    """
-
-    name: str
-    sizes: list[int]
-    slots: list[int]
-    shape: bytes
+PROGRESS_BAR: Final = "a progress bar belongs to the process that draws it"
+"""Why a tqdm bar is not sent."""
 
 
 @dataclass(slots=True)
@@ -67,15 +49,12 @@ class Parcel:
     @property
     def size(self) -> int:
         """The total size in bytes."""
-        return sum(sum(record.sizes) for record in self.records)
-
-    def listed(self) -> list[list[Any]]:
-        """Return the records as plain values."""
-        return [list(record) for record in self.records]
+        return sum(record.size_bytes for record in self.records)
 
     def only(self, is_wanted: Callable[[Record], object]) -> Parcel:
         """Return a parcel of the wanted records. A record with slots can only be omitted from the end."""
-        parcel, parts = Parcel(), iter(self.parts)
+        parcel = Parcel()
+        parts = iter(self.parts)
         for record in self.records:
             own = [next(parts) for _ in record.sizes]
             if is_wanted(record):
@@ -88,29 +67,31 @@ class Parcel:
         return [Buffer(memoryview(part)) for part in self.parts]
 
     @classmethod
-    def read(cls, records: list[list[Any]], parts: list[Any]) -> Parcel:
-        """Rebuild a parcel from the results of `listed` and `packable`."""
-        parcel = cls([Record(*record) for record in records], parts)
-        if (expected := sum(len(record.sizes) for record in parcel.records)) != len(parts):
+    def read(cls, records: StoredRecords, parts: list[Any]) -> Parcel:
+        """Rebuild a parcel from its stored records and the result of `packable`."""
+        parcel = cls(records_from_stored(records), parts)
+        expected = sum(len(record.sizes) for record in parcel.records)
+        if expected != len(parts):
             raise pickle.UnpicklingError(
                 f"the pickled variables are damaged: expected {expected} blocks of data, got {len(parts)}"
             )
         return parcel
 
-    def names(self) -> list[str]:
-        """Return the variable name for each part."""
-        return [
-            "the cell's variables" if record.name.startswith("cell:") else record.name.rpartition(":")[2]
-            for record in self.records
-            for _ in record.sizes
-        ]
+    def labels(self) -> list[str]:
+        """Return, for each part, what a progress bar calls it."""
+        labels = []
+        for record in self.records:
+            label = "the cell's variables" if Kind.CELL.includes(record.name) else label_of(record.name)
+            labels += [label] * len(record.sizes)
+        return labels
 
     def opened(self, plane: Plane) -> Parcel:
         """Return the parcel with its content read; a long transfer shows a progress bar."""
-        parts = [
-            wire.unpack(linked(plane, wire.pack(part), name)) if type(part) is wire.Stored else part
-            for name, part in zip(self.names(), self.parts, strict=True)
-        ]
+        parts = []
+        for label, part in zip(self.labels(), self.parts, strict=True):
+            if type(part) is wire.Stored:
+                part = wire.unpack(linked(plane, wire.pack(part), label))
+            parts.append(part)
         return Parcel(self.records, parts)
 
 
@@ -122,6 +103,9 @@ class _Attributes:
 
     def __reduce__(self) -> tuple[Any, ...]:
         return vars, (self._owner,)
+
+
+_BY_NAME: Final = (*_CODE, _Attributes)
 
 
 class Packer:
@@ -136,7 +120,8 @@ class Packer:
     """
 
     def __init__(self, table: Table) -> None:
-        self._table, self._anchors = table, table.anchors()
+        self._table = table
+        self._anchors = table.anchors()
         self._values: dict[str, Any] = {}
         self._loose: set[str] = set()
         self.probes: dict[str, Probe] = {}
@@ -145,14 +130,11 @@ class Packer:
     @functools.cached_property
     def _owners(self) -> dict[int, object]:
         """The values of variables, by the `id` of their ``__dict__``."""
-        values = list(self._table.namespace.values())
-        instances = (
-            each for each in values if type(each).__dictoffset__ and not issubclass(type(each), _CODE)
-        )
         owners = {}
-        for each in instances:
-            with contextlib.suppress(AttributeError, TypeError):
-                owners[id(object.__getattribute__(each, "__dict__"))] = each
+        for value in list(self._table.namespace.values()):
+            with contextlib.suppress(Exception):  # the ``__dict__`` of a proxy may raise anything
+                if type(value).__dictoffset__ and not issubclass(type(value), _CODE):
+                    owners[id(object.__getattribute__(value, "__dict__"))] = value
         return owners
 
     def add(self, name: str, value: object, *, limit: float = math.inf, loose: bool = False) -> Probe | None:
@@ -160,6 +142,10 @@ class Packer:
 
         A `loose` value adds no objects to the table, and is packed after all others.
         """
+        # Pickling a bar fails only with some versions of IPython, but loading it fails with all of them.
+        if _is_bar(value) and "fp" in vars(value):  # a disabled bar has no stream, and can be loaded
+            self.refused[name] = PROGRESS_BAR
+            return None
         if type(value) is dict and not loose and id(value) in self._owners:
             value = _Attributes(self._owners[id(value)])
         probe = Probe(self._table, self._anchors, limit)
@@ -173,14 +159,16 @@ class Packer:
             self.refused[name] = _reason(name, value, probe.last, error)
             return None
         self.refused.pop(name, None)
-        self._values[name], self.probes[name] = value, probe
+        self._values[name] = value
+        self.probes[name] = probe
         if loose:
             self._loose.add(name)
         return probe
 
     def drop(self, name: str) -> None:
         """Remove a value that was added."""
-        del self._values[name], self.probes[name]
+        del self._values[name]
+        del self.probes[name]
 
     def pack(self, first: Collection[str] = (), last: Collection[str] = ()) -> Parcel:
         """Pickle the values: modules, those named `first`, definitions, others, and those named `last`."""
@@ -191,72 +179,82 @@ class Packer:
 
         def place(name: str) -> tuple[bool | str, ...]:
             # Loading an object may run its methods, which may need the modules and functions of the notebook.
-            value = self._values[name]
-            is_code = isinstance(value, (type, FunctionType))
+            kind = type(self._values[name])
             return (
                 name in self._loose,
                 name in last,
-                not isinstance(value, ModuleType),
+                not issubclass(kind, ModuleType),
                 name not in first,
-                not is_code,
+                not issubclass(kind, (type, FunctionType)),
                 name,
             )
 
         for name in sorted(self._values, key=place):
-            value, file = self._values[name], io.BytesIO()
-            buffers: list[pickle.PickleBuffer] = []
-            is_loose = name in self._loose
-            pickler = VariablePickler(
-                file, self._table, self._anchors if is_loose else anchors, buffers.append
-            )
-            try:
-                with warnings.catch_warnings(action="ignore"):
-                    pickler.dump(value)
-                parts = [file.getbuffer(), *(buffer.raw() for buffer in buffers)]
-            except Exception as error:  # noqa: BLE001 - as above
-                self.refused[name] = _reason(name, value, pickler.last, error)
-                del self.probes[name]
-                continue
-            added = [] if is_loose else _lasting(pickler, self.probes[name], carriers)
-            for _, obj in added:
-                self._table.add(obj)
-            shape = blake3(" ".join(type(obj).__name__ for _, obj in added).encode()).digest(8)
-            sizes = [part.nbytes for part in parts]
-            parcel.records.append(Record(name, sizes, [slot for slot, _ in added], shape))
-            parcel.parts += parts
+            self._append(parcel, name, anchors, carriers)
         return parcel
 
+    def _append(self, parcel: Parcel, name: str, anchors: arrays.Anchors, carriers: set[int]) -> None:
+        """Pickle one value, and number its objects. `carriers` has the `id` of each of the `anchors`."""
+        value = self._values[name]
+        is_loose = name in self._loose
+        if is_loose:  # it can be loaded by itself, so it must not be a view of an anchor that is new
+            anchors = self._anchors
+        file = io.BytesIO()
+        buffers: list[pickle.PickleBuffer] = []
+        pickler = VariablePickler(file, self._table, anchors, buffers.append)
+        try:
+            with warnings.catch_warnings(action="ignore"):
+                pickler.dump(value)
+            parts = [file.getbuffer(), *(buffer.raw() for buffer in buffers)]
+        except Exception as error:  # noqa: BLE001 - a user's object may raise anything
+            self.refused[name] = _reason(name, value, pickler.last, error)
+            del self.probes[name]
+            return
+        added: dict[int, Any] = {}
+        if not is_loose:
+            added = _lasting(pickler, self.probes[name], carriers)
+        for obj in added.values():
+            self._table.add(obj)
+        type_names = " ".join(type(obj).__name__ for obj in added.values())
+        shape = blake3(type_names.encode()).digest(8)
+        parcel.records.append(Record(name, [part.nbytes for part in parts], list(added), shape))
+        parcel.parts += parts
 
-def _lasting(pickler: VariablePickler, probe: Probe, carriers: set[int]) -> list[tuple[int, Any]]:
-    """Return the objects of a pickle that belong to its value, as ``(memo index, object)`` pairs.
+
+def _lasting(pickler: VariablePickler, probe: Probe, carriers: set[int]) -> dict[int, Any]:
+    """Return the objects of a pickle that belong to its value, in the order of their memo indexes.
 
     The probe has seen these objects too. All others are temporary, such as the result of ``__getstate__``.
     """
-    lasting = [
-        (slot, obj)
-        for key, (slot, obj) in pickler.memo.copy().items()
-        if (key in probe.seen or key in carriers)
-        and (key in pickler.by_value or not issubclass(type(obj), (*_CODE, _Attributes)))
-    ]
-    return sorted(lasting, key=lambda entry: entry[0])
+    lasting = {}
+    for key, (slot, obj) in pickler.memo.copy().items():
+        if key not in probe.seen and key not in carriers:
+            continue
+        # What is pickled by name already exists in the other process, and is not that process's copy.
+        if key in pickler.by_value or not issubclass(type(obj), _BY_NAME):
+            lasting[slot] = obj
+    return {slot: lasting[slot] for slot in sorted(lasting)}
+
+
+def _is_bar(value: object) -> bool:
+    return libraries.is_instance(value, "tqdm.std", "tqdm")
 
 
 def _reason(name: str, value: object, culprit: object, error: Exception) -> str:
     """Return why a value cannot be pickled, including the path to the offending part."""
     if isinstance(error, RecursionError):
         return "it is nested too deeply to be pickled"
-    if isinstance(value, getattr(sys.modules.get("tqdm.std"), "tqdm", ())):
+    if _is_bar(value):
         return PROGRESS_BAR
-    path = None
-    if isinstance(error, (Culprit, TypeError)) and culprit is not None:
-        try:
+    # The last object that the pickler saw is only to blame if the error is about its type.
+    names_it = isinstance(error, TypeError) and type(culprit).__name__ in str(error)
+    if culprit is not None and (names_it or isinstance(error, Culprit)):
+        with contextlib.suppress(Exception):  # the search reads attributes of the user's objects
             path = capture.path_to(value, culprit)
-        except Exception:  # noqa: BLE001 - the search reads attributes of the user's objects
-            path = None
-    is_named = isinstance(error, Culprit) or type(culprit).__name__ in str(error)
-    if path is None or not is_named:
-        return first_line(f"{type(error).__name__}: {error}", 200)
-    return f"{name + path if path else 'it'} is a {capture.type_name(culprit)}, which cannot be pickled"
+            if path is not None:
+                subject = name + path if path else "it"
+                return f"{subject} is a {capture.type_name(culprit)}, which cannot be pickled"
+    return first_line(f"{type(error).__name__}: {error}", 200)
 
 
 class _Loader(Unpickler):
@@ -276,8 +274,16 @@ class _Loader(Unpickler):
         return obj
 
 
-def unpack(parcel: Parcel, table: Table) -> Iterator[tuple[str, Any, Exception | None]]:
-    """Load the values in order. For each, yield its name, its value, and the error if loading failed.
+class Unpacked(NamedTuple):
+    """One value of a parcel, or the error that loading it raised."""
+
+    name: str
+    value: Any
+    error: Exception | None
+
+
+def unpack(parcel: Parcel, table: Table) -> Iterator[Unpacked]:
+    """Load the values in order, and add their objects to the table.
 
     The values use the parcel's memory, so a parcel can only be unpacked once.
     """
@@ -286,13 +292,15 @@ def unpack(parcel: Parcel, table: Table) -> Iterator[tuple[str, Any, Exception |
         data, *buffers = (next(parts) for _ in record.sizes)
         loader = _Loader(data, buffers, table)
         memo: Mapping[int, Any] = {}
-        value = failure = None
+        value = None
+        failure = None
         try:
             with warnings.catch_warnings(action="ignore"):
                 value = loader.load()
-            memo = loader.memo.copy() if record.slots else {}
+            if record.slots:
+                memo = loader.memo.copy()
         except Exception as error:  # noqa: BLE001 - loading runs the user's code, which may raise anything
             failure = error
-        for slot in record.slots:
+        for slot in record.slots:  # also after a failure, so that later objects keep their numbers
             table.add(memo.get(slot, MISSING))
-        yield record.name, value, failure
+        yield Unpacked(record.name, value, failure)

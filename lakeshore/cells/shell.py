@@ -10,7 +10,7 @@ import sys
 import warnings
 from collections.abc import Iterator, Mapping
 from types import FunctionType, MappingProxyType, ModuleType
-from typing import Any, Final
+from typing import Any, Final, TypedDict
 
 from IPython.core.compilerop import CachingCompiler
 from IPython.core.displayhook import DisplayHook
@@ -18,7 +18,10 @@ from IPython.core.displaypub import DisplayPublisher
 from IPython.core.interactiveshell import InteractiveShell
 from traitlets.config import Config
 
-from lakeshore.cells.surroundings import INLINE_BACKEND
+from lakeshore.cells import surroundings
+from lakeshore.cells.request import Cell, CellSource, sources_of
+from lakeshore.patching import tolerating
+from lakeshore.wire.parcel_records import SHELL, Kind, label_of
 from lakeshore.worker import display, output, patches
 
 _TRAITS: Final = ("ast_node_interactivity", "colors", "xmode")
@@ -27,7 +30,8 @@ _OWN_PRINTERS: Final = ("IPython.lib.pretty", "IPython.core.formatters")
 
 
 def _emit(data: dict[str, Any], metadata: dict[str, Any] | None, **more: Any) -> None:
-    if (sink := output.sink()) is not None:
+    sink = output.sink()
+    if sink is not None:
         sink.output({"display": display.plain(data), "metadata": display.plain(metadata or {}), **more})
 
 
@@ -36,10 +40,14 @@ class _Publisher(DisplayPublisher):  # type: ignore[misc]
         self, data: Any, metadata: Any = None, *_: Any, transient: Any = None, update: bool = False, **__: Any
     ) -> None:
         id = (transient or {}).get("display_id")
-        _emit(data, metadata, **({} if id is None else {"id": str(id), "update": update}))
+        if id is None:
+            _emit(data, metadata)
+        else:
+            _emit(data, metadata, id=str(id), update=update)
 
     def clear_output(self, wait: bool = False) -> None:
-        if (sink := output.sink()) is not None:
+        sink = output.sink()
+        if sink is not None:
             sink.clear(wait=wait)
 
 
@@ -69,7 +77,8 @@ class _Compiler(CachingCompiler):  # type: ignore[misc]
     next_name: str | None = None
 
     def get_code_name(self, raw_code: str, transformed_code: str, number: int) -> str:
-        name, self.next_name = self.next_name, None
+        name = self.next_name
+        self.next_name = None  # the code within a magic gets a name of its own
         return name or str(super().get_code_name(raw_code, transformed_code, number))
 
 
@@ -115,7 +124,8 @@ class JobShell(InteractiveShell):  # type: ignore[misc]
         self.user_ns.update(self._names)
         main = sys.modules["__main__"]
         sys.modules["__main__"] = self.user_module
-        self.values, self.traceback = [], []
+        self.values = []
+        self.traceback = []
         try:
             yield self.user_ns
         finally:
@@ -124,17 +134,21 @@ class JobShell(InteractiveShell):  # type: ignore[misc]
                 # Modules and code stay until the next cell, since the `__del__` of a variable may need them.
                 if name not in self._names and not issubclass(type(value), (ModuleType, type, FunctionType)):
                     del self.user_ns[name]
-            self.values, self.last_execution_result = [], None
+            # The last value and the frames of the last error would keep variables alive.
+            self.values = []
+            self.last_execution_result = None
             for name in ("last_type", "last_value", "last_traceback", "last_exc"):
                 vars(sys).pop(name, None)
             for formatter in (self.InteractiveTB, self.SyntaxTB):
                 formatter.tb = None
 
-    def execute(self, cell: dict[str, Any]) -> BaseException | None:
+    def execute(self, cell: Cell) -> BaseException | None:
         """Run a cell that a kernel has transformed to Python. Return its error, or None."""
-        register_sources(self, cell["sources"])
-        self.execution_count, self.is_quiet = cell["count"], cell["is_quiet"]
-        self.compile.next_name, self.compile.flags = cell["file"], cell["flags"]
+        register_sources(self, sources_of(cell))
+        self.execution_count = cell["count"]
+        self.is_quiet = cell["is_quiet"]
+        self.compile.next_name = cell["file"]
+        self.compile.flags = cell["flags"]
         result = self.run_cell(cell["code"])
         error: BaseException | None = result.error_before_exec or result.error_in_exec
         if error is None and self.traceback:
@@ -151,52 +165,96 @@ def job_shell() -> JobShell:
         kinds = {"displayhook_class": _Hook, "display_pub_class": _Publisher, "compiler_class": _Compiler}
         patches.install_for_cells()
         JobShell.instance(config=config, **kinds)
-        sys.modules["__main__"] = main
-    os.environ["MPLBACKEND"] = INLINE_BACKEND  # the worker restores the environment after each job
+        sys.modules["__main__"] = main  # a new shell installs its own
+    os.environ["MPLBACKEND"] = (
+        surroundings.INLINE_BACKEND
+    )  # the worker restores the environment after each job
     shell: JobShell = JobShell.instance()
     return shell
 
 
-def register_sources(shell: Any, sources: dict[str, list[Any]]) -> None:
+def register_sources(shell: Any, sources: Mapping[str, CellSource]) -> None:
     """Let tracebacks and `inspect` find the text and the number of cells that ran in another process."""
-    for file, (count, text) in sources.items():
-        linecache.cache[file] = (len(text), None, [f"{line}\n" for line in text.split("\n")], file)
-        if count is not None:
-            getattr(shell.compile, "_filename_map", {})[file] = count
+    for file, source in sources.items():
+        lines = [f"{line}\n" for line in source.text.split("\n")]
+        linecache.cache[file] = (len(source.text), None, lines, file)
+        if source.number is not None:
+            getattr(shell.compile, "_filename_map", {})[file] = source.number
 
 
-def settings_of(shell: Any) -> dict[str, Any]:
-    """Return a shell's display settings and loaded extensions."""
+class _ShellSettings(TypedDict):
+    """A shell's display settings and loaded extensions. `printers` are by MIME type and then by class."""
+
+    traits: dict[str, Any]
+    precision: str
+    inline: dict[str, Any]
+    extensions: list[str]
+    printers: dict[str, dict[type, Any]]
+
+
+def read_settings(shell: Any) -> dict[str, Any]:
+    """Return the settings of this process and its shell, by their names in a parcel."""
+    settings: dict[str, Any] = {}
+    with tolerating("read the display settings of IPython"):
+        settings[SHELL] = _settings_of(shell)
+    for label, value in surroundings.read().items():
+        settings[Kind.SETTING.name_for(label)] = value
+    return settings
+
+
+def apply_settings(shell: Any, values: Mapping[str, Any]) -> list[str]:
+    """Apply the settings among the values of a parcel. Return a note for each problem."""
+    notes = []
+    if SHELL in values:
+        try:
+            _configure(shell, values[SHELL])
+        except Exception as error:  # noqa: BLE001 - an extension or a formatter may raise anything
+            notes.append(surroundings.not_applied("display settings of IPython", error))
+    settings = {label_of(name): value for name, value in values.items() if Kind.SETTING.includes(name)}
+    return notes + surroundings.write(settings)
+
+
+def _settings_of(shell: Any) -> _ShellSettings:
     formatters = shell.display_formatter.formatters
-    printers = {
-        mime: own
-        for mime, formatter in formatters.items()
-        if (own := {kind: show for kind, show in formatter.type_printers.items() if _is_added(show)})
-    }
+    printers = {}
+    for mime, formatter in formatters.items():
+        added = {kind: printer for kind, printer in _printers_of(formatter).items() if _is_added(printer)}
+        if added:
+            printers[mime] = added
     loaded = shell.extension_manager.loaded
-    return {
-        "traits": {name: getattr(shell, name) for name in _TRAITS},
-        "precision": formatters["text/plain"].float_precision,
-        "inline": {
-            name: value for name, value in shell.config.get("InlineBackend", {}).items() if name != "rc"
-        },
-        "extensions": sorted(name for name in loaded if not name.startswith(_KERNEL_EXTENSIONS)),
-        "printers": printers,
-    }
+    return _ShellSettings(
+        traits={name: getattr(shell, name) for name in _TRAITS},
+        precision=formatters["text/plain"].float_precision,
+        inline=_inline_settings(shell),
+        extensions=sorted(name for name in loaded if not name.startswith(_KERNEL_EXTENSIONS)),
+        printers=printers,
+    )
+
+
+def _printers_of(formatter: Any) -> dict[type, Any]:
+    return getattr(formatter, "type_printers", {})  # a library's own formatter may be any callable
+
+
+def _inline_settings(shell: Any) -> dict[str, Any]:
+    # The job gets the current rcParams instead of the backend's defaults for them.
+    return {name: value for name, value in shell.config.get("InlineBackend", {}).items() if name != "rc"}
 
 
 def _is_added(printer: Any) -> bool:
-    return getattr(printer, "__module__", None) not in _OWN_PRINTERS
+    """Return whether a printer is not one of IPython's own."""
+    try:
+        return getattr(printer, "__module__", None) not in _OWN_PRINTERS
+    except Exception:  # noqa: BLE001 - a proxy may raise anything
+        return True
 
 
-def configure(shell: Any, settings: dict[str, Any]) -> None:
-    """Apply settings from `settings_of` to a shell."""
+def _configure(shell: Any, settings: _ShellSettings) -> None:
     for name, value in settings["traits"].items():
         if getattr(shell, name) != value:
             setattr(shell, name, value)
     formatters = shell.display_formatter.formatters
     formatters["text/plain"].float_precision = settings["precision"]
-    if settings["inline"] != settings_of(shell)["inline"]:
+    if settings["inline"] != _inline_settings(shell):
         shell.config.InlineBackend.update(settings["inline"])
         for each in shell.configurables:
             if type(each).__name__ == "InlineBackend":
@@ -208,7 +266,8 @@ def configure(shell: Any, settings: dict[str, Any]) -> None:
     if any(kind.__module__ == "matplotlib.figure" for kind in kinds):
         importlib.import_module("matplotlib_inline.backend_inline")  # later it would replace these printers
     for mime, formatter in formatters.items():
-        for kind in kinds:
-            if _is_added(formatter.type_printers.get(kind)):
-                formatter.type_printers.pop(kind, None)
-        formatter.type_printers.update(settings["printers"].get(mime, {}))
+        printers = _printers_of(formatter)
+        for kind in kinds:  # a class that has a printer there is shown only in the formats that it has there
+            if _is_added(printers.get(kind)):
+                printers.pop(kind, None)
+        printers.update(settings["printers"].get(mime, {}))

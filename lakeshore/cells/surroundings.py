@@ -1,6 +1,7 @@
 """The process state that a cell depends on: random generators, library settings and `sys.path`.
 
 A setting is only read if its library is already loaded. Settings are sent to the job and back to the kernel.
+Their values are pickled and hashed, so they consist of plain tuples, lists and dicts.
 """
 
 from __future__ import annotations
@@ -14,11 +15,11 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from lakeshore.cells.generators import GENERATORS, loaded
+from lakeshore.cells import libraries
+from lakeshore.cells.generators import GENERATORS
 from lakeshore.functions.logs import KERNEL_LOGGERS
+from lakeshore.patching import tolerating
 
-PREFIX: Final = "setting:"
-"""Distinguishes a setting from the variables in a parcel."""
 INLINE_BACKEND: Final = "module://matplotlib_inline.backend_inline"
 
 
@@ -38,6 +39,14 @@ class Setting(NamedTuple):
     is_input: bool = True
 
 
+def is_equal(first: Any, second: Any) -> bool:
+    """Return whether two values of a setting are equal. Values that cannot be compared are not."""
+    try:
+        return first is second or bool(first == second)
+    except Exception:  # noqa: BLE001 - the result may be an array, and a user's object may raise anything
+        return False
+
+
 _LAZY_RC: Final = ("backend", "backend_fallback", "interactive")
 """Parameters that change when the first figure is created."""
 _FILE_BACKENDS: Final = ("agg", "cairo", "pdf", "pgf", "ps", "svg")
@@ -47,9 +56,13 @@ _FILE_BACKENDS: Final = ("agg", "cairo", "pdf", "pgf", "ps", "svg")
 def _get_rc(matplotlib: Any) -> dict[str, Any]:
     default = dict(dict.items(matplotlib.rcParamsDefault))  # its own methods would choose a backend
     items = dict.items(matplotlib.rcParams)
-    changed = {key: value for key, value in items if key not in _LAZY_RC and value != default.get(key)}
+    changed = {
+        key: value for key, value in items if key not in _LAZY_RC and not is_equal(value, default.get(key))
+    }
     backend = str(dict.get(matplotlib.rcParams, "backend")).lower()
-    return changed | ({"backend": backend} if backend in _FILE_BACKENDS else {})
+    if backend in _FILE_BACKENDS:
+        changed["backend"] = backend
+    return changed
 
 
 def _put_rc(matplotlib: Any, changed: dict[str, Any]) -> None:
@@ -71,7 +84,7 @@ def _get_pandas(pandas: Any) -> dict[str, Any]:
         for part in key.split("."):
             value = value[part]
         # The default of the first depends on whether there is a kernel.
-        if key == "display.max_columns" or (value is not option.defval and value != option.defval):
+        if key == "display.max_columns" or not is_equal(value, option.defval):
             options[key] = value
     return options
 
@@ -88,8 +101,9 @@ def _get_numpy(numpy: Any) -> tuple[dict[str, Any], dict[str, str]]:
 
 
 def _put_numpy(numpy: Any, value: tuple[dict[str, Any], dict[str, str]]) -> None:
-    numpy.set_printoptions(**value[0])
-    numpy.seterr(**value[1])
+    printing, errors = value
+    numpy.set_printoptions(**printing)
+    numpy.seterr(**errors)
 
 
 def _get_torch(torch: Any) -> dict[str, Any]:
@@ -129,73 +143,120 @@ def _get_filters(module: Any) -> list[tuple[Any, ...]]:
 
 
 def _put_filters(module: Any, filters: list[tuple[Any, ...]]) -> None:
-    own = list(module.filters)
-    given = [
-        (action, message, category, home, line)
-        for action, message, (owner, name), home, line in filters
-        if isinstance(category := getattr(sys.modules.get(owner), name, None), type)
-    ]
-    module.resetwarnings()
-    # Keep the filters for library categories that the other process does not have.
-    module.filters[:] = [
-        *given,
-        *(each for each in own if each not in given and each[2].__module__ != "builtins"),
-    ]
+    merged = []
+    for action, message, (owner, name), home, line in filters:
+        category = _class_named(owner, name)
+        if category is not None:
+            merged.append((action, message, category, home, line))
+    given = list(merged)
+    for own in module.filters:
+        _, _, category, _, _ = own
+        # Keep the filters for library categories that the other process does not have.
+        if own not in given and category.__module__ != "builtins":
+            merged.append(own)
+    module.resetwarnings()  # it also invalidates the record of the warnings that were shown
+    module.filters[:] = merged
 
 
-def _get_logging(logging: Any) -> dict[str, tuple[int, bool, list[tuple[Any, ...]]]]:
-    """Return the level, the propagation flag and the standard handlers of each configured logger."""
-    loggers = {"": logging.root, **logging.root.manager.loggerDict}
-    return {
-        name: (each.level, each.propagate, [form for form in map(_handler_form, each.handlers) if form])
-        for name, each in loggers.items()
-        if isinstance(each, logging.Logger) and (each.level or each.handlers) and name not in KERNEL_LOGGERS
-    }
+def _class_named(module: str, name: str) -> Any:
+    """Return a class of a loaded module, or None."""
+    with contextlib.suppress(Exception):  # a lazy module may raise anything
+        found = getattr(libraries.loaded(module), name)
+        if isinstance(found, type):
+            return found
+    return None
 
 
-def _handler_form(handler: Any) -> tuple[Any, ...] | None:
-    logging = sys.modules["logging"]
+class _Handler(NamedTuple):
+    """A standard handler of `logging`. `target` is "stdout", "stderr" or the path of a file."""
+
+    target: str
+    level: int
+    format: str | None
+    date_format: str | None
+    style: str
+
+
+_Loggers = dict[str, tuple[int, bool, list[tuple[Any, ...]]]]
+"""The level, the propagation flag and each `_Handler` as a plain tuple, by the name of the logger."""
+
+
+def _loggers(logging: Any) -> dict[str, Any]:
+    known = {"": logging.root, **logging.root.manager.loggerDict}
+    return {name: each for name, each in known.items() if issubclass(type(each), logging.Logger)}
+
+
+def _get_logging(logging: Any) -> _Loggers:
+    configured: _Loggers = {}
+    for name, logger in _loggers(logging).items():
+        if (logger.level or logger.handlers) and name not in KERNEL_LOGGERS:
+            forms = [_form_of(logging, handler) for handler in logger.handlers]
+            configured[name] = (logger.level, logger.propagate, [tuple(form) for form in forms if form])
+    return configured
+
+
+def _form_of(logging: Any, handler: Any) -> _Handler | None:
+    """Describe a standard handler. Return None for any other, since a library sets up its own subclasses."""
     if type(handler) is logging.FileHandler:
         target = handler.baseFilename
     elif type(handler) is logging.StreamHandler:
         target = "stdout" if handler.stream is sys.stdout else "stderr"
     else:
         return None
-    formatter = handler.formatter or logging.Formatter()
+    formatter = handler.formatter
+    if "_style" not in libraries.attributes_of(formatter):  # None, or any object with a method `format`
+        formatter = logging.Formatter()
     styles = {logging.StrFormatStyle: "{", logging.StringTemplateStyle: "$"}
-    return target, handler.level, formatter._fmt, formatter.datefmt, styles.get(type(formatter._style), "%")
+    style = styles.get(type(formatter._style), "%")
+    return _Handler(target, handler.level, formatter._fmt, formatter.datefmt, style)
 
 
-def _put_logging(logging: Any, loggers: dict[str, tuple[int, bool, list[tuple[Any, ...]]]]) -> None:
+def _put_logging(logging: Any, loggers: _Loggers) -> None:
     for name, (level, propagates, forms) in loggers.items():
         logger = logging.getLogger(name)
-        if logger.level != level:
+        if logger.level != level:  # setting it clears the caches of all loggers
             logger.setLevel(level)
         logger.propagate = propagates
-        own = {form[0]: each for each in logger.handlers if (form := _handler_form(each))}
-        for target in own.keys() - {form[0] for form in forms}:
-            logger.removeHandler(own[target])
-        for target, least, *format in forms:
-            handler = own.get(target)
-            if handler is None and target in ("stdout", "stderr"):
-                handler = logging.StreamHandler(getattr(sys, target))
-            elif handler is None and Path(target).parent.is_dir():
-                handler = logging.FileHandler(target, delay=True)
-            if handler is not None and _handler_form(handler) != (target, least, *format):
-                handler.setLevel(least)
-                handler.setFormatter(logging.Formatter(*format))
-            if handler is not None:
-                logger.addHandler(handler)
+        _put_handlers(logging, logger, [_Handler(*form) for form in forms])
+
+
+def _put_handlers(logging: Any, logger: Any, wanted: list[_Handler]) -> None:
+    """Give a logger these standard handlers. One that it already has for a target is kept and adjusted."""
+    own = {}
+    for handler in logger.handlers:
+        form = _form_of(logging, handler)
+        if form is not None:
+            own[form.target] = handler
+    for target in own.keys() - {form.target for form in wanted}:
+        logger.removeHandler(own[target])
+    for form in wanted:
+        handler = own.get(form.target) or _new_handler(logging, form.target)
+        if handler is None:
+            continue
+        if _form_of(logging, handler) != form:
+            handler.setLevel(form.level)
+            handler.setFormatter(logging.Formatter(form.format, form.date_format, form.style))
+        logger.addHandler(handler)
+
+
+def _new_handler(logging: Any, target: str) -> Any:
+    """Return a handler for a target, or None if this machine lacks the directory of its file."""
+    if target in ("stdout", "stderr"):
+        return logging.StreamHandler(getattr(sys, target))
+    if Path(target).parent.is_dir():
+        return logging.FileHandler(target, delay=True)
+    return None
 
 
 def follow_log_files() -> None:
     """Seek the file handlers of `logging` to the end, since a job may have appended to their files."""
     logging = importlib.import_module("logging")
-    for logger in (logging.root, *logging.root.manager.loggerDict.values()):
-        for handler in getattr(logger, "handlers", ()):
-            if type(handler) is logging.FileHandler and handler.stream is not None:
-                with contextlib.suppress(OSError, ValueError):  # it is closed, or not a regular file
-                    handler.stream.seek(0, os.SEEK_END)
+    with tolerating("follow the files of logging"):
+        for logger in _loggers(logging).values():
+            for handler in logger.handlers:
+                if type(handler) is logging.FileHandler and handler.stream is not None:
+                    with contextlib.suppress(OSError, ValueError):  # it is closed, or not a regular file
+                        handler.stream.seek(0, os.SEEK_END)
 
 
 def _put_dict(target: dict[str, Any], value: dict[str, Any]) -> None:
@@ -204,15 +265,30 @@ def _put_dict(target: dict[str, Any], value: dict[str, Any]) -> None:
 
 
 def _get_decimal(decimal: Any) -> tuple[int, str]:
-    return decimal.getcontext().prec, decimal.getcontext().rounding
+    context = decimal.getcontext()
+    return context.prec, context.rounding
 
 
 def _put_decimal(decimal: Any, value: tuple[int, str]) -> None:
-    decimal.getcontext().prec, decimal.getcontext().rounding = value
+    context = decimal.getcontext()
+    context.prec, context.rounding = value
+
+
+def _put_next_hook(hooks: Any, number: int) -> None:
+    # A tensor keeps its hooks by number, so a new one must not get the number of one that was sent.
+    hooks.RemovableHandle.next_id = max(number, hooks.RemovableHandle.next_id)
+
+
+def generator_label(module: str) -> str:
+    """Return the name in `SETTINGS` of a library's random generator."""
+    return f"{module} generator"
 
 
 SETTINGS: Final[Mapping[str, Setting]] = {
-    **{f"{name} generator": Setting(name, each.get, each.put, False) for name, each in GENERATORS.items()},
+    **{
+        generator_label(name): Setting(name, each.get, each.put, is_input=False)
+        for name, each in GENERATORS.items()
+    },
     "NumPy settings": Setting("numpy", _get_numpy, _put_numpy),
     "pandas options": Setting("pandas", _get_pandas, _put_pandas),
     "matplotlib rcParams": Setting("matplotlib", _get_rc, _put_rc),
@@ -220,8 +296,8 @@ SETTINGS: Final[Mapping[str, Setting]] = {
     "number of PyTorch's next hook": Setting(
         "torch.utils.hooks",
         lambda m: m.RemovableHandle.next_id,
-        lambda m, number: setattr(m.RemovableHandle, "next_id", max(number, m.RemovableHandle.next_id)),
-        False,
+        _put_next_hook,
+        is_input=False,
     ),
     "scikit-learn settings": Setting("sklearn", lambda m: m.get_config(), lambda m, v: m.set_config(**v)),
     "SymPy printing": Setting(
@@ -231,10 +307,10 @@ SETTINGS: Final[Mapping[str, Setting]] = {
     ),
     "mpmath precision": Setting("mpmath", lambda m: m.mp.prec, lambda m, v: setattr(m.mp, "prec", v)),
     "decimal context": Setting("decimal", _get_decimal, _put_decimal),
-    "logging set-up": Setting("logging", _get_logging, _put_logging, False),
-    "warning filters": Setting("warnings", _get_filters, _put_filters, False),
+    "logging set-up": Setting("logging", _get_logging, _put_logging, is_input=False),
+    "warning filters": Setting("warnings", _get_filters, _put_filters, is_input=False),
     "recursion limit": Setting(
-        "sys", lambda m: m.getrecursionlimit(), lambda m, v: m.setrecursionlimit(v), False
+        "sys", lambda m: m.getrecursionlimit(), lambda m, v: m.setrecursionlimit(v), is_input=False
     ),
 }
 """The settings, by the name that messages display. The names are also stored with jobs."""
@@ -244,10 +320,12 @@ def read() -> dict[str, Any]:
     """Return the settings of the libraries that are loaded."""
     values = {}
     for name, setting in SETTINGS.items():
-        if module := loaded(setting.module):
-            # Another version of the library may store it elsewhere. The other process then uses its default.
-            with contextlib.suppress(AttributeError, KeyError, RuntimeError):
-                values[name] = setting.get(module)
+        module = libraries.loaded(setting.module)
+        if module is None:
+            continue
+        # Another version of the library may store it elsewhere. The other process then uses its default.
+        with tolerating(f"read the {name}"), contextlib.suppress(AttributeError, KeyError, RuntimeError):
+            values[name] = setting.get(module)
     return values
 
 
@@ -255,19 +333,27 @@ def write(values: Mapping[str, Any]) -> list[str]:
     """Apply the settings of the installed libraries. Return a note for each failure."""
     problems = []
     for name, value in values.items():
-        setting = SETTINGS[name]
         try:
-            module = importlib.import_module(setting.module)
-            quiet = (
-                contextlib.nullcontext() if module is warnings else warnings.catch_warnings(action="ignore")
-            )
-            with quiet:
-                setting.put(module, value)
+            _put(SETTINGS[name], value)
         except ImportError:
             continue
         except Exception as error:  # noqa: BLE001 - another version of the library may raise anything
-            problems.append(f"the {name} could not be applied ({type(error).__name__}: {error})")
+            problems.append(not_applied(name, error))
     return problems
+
+
+def _put(setting: Setting, value: Any) -> None:
+    module = importlib.import_module(setting.module)
+    if module is warnings:  # `catch_warnings` would undo the new filters
+        setting.put(module, value)
+        return
+    with warnings.catch_warnings(action="ignore"):  # such as the deprecation of an option
+        setting.put(module, value)
+
+
+def not_applied(name: str, error: Exception) -> str:
+    """Return the note for a setting that raised an error."""
+    return f"the {name} could not be applied ({type(error).__name__}: {error})"
 
 
 def import_all(names: list[str]) -> None:
@@ -275,8 +361,5 @@ def import_all(names: list[str]) -> None:
     for name in names:
         if name not in sys.modules:
             # The kernel has already displayed the output of this import.
-            with (
-                contextlib.suppress(Exception),
-                contextlib.redirect_stdout(None),
-            ):
+            with contextlib.suppress(Exception), contextlib.redirect_stdout(None):
                 importlib.import_module(name)

@@ -1,6 +1,6 @@
 """Update an object in place to match its copy in another process.
 
-An update is ``(function, target, *arguments)``. `lakeshore.cells.changes` decides which one an object needs.
+`lakeshore.cells.changes` decides which update an object needs.
 """
 
 from __future__ import annotations
@@ -11,12 +11,20 @@ import sys
 from types import MemberDescriptorType
 from typing import Any
 
-from lakeshore.cells.arrays import hooks_of
+from lakeshore.analysis.primitives import ATOMS
+from lakeshore.cells.arrays import address_of, hooks_of
 from lakeshore.cells.picklers import can_pickle
-from lakeshore.cells.table import ATOMS, Table
+from lakeshore.cells.table import Table
 
+Update = tuple[Any, ...]
+"""``(function, target, *arguments)``. It is pickled, and earlier releases know no class for it."""
 CONTAINERS = (collections.OrderedDict, dict, list, set, collections.deque, bytearray)
 """The built-in types that hold items, the most specific first."""
+
+
+def target_of(update: Update) -> Any:
+    """Return the object that an update changes."""
+    return update[1]
 
 
 def set_items(target: Any, items: Any) -> None:
@@ -33,8 +41,10 @@ def set_items(target: Any, items: Any) -> None:
     if isinstance(target, dict):
         for key, value in items:
             base.__setitem__(target, key, value)
+    elif base is set:
+        base.update(target, items)
     else:
-        (base.update if base is set else base.extend)(target, items)
+        base.extend(target, items)
 
 
 def set_array(target: Any, new: Any) -> None:
@@ -42,8 +52,9 @@ def set_array(target: Any, new: Any) -> None:
     numpy = sys.modules["numpy"]
     if target.shape != new.shape:
         target.shape = new.shape
-    plain, content = numpy.asarray(target), numpy.asarray(new)
-    if plain.__array_interface__["data"][0] != content.__array_interface__["data"][0]:
+    plain = numpy.asarray(target)
+    content = numpy.asarray(new)
+    if address_of(plain) != address_of(content):  # a view gets its data from the update of its anchor
         numpy.copyto(plain, content, casting="equiv")
     if not new.flags.writeable:
         target.flags.writeable = False
@@ -55,15 +66,14 @@ def set_array(target: Any, new: Any) -> None:
 
 def set_tensor(target: Any, new: Any) -> None:
     """Give a tensor the memory, the gradient and the attributes of another."""
-    form, new_form = (
-        (tensor.shape, tensor.stride(), tensor.dtype, tensor.device) for tensor in (target, new)
-    )
+    has_same_form = _form_of(target) == _form_of(new)
     if target.is_leaf:
+        # PyTorch refuses another shape or dtype for a tensor that has or requires a gradient.
         target.grad = None
         target.requires_grad_(False)
-    if form == new_form and target.device.type != "cpu":
+    if has_same_form and target.device.type != "cpu":
         target.data.copy_(new.data)  # on the CPU its anchor has an update of its own
-    elif form != new_form or target.data_ptr() != new.data_ptr():
+    elif not has_same_form or target.data_ptr() != new.data_ptr():
         target.data = new.data
     if target.is_leaf:
         target.requires_grad_(new.requires_grad)
@@ -74,9 +84,13 @@ def set_tensor(target: Any, new: Any) -> None:
     set_vars(target, vars(new))
 
 
+def _form_of(tensor: Any) -> tuple[Any, ...]:
+    return tensor.shape, tensor.stride(), tensor.dtype, tensor.device
+
+
 def set_vars(target: object, attributes: dict[str, Any]) -> None:
     """Replace the ``__dict__`` of an object by these attributes."""
-    attributes = dict(attributes)
+    attributes = dict(attributes)  # they may be the very dict that is cleared
     vars(target).clear()
     vars(target).update(attributes)
 
@@ -101,7 +115,8 @@ def set_state(target: Any, state: Any, items: list[Any] | None, is_blank: bool) 
     """
     restore = getattr(type(target), "__setstate__", None)
     before = dict(getattr(target, "__dict__", ()))
-    state = dict(state) if type(state) is dict else state
+    if type(state) is dict:  # it may be the very dict that is cleared
+        state = dict(state)
     if before and (is_blank or restore is None):
         vars(target).clear()
     try:
@@ -115,18 +130,22 @@ def set_state(target: Any, state: Any, items: list[Any] | None, is_blank: bool) 
         if before:
             set_vars(target, before)
         raise
-    if restore is not None or any("__getstate__" in vars(each) for each in type(target).__mro__[:-1]):
+    chooses_its_state = any("__getstate__" in vars(each) for each in type(target).__mro__[:-1])
+    if restore is not None or chooses_its_state:
         for name, value in before.items():
             if vars(target).get(name) is None and type(value) not in ATOMS and _stayed_here(value):
                 vars(target)[name] = value
 
 
 def _stayed_here(value: object) -> bool:
+    """Return whether an attribute is of a kind that classes leave out of their state, such as a lock."""
     return hasattr(value, "__wrapped__") or not can_pickle(value, Table({})) or hasattr(value, "acquire")
 
 
 def _set_plain_state(target: object, state: Any) -> None:
-    attributes, slots = state if type(state) is tuple else (state, None)
+    if type(state) is not tuple:  # only an object with ``__slots__`` has a pair
+        state = (state, None)
+    attributes, slots = state
     if attributes:
         vars(target).update(attributes)
     for slot in slots_of(type(target)):

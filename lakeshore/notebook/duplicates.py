@@ -34,11 +34,12 @@ def duplicate_note(plane: Plane, queue: str, fingerprints: Collection[str]) -> s
                     same.append(row)
     if not same:
         return None
-    first, n_more = min(same, key=lambda row: row["id"]), len(same) - 1
+    first = min(same, key=lambda row: row["id"])
+    jobs = f"{first['id']} ({first['state']}, submitted {age(first['submitted_at'])})"
+    if len(same) > 1:
+        jobs += f" and at least {len(same) - 1} more"
     return (
-        f"this job is a duplicate of {first['id']} ({first['state']}, "
-        f"submitted {age(first['submitted_at'])})"
-        f"{f' and at least {n_more} more' if n_more else ''}, but was submitted anyway. "
+        f"this job is a duplicate of {jobs}, but was submitted anyway. "
         "Add --key NAME to submit only once, no matter how often the cell runs"
     )
 

@@ -9,14 +9,16 @@ from __future__ import annotations
 import ast
 import contextlib
 import copy
+import sys
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import Any
 
 from IPython.core.error import UsageError
 
+from lakeshore.analysis.scopes import loads
 from lakeshore.functions.thunk import result_of
-from lakeshore.notebook.source import Source, loads
+from lakeshore.notebook.source import Source
 
 _SUBMITS = frozenset({"thunk", "submit", "submit_many", "map", "remote", "schedule"})
 """In the arguments of these functions, `result_of` is meant for a job that the cell itself submits."""
@@ -49,7 +51,8 @@ def lent(namespace: dict[str, Any], values: Mapping[str, Any]) -> Iterator[None]
 
 class _Rewriter(ast.NodeTransformer):
     def __init__(self, source: Source, namespace: Mapping[str, Any]) -> None:
-        self.source, self.namespace = source, namespace
+        self.source = source
+        self.namespace = namespace
         self.values: dict[str, Any] = {}
         self.hints: list[str] = []
         self.own = set(source.bound)
@@ -75,7 +78,7 @@ class _Rewriter(ast.NodeTransformer):
                 nodes = self.source.bound.get("result_of", [func])
                 return all(isinstance(node, ast.ImportFrom) and node.module == "lakeshore" for node in nodes)
             case ast.Attribute(value=ast.Name(id=name), attr="result_of"):
-                return name == "lakeshore" or getattr(self.namespace.get(name), "__name__", "") == "lakeshore"
+                return name == "lakeshore" or self.namespace.get(name) is sys.modules["lakeshore"]
         return False
 
     def replaced(self, call: ast.Call, argument: ast.expr) -> ast.expr:

@@ -16,6 +16,7 @@ from functools import cached_property, partial
 from typing import Any
 
 from lakeshore import wire
+from lakeshore.analysis.primitives import PLAIN_TYPES
 from lakeshore.cells.stored import Stored
 from lakeshore.errors import UnknownInvocation, WireError
 from lakeshore.metrics.numbers import Metric, Progress, add_numbers, yielded_progress
@@ -48,6 +49,7 @@ from lakeshore.operations.summary import listed_envelope
 from lakeshore.operations.sweep import Sweep
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import PROGRESS_SUFFIX, Plane
+from lakeshore.planes.hosted import host_of
 from lakeshore.planes.limits import Limits
 from lakeshore.planes.workers import absence, is_gone
 from lakeshore.queues.notice import text_of_ending
@@ -68,7 +70,6 @@ DISPLAYS_SHOWN, DISPLAY_BYTES = 8, 2 * 1024 * 1024
 RECENT = 10
 """The number of jobs listed in the view of a queue."""
 
-_PLAIN_TYPES = frozenset({str, int, float, bool, type(None), dict, list, tuple, bytes})
 _SLOT = re.compile(r"\.\d+$")
 """Matches the slot suffix in the id of a worker that shares its process with others."""
 
@@ -311,10 +312,7 @@ class JobFeed:
 
     def notice(self, name: str) -> str:
         """Return the notification text for the finished job, which is called `name` in the text."""
-        panel = self.panel
-        began, ended = panel.started_at, panel.finished_at
-        seconds = None if began is None or ended is None else ended - began
-        return text_of_ending(name, [panel.state], seconds)
+        return text_of_ending(name, [self.panel.state], self.panel.run_time(self._clock()))
 
     def line(self) -> str:
         """Return the job's state as one line of text."""
@@ -342,7 +340,9 @@ class JobFeed:
         self._claims = row["fence"]
         panel.worker = row["worker_id"] if row["state"] != State.QUEUED else None
         panel.submitted_at, panel.not_before = row["submitted_at"], row["not_before"]
-        panel.started_at, panel.finished_at = row["started_at"], row["finished_at"]
+        panel.started_at = row["started_at"]
+        panel.finished_at = row["finished_at"]
+        panel.lease_expires_at = row["lease_expires_at"]
         panel.error = row["error"] if row["state"] == State.FAILED else None
         panel.traceback = row.get("traceback") if row["state"] == State.FAILED else None
         if panel.name is None:
@@ -389,7 +389,7 @@ class JobFeed:
         if type(value) in (wire.Pickled, wire.Stored):
             value = value.numbers or value
         if type(value) is not dict:
-            if type(value) not in _PLAIN_TYPES and is_rich(value):
+            if type(value) not in PLAIN_TYPES and is_rich(value):
                 self._rich = value
             return
         reported = self._reported.progress
@@ -478,8 +478,8 @@ class JobFeed:
         self._counts.append((now, panel.frames))
         while len(self._counts) > 1 and now - self._counts[0][0] > RATE_SECONDS:
             self._counts.popleft()
-        if panel.finished_at and panel.started_at:
-            seconds = panel.finished_at - panel.started_at
+        seconds = panel.run_time(self._clock())
+        if panel.finished_at and seconds is not None:
             # After a resume, the frame count includes earlier attempts but the elapsed time does not.
             is_of_attempt = self._since < 0 and (self._claims <= 1 or self._begun == panel.attempt)
             panel.rate = panel.frames / seconds if is_of_attempt and panel.frames > 1 and seconds > 0 else 0.0
@@ -522,7 +522,8 @@ def _absent_note(worker: str, fault: str, taken_over: bool) -> str:
 
 def no_worker_note(queue: str, plane: Plane) -> str:
     """Return the note for a queue without a worker, including the command that starts one."""
-    if (note := capabilities(plane).worker_note(queue)) is not None:
+    note = host_of(plane).worker_note(queue)
+    if note is not None:
         return note.text
     command = f"%lakeshore worker start {shlex.quote(queue)}{flag(plane)}"
     return f"no worker is active on queue '{queue}'; start one with `{command}`"

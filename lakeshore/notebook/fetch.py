@@ -4,25 +4,28 @@ from __future__ import annotations
 
 import os
 import posixpath
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from fnmatch import fnmatchcase
+from itertools import islice
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from lakeshore.cells.stored import Stored
 from lakeshore.errors import NotSupported
 from lakeshore.keys import KeyNotFound
 from lakeshore.operations.stored import Written, key_of
-from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.default import agent_url
+from lakeshore.planes.hosted import host_of
 from lakeshore.planes.place import working_folder
 from lakeshore.planes.ssh.address import SshAddress
 from lakeshore.queues.sync import SyncQueue
-from lakeshore.shipping.shipment import content_name
+from lakeshore.shipping.manifest import FILE_BYTES, content_name
 from lakeshore.shipping.written import STORED_BYTES, STORED_FILES
 from lakeshore.text import size, some
+from lakeshore.tracking.stamps import Stamp, stamp_of
 
+_MOST_COMPARED: Final = 1000
 _SHARED: Final = (
     "another job ran in the same directory at the same time, and may have written some of these files"
 )
@@ -37,9 +40,37 @@ def describe(stored: Stored) -> Iterator[str]:
         )
     if _is_here(stored):
         return
-    if names := [each.name for each in stored.written if each.content]:
+    names = [each.name for each in stored.written if each.content]
+    if names:
         yield f"wrote {some(names)} on the host. To download: %lakeshore fetch {stored.id}"
     yield from _limits(stored, stored.written)
+
+
+def unsent_differences(sent: Collection[str], stored: Stored) -> list[str]:
+    """Return a note if a job read files that were not `sent`, and that differ from the local ones."""
+    own = {*sent, *(each.name for each in stored.written)}
+    names = []
+    for path, use in islice(stored.uses.items(), _MOST_COMPARED):
+        if use.kind != "read" or use.stamp is None or use.stamp.is_folder:
+            continue
+        if not path.startswith(f"{stored.folder}/"):
+            continue
+        name = os.path.relpath(path, stored.folder)
+        if name not in own and _differs_here(name, use.stamp):
+            names.append(name)
+    if not names:
+        return []
+    return [f"the job read the host's version of {some(names)}, which differs from yours"]
+
+
+def _differs_here(name: str, theirs: Stamp) -> bool:
+    """Return whether a local file exists and certainly differs. Times do not compare across machines."""
+    ours = stamp_of(name, hashed_bytes=min(theirs.size_bytes, FILE_BYTES))
+    if ours is None:
+        return False
+    if ours.digest is None or theirs.digest is None:
+        return ours.size_bytes != theirs.size_bytes
+    return ours.digest != theirs.digest
 
 
 def _is_here(stored: Stored) -> bool:
@@ -49,7 +80,8 @@ def _is_here(stored: Stored) -> bool:
 
 
 def _limits(stored: Stored, written: list[Written]) -> Iterator[str]:
-    if names := [each.name for each in written if not each.content]:
+    names = [each.name for each in written if not each.content]
+    if names:
         yield (
             f"only on the host, in {stored.folder}: {some(names)}. A job stores up to {STORED_FILES} files "
             f"for download, {size(STORED_BYTES)} in total. A job that is stopped stores none. Copy the "
@@ -72,38 +104,35 @@ def fetch(plane: Plane, ids: list[str], patterns: list[str], *, force: bool) -> 
     KeyNotFound
         If a pattern matches none of the jobs' files.
     """
-    if capabilities(plane).placement() is None:
+    if host_of(plane).placement() is None:
         raise NotSupported(
             "%lakeshore fetch only works for jobs on a host that you connected to with `%lakeshore connect`, "
             f"but this job is stored in {plane!r}. To get a file that the job wrote with run.write, "
             "use q.fetch(ID, KEY)."
         )
-    finished = sorted(((row["finished_at"] or 0.0) if (row := plane.get(id)) else 0.0, id) for id in ids)
+    finished = sorted((_finished_at(plane, id), id) for id in ids)
     jobs = [Stored(plane, id) for _, id in finished]
-    latest: dict[str, tuple[Stored, Written]] = {}
-    for stored in jobs:
-        stored.read()
-        for each in stored.written:
-            if each.name not in latest or each.modified_ns >= latest[each.name][1].modified_ns:
-                latest[each.name] = stored, each
+    latest = _latest_versions(jobs)
     subject = f"job {ids[0]}" if len(ids) == 1 else f"the {len(ids)} jobs"
     for pattern in patterns:
         if not any(_matches(name, pattern) for name in latest):
             known = some(list(latest)) or "none"
             raise KeyNotFound(f"{subject} wrote no file that matches {pattern!r}. Files written: {known}.")
-    chosen = [
-        found for name, found in latest.items() if not patterns or any(_matches(name, p) for p in patterns)
-    ]
+    chosen = list(latest.values())
+    if patterns:
+        chosen = [each for each in chosen if any(_matches(each.file.name, pattern) for pattern in patterns)]
     outcomes: dict[str, list[str]] = {"fetched": [], "replaced": [], "already up to date:": []}
     kept = []
     for stored, each in chosen:
         if each.content is None:
             continue
         path = Path(each.name).absolute()
-        local, exists = content_name(path), os.path.lexists(path)
+        local = content_name(path)
+        exists = os.path.lexists(path)
+        may_replace = local is not None and (force or local == stored.sent.get(each.name))
         if local == each.content:
             outcomes["already up to date:"].append(each.name)
-        elif exists and (local is None or not (force or local == stored.sent.get(each.name))):
+        elif exists and not may_replace:
             kept.append(each.name)
         else:
             SyncQueue("-", dispatch=plane).fetch(stored.id, key_of(each.name), path.resolve())
@@ -114,8 +143,35 @@ def fetch(plane: Plane, ids: list[str], patterns: list[str], *, force: bool) -> 
         yield f"kept your version of {some(kept)}, which differs from the job's. To replace it, add --force"
     if not chosen:
         yield f"{subject} wrote no files in the working directory"
-    notes = (_limits(stored, [each for owner, each in chosen if owner is stored]) for stored in jobs)
-    yield from dict.fromkeys(note for of_job in notes for note in of_job)
+    notes: list[str] = []
+    for stored in jobs:
+        notes += _limits(stored, [each.file for each in chosen if each.job is stored])
+    yield from dict.fromkeys(notes)
+
+
+class _Version(NamedTuple):
+    """A file as one job has left it."""
+
+    job: Stored
+    file: Written
+
+
+def _finished_at(plane: Plane, id: str) -> float:
+    row = plane.get(id)
+    if row is None:
+        return 0.0
+    return row["finished_at"] or 0.0
+
+
+def _latest_versions(jobs: list[Stored]) -> dict[str, _Version]:
+    """Return the newest version of each file. Of two with the same time, that of the later job is used."""
+    latest: dict[str, _Version] = {}
+    for job in jobs:
+        job.read()
+        for file in job.written:
+            if file.name not in latest or file.modified_ns >= latest[file.name].file.modified_ns:
+                latest[file.name] = _Version(job, file)
+    return latest
 
 
 def _matches(name: str, pattern: str) -> bool:

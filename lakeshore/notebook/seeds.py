@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import inspect
 from types import CodeType
 from typing import Any
 
-from lakeshore.cells import generators
+from lakeshore.analysis.bytecode import suspends
+from lakeshore.cells import generators, libraries
 from lakeshore.notebook.run.session import session_of
-
-_SUSPENDS = inspect.CO_COROUTINE | inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR
 
 
 def states_for(shell: Any, code: CodeType, *, repeats: bool) -> dict[str, Any]:
@@ -18,7 +16,7 @@ def states_for(shell: Any, code: CodeType, *, repeats: bool) -> dict[str, Any]:
     Scheduled jobs (`repeats`) get no states, since they would all draw the same numbers. A cell that yields
     or awaits gets none either, since the worker's own code runs between its steps.
     """
-    if repeats or code.co_flags & _SUSPENDS:
+    if repeats or suspends(code):
         return {}
     lineage = session_of(shell).lineage
     return {name: state for name, state in generators.states().items() if lineage.is_seeded(name)}
@@ -34,7 +32,8 @@ def hint(shell: Any, states: dict[str, Any], source: str) -> str | None:
     if "seed" in source.lower():
         return None
     lineage = session_of(shell).lineage
-    seeded = [name for name in generators.GENERATORS if generators.loaded(name) and lineage.is_seeded(name)]
+    loaded = [name for name in generators.GENERATORS if libraries.loaded(name) is not None]
+    seeded = [name for name in loaded if lineage.is_seeded(name)]
     # If no seeding call was seen, a library may have seeded the generator.
     names = " and ".join(name for name in seeded if name in lineage.seeded or "random" in source)
     if names and not states:

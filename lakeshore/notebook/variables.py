@@ -8,7 +8,8 @@ from typing import Any
 from lakeshore.cells.consent import consent_file, give_consent, has_consent
 from lakeshore.cells.load import load
 from lakeshore.errors import PickleRefused
-from lakeshore.notebook.run.results import listed, old_holders
+from lakeshore.notebook.run.holders import old_holders
+from lakeshore.notebook.run.notes import listed
 from lakeshore.notebook.surface import can_ask
 from lakeshore.planes.contract import Plane
 
@@ -51,10 +52,7 @@ def load_into(
     namespace.update(loaded.values)
     lines = [f"loaded {listed(loaded.values) or 'no variables'} from job {id}"]
     lines += [f"`{name}` is not available: {why}" for name, why in loaded.missing.items()]
-    return [
-        *lines,
-        *filter(None, [old_holders(replaced, namespace, "was replaced by the object loaded from the job")]),
-    ]
+    return lines + old_holders(replaced, namespace, "was replaced by the object loaded from the job")
 
 
 def load_on_click(shell: Any, plane: Plane, id: str) -> list[str]:

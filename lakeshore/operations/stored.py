@@ -21,15 +21,13 @@ import contextlib
 import os
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import Any, Final, NamedTuple, Required, TypedDict
+from typing import Any, NamedTuple, Required, TypedDict
 
 from lakeshore import wire
 from lakeshore.errors import WaitTimeout
 from lakeshore.planes.contract import VARIABLES_SUFFIX, Plane
 from lakeshore.tracking.stamps import FileUse
 from lakeshore.wire.parcel_records import Record, StoredRecords, records_from_stored
-
-OUTPUT: Final = "output"
 
 
 class Ending(TypedDict, total=False):
@@ -181,7 +179,6 @@ class StoredFacts:
 
     plane: Plane
     id: str
-    files: dict[str, Any] = field(default_factory=dict)
     uses: dict[str, FileUse] = field(default_factory=dict)
     machine: str | None = None
     ending: Ending | None = None
@@ -216,7 +213,6 @@ class StoredFacts:
                     break
 
     def _forget_attempt(self) -> None:
-        self.files = {}
         self.uses = {}
         self.ending = None
         self._parts = None
@@ -246,7 +242,6 @@ class StoredFacts:
         self.machine = report["machine"]
         for encoded, use in report["files"]:
             path = encoded.decode("utf-8", "surrogateescape")
-            self.files[path] = use
             self.uses[path] = FileUse.from_stored(use)
 
     def _take_workspace(self, report: WorkspaceReport) -> None:

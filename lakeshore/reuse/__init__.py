@@ -1,1 +1,58 @@
-"""Decide whether an earlier job may be used instead of a new one."""
+"""Decide whether an earlier job may be used instead of a new one.
+
+No other package makes this decision. `lakeshore.tracking` records facts while code runs, and the front ends
+ask this package and report its answer. A job that failed or was cancelled is never reused by itself.
+
+Cells under ``%%lakeshore run``
+-------------------------------
+1. **Candidates** (`earlier_cells`) are the queue's 20 newest jobs with the cell's tag. The tag covers the
+   syntax tree, the working directory and the Python environment (`cell_identity`). A job that has finished
+   in this kernel is no candidate, so a cell that is run twice runs twice. For such a repeated cell, only a
+   job from which the user has detached is one (`kernel_jobs`).
+2. **Each input is the same, changed or unsure.** A job is reused if all are the same, and never if one has
+   changed. Otherwise the user is asked, provided that the job is unfinished or ran for ten seconds.
+3. **A variable** is the same if its content is. If the content differs, its record decides (`lineage`):
+
+   - It has *changed* if other code, other inputs or other files produced it. So has a variable that the cell
+     needs and that only one side has. A variable that the cell merely may read is unsure instead.
+   - It was *redrawn* if the same statements produced and used it, they drew unseeded random numbers, and
+     nothing of it came from the clock, the network, a program, a job or an unrecorded value. It counts as
+     the same, and the notebook gets the job's value back. The data from which it was drawn must be equal.
+   - Any other difference is unsure. So is a difference in which variables share objects.
+
+4. **The surroundings** have changed if an environment variable that the notebook set or the code names
+   differs, or the source of one of the user's modules, or the version of an imported package. A different
+   library setting is unsure. So is another state of a seeded generator, unless the job did not use it.
+5. **Files** follow the rules below.
+
+Tasks of a joblib study
+-----------------------
+1. **A task's key** (`studies`) is the study's name, the task's digest, and the number of equal tasks so far
+   in this call of `Parallel`, because equal tasks may draw random numbers.
+2. **The digest** (`study_identity`) covers the function with its globals, the arguments, the user's modules,
+   the versions of packages, the source of editable ones, and the environment variables that strings name.
+   A task is never reused if it cannot be hashed, runs text as code, imports by a computed name, uses
+   ``__main__`` as a module, or has a writable memory map.
+3. **A result under that key** is used if the worker had the caller's values of those environment variables,
+   and no file that the task read has changed or is unsure. A task that read files must also come from the
+   same working directory. Otherwise the task runs again.
+4. **A result of an earlier release** (`earlier_studies`) has a key that covers less. It is used only for a
+   task that consists of installed code and plain data, names no file, and has no initializer.
+
+Files
+-----
+`stale_files` compares each use of a file that a job has recorded with the present.
+
+- A file that was read has changed if its content differs, or else, if it was too large to hash, its size or
+  time. So has one that appeared or disappeared. A directory is compared by the names in it, and is only
+  unsure while the job runs, since the job may have added them.
+- A file that was checked for, appended to or written must still exist. An overwritten output is unsure.
+- Files beyond the limit of `lakeshore.tracking.reads` are unsure.
+- A file on another machine cannot be checked. The job is reused with a note. On a connected host, the files
+  that are sent with jobs, and those that this kernel's jobs wrote, are checked (`sent_files`).
+
+Schedules
+---------
+A call replaces an unnamed schedule if its arguments, bound values and defaults are equal (`call_identity`).
+The code of a named function does not count, so that it can be edited.
+"""

@@ -23,15 +23,30 @@ def identify(call: Thunk) -> list[str]:
     A part that cannot be hashed gets a unique string instead. The code of a named function is not hashed,
     so editing the function does not change the call's identity.
     """
-    namespace, function = vars(sys.modules["__main__"]), inner_function(call.fn)
-    defaults = file = None
+    function = inner_function(call.fn)
+    defaults = None
+    file = None
     if function is not None and travels(function):
-        names = function.__globals__
-        defaults = function.__defaults__, function.__kwdefaults__
-        file = os.path.realpath(names["__file__"]) if "__file__" in names else names.get("__session__")
-    parts = (call.args, sorted(call.kwargs.items())), (_held(call.fn), file), defaults
-    digests = (digest_of(part, namespace) for part in parts)
-    return [digest.hex() if digest else new_id() for digest in digests]
+        defaults = (function.__defaults__, function.__kwdefaults__)
+        file = _file_of(function)
+    arguments = (call.args, sorted(call.kwargs.items()))
+    bound = (_held(call.fn), file)
+    return [_digest(part) for part in (arguments, bound, defaults)]
+
+
+def _digest(part: object) -> str:
+    digest = digest_of(part, vars(sys.modules["__main__"]))
+    if digest is None:
+        return new_id()
+    return digest.hex()
+
+
+def _file_of(function: Any) -> Any:
+    """Return the script or the notebook that defines a function, since each may have its own ``main``."""
+    names = function.__globals__
+    if "__file__" in names:
+        return os.path.realpath(names["__file__"])
+    return names.get("__session__")
 
 
 def _held(fn: Any) -> Any:
@@ -41,10 +56,11 @@ def _held(fn: Any) -> Any:
     if isinstance(fn, partial):
         return _held(fn.func), fn.args, sorted(fn.keywords.items())
     if inspect.ismethod(fn):
-        return fn.__self__.__qualname__ if isinstance(fn.__self__, type) else fn.__self__
-    if not inspect.isfunction(fn):
-        return None if isinstance(fn, type) else fn
-    if not _is_named_function(fn):
+        owner = fn.__self__
+        return owner.__qualname__ if isinstance(owner, type) else owner
+    if isinstance(fn, type):
+        return None
+    if not _is_named_function(fn):  # a callable object, or a lambda, which only its code identifies
         return fn
     values = []
     for cell in fn.__closure__ or ():

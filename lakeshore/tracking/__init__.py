@@ -1,1 +1,1 @@
-"""Record which files and other inputs running code uses, and detect later changes to them."""
+"""Record which files and other inputs running code uses. `lakeshore.reuse` draws the conclusions."""

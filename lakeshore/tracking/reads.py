@@ -1,26 +1,27 @@
-"""Record the files that a cell's job depends on, so that a later run can detect a stale result."""
+"""Record how a job uses files, so that a later run can detect a stale result."""
 
 from __future__ import annotations
 
 import os
 import threading
 from collections.abc import Callable, Iterable
-from typing import Any, Final
+from itertools import islice
+from typing import Final
 
 from lakeshore.locks import Lock
-from lakeshore.operations.stored import OUTPUT
 from lakeshore.tracking import accesses
+from lakeshore.tracking.accesses import Access
+from lakeshore.tracking.stamps import FileUse, Stamp, stamp_of
 
 MOST_FILES: Final = 200_000
-"""The maximum number of files recorded for a job. A job that reads more is not reused automatically."""
+"""The maximum number of files recorded for a job."""
 HASHED_BYTES: Final = 512 * 1024 * 1024
-"""The total bytes per job that are compared by content. Further files are compared by size and time."""
-EXISTS: Final = "exists"
-"""The stamp of a file that only has to exist, because the job checked for it or appended to it."""
+"""The total bytes per job that get a digest. Further files have only their size and time."""
 TOO_MANY: Final = ""
 """The path that is recorded if the job read more than `MOST_FILES` files."""
-_AT_ONCE: Final = 100
-_EVERY: Final = 1.0
+_SENT_AT_ONCE: Final = 100
+"""The number of files that are each sent without delay. Later ones are sent together."""
+_SEND_SECONDS: Final = 1.0
 
 
 class Reads:
@@ -29,7 +30,8 @@ class Reads:
     Parameters
     ----------
     send : callable
-        Receives stamps by path while the job runs. None withdraws the stamp of a file that the job changes.
+        Receives uses by path while the job runs, so that a new kernel can check a job that has not finished.
+        A later use of a path replaces an earlier one.
     texts : iterable of str
         Strings in the cell and its variables. The files that they name may be read without an audit event.
 
@@ -39,53 +41,70 @@ class Reads:
         The environment variables that modules have set while they were imported.
     """
 
-    def __init__(self, send: Callable[[dict[str, Any]], None], texts: Iterable[str]) -> None:
-        self._send, self._lock = send, Lock()
+    def __init__(self, send: Callable[[dict[str, FileUse]], None], texts: Iterable[str]) -> None:
         self.set_by_imports: set[str] = set()
+        self._send = send
+        self._lock = Lock()
         self._room = HASHED_BYTES
-        self._read: dict[str, accesses.Stamp] = {}
-        self._written: dict[str, accesses.Access] = {}
+        self._read: dict[str, Stamp | None] = {}
+        self._written: dict[str, Access] = {}
         self._looked_at: set[str] = set()
-        self._unsent: dict[str, Any] = {}
+        self._unsent: dict[str, FileUse] = {}
         self._timer: threading.Timer | None = None
         self._named = {path: self._stamp(path) for path in accesses.named_in(texts)}
 
-    def _stamp(self, path: str) -> accesses.Stamp:
-        stamp = accesses.stamp(path, self._room)
-        self._room -= stamp[0] if stamp and stamp[2] is not None else 0
+    def _stamp(self, path: str) -> Stamp | None:
+        stamp = stamp_of(path, hashed_bytes=self._room)
+        if stamp is not None and stamp.digest is not None:
+            self._room -= stamp.size_bytes
         return stamp
 
-    def note(self, access: accesses.Access, path: str) -> None:
+    def note(self, access: Access, path: str) -> None:
         """Record one access. This is the listener for `accesses.watching`."""
-        if access == "import's setting":
+        if access == "read":
+            self._note_read(path)
+        elif access in ("write", "append"):
+            self._note_write(access, path)
+        elif access == "look" and len(self._looked_at) < MOST_FILES:
+            self._looked_at.add(path)
+        elif access == "name":
+            self._note_name(path)
+        elif access == "import's setting":
             self.set_by_imports.add(path)
         elif access == "setting":
             self.set_by_imports.discard(path)
-        elif access == "look" and len(self._looked_at) < MOST_FILES:
-            self._looked_at.add(path)
-        elif access == "name" and path not in self._named and len(self._named) < MOST_FILES:
-            stamp = self._stamp(path)
-            if stamp and stamp[1] is not None:  # a file that exists
-                self._named[path] = stamp
-        if access not in ("read", "write", "append") or path in self._written:
-            return
-        if access != "read":
-            self._written[path] = access
-            if path in self._read:
-                self._report(path, None)
-        elif path not in self._read:
-            if len(self._read) >= MOST_FILES:
-                path = TOO_MANY
-            if path not in self._read:
-                self._read[path] = self._named.get(path) or self._stamp(path)
-                self._report(path, self._read[path])
 
-    def _report(self, path: str, stamp: accesses.Stamp | None) -> None:
+    def _note_read(self, path: str) -> None:
+        if path in self._written or path in self._read:  # what the job wrote itself is no input
+            return
+        if len(self._read) >= MOST_FILES:
+            path = TOO_MANY
+            if path in self._read:
+                return
+        stamp = self._named.get(path) or self._stamp(path)
+        self._read[path] = stamp
+        self._report(path, FileUse("read", stamp))
+
+    def _note_write(self, access: Access, path: str) -> None:
+        if path in self._written:
+            return
+        self._written[path] = access
+        if path in self._read:  # otherwise the job's own change would look like somebody else's
+            self._report(path, FileUse("changing"))
+
+    def _note_name(self, path: str) -> None:
+        if path in self._named or len(self._named) >= MOST_FILES:
+            return
+        stamp = self._stamp(path)
+        if stamp is not None and not stamp.is_folder:
+            self._named[path] = stamp
+
+    def _report(self, path: str, use: FileUse) -> None:
         with self._lock:
-            self._unsent[path] = stamp
-            if len(self._read) > _AT_ONCE:
+            self._unsent[path] = use
+            if len(self._read) > _SENT_AT_ONCE:
                 if self._timer is None:
-                    self._timer = threading.Timer(_EVERY, self._flush)
+                    self._timer = threading.Timer(_SEND_SECONDS, self._flush)
                     self._timer.daemon = True
                     self._timer.start()
                 return
@@ -93,29 +112,68 @@ class Reads:
 
     def _flush(self) -> None:
         with self._lock:
-            unsent, self._unsent, self._timer = self._unsent, {}, None
+            unsent = self._unsent
+            self._unsent = {}
+            self._timer = None
         if unsent:
             self._send(unsent)
 
-    def rest(self) -> dict[str, Any]:
-        """Return the stamps that have not been sent, including those that are only known at the end."""
+    def rest(self) -> dict[str, FileUse]:
+        """Return the uses that have not been sent, including those that are only known at the end."""
         with self._lock:
             if self._timer is not None:
                 self._timer.cancel()
-            rest, self._unsent = self._unsent, {}
+            unsent = self._unsent
+            self._unsent = {}
+        return unsent | self._looks() | self._unopened() | self._writes() | self._final_reads()
+
+    def _looks(self) -> dict[str, FileUse]:
+        """Return the uses of the files that the job only checked for."""
+        uses = {}
         for path in self._looked_at.difference(self._read, self._written):
-            rest[path] = EXISTS if os.path.lexists(path) else []
+            if os.path.lexists(path):
+                uses[path] = FileUse("exists")
+            else:
+                uses[path] = FileUse("read", None)
+        return uses
+
+    def _unopened(self) -> dict[str, FileUse]:
+        """Return the uses of the files that the job named but did not open in Python. C code may have."""
+        uses = {}
         for path, before in self._named.items():
-            if path not in self._read and path not in self._written:
-                is_same = accesses.stamp(path, -1)[:2] == before[:2]
-                rest[path] = before if is_same else (now := self._stamp(path)) and {OUTPUT: now}
-        for path, access in list(self._written.items())[:MOST_FILES]:
-            if access == "append" and os.path.lexists(path):
-                rest[path] = EXISTS
-            elif now := self._stamp(path):
-                rest[path] = now if path in self._read else {OUTPUT: now}
-        for path, before in list(self._read.items()):
-            # For a directory that the job wrote to, or a file that it removed, record the final state.
-            if path not in self._written and before and (before[1] is None or not accesses.stamp(path, -1)):
-                rest[path] = accesses.stamp(path, -1)
-        return rest
+            if path in self._read or path in self._written:
+                continue
+            now = stamp_of(path)
+            if now is None:
+                uses[path] = FileUse("read", None)
+            elif before is not None and now.has_size_and_time_of(before):
+                uses[path] = FileUse("read", before)
+            else:
+                uses[path] = FileUse("output", self._stamp(path) or now)
+        return uses
+
+    def _writes(self) -> dict[str, FileUse]:
+        """Return the uses of the files that the job wrote and that still exist."""
+        uses = {}
+        for path, access in islice(self._written.copy().items(), MOST_FILES):
+            if access == "append" and os.path.lexists(path):  # a log, which other runs extend as well
+                uses[path] = FileUse("exists")
+                continue
+            now = self._stamp(path)
+            if now is not None:
+                uses[path] = FileUse("read" if path in self._read else "output", now)
+        return uses
+
+    def _final_reads(self) -> dict[str, FileUse]:
+        """Return the final state of the directories that the job listed, and of the inputs that it removed.
+
+        The job may have changed these itself, which must not make its result stale.
+        """
+        uses = {}
+        for path, before in self._read.copy().items():
+            if before is None or path in self._written:
+                continue
+            now = stamp_of(path)
+            if before.is_folder or now is None:
+                uses[path] = FileUse("read", now)
+        return uses

@@ -38,7 +38,6 @@ IMPORTED_IN = {
     "cloudpickle": ("lakeshore/functions/",),
     "joblib": (
         "lakeshore/joblib.py",
-        "lakeshore/pools/earlier_studies.py",
         "lakeshore/reuse/earlier_studies.py",
     ),
     "jupyter_client": ("lakeshore/notebook_jobs/",),

@@ -3,13 +3,9 @@
 from __future__ import annotations
 
 import argparse
-import ast
 import builtins
-import os
 import sys
-import time
-from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 from blake3 import blake3
 from IPython.core.error import UsageError
@@ -17,7 +13,9 @@ from IPython.core.error import UsageError
 from lakeshore import settings, wire
 from lakeshore.cells import environment
 from lakeshore.cells.ending import Applied
-from lakeshore.cells.job import ERROR, VALUE, run_cell
+from lakeshore.cells.job import run_cell
+from lakeshore.cells.parcel import Parcel
+from lakeshore.cells.request import sources_of
 from lakeshore.cells.shell import register_sources
 from lakeshore.cells.stored import Stored
 from lakeshore.errors import CaptureTooLarge, Detached, InvocationCancelled, InvocationFailed, LakeshoreError
@@ -27,99 +25,91 @@ from lakeshore.ids import new_id
 from lakeshore.notebook import fetch, jobs
 from lakeshore.notebook.origin import origin
 from lakeshore.notebook.run import code as cell_code
-from lakeshore.notebook.run import earlier as earlier_jobs
-from lakeshore.notebook.run import results, sent_files
-from lakeshore.notebook.run.earlier import Earlier
-from lakeshore.notebook.run.inputs import Inputs, collect
+from lakeshore.notebook.run import results
+from lakeshore.notebook.run.inputs import Inputs, JobOptions, collect
+from lakeshore.notebook.run.notes import Remark, listed
 from lakeshore.notebook.run.outputs import Follower
+from lakeshore.notebook.run.restore import restore_inputs
 from lakeshore.notebook.run.session import session_of
-from lakeshore.notebook.run.status import Remark, Status
+from lakeshore.notebook.run.status import Status
 from lakeshore.notebook.source import FUTURES
 from lakeshore.notebook.surface import can_ask
 from lakeshore.notebook.variables import require_consent
 from lakeshore.notebook.written import recorded
-from lakeshore.operations.summary import run_time
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import JobRow, Plane, Submission, check_name, check_tags
-from lakeshore.planes.place import environment_id
+from lakeshore.planes.hosted import host_of
 from lakeshore.planes.requirements import Requirements
 from lakeshore.queues.batch import Batch
 from lakeshore.queues.differences import new_differences
+from lakeshore.reuse import earlier_cells
+from lakeshore.reuse.cell_identity import cell_tag
+from lakeshore.reuse.earlier_cells import Earlier
+from lakeshore.reuse.kernel_jobs import CellKey
 from lakeshore.states import TERMINAL, State
 from lakeshore.text import age, size
-
-WORTH_ASKING_SECONDS: Final = 10.0
-"""The user is only asked about an earlier job that is unfinished, or that ran for at least this long."""
+from lakeshore.wire.parcel_records import ERROR, VALUE, Kind
 
 
 class Run:
     """One execution of a cell under ``%%lakeshore run``."""
 
     def __init__(self, shell: Any, options: argparse.Namespace, plane: Plane) -> None:
-        self._shell, self._session, self._options, self._plane = shell, session_of(shell), options, plane
+        self._shell = shell
+        self._session = session_of(shell)
+        self._options = options
+        self._plane = plane
         self._queue = check_name(options.queue or settings.read().queue or "default", "queue")
         self._notes: list[str] = []
 
     def run(self, header: str, body: str, number: str) -> BaseException | None:
         """Run the cell. Return the error that it raised, or None."""
         __tracebackhide__ = True
-        shell, options, plane = self._shell, self._options, self._plane
-        flags, count = shell.compile.flags & FUTURES, int(number.partition(".")[0])
+        shell = self._shell
+        plane = self._plane
+        flags = shell.compile.flags & FUTURES
         code = cell_code.read(shell, body, filename=f"<lakeshore cell {number}>", flags=flags)
         if not code.tree.body:
             return None
-        require_consent(shell, plane, is_given=options.allow_pickled)
-        file = shell.compile.cache(code.text, count)
+        require_consent(shell, plane, is_given=self._options.allow_pickled)
+        host = host_of(plane)
+        host.prepare()
+        placement = host.placement()
         found = capabilities(plane)
-        is_local = found.path is not None or found.in_memory
-        found.prepare()
-        placement = found.placement()
-        inputs = collect(
-            shell,
-            self._session.lineage,
-            code,
-            file=file,
-            allowed=options.env,
-            is_local=is_local,
+        options = JobOptions(
+            allowed=self._options.env,
+            may_retry=self._options.retries > 0,
+            is_local=found.path is not None or found.in_memory,
             is_hosted=placement is not None,
         )
-        inputs.cell |= {"code": code.text, "file": file, "count": count, "flags": shell.compile.flags}
-        inputs.cell |= {
-            "is_quiet": code.is_quiet,
-            "own_imports": code.imports,
-            "may_retry": options.retries > 0,
-        }
-        same = f"{ast.dump(code.tree)} {code.is_quiet} {Path.cwd()} {environment_id()}"
-        if placement is not None:
-            same += f" {placement['directory']} {placement.get('python')}"
-        tag = f"cell:{blake3(same.encode('utf-8', 'backslashreplace')).hexdigest(10)}"
-        place = tag, _cell_id(shell)
-        earlier = self._earlier(inputs, tag, is_repeated=place in self._session.finished)
+        count = int(number.partition(".")[0])
+        inputs = collect(shell, self._session.lineage, code, count, options)
+        key = CellKey(cell_tag(code.tree, is_quiet=code.is_quiet, placement=placement), _cell_id(shell))
+
+        earlier = self._earlier(inputs, key)
         if earlier is None:
-            id = self._submit(
-                inputs, tag, origin(shell, number=number, source=recorded(f"{header}\n{body}", 1))
-            )
+            place = origin(shell, number=number, source=recorded(f"{header}\n{body}", 1))
+            id = self._submit(inputs, key.tag, place)
         else:
             id = earlier.row["id"]
-        inputs.parcel.parts.clear()
+            self._queue = earlier.row["queue"]  # `--attach` may name a job of another queue
+        inputs.parcel.parts.clear()  # the pickles may be large, and the job may run for hours
         shell.user_ns["_lakeshore"] = id
-        status = Status(shell, id, self._queue if earlier is None else earlier.row["queue"])
-        status.notes, status.is_attached = self._notes, earlier is not None
+
+        status = Status(shell, id, self._queue)
+        status.notes = self._notes
+        status.is_attached = earlier is not None
         row, stored = self._follow(id, status, earlier)
-        self._session.finished.add(place)
-        self._session.jobs.add(id)
-        self._session.detached.discard(id)
+        self._session.jobs.note_finished(key, stored)
         environment.discard(id)
         self._notes += map(Remark, fetch.describe(stored))
         if inputs.shipment is not None:
-            self._notes += sent_files.unsent_differences(inputs.cell["identity"]["shipment"], stored)
-        for each in stored.written:
-            path = os.path.normpath(Path(stored.folder or "", each.name))
-            self._session.written[path] = each
+            self._notes += fetch.unsent_differences(inputs.cell["identity"]["shipment"]["files"], stored)
+
         applied = Applied()
         try:
             if stored.is_complete:
-                require_consent(shell, plane, id, is_given=options.allow_pickled)
+                require_consent(shell, plane, id, is_given=self._options.allow_pickled)
                 with results.uninterrupted():
                     applied = self._take(stored, inputs, earlier)
             elif row["started_at"] and row["state"] != State.SUCCEEDED:
@@ -130,65 +120,25 @@ class Run:
             return _error(row, stored, applied, inputs, shell.user_ns)
         return None
 
-    def _earlier(self, inputs: Inputs, tag: str, *, is_repeated: bool) -> Earlier | None:
+    def _earlier(self, inputs: Inputs, key: CellKey) -> Earlier | None:
         """Return the job to attach to, or None. Add a note if an earlier job exists but is not used."""
-        options, plane = self._options, self._plane
-        if options.attach is not None:
+        if self._options.attach is not None:
             return self._named(inputs)
-        waiting, used = self._session.detached, self._session.jobs
-        if options.fresh or (is_repeated and not waiting):
+        if self._options.fresh:
             return None
-        earlier = earlier_jobs.find(
-            plane,
-            self._queue,
-            tag,
-            inputs.cell,
-            lambda job: job in waiting if is_repeated else job not in used,
-            self._session.written,
-        )
+        earlier = earlier_cells.find(self._plane, self._queue, key, inputs.cell, self._session.jobs)
         if earlier is None:
             return None
-        row = earlier.row
-        job = f"job {row['id']} ({row['state']}, submitted {age(row['submitted_at'])})"
-        cancel = (
-            ""
-            if row["state"] in TERMINAL
-            else f". The earlier job continues; stop it with %lakeshore cancel {row['id']}"
-        )
-        if earlier.changed:
-            self._notes.append(
-                Remark(
-                    f"the cell runs as a new job, because {results.listed(earlier.changed, '{}')} changed "
-                    f"since the earlier {job}{cancel}"
-                )
-            )
-        elif not earlier.is_usable:
-            self._notes.append(
-                Remark(
-                    f"the cell runs as a new job, because the earlier {job} did not succeed. To get the "
-                    f"earlier job's variables, run %lakeshore load {row['id']}"
-                )
-            )
-        elif earlier.unsure:
-            problem = (
-                f"{job} ran the same code, but the following inputs differ: "
-                f"{results.listed(earlier.unsure, '{}')}"
-            )
-            if self._wants_earlier(row, problem):
-                return earlier
-            self._notes.append(
-                Remark(
-                    f"the cell runs as a new job. The earlier {problem}. To use the earlier job instead, "
-                    f"add --attach {row['id']}{cancel}"
-                )
-            )
-        else:
-            if earlier.unchecked:
+        if earlier.verdict == "same":
+            if earlier.differences.unchecked:
                 self._notes.append(
                     "the job read files on another machine. If those files have changed, add --fresh to run "
                     "the cell again"
                 )
             return earlier
+        if earlier.verdict == "unsure" and earlier.is_worth_asking and self._wants(earlier):
+            return earlier
+        self._notes.append(Remark(_why_not_used(earlier)))
         return None
 
     def _named(self, inputs: Inputs) -> Earlier:
@@ -199,11 +149,9 @@ class Run:
             )
         id = jobs.resolve(self._plane, ref, self._shell.user_ns, newest=True)[0]
         row = self._plane.get(id)
-        earlier = (
-            None
-            if row is None
-            else earlier_jobs.compared(self._plane, row, inputs.cell, self._session.written)
-        )
+        earlier = None
+        if row is not None:
+            earlier = earlier_cells.compare(self._plane, row, inputs.cell, self._session.jobs)
         if earlier is None:
             raise UsageError(
                 f"cannot attach to job {ref}, because it was not started by %%lakeshore run. Use %lakeshore "
@@ -213,26 +161,20 @@ class Run:
             self._notes.append("the job ran code that differs from the current code of this cell")
         return earlier
 
-    def _wants_earlier(self, row: JobRow, problem: str) -> bool:
-        seconds = run_time(row, time.time()) or 0.0
-        if not can_ask(self._shell) or (row["state"] in TERMINAL and seconds < WORTH_ASKING_SECONDS):
+    def _wants(self, earlier: Earlier) -> bool:
+        """Ask the user whether to use a job whose inputs differ, if that is possible."""
+        if not can_ask(self._shell):
             return False
-        answer = input(f"lakeshore: {problem}. Use that job instead of running the cell again? [y/N] ")
+        answer = input(
+            f"lakeshore: {_doubt(earlier)}. Use that job instead of running the cell again? [y/N] "
+        )
         return answer.strip().lower() in ("y", "yes")
 
     def _submit(self, inputs: Inputs, tag: str, place: dict[str, Any]) -> str:
-        options, parcel, id = self._options, inputs.parcel, new_id()
-        limit = settings.payload_limit()
-        if limit is not None and parcel.size > limit:
-            largest = sorted(parcel.records, key=lambda record: -sum(record.sizes))[:3]
-            named = ", ".join(
-                f"`{each.name}` ({size(sum(each.sizes))})" for each in largest if ":" not in each.name
-            )
-            raise CaptureTooLarge(
-                f"the cell's variables total {size(parcel.size)}, which exceeds the limit of {size(limit)} "
-                f"(LAKESHORE_MAX_PAYLOAD). Largest variables: {named}. Load the data from a file in this "
-                "cell instead."
-            )
+        options = self._options
+        parcel = inputs.parcel
+        _check_size(parcel)
+        id = new_id()
         # Libraries read the environment when they are imported, so another environment needs a new process.
         process = blake3(self._session.token + repr((inputs.cell["environment"], inputs.private)).encode())
         parts = parcel.packable()
@@ -254,16 +196,13 @@ class Run:
             call = call.with_cfg(files=inputs.shipment)
         with Batch(self._plane) as batch:
             envelope = call.__envelope__(id=id, plane=self._plane, split=batch.split)
-            envelope.fn = {
-                **envelope.fn,
-                "source": None,
-                "where": f"cell {place['cell']}",
-            }  # for display
+            # Listings show the cell instead of the source of `run_cell`.
+            envelope.fn = {**envelope.fn, "source": None, "where": f"cell {place['cell']}"}
             envelope.fn["uses"] = packages_of(inputs.used)
             for text in new_differences(self._plane, self._queue, [Requirements.of(envelope.fn)]):
                 sys.stdout.write(f"lakeshore: {text}\n")
-            names = dict(zip(map(builtins.id, parts), parcel.names(), strict=True))
-            batch.split.label = lambda origin: names.get(builtins.id(origin), "the cell's variables")
+            labels = dict(zip(map(builtins.id, parts), parcel.labels(), strict=True))
+            batch.split.label = lambda part: labels.get(builtins.id(part), "the cell's variables")
             tags = check_tags([tag, *options.tags])
             item = Submission(envelope=envelope.to_bytes(), id=id, priority=options.priority, tags=tags)
             batch.store(item)
@@ -280,9 +219,7 @@ class Run:
     def _follow(self, id: str, status: Status, earlier: Earlier | None) -> tuple[JobRow, Stored]:
         """Show the job until it finishes, and read its variables. An interrupt detaches or cancels it."""
         plane = self._plane
-        follower = Follower(
-            self._shell, plane, id, self._queue if earlier is None else earlier.row["queue"], status
-        )
+        follower = Follower(self._shell, plane, id, self._queue, status)
         stored = Stored(plane, id)
         try:
             try:
@@ -299,7 +236,7 @@ class Run:
             for item in stored.output:
                 follower.show(item)
         except KeyboardInterrupt:
-            self._session.detached.add(id)
+            self._session.jobs.note_detached(id)
             status.detached(plane)
             raise Detached(
                 "detached: the notebook stopped waiting for the job to finish. The job was not cancelled"
@@ -307,19 +244,20 @@ class Run:
         return row, stored
 
     def _take(self, stored: Stored, inputs: Inputs, earlier: Earlier | None) -> Applied:
-        shell, lineage, table, cell = self._shell, self._session.lineage, inputs.table, inputs.cell
+        shell = self._shell
+        lineage = self._session.lineage
+        cell = inputs.cell
         if earlier is not None:
             cell = earlier.cell
-            register_sources(shell, cell["sources"])
-            table, notes = results.restore_inputs(earlier, inputs, lineage)
-            self._notes += notes
-        applied, notes = results.take(shell, stored, table, cell["own_imports"])
+            register_sources(shell, sources_of(cell))
+            self._notes += restore_inputs(earlier, inputs, lineage)
+        applied, notes = results.take(shell, stored, inputs.table, cell["own_imports"])
         self._notes += notes
         lineage.imports |= dict.fromkeys(name for name in cell["own_imports"] if name in sys.modules)
         lineage.note_job(stored.id, applied.assigned, inputs.names)
         assert stored.ending is not None
         if stored.ending["has_value"]:
-            value = applied.more.get(VALUE, _LeftBehind())
+            value = applied.others.get(VALUE, _LeftBehind())
             shell.displayhook.update_user_ns(value)
             shell.displayhook.fill_exec_result(value)
         return applied
@@ -330,6 +268,50 @@ class _LeftBehind:
 
     def __repr__(self) -> str:
         return "<the value of the cell could not be transferred from the worker>"
+
+
+def _check_size(parcel: Parcel) -> None:
+    limit = settings.payload_limit()
+    if limit is None or parcel.size <= limit:
+        return
+    largest = sorted(parcel.records, key=lambda record: -record.size_bytes)[:3]
+    variables = [record for record in largest if Kind.VARIABLE.includes(record.name)]
+    named = ", ".join(f"`{record.name}` ({size(record.size_bytes)})" for record in variables)
+    raise CaptureTooLarge(
+        f"the cell's variables total {size(parcel.size)}, which exceeds the limit of {size(limit)} "
+        f"(LAKESHORE_MAX_PAYLOAD). Largest variables: {named}. Load the data from a file in this "
+        "cell instead."
+    )
+
+
+def _job_text(row: JobRow) -> str:
+    return f"job {row['id']} ({row['state']}, submitted {age(row['submitted_at'])})"
+
+
+def _doubt(earlier: Earlier) -> str:
+    inputs = listed(earlier.differences.unsure, "{}")
+    return f"{_job_text(earlier.row)} ran the same code, but the following inputs differ: {inputs}"
+
+
+def _why_not_used(earlier: Earlier) -> str:
+    """Return the note for a cell that runs as a new job although it has an earlier one."""
+    row = earlier.row
+    if earlier.verdict == "failed":
+        return (
+            f"the cell runs as a new job, because the earlier {_job_text(row)} did not succeed. To get the "
+            f"earlier job's variables, run %lakeshore load {row['id']}"
+        )
+    if earlier.verdict == "changed":
+        inputs = listed(earlier.differences.changed, "{}")
+        note = f"the cell runs as a new job, because {inputs} changed since the earlier {_job_text(row)}"
+    else:
+        note = (
+            f"the cell runs as a new job. The earlier {_doubt(earlier)}. To use the earlier job instead, "
+            f"add --attach {row['id']}"
+        )
+    if row["state"] not in TERMINAL:
+        note += f". The earlier job continues; stop it with %lakeshore cancel {row['id']}"
+    return note
 
 
 def _cell_id(shell: Any) -> object:
@@ -349,14 +331,20 @@ def _error(
             f"job {row['id']} succeeded, but the variables that the cell assigned were not stored. See the "
             "job's output for the reason."
         )
-    error, lines = applied.more.get(ERROR), list((stored.ending or {}).get("traceback", ()))
-    if not isinstance(error, BaseException):
+    lines: list[str] = []
+    if stored.ending is not None:
+        lines += stored.ending.get("traceback", ())
+    error = applied.others.get(ERROR)
+    if not isinstance(error, BaseException):  # it could not be pickled, or the cell did not raise it
         error = InvocationFailed.from_row(row)
         if not lines or error.type == "TimeoutError":
             raise error
-    if isinstance(error, NameError) and (name := str(error).partition("'")[2].partition("'")[0]) in namespace:
-        why = inputs.left.get(name, "the cell does not refer to it by name. Mention it in the cell")
-        lines.append(f"lakeshore: `{name}` was not sent to the worker: {why}.")
-    if lines:
+    if isinstance(error, NameError):
+        # A pickle drops the attribute `name`, so it is read from the message: name 'x' is not defined.
+        name = str(error).partition("'")[2].partition("'")[0]
+        if name in namespace:
+            why = inputs.left.get(name, "the cell does not refer to it by name. Mention it in the cell")
+            lines.append(f"lakeshore: `{name}` was not sent to the worker: {why}.")
+    if lines:  # IPython shows these instead of the frames in this process
         vars(error)["_render_traceback_"] = lambda: lines
     return error

@@ -1,9 +1,7 @@
-"""Collect what a cell needs on the worker, and describe it so that a later kernel can recognize the job."""
+"""Collect what a cell needs on the worker."""
 
 from __future__ import annotations
 
-import ast
-import contextlib
 import functools
 import importlib
 import linecache
@@ -12,39 +10,59 @@ import os
 import site
 import sys
 import warnings
+from collections.abc import Collection
 from dataclasses import dataclass
 from pathlib import Path, PurePath
 from types import CodeType, ModuleType
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
-from blake3 import blake3
-
-from lakeshore.cells import environment, generators, surroundings
+from lakeshore.analysis import bytecode, dynamic
+from lakeshore.analysis.modules import is_own, namespace_of
+from lakeshore.analysis.parsing import WORD, compile_tree
+from lakeshore.cells import environment
 from lakeshore.cells.ending import variables_in
-from lakeshore.cells.job import BESIDE, SHELL, read_settings
 from lakeshore.cells.parcel import Packer, Parcel
-from lakeshore.cells.picklers import digest_of, globals_read, is_own
-from lakeshore.cells.stored import FORMAT
+from lakeshore.cells.request import FORMAT, Cell, CellSource
+from lakeshore.cells.shell import read_settings
 from lakeshore.cells.table import Table, without_collections
 from lakeshore.errors import CaptureError
-from lakeshore.functions.source import nested_codes
 from lakeshore.functions.uses import imports_of
-from lakeshore.notebook.run.code import ANY_NAME, Code
-from lakeshore.notebook.run.lineage import WORD, Lineage
+from lakeshore.notebook.run.code import Code
 from lakeshore.notebook.source import FUTURES
 from lakeshore.planes.place import machine_id
-from lakeshore.shipping import own_modules
+from lakeshore.reuse.cell_identity import identify_inputs
+from lakeshore.reuse.lineage import Lineage
+from lakeshore.shipping.module_sources import loaded_sources
 from lakeshore.shipping.shipment import Shipment
+from lakeshore.tracking.accesses import LONGEST_PATH
+from lakeshore.wire.parcel_records import Kind, records_to_stored
 
 GUESSED_BYTES: Final = 32 * 1024 * 1024
 """The size limit for a variable that is sent although the cell does not name it, for example for `eval`."""
 BESIDE_BYTES: Final = 16 * 1024 * 1024
 """The total size limit for variables that are stored because they share random numbers with the inputs."""
-_SOURCE_BYTES: Final = 256 * 1024 * 1024
-"""The size limit for a variable whose content is compared because a random input was derived from it."""
-_MODULE: Final = "module:"
 _OF_IPYTHON: Final = frozenset({"open", "In", "Out", "_ih", "_oh", "_dh"})
-_SET_BY_THE_KERNEL: Final = ("TERM", "CLICOLOR", "CLICOLOR_FORCE", "FORCE_COLOR", "PAGER", "GIT_PAGER")
+
+
+class JobOptions(NamedTuple):
+    """What the magic's line and the plane determine about a cell's job.
+
+    Attributes
+    ----------
+    allowed : list of str
+        Environment variables to store with the job even if they look like credentials.
+    may_retry : bool
+        Whether the job is retried after an error.
+    is_local : bool
+        Whether all workers are on this machine.
+    is_hosted : bool
+        Whether the plane is that of an agent, whose jobs get the files that they name.
+    """
+
+    allowed: list[str]
+    may_retry: bool
+    is_local: bool
+    is_hosted: bool
 
 
 @dataclass(slots=True)
@@ -59,7 +77,7 @@ class Inputs:
         The variables that are sent.
     left : dict
         For each variable that the cell may read but that is not sent, the reason.
-    cell : dict
+    cell : Cell
         The `cell` argument of `lakeshore.cells.job.run_cell`.
     private : dict
         The environment variables that are not stored.
@@ -73,97 +91,110 @@ class Inputs:
     parcel: Parcel
     names: list[str]
     left: dict[str, str]
-    cell: dict[str, Any]
+    cell: Cell
     private: environment.Changes
     shipment: Shipment | None
     used: set[str]
 
 
 @without_collections()
-def collect(
-    shell: Any,
-    lineage: Lineage,
-    code: Code,
-    *,
-    file: str,
-    allowed: list[str],
-    is_local: bool,
-    is_hosted: bool,
-) -> Inputs:
+def collect(shell: Any, lineage: Lineage, code: Code, count: int, options: JobOptions) -> Inputs:
     """Pack a cell's settings and the variables that it reads, directly or through the notebook's functions.
 
-    Parameters
-    ----------
-    file : str
-        The file name under which the shell has cached the cell's source.
-    allowed : list of str
-        Environment variables to store with the job even if they look like credentials.
-    is_local : bool
-        Whether all workers are on this machine.
-    is_hosted : bool
-        Whether the plane is that of an agent, whose jobs get the files that they name.
+    `count` is the cell's number in the notebook.
 
     Raises
     ------
     CaptureError
         If the cell itself reads a variable that cannot be pickled.
     """
-    table = Table(shell.user_ns, shares_files=is_local)
+    file = shell.compile.cache(code.text, count)
+    namespace = shell.user_ns
+    table = Table(namespace, shares_files=options.is_local)
     collector = _Collector(shell, table)
     collector.collect(code)
     packer = collector.packer
-    names = [name for name in packer.probes if ":" not in name]
-    stored, private = environment.split(_environment(lineage, allowed), allowed)
+    names = [name for name in packer.probes if Kind.VARIABLE.includes(name)]
+    texts = [*code.texts, *collector.texts]
+
+    stored, private = environment.split(_environment(lineage, options.allowed), options.allowed)
     imports = _imports(shell, lineage)
-    named = environment.named_in([*code.texts, *collector.texts])
-    identity = _identity(lineage, packer, table.namespace, imports, named | stored | private)
-    room = BESIDE_BYTES
-    for name in drawn_with(names, lineage):
-        if (probe := packer.add(BESIDE + name, table.namespace[name], limit=room, loose=True)) is not None:
-            room -= probe.size
-            identity["beside"][name] = lineage.entries[name].origin
+    digests = {name: probe.digest for name, probe in packer.probes.items()}
+    environ = environment.named_in(texts) | stored | private
+    identity = identify_inputs(digests, namespace, lineage, imports=imports, environ=environ)
+    identity["beside"] = _add_beside(packer, names, namespace, lineage)
+
     # Variables that a new kernel may lack come last, so that they do not change the numbers of other objects.
     parcel = packer.pack(last=packer.probes.keys() - collector.firm)
-    left = {name: why for name, why in packer.refused.items() if ":" not in name}
-    for name in sorted(left.keys() & code.reads.keys() & collector.firm, key=code.reads.__getitem__):
+    left = {name: why for name, why in packer.refused.items() if Kind.VARIABLE.includes(name)}
+    required = code.reads.keys() & collector.firm
+    _check_sent(required, left, code)
+
+    values = [namespace[name] for name in names]
+    texts += [str(value) for value in values if issubclass(type(value), (str, PurePath))]
+    held = [*texts, *collector.codes, *values]
+    python = [code.text, *code.inner]
+    shipment = None
+    modules = {}
+    if options.is_hosted:
+        shipment = Shipment(Path.cwd(), held, python)
+        identity["shipment"] = shipment.identity()
+    elif not options.is_local:
+        modules = loaded_sources(Path.cwd(), held, python)
+    cell = Cell(
+        format=FORMAT,
+        records=records_to_stored(parcel.records),
+        required=[name for name in names if name in required],
+        firm=sorted(packer.probes.keys() if code.reads_any else collector.firm),
+        deletes=sorted(code.deletes & namespace.keys()),
+        sources=_sources(shell, {file, *(each.co_filename for each in collector.codes)}),
+        texts=sorted({text for text in texts if len(text) < LONGEST_PATH and text.isprintable()}),
+        imports=imports,
+        modules=modules,
+        environment=stored,
+        private=sorted(private),
+        machine=None if options.is_hosted else machine_id(),
+        folder=str(Path.cwd()),
+        path=_import_path(),
+        python=sys.prefix,
+        prefixes=[*site.getsitepackages(), site.getusersitepackages(), sys.base_prefix + os.sep + "lib"],
+        identity=identity,
+        code=code.text,
+        file=file,
+        count=count,
+        flags=shell.compile.flags,
+        is_quiet=code.is_quiet,
+        own_imports=code.imports,
+        may_retry=options.may_retry,
+    )
+    sent = [name for name in names if name not in left]
+    used = _used_modules(code, collector, shell.compile.flags & FUTURES)
+    return Inputs(table, parcel, sent, left, cell, private, shipment, used)
+
+
+def _add_beside(
+    packer: Packer, names: list[str], namespace: dict[str, Any], lineage: Lineage
+) -> dict[str, bytes]:
+    """Add the variables that share random numbers with `names`, as far as they fit. Return their origins."""
+    origins = {}
+    room = BESIDE_BYTES
+    for name, entry in lineage.variables.drawn_with(names).items():
+        probe = packer.add(Kind.BESIDE.name_for(name), namespace[name], limit=room, loose=True)
+        if probe is not None:
+            room -= probe.size
+            origins[name] = entry.origin
+    return origins
+
+
+def _check_sent(required: Collection[str], left: dict[str, str], code: Code) -> None:
+    """Raise for the first line that needs a variable which is not sent."""
+    missing = [name for name in left if name in required]
+    if missing:
+        name = min(missing, key=code.reads.__getitem__)
         raise CaptureError(
             f"line {code.reads[name]} uses `{name}`, which cannot be sent to the worker: {left[name]}. "
             f"Create `{name}` in this cell, or run the cell without %%lakeshore."
         )
-    values = (table.namespace[name] for name in names)
-    texts = [
-        *code.texts,
-        *collector.texts,
-        *(str(each) for each in values if isinstance(each, (str, PurePath))),
-    ]
-    shipment = None
-    if is_hosted:
-        used = [*texts, *collector.codes, *(table.namespace[name] for name in names)]
-        shipment = Shipment(Path.cwd(), used, [code.text, *code.inner])
-        identity["shipment"] = shipment.identity()
-    cell = {
-        "format": FORMAT,
-        "records": parcel.listed(),
-        "required": [name for name in names if name in code.reads and name in collector.firm],
-        "firm": sorted(packer.probes.keys() if code.reads_any else collector.firm),
-        "deletes": sorted(code.deletes & table.namespace.keys()),
-        "sources": _sources(shell, {file, *(each.co_filename for each in collector.codes)}),
-        "texts": sorted({text for text in texts if len(text) < 1024 and text.isprintable()}),
-        "imports": imports,
-        "modules": {} if is_local or is_hosted else own_modules.texts(),
-        "environment": stored,
-        "private": sorted(private),
-        "machine": None if is_hosted else machine_id(),
-        "folder": str(Path.cwd()),
-        "path": [entry for entry in map(os.fspath, sys.path) if isinstance(entry, str)],
-        "python": sys.prefix,
-        "prefixes": [*site.getsitepackages(), site.getusersitepackages(), sys.base_prefix + os.sep + "lib"],
-        "identity": identity,
-    }
-    modules = _used_modules(code, collector, shell.compile.flags & FUTURES)
-    return Inputs(
-        table, parcel, [name for name in names if name not in left], left, cell, private, shipment, modules
-    )
 
 
 def _used_modules(code: Code, collector: _Collector, flags: int) -> set[str]:
@@ -171,10 +202,10 @@ def _used_modules(code: Code, collector: _Collector, flags: int) -> set[str]:
     probes = [
         probe
         for name, probe in collector.packer.probes.items()
-        if name in collector.firm and (":" not in name or name.startswith(_MODULE))
+        if name in collector.firm and (Kind.VARIABLE.includes(name) or Kind.MODULE.includes(name))
     ]
     with warnings.catch_warnings(action="ignore"):  # they were shown when the cell was read
-        own = compile(code.tree, "<cell>", "exec", flags | ast.PyCF_ALLOW_TOP_LEVEL_AWAIT, dont_inherit=True)
+        own = compile_tree(code.tree, flags)
     codes = [own, *(each for probe in probes for each in probe.codes)]
     pickled = {name for probe in probes for name in probe.used if name in sys.modules}
     return pickled.union(*map(imports_of, codes))
@@ -200,7 +231,7 @@ class _Collector:
         self.texts: set[str] = set()
         self._shell = shell
         self._variables = variables_in(table.namespace)
-        if self._variables.get("open") is shell.user_ns_hidden.get("open"):
+        if self._variables.get("open") is shell.user_ns_hidden.get("open"):  # IPython's wrapper
             self._variables.pop("open", None)
         self._limits: dict[str, float] = {}
         self._reads_any = False
@@ -216,31 +247,42 @@ class _Collector:
             self._want(name)
         for name in code.imports:
             self._want_module(name)
-        self.firm, self._own = {*self.packer.probes, *self.packer.refused}, set()
+        self.firm = {*self.packer.probes, *self.packer.refused}
+        # What follows is sent in case the cell reads it.
+        self._own = set()
         for name in sorted(self._postponed):
             self._want(name)
         for name in code.mentions:
             self._want(name, GUESSED_BYTES)
         if code.reads_any or self._reads_any:
-            for name in {word for text in (*code.texts, *self.texts) for word in WORD.findall(text)}:
-                self._want(name)
-            hidden = self._shell.user_ns_hidden
-            for name, value in self._variables.items():
-                is_history = name in _OF_IPYTHON or (name.startswith("_") and hidden.get(name, self) is value)
-                if not is_history and name != "_lakeshore":
-                    self._want(name, GUESSED_BYTES)
+            self._want_all(code)
+
+    def _want_all(self, code: Code) -> None:
+        """Add the variables that strings mention, at any size, and all other variables that are small."""
+        for name in {word for text in (*code.texts, *self.texts) for word in WORD.findall(text)}:
+            self._want(name)
+        hidden = self._shell.user_ns_hidden
+        for name, value in self._variables.items():
+            is_output = name.startswith("_") and name in hidden and hidden[name] is value
+            if not is_output and name not in _OF_IPYTHON and name != "_lakeshore":
+                self._want(name, GUESSED_BYTES)
 
     def _want(self, name: str, limit: float = math.inf) -> None:
         if name in self._own:
             self._postponed.add(name)
-        elif name in self._variables and name not in self.packer.probes and limit > self._limits.get(name, 0):
+            return
+        if name not in self._variables or name in self.packer.probes:
+            return
+        if limit > self._limits.get(name, 0):  # a variable that was too large gets another try
             self._limits[name] = limit
             self._add(name, self._variables[name], limit=limit)
 
-    def _want_module(self, name: str) -> None:
-        if _MODULE + name not in self._limits and is_own(module := sys.modules.get(name)):
-            self._limits[_MODULE + name] = math.inf
-            self._add(_MODULE + name, module)
+    def _want_module(self, module_name: str) -> None:
+        name = Kind.MODULE.name_for(module_name)
+        module = sys.modules.get(module_name)
+        if name not in self._limits and is_own(module):
+            self._limits[name] = math.inf
+            self._add(name, module)
 
     def _add(self, name: str, value: object, *, limit: float = math.inf, loose: bool = False) -> None:
         probe = self.packer.add(name, value, limit=limit, loose=loose)
@@ -251,11 +293,10 @@ class _Collector:
             self._want_module(module)
         for code in probe.codes - self.codes:
             self.codes.add(code)
-            constants = (const for each in (code, *nested_codes(code)) for const in each.co_consts)
-            self.texts.update(const for const in constants if type(const) is str)
-            names = globals_read(code)
-            self._reads_any = self._reads_any or not names.isdisjoint(ANY_NAME & {"eval", "exec", "globals"})
-            for each in names:
+            self.texts |= bytecode.string_constants(code)
+            if dynamic.reads_any_global(code):
+                self._reads_any = True
+            for each in bytecode.globals_read(code):
                 self._want(each, limit)
 
 
@@ -275,84 +316,25 @@ def _environment(lineage: Lineage, allowed: list[str]) -> environment.Changes:
 
 def _imports(shell: Any, lineage: Lineage) -> list[str]:
     """Return the modules that the notebook has imported; an import may have side effects that cells need."""
-    modules = (value for value in variables_in(shell.user_ns).values() if issubclass(type(value), ModuleType))
-    names = dict.fromkeys([*lineage.imports, *(module.__name__ for module in modules)])
+    names = dict(lineage.imports)
+    for value in variables_in(shell.user_ns).values():  # these include the imports before `%load_ext`
+        if issubclass(type(value), ModuleType):
+            names[namespace_of(value).get("__name__", "")] = None
     return [name for name in names if name in sys.modules and not name.startswith(("google.colab", "__"))]
 
 
+def _import_path() -> list[str]:
+    """Return the entries of `sys.path` that are paths. Other code may put any object there."""
+    entries = (entry for entry in sys.path if issubclass(type(entry), (str, PurePath)))
+    return [str(entry) for entry in entries]
+
+
 def _sources(shell: Any, files: set[str]) -> dict[str, list[Any]]:
+    """Return `Cell.sources` for the files whose text is available."""
     numbers = getattr(shell.compile, "_filename_map", {})
-    texts = {file: "".join(linecache.getlines(file)).removesuffix("\n") for file in files}
-    return {file: [numbers.get(file), text] for file, text in texts.items() if text}
-
-
-def drawn_with(names: list[str], lineage: Lineage) -> list[str]:
-    """Return the other variables that depend on the same unseeded random numbers, such as a test set."""
-    entries = {name: entry for name in lineage.entries if (entry := lineage.entry(name)) is not None}
-    draws = frozenset[bytes]().union(*(entries[name].draws for name in names if name in entries))
-    related = (name for name, entry in entries.items() if not entry.draws.isdisjoint(draws))
-    return [name for name in related if name not in names and not name.startswith("_")]
-
-
-def _identity(
-    lineage: Lineage,
-    packer: Packer,
-    namespace: dict[str, Any],
-    imports: list[str],
-    environ: environment.Changes,
-) -> dict[str, Any]:
-    """Return what `lakeshore.notebook.run.earlier` compares."""
-    variables: dict[str, dict[str, Any]] = {}
     sources = {}
-    for name, probe in packer.probes.items():
-        entry = lineage.entry(name)
-        if entry is None:
-            if name != SHELL and not name.startswith(surroundings.PREFIX):
-                variables[name] = {"content": probe.digest}
-            continue
-        is_drawn = bool(entry.draws) and not entry.is_opaque
-        variables[name] = {
-            "content": probe.digest,
-            "origin": entry.origin,
-            "history": entry.history,
-            "drawn": is_drawn,
-        }
-        for other, source in entry.sources.items():
-            if source.content is None and (now := lineage.entry(other)) and now.origin == source.origin:
-                source.content = digest_of(namespace[other], namespace, _SOURCE_BYTES) or b""
-            if source.content:
-                sources[other] = source.content
-    digests = {name.removeprefix(surroundings.PREFIX): probe.digest for name, probe in packer.probes.items()}
-    stored, private = environment.split(environ)
-    values = {
-        **stored,
-        **{name: environment.slow_digest(name, value or "") for name, value in private.items()},
-    }
-    tops = {name.partition(".")[0] for name in imports}
-    versions = {name: vars(sys.modules[name]).get("__version__") for name in tops if name in sys.modules}
-    return {
-        "variables": variables,
-        "sources": sources,
-        "environment": {name: value for name, value in values.items() if name not in _SET_BY_THE_KERNEL},
-        "modules": _module_digests(),
-        "versions": {name: str(version) for name, version in versions.items() if isinstance(version, str)},
-        "settings": {
-            name: digests[name]
-            for name, each in surroundings.SETTINGS.items()
-            if each.is_input and name in digests
-        },
-        "generators": {
-            name: [digests[f"{name} generator"], lineage.is_seeded(name)]
-            for name in generators.GENERATORS
-            if f"{name} generator" in digests
-        },
-        "beside": {},
-    }
-
-
-def _module_digests() -> dict[str, bytes]:
-    digests = {}
-    for name in own_modules.loaded():
-        with contextlib.suppress(OSError, TypeError):  # it has no file
-            digests[name] = blake3(Path(vars(sys.modules[name]).get("__file__")).read_bytes()).digest(16)  # type: ignore[arg-type]
-    return digests
+    for file in files:
+        text = "".join(linecache.getlines(file)).removesuffix("\n")
+        if text:
+            sources[file] = list(CellSource(numbers.get(file), text))
+    return sources

@@ -30,11 +30,19 @@ class Follower:
     def __init__(self, shell: Any, plane: Plane, id: str, queue: str, status: Status) -> None:
         if agent_url(plane) is not None:  # outages are routine there, so show them early
             plane = impatient(plane)
-        self._shell, self._plane, self._id, self._queue, self._status = shell, plane, id, queue, status
-        self._log = Stream(plane, id, timeout=LOOK_SECONDS, journal=f"{id}.log", raises=False)
-        self._metrics = status.metrics = JobMetrics(plane, id)
+        self._shell = shell
+        self._plane = plane
+        self._id = id
+        self._queue = queue
+        self._status = status
+        self._log = self._open_log()
+        self._metrics = JobMetrics(plane, id)
+        status.metrics = self._metrics
         self._run: int | None = None
         self._worker_started_at = -_STARTING_SECONDS
+
+    def _open_log(self) -> Stream:
+        return Stream(self._plane, self._id, timeout=LOOK_SECONDS, journal=f"{self._id}.log", raises=False)
 
     def ensure_worker(self) -> None:
         """Start a worker if the plane is local and has no worker for the job."""
@@ -52,13 +60,12 @@ class Follower:
                 item = next(self._log, None)
                 if item is not None:
                     self.show(item)
-                elif (row := self._row())["state"] in TERMINAL:
+                    continue
+                row = self._row()
+                if row["state"] in TERMINAL:
                     self._metrics.poll()
                     return row
-                else:  # the job was just requeued
-                    self._log = Stream(
-                        self._plane, self._id, timeout=LOOK_SECONDS, journal=f"{self._id}.log", raises=False
-                    )
+                self._log = self._open_log()  # the log has ended, but the job was just requeued
             except WaitTimeout:
                 continue
             except PlaneUnavailable as error:
@@ -74,16 +81,16 @@ class Follower:
         return row
 
     def _update_status(self) -> None:
-        row, detail = self._row(), ""
+        row = self._row()
+        detail = ""
         if row["state"] == State.QUEUED or absence(row, time.time()):
             self.ensure_worker()
             why = jobs.why(self._plane, row)
             is_starting = time.monotonic() - self._worker_started_at < _STARTING_SECONDS
-            detail = (
-                "starting a worker"
-                if is_starting and why.cause in ("no_worker", "lost", "turn")
-                else str(why)
-            )
+            if is_starting and why.cause in ("no_worker", "lost", "turn"):
+                detail = "starting a worker"
+            else:
+                detail = str(why)
         self._metrics.poll(LOOK_SECONDS)
         self._status.show(row, detail)
 
@@ -95,7 +102,8 @@ class Follower:
             self._status.cleared()
         self._run = self._log.run
         if "text" in item:
-            (sys.stderr if item["stream"] == "stderr" else sys.stdout).write(item["text"])
+            stream = sys.stderr if item["stream"] == "stderr" else sys.stdout
+            stream.write(item["text"])
         elif item.get("result"):
             hook = self._shell.displayhook
             hook.start_displayhook()

@@ -13,8 +13,10 @@ from lakeshore.errors import LakeshoreError
 from lakeshore.notebook.render.panel import cell_html
 from lakeshore.notebook.render.state import PanelState
 from lakeshore.notebook.render.text import usage_text
+from lakeshore.notebook.run.notes import Remark
 from lakeshore.notebook.surface import Display, WidgetSurface, surface
 from lakeshore.operations.metrics import JobMetrics
+from lakeshore.operations.summary import run_time
 from lakeshore.planes.contract import Plane
 from lakeshore.states import TERMINAL, State
 from lakeshore.text import duration, timestamp
@@ -27,14 +29,10 @@ _NOTE: Final = "color:var(--jp-warn-color0,#b45309)"
 _COLOURS: Final = {State.SUCCEEDED: "#2e8b57", State.FAILED: "#d32f2f", State.RUNNING: "#3b74d8"}
 
 
-class Remark(str):
-    """An informational note. Plain strings are displayed as warnings."""
-
-    __slots__ = ()
-
-
 def _html(note: str) -> str:
-    return re.sub(r"`([^`]+)`", r"<code>\1</code>", html.escape(note))
+    style = "" if isinstance(note, Remark) else _NOTE
+    text = re.sub(r"`([^`]+)`", r"<code>\1</code>", html.escape(note))
+    return f'<div style="{style}">{text}</div>'
 
 
 class Status:
@@ -51,7 +49,8 @@ class Status:
     """
 
     def __init__(self, shell: Any, id: str, queue: str) -> None:
-        self._id, self._queue = id, queue
+        self._id = id
+        self._queue = queue
         self._is_live = getattr(shell, "kernel", None) is not None
         self._display: Display | None = None
         self._shown: dict[str, str] = {}
@@ -59,12 +58,14 @@ class Status:
         self._detail = ""
         self.notes: list[str] = []
         self.metrics: JobMetrics | None = None
-        self.is_attached = self._is_detached = False
+        self.is_attached = False
+        self._is_detached = False
 
     def show(self, row: Mapping[str, Any] | None = None, detail: str = "", *, last: bool = False) -> None:
         """Display a row's state, or refresh the last one. Without a kernel, print only the `last` line."""
         if row is not None:
-            self._row, self._detail = row, detail
+            self._row = row
+            self._detail = detail
         bundle = self._bundle()
         if not self._is_live:
             if last or (self._detail and bundle != self._shown):
@@ -85,28 +86,29 @@ class Status:
         self._display = None
         self.show()
 
-    def _bundle(self) -> dict[str, str]:
-        row, state = self._row, self._row["state"]
-        line = f"{state} on {self._queue}"
+    def _state_text(self) -> str:
+        state = self._row["state"]
         if self._is_detached and state not in TERMINAL:
-            line = f"detached on {self._queue}"
-        elif (started := row.get("started_at")) and state != State.QUEUED:
-            seconds = (row.get("finished_at") or time.time()) - started
-            line += (
-                f" in {duration(seconds)}" if state in TERMINAL else f" for {duration(int(max(0, seconds)))}"
-            )
+            return f"detached on {self._queue}"
+        text = f"{state} on {self._queue}"
+        seconds = run_time(self._row, time.time())
+        if seconds is None:
+            return text
+        if state in TERMINAL:
+            return f"{text} in {duration(seconds)}"
+        return f"{text} for {duration(int(seconds))}"
+
+    def _bundle(self) -> dict[str, str]:
+        panel = self._panel()
         job = f"job {self._id}"
         if self.is_attached:
-            job = f"attached to {job} from {timestamp(row['submitted_at'])}"
-        panel = self._panel()
+            job = f"attached to {job} from {timestamp(self._row['submitted_at'])}"
         peak = usage_text(panel) if panel.ended else ""
-        line = " · ".join(filter(None, (line, job, peak, self._detail)))
+        line = " · ".join(filter(None, (self._state_text(), job, peak, self._detail)))
         curves = cell_html(panel, time.time()) if self._is_live else ""
-        dot = f'<span style="color:{_COLOURS.get(state, "inherit")}">●</span>'
-        notes = "".join(
-            f'<div style="{"" if isinstance(note, Remark) else _NOTE}">{_html(note)}</div>'
-            for note in self.notes
-        )
+        colour = _COLOURS.get(self._row["state"], "inherit")
+        dot = f'<span style="color:{colour}">●</span>'
+        notes = "".join(map(_html, self.notes))
         return {
             "text/html": f'<div class="lakeshore-run" role="status" style="{_LINE}">'
             f"{dot} {html.escape(line)}{notes}</div>{curves}",
@@ -118,7 +120,8 @@ class Status:
         if self.metrics is not None:
             panel.metrics = self.metrics.curves
             if not self._is_detached:  # these would soon be out of date
-                panel.progress, panel.usage = self.metrics.progress, self.metrics.usage
+                panel.progress = self.metrics.progress
+                panel.usage = self.metrics.usage
         return panel
 
     def detached(self, plane: Plane) -> None:
@@ -143,7 +146,8 @@ class Status:
             except LakeshoreError as error:
                 self.show(self._row, f"the job could not be cancelled: {error}", last=True)
                 return
-            button.disabled, button.layout.display = True, "none"
+            button.disabled = True
+            button.layout.display = "none"
             self.show(row, f"to get the job's variables, run %lakeshore load {self._id}", last=True)
 
         button = ipywidgets.Button(description="Cancel", tooltip="Cancel the job", layout={"width": "auto"})

@@ -12,10 +12,11 @@ from lakeshore.cells.ending import apply, pack_changes, variables_in
 from lakeshore.cells.parcel import Packer, Parcel, unpack
 from lakeshore.cells.picklers import digest_of
 from lakeshore.cells.table import Table
+from lakeshore.wire.parcel_records import records_to_stored
 
 
 def carried(parcel):
-    return Parcel.read(parcel.listed(), list(map(bytearray, parcel.parts)))
+    return Parcel.read(records_to_stored(parcel.records), list(map(bytearray, parcel.parts)))
 
 
 class Trip:

@@ -92,9 +92,9 @@ def test_a_changed_global_runs_the_task_again(q: SyncQueue, value: str) -> None:
 def test_the_identity_is_the_same_in_each_process() -> None:
     values = ", ".join(GLOBALS).replace("@", "1")
     script = f"""{IMPORTS}
-from lakeshore.pools.identity import Identity
+from lakeshore.reuse.study_identity import TaskIdentity
 for VALUE in [{values}]:
-    print(Identity(lambda: VALUE, {{}}).digest)
+    print(TaskIdentity(lambda: VALUE, {{}}).digest)
 """
     first, second = (
         subprocess.check_output([sys.executable, "-c", script], env={**os.environ, "PYTHONHASHSEED": seed})
@@ -156,7 +156,9 @@ def test_the_source_of_an_editable_package_counts(tmp_path: Path) -> None:
     (tmp_path / "scores-1.dist-info" / "RECORD").touch()  # so the folder holds installed packages
     (tmp_path / "scores").mkdir()
     (tmp_path / "scores" / "__init__.py").write_text("def f():\n    from . import inner\n    return inner.N")
-    script = "import scores, lakeshore.pools.identity as it; print(it.Identity(scores.f, {}).digest)"
+    script = (
+        "import scores, lakeshore.reuse.study_identity as it; print(it.TaskIdentity(scores.f, {}).digest)"
+    )
     digests = []
     for value in (1, 2, 1):
         (tmp_path / "scores" / "inner.py").write_text(f"N = {value}")

@@ -14,10 +14,10 @@ from typing import Any, Final
 
 from joblib.hashing import NumpyHasher  # type: ignore[import-untyped]
 
+from lakeshore.analysis.modules import is_fixed_module
 from lakeshore.errors import NotSupported
 from lakeshore.functions.reference import by_reference
 from lakeshore.planes.contract import JobRow
-from lakeshore.pools.identity import is_fixed
 from lakeshore.queues.sync import SyncQueue
 from lakeshore.states import State
 
@@ -34,10 +34,12 @@ class EarlierStudy:
     """
 
     def __init__(self, queue: SyncQueue, study: str, large_bytes: int | None) -> None:
-        self._queue, self._large_bytes = queue, large_bytes
+        self._queue = queue
+        self._large_bytes = large_bytes or sys.maxsize
         self._key = re.compile(re.escape(study) + r"/([0-9a-f]{32})/(\d+)(?:/\w+)?")
         self._jobs: dict[str, dict[tuple[str, int], JobRow]] = {}  # keyed by function name
-        self._large: dict[int, tuple[Any, str]] = {}  # keyed by `id`; holding the value prevents its reuse
+        self._large_digests: dict[int, str] = {}  # keyed by the `id` of a value
+        self._large_values: list[Any] = []  # holding them prevents the reuse of their ids
         self._equal: Counter[str] = Counter()
 
     def find(self, name: str, calls: list[tuple[Any, ...]]) -> JobRow | None:
@@ -50,17 +52,23 @@ class EarlierStudy:
         if not self._jobs[name]:
             return None
         try:
-            for value in (value for *_, args, kwargs in calls for value in (*args, *kwargs.values())):
-                if id(value) not in self._large and _size_of(value) >= (self._large_bytes or sys.maxsize):
-                    self._large[id(value)] = value, _Hasher({}).hash(value)
-            digest = _Hasher({key: digest for key, (_, digest) in self._large.items()}).hash(calls)
+            for *_, args, kwargs in calls:
+                for value in (*args, *kwargs.values()):
+                    self._hash_if_large(value)
+            digest = _Hasher(self._large_digests).hash(calls)
         except Exception:  # noqa: BLE001 - `_Incomplete`, or whatever a user's object raises
             return None
         self._equal[digest] += 1
         return self._jobs[name].get((digest, self._equal[digest]))
 
+    def _hash_if_large(self, value: Any) -> None:
+        if id(value) not in self._large_digests and _size_of(value) >= self._large_bytes:
+            self._large_digests[id(value)] = _Hasher({}).hash(value)
+            self._large_values.append(value)
+
     def _listed(self, name: str) -> dict[tuple[str, int], JobRow]:
-        jobs, before = {}, None
+        jobs = {}
+        before = None
         while True:
             try:
                 rows = self._queue.invocations(name=name, limit=_PAGE, before=before)
@@ -69,7 +77,8 @@ class EarlierStudy:
             for row in rows:
                 key = self._key.fullmatch(row["key"] or "")
                 if key and row["state"] not in (State.FAILED, State.CANCELLED):
-                    jobs[key[1], int(key[2])] = row
+                    digest, number = key.groups()
+                    jobs[digest, int(number)] = row
             if len(rows) < _PAGE:
                 return jobs
             before = rows[-1]["id"]
@@ -78,7 +87,9 @@ class EarlierStudy:
 def _size_of(value: Any) -> int:
     """Return the size in bytes of an array, a table or a sparse matrix, or 0 for anything else."""
     if callable(getattr(value, "memory_usage", None)):
-        return int(value.memory_usage(index=False).sum()) if value.ndim == 2 else int(value.nbytes)
+        if value.ndim == 2:
+            return int(value.memory_usage(index=False).sum())
+        return int(value.nbytes)
     size = getattr(value, "nbytes", None) or getattr(getattr(value, "data", None), "nbytes", 0)
     return size if isinstance(size, int) else 0
 
@@ -107,14 +118,7 @@ class _Hasher(NumpyHasher):  # type: ignore[misc]
             return type(value) is self.np.ndarray
         if isinstance(value, FunctionType) and by_reference(value) is None:
             return False
-        names = (
-            getattr(value, "__module__", None) if callable(value) else None,
-            type(value).__module__,
-        )
-        return all(_is_installed(name) for name in names if name is not None)
-
-
-def _is_installed(name: str) -> bool:
-    """Return whether a module belongs to the standard library or to a non-editable package."""
-    file = None if name == "__main__" else getattr(sys.modules.get(name), "__file__", None)
-    return name in sys.builtin_module_names or (file is not None and is_fixed(file))
+        homes = {type(value).__module__}
+        if callable(value):
+            homes.add(getattr(value, "__module__", None) or "builtins")
+        return all(name in sys.modules and is_fixed_module(name) for name in homes)

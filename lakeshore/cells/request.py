@@ -1,0 +1,163 @@
+"""The description of a cell that a kernel stores with its job, as the argument `cell` of `run_cell`.
+
+Jobs stay in a store across upgrades, and workers of earlier releases read them too. The values are therefore
+plain dicts and lists. A named tuple is stored as a list, since the wire format keeps tuples distinct.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final, NamedTuple, NotRequired, TypedDict, cast
+
+from lakeshore import wire
+from lakeshore.shipping.shipment import SentFiles
+from lakeshore.wire.parcel_records import StoredRecords
+
+FORMAT: Final = 2
+"""The version of the data format that a kernel and a cell's job exchange."""
+
+
+class CellSource(NamedTuple):
+    """The text of a cell that defines a function, and its number in the notebook if that is known."""
+
+    number: int | None
+    text: str
+
+
+class GeneratorIdentity(NamedTuple):
+    """The digest of a random generator's state, and whether the generator was seeded."""
+
+    digest: bytes
+    is_seeded: bool
+
+
+class VariableIdentity(TypedDict):
+    """The digest of a value and, if the kernel has recorded it, how the value was computed.
+
+    Attributes
+    ----------
+    origin, history : bytes
+        Those of `lakeshore.reuse.derivations.Entry`.
+    drawn : bool
+        Whether it depends on unseeded random numbers, and on nothing else that was not recorded.
+    """
+
+    content: bytes
+    origin: NotRequired[bytes]
+    history: NotRequired[bytes]
+    drawn: NotRequired[bool]
+
+
+class CellIdentity(TypedDict):
+    """The inputs of a cell as `lakeshore.reuse` compares them. The worker does not read this.
+
+    Attributes
+    ----------
+    variables : dict
+        The variables and the user's modules that are sent, by their names in the parcel.
+    sources : dict
+        The digests of the variables from which random inputs were drawn.
+    environment : dict
+        The values of environment variables. A possible credential has a digest instead.
+    modules, versions : dict
+        The digest of the source of each of the user's modules, and the version of each imported package.
+    settings : dict
+        The digest of each library setting that counts as an input.
+    generators : dict
+        A `GeneratorIdentity` for each library.
+    beside : dict
+        The origin of each variable that is stored only because it shares random numbers with the inputs.
+    shipment : dict
+        The files that are sent to the host of an agent.
+    """
+
+    variables: dict[str, VariableIdentity]
+    sources: dict[str, bytes]
+    environment: dict[str, str | bytes | None]
+    modules: dict[str, bytes]
+    versions: dict[str, str]
+    settings: dict[str, bytes]
+    generators: dict[str, list[Any]]
+    beside: dict[str, bytes]
+    shipment: NotRequired[SentFiles]
+
+
+class Cell(TypedDict):
+    """A cell with everything that it needs on a worker, apart from the bytes of its parcel.
+
+    Attributes
+    ----------
+    records : list
+        The index of the parcel.
+    required : list of str
+        The variables without which the cell must not start.
+    firm : list of str
+        The values that the cell needs, as opposed to those that it only may read.
+    deletes : list of str
+        The variables that it only deletes. They are not sent, but must exist.
+    sources : dict
+        A `CellSource` by file name, for tracebacks and `inspect`.
+    texts : list of str
+        Strings in the cell and its variables, which may name files.
+    imports : list of str
+        The modules that the notebook has imported.
+    modules : dict
+        A `SentModule` for each of the user's modules, for a worker on another machine.
+    environment : dict
+        The environment variables that the notebook has set, with None for those that it has removed.
+    private : list of str
+        The names of those that are not stored, because they may be credentials.
+    machine : str or None
+        The kernel's machine. None for a job on the host of an agent, even if that is the same machine.
+    folder, path, python
+        The kernel's working directory, `sys.path` and `sys.prefix`.
+    prefixes : list of str
+        The directories of the kernel's packages, which another interpreter must not import.
+    code, file, count, flags
+        The cell as Python source, and its file name, number and compiler flags in the kernel.
+    is_quiet : bool
+        Whether a semicolon hides its last value.
+    own_imports : list of str
+        The modules that the cell itself imports.
+    may_retry : bool
+        Whether another attempt may follow an error, and will need the credentials again.
+    """
+
+    format: int
+    records: StoredRecords
+    required: list[str]
+    firm: list[str]
+    deletes: list[str]
+    sources: dict[str, list[Any]]
+    texts: list[str]
+    imports: list[str]
+    modules: dict[str, list[Any]]
+    environment: dict[str, str | None]
+    private: list[str]
+    machine: str | None
+    folder: str
+    path: list[str]
+    python: str
+    prefixes: list[str]
+    identity: CellIdentity
+    code: str
+    file: str
+    count: int
+    flags: int
+    is_quiet: bool
+    own_imports: list[str]
+    may_retry: bool
+
+
+def cell_of(envelope: wire.Envelope) -> Cell | None:
+    """Return the description of the cell in a ``%%lakeshore run`` job, or None for any other job."""
+    if "process" not in envelope.cfg:
+        return None
+    cell = wire.unpack(envelope.kwargs).get("cell")
+    if not isinstance(cell, dict) or cell.get("format") != FORMAT:
+        return None
+    return cast("Cell", cell)
+
+
+def sources_of(cell: Cell) -> dict[str, CellSource]:
+    """Return the cell itself and the cells that define its functions, by file name."""
+    return {file: CellSource(*fields) for file, fields in cell["sources"].items()}

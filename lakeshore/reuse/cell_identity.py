@@ -1,0 +1,140 @@
+"""Describe a cell and its inputs, so that a later kernel can recognize its job."""
+
+from __future__ import annotations
+
+import ast
+import contextlib
+import sys
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+from typing import Any, Final
+
+from blake3 import blake3
+
+from lakeshore.analysis import modules
+from lakeshore.cells import environment, generators, libraries, surroundings
+from lakeshore.cells.picklers import digest_of
+from lakeshore.cells.request import CellIdentity, GeneratorIdentity, VariableIdentity
+from lakeshore.planes.place import environment_id
+from lakeshore.reuse.derivations import Entry
+from lakeshore.reuse.lineage import Lineage
+from lakeshore.wire.parcel_records import SHELL, Kind
+
+_SOURCE_BYTES: Final = 256 * 1024 * 1024
+"""The size limit for a variable whose content is compared because a random input was derived from it."""
+_SET_BY_THE_KERNEL: Final = ("TERM", "CLICOLOR", "CLICOLOR_FORCE", "FORCE_COLOR", "PAGER", "GIT_PAGER")
+
+
+def cell_tag(tree: ast.Module, *, is_quiet: bool, placement: Mapping[str, Any] | None) -> str:
+    """Return the tag that all jobs of this code have if they run in the same directory and environment."""
+    same = f"{ast.dump(tree)} {is_quiet} {Path.cwd()} {environment_id()}"
+    if placement is not None:
+        same += f" {placement['directory']} {placement.get('python')}"
+    digest = blake3(same.encode("utf-8", "backslashreplace")).hexdigest(10)
+    return f"cell:{digest}"
+
+
+def identify_inputs(
+    digests: Mapping[str, bytes],
+    namespace: dict[str, Any],
+    lineage: Lineage,
+    *,
+    imports: Iterable[str],
+    environ: environment.Changes,
+) -> CellIdentity:
+    """Return the identity of a cell's inputs.
+
+    Parameters
+    ----------
+    digests : mapping
+        The digest of each value that is sent, by its name in the parcel.
+    imports : iterable of str
+        The modules that the notebook has imported.
+    environ : dict
+        The environment variables that the notebook has set, or that the code names.
+    """
+    variables = {}
+    sources: dict[str, bytes] = {}
+    for name, digest in digests.items():
+        if name == SHELL or Kind.SETTING.includes(name):
+            continue
+        entry = lineage.variables.entry(name)
+        variables[name] = _variable(digest, entry)
+        if entry is not None:
+            sources |= _sources(entry, namespace, lineage)
+    return CellIdentity(
+        variables=variables,
+        sources=sources,
+        environment=_environment(environ),
+        modules=_module_digests(),
+        versions=_versions(imports),
+        settings=_settings(digests),
+        generators=_generators(digests, lineage),
+        beside={},
+    )
+
+
+def _variable(digest: bytes, entry: Entry | None) -> VariableIdentity:
+    if entry is None:
+        return VariableIdentity(content=digest)
+    is_drawn = bool(entry.draws) and not entry.is_opaque
+    return VariableIdentity(content=digest, origin=entry.origin, history=entry.history, drawn=is_drawn)
+
+
+def _sources(entry: Entry, namespace: dict[str, Any], lineage: Lineage) -> dict[str, bytes]:
+    """Return the digests of the data from which a random variable was drawn, where they are available."""
+    digests = {}
+    for name, source in entry.sources.items():
+        if source.content is None:
+            now = lineage.variables.entry(name)
+            if now is not None and now.origin == source.origin:  # the name still refers to that data
+                # An empty digest keeps a value that is too large from being read again for the next cell.
+                source.content = digest_of(namespace[name], namespace, _SOURCE_BYTES) or b""
+        if source.content:
+            digests[name] = source.content
+    return digests
+
+
+def _environment(environ: environment.Changes) -> dict[str, str | bytes | None]:
+    stored, private = environment.split(environ)
+    values: dict[str, str | bytes | None] = dict(stored)
+    for name, value in private.items():
+        values[name] = environment.slow_digest(name, value or "")
+    return {name: value for name, value in values.items() if name not in _SET_BY_THE_KERNEL}
+
+
+def _module_digests() -> dict[str, bytes]:
+    digests = {}
+    for name in modules.loaded_own_modules():
+        file = modules.location_of(sys.modules.get(name)).file
+        if file is not None:
+            with contextlib.suppress(OSError):  # it was removed after the import
+                digests[name] = blake3(Path(file).read_bytes()).digest(16)
+    return digests
+
+
+def _versions(imports: Iterable[str]) -> dict[str, str]:
+    versions = {}
+    for package in {name.partition(".")[0] for name in imports}:
+        version = libraries.version_of(package)
+        if version is not None:
+            versions[package] = str(version)  # that of PyTorch is of a subclass, which cannot be stored
+    return versions
+
+
+def _settings(digests: Mapping[str, bytes]) -> dict[str, bytes]:
+    settings = {}
+    for label, setting in surroundings.SETTINGS.items():
+        name = Kind.SETTING.name_for(label)
+        if setting.is_input and name in digests:
+            settings[label] = digests[name]
+    return settings
+
+
+def _generators(digests: Mapping[str, bytes], lineage: Lineage) -> dict[str, list[Any]]:
+    found = {}
+    for module in generators.GENERATORS:
+        name = Kind.SETTING.name_for(surroundings.generator_label(module))
+        if name in digests:
+            found[module] = list(GeneratorIdentity(digests[name], lineage.is_seeded(module)))
+    return found

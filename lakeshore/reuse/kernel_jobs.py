@@ -1,0 +1,59 @@
+"""The cell jobs that one kernel has followed, which determine the earlier jobs that it may use.
+
+``%load_ext lakeshore`` imports this module, so it must not import the code that compares jobs.
+"""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import TYPE_CHECKING, NamedTuple
+
+if TYPE_CHECKING:
+    from lakeshore.operations.stored import StoredFacts, Written
+
+
+class CellKey(NamedTuple):
+    """A cell of a notebook: the tag of its code, and the id that the front end has for it, or None."""
+
+    tag: str
+    id: object
+
+
+class KernelJobs:
+    """The finished and the detached jobs of one kernel.
+
+    Attributes
+    ----------
+    on_host : dict
+        The files that the finished jobs wrote on the host of an agent, by their paths there.
+    """
+
+    def __init__(self) -> None:
+        self.on_host: dict[str, Written] = {}
+        self._finished_cells: set[CellKey] = set()
+        self._finished: set[str] = set()
+        self._detached: set[str] = set()
+
+    def note_detached(self, id: str) -> None:
+        """Record that the user has stopped waiting for a job."""
+        self._detached.add(id)
+
+    def note_finished(self, key: CellKey, stored: StoredFacts) -> None:
+        """Record that a cell's job has finished, and the files that it wrote."""
+        self._finished_cells.add(key)
+        self._finished.add(stored.id)
+        self._detached.discard(stored.id)
+        for file in stored.written:
+            path = os.path.normpath(Path(stored.folder or "", file.name))
+            self.on_host[path] = file
+
+    def may_have_candidates(self, key: CellKey) -> bool:
+        """Return whether `is_candidate` may accept any job, so that listing the jobs is worthwhile."""
+        return key not in self._finished_cells or bool(self._detached)
+
+    def is_candidate(self, key: CellKey, id: str) -> bool:
+        """Return whether a cell may use a job of the same code, if their inputs match."""
+        if key in self._finished_cells:  # the user runs it again in order to get a new result
+            return id in self._detached
+        return id not in self._finished

@@ -1,0 +1,161 @@
+"""Give the tasks of a joblib study their keys, and decide whether a stored result is still current."""
+
+from __future__ import annotations
+
+import os
+from collections import Counter
+from collections.abc import Callable
+from typing import Any, Final, NamedTuple, TypedDict
+
+from lakeshore.cells import environment
+from lakeshore.planes.contract import JobRow
+from lakeshore.planes.place import machine_id, working_folder
+from lakeshore.queues.sync import SyncQueue
+from lakeshore.reuse.earlier_studies import EarlierStudy
+from lakeshore.reuse.stale_files import LocalFiles, stale_files
+from lakeshore.reuse.study_identity import TaskIdentity
+from lakeshore.tracking.stamps import FileUse
+
+Task = tuple[Callable[..., Any], tuple[Any, ...], dict[str, Any]]
+"""A function with its arguments, as joblib passes them."""
+
+_NOT_IN_DIGEST: Final = frozenset(
+    ("verbose", "split_progress", "candidate_progress", "caller", "callback_ctx")
+)
+"""Arguments of scikit-learn's fits that do not affect the result. Some of them change with the grid."""
+
+
+class Instructions(TypedDict):
+    """What a worker needs in order to run a task as its digest describes it, and to write its `TaskRecord`.
+
+    Attributes
+    ----------
+    files, modules, variables
+        Those of `TaskIdentity`. The paths of the files are encoded.
+    process : list
+        The result of `this_process` in the caller.
+    folder : str or None
+        The caller's working directory.
+    """
+
+    files: list[bytes]
+    modules: dict[str, list[Any]]
+    variables: environment.Changes
+    process: list[Any]
+    folder: str | None
+
+
+class TaskRecord(TypedDict):
+    """What a task has depended on, which is stored with its result.
+
+    Attributes
+    ----------
+    folder : str or None
+        The working directory of the caller that submitted it.
+    has_variables : bool
+        Whether the worker had the caller's values of the environment variables that the task names.
+    read : list
+        For each file that it read, the encoded path and the stored `FileUse`.
+    """
+
+    folder: str | None
+    has_variables: bool
+    read: list[list[Any]]
+
+
+class Keyed(NamedTuple):
+    """The key of a task's job, its instructions, and the job that an earlier release submitted for it."""
+
+    key: str
+    instructions: Instructions
+    earlier: JobRow | None
+
+
+def this_process() -> list[Any]:
+    """Return a value that can be stored, and that differs in every other process."""
+    return [machine_id(), os.getpid()]
+
+
+class StudyCall:
+    """The decisions of a study during one call of `Parallel`, which reads each file and package only once.
+
+    Parameters
+    ----------
+    large_bytes : int or None
+        joblib's ``max_nbytes``.
+    """
+
+    def __init__(self, queue: SyncQueue, study: str, large_bytes: int | None) -> None:
+        self._study = study
+        self._earlier = EarlierStudy(queue, study, large_bytes)
+        self._equal: Counter[str] = Counter()  # the number of tasks per digest
+        self._packages: dict[str, object] = {}
+        self._files = LocalFiles()
+
+    def key_of(self, name: str, tasks: list[Task], initializer: object) -> Keyed:
+        """Identify the tasks of one job, which is called `name`.
+
+        Raises
+        ------
+        Unidentified
+            If their result cannot be reused.
+        """
+        parts = [_identifying(task) for task in tasks]
+        identity = TaskIdentity((parts, initializer), self._packages)
+        self._equal[identity.digest] += 1  # equal tasks may draw random numbers
+        key = f"{self._study}/{identity.digest}/{self._equal[identity.digest]}"
+        instructions = Instructions(
+            files=[os.fsencode(path) for path in identity.files],
+            modules=identity.modules,
+            variables=identity.variables,
+            process=this_process(),
+            folder=working_folder(),
+        )
+        earlier = None
+        if not identity.files and initializer is None:  # the earlier hash covered neither
+            earlier = self._earlier.find(name, [_as_hashed_earlier(task) for task in tasks])
+        return Keyed(key, instructions, earlier)
+
+    def is_current(self, record: TaskRecord | None) -> bool:
+        """Return whether the result that was stored with this record, or without one, may be used."""
+        if record is None or not record["has_variables"]:
+            return False
+        if record["read"] and record["folder"] != working_folder():  # a relative path may mean another file
+            return False
+        uses = {os.fsdecode(path): FileUse.from_stored(use) for path, use in record["read"]}
+        differences = stale_files(uses, self._files, is_finished=True)
+        return not differences.changed and not differences.unsure
+
+
+def _is_of_scikit_learn(fn: object) -> bool:
+    return type(fn).__module__ == "sklearn.utils.parallel"
+
+
+def function_of(fn: Any) -> Any:
+    """Return a task's function without scikit-learn's wrapper."""
+    if _is_of_scikit_learn(fn):
+        return fn.function
+    return fn
+
+
+def _identifying(task: Task) -> tuple[Any, ...]:
+    """Return the parts of a task on which its result can depend. Stored keys cover these plain tuples."""
+    fn, args, kwargs = task
+    settings = None
+    if _is_of_scikit_learn(fn):
+        # Of the warning filters, only those that raise an error can change a result.
+        errors = [each for each in getattr(fn, "warning_filters", ()) if each[0] == "error"]
+        settings = (getattr(fn, "config", None), sorted(map(repr, errors)))
+        fn = function_of(fn)
+    if str(getattr(fn, "__module__", "")).startswith("sklearn."):
+        kwargs = {name: value for name, value in kwargs.items() if name not in _NOT_IN_DIGEST}
+    return fn, settings, args, kwargs
+
+
+def _as_hashed_earlier(task: Task) -> tuple[Any, ...]:
+    """Return the parts of a task by which an earlier release identified it."""
+    fn, settings, args, kwargs = _identifying(task)
+    config = None
+    if settings is not None:
+        config, _ = settings
+    return fn, config, args, kwargs

@@ -1,0 +1,70 @@
+"""`%%lakeshore run` works whatever other libraries have put into the kernel and into the job's process."""
+
+import pytest
+from running import RUN, project
+
+ODD = """
+import importlib.util, logging, sys, types, warnings
+
+class Proxy:
+    "Raises for everything, like an unbound context-local object."
+    def _fail(self, *args):
+        raise LookupError("not bound")
+    __getattr__ = __eq__ = __bool__ = __reduce_ex__ = _fail
+    __class__ = __dict__ = property(_fail)
+    __hash__ = object.__hash__
+
+class Stub(types.ModuleType):
+    def __getattr__(self, name):
+        raise OSError("the library is not installed")
+
+class StderrHandler(logging.StreamHandler):
+    "That of dill."
+    stream = property(lambda self: sys.stderr)
+    def __init__(self):
+        logging.Handler.__init__(self)
+
+class Format:
+    datefmt = None
+    def format(self, record):
+        return record.getMessage()
+
+def lazy(name):
+    spec = importlib.util.spec_from_file_location(name, "never.py")
+    spec.loader = importlib.util.LazyLoader(spec.loader)
+    module = importlib.util.module_from_spec(spec)
+    spec.loader.exec_module(module)
+    return module
+
+sys.modules.update(torch=Proxy(), matplotlib=Proxy(), odd_proxy=Proxy(), mpmath=None)
+sys.modules.update(pandas=Stub("pandas"), sklearn=lazy("sklearn"))
+sys.modules.update({"numpy.random": Stub("numpy.random"), "tqdm.std": Proxy()})
+logging.getLogger("dill").addHandler(StderrHandler())
+handler = logging.StreamHandler()
+handler.setFormatter(Format())
+logging.getLogger("formatted").addHandler(handler)
+"""
+
+
+@pytest.mark.slow
+def test_a_cell_runs_and_is_reused_beside_objects_that_raise(tmp_path):
+    setup = (
+        "import logging, odd, odd_proxy, pandas, sklearn\nproxy = odd.Proxy()",
+        "logging.getLogger('mine').setLevel(7); values = [1]",
+    )
+    cell = "values.append(logging.getLogger('mine').level)\nmade = odd.Proxy()\nnames = len(globals())"
+    with project(tmp_path) as start:
+        for is_reused in (False, True):
+            k = start()
+            (k.folder / "odd.py").write_text(ODD)
+            (k.folder / "never.py").write_text("open('loaded', 'w').close()")
+            k.ok(*setup)
+            seen = k.run(RUN + cell)
+            assert seen.error is None, seen.text
+            assert "`made` could not be returned" in seen.text
+            assert ("attached to job" in seen.text) == is_reused, seen.text
+            assert k.ok("values") == "[1, 7]"
+        assert k.run("%unload_ext lakeshore").error is None
+        restored = "import os, random\nos.urandom, random._urandom, 'run_code' in vars(get_ipython())"
+        assert k.ok(restored).count("posix.urandom") == 2
+        assert k.ok("'run_code' in vars(get_ipython())") == "False"

@@ -1,0 +1,84 @@
+"""What a job has recorded about its files, compared with what has happened to them since."""
+
+import os
+from pathlib import Path
+
+import pytest
+
+from lakeshore import wire
+from lakeshore.reuse.stale_files import Differences, ForeignFiles, LocalFiles, stale_files
+from lakeshore.tracking.accesses import watching
+from lakeshore.tracking.patches import reporting_looks
+from lakeshore.tracking.reads import TOO_MANY, Reads
+from lakeshore.tracking.stamps import FileUse, Stamp
+
+
+@pytest.fixture(autouse=True)
+def folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("data").mkdir()
+    Path("data/a").write_text("old")
+
+
+def recorded(job):
+    uses = {}
+    reads = Reads(uses.update, [])
+    with reporting_looks(), watching(reads.note):
+        exec(job, {"os": os, "a": Path("data/a"), "b": Path("data/b")})
+    return uses | reads.rest()
+
+
+@pytest.mark.parametrize(
+    ("job", "since", "changed", "unsure"),
+    [
+        ("a.read_text()", "a.write_text('old')", [], []),
+        ("a.read_text()", "a.write_text('new')", ["data/a"], []),
+        ("a.read_text()", "a.unlink()", ["data/a"], []),
+        ("a.write_text(a.read_text() + '!')", "", [], []),
+        ("a.read_text(); a.unlink()", "", [], []),
+        ("a.exists()", "a.write_text('new')", [], []),
+        ("a.exists()", "a.unlink()", ["data/a"], []),
+        ("b.exists()", "b.touch()", ["data/b"], []),
+        ("os.listdir('data'); b.touch()", "", [], []),
+        ("os.listdir('data')", "b.touch()", ["data"], []),
+        ("b.write_text('out')", "b.write_text('other')", [], ["data/b (written by that job)"]),
+        ("b.write_text('out')", "b.unlink()", ["data/b"], []),
+        ("a.open('a').close()", "a.write_text('longer')", [], []),
+    ],
+)
+def test_a_finished_job(job, since, changed, unsure):
+    uses = recorded(job)
+    exec(since, {"a": Path("data/a"), "b": Path("data/b")})
+    assert stale_files(uses, LocalFiles(), is_finished=True) == Differences(changed, unsure)
+
+
+def test_a_running_job_may_have_added_to_a_directory_itself():
+    uses = recorded("os.listdir('data')")
+    Path("data/b").touch()
+    assert stale_files(uses, LocalFiles(), is_finished=False) == Differences(unsure=["data"])
+
+
+def test_only_what_a_job_read_on_another_machine_is_unchecked():
+    assert stale_files(recorded("a.read_text()"), ForeignFiles(), is_finished=True).unchecked
+    assert stale_files(recorded("b.write_text('')"), ForeignFiles(), is_finished=True) == Differences()
+
+
+def test_files_beyond_the_limit_are_never_taken_as_unchanged():
+    uses = {TOO_MANY: FileUse("read")}
+    assert stale_files(uses, LocalFiles(), is_finished=True).unsure
+    assert stale_files(uses, ForeignFiles(), is_finished=True).unchecked
+
+
+@pytest.mark.parametrize(
+    ("use", "stored"),
+    [
+        (FileUse("read", Stamp(1, 2, b"3")), [1, 2, b"3"]),
+        (FileUse("read"), []),
+        (FileUse("exists"), "exists"),
+        (FileUse("output", Stamp(1, 2, None)), {"output": [1, 2, None]}),
+        (FileUse("changing"), None),
+    ],
+)
+def test_a_use_has_the_bytes_that_earlier_releases_read(use, stored):
+    assert wire.pack(use.to_stored()) == wire.pack(stored)
+    assert FileUse.from_stored(stored) == use
