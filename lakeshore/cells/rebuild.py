@@ -24,16 +24,20 @@ _keeps_modules = ContextVar("lakeshore_keeps_modules", default=False)
 
 def function(code: CodeType, names: Any, name: str, closure: tuple[CellType, ...] | None) -> FunctionType:
     """Make a function whose globals are `names`: the namespace of the cell, or the name of a module."""
-    space = vars(importlib.import_module(names)) if isinstance(names, str) else names
-    return FunctionType(code, space, name, None, closure)
+    if isinstance(names, str):
+        names = vars(importlib.import_module(names))
+    return FunctionType(code, names, name, None, closure)
 
 
 def set_attributes(obj: object, attributes: dict[str, Any]) -> None:
     """Set attributes of a function or a module."""
-    if not (isinstance(obj, ModuleType) and _keeps_modules.get()):
-        for name, value in attributes.items():
-            if not (isinstance(obj, ModuleType) and _is_moved(value, vars(obj).get(name))):
-                setattr(obj, name, value)
+    is_module = isinstance(obj, ModuleType)
+    if is_module and _keeps_modules.get():
+        return
+    for name, value in attributes.items():
+        if is_module and _is_moved(value, vars(obj).get(name)):
+            continue
+        setattr(obj, name, value)
 
 
 def _is_moved(sent: object, own: object) -> bool:
@@ -61,8 +65,10 @@ def cell() -> CellType:
 
 def set_cell(variable: CellType, content: list[Any]) -> None:
     """Set a closure cell to the single item of `content`, or clear it if `content` is empty."""
-    variable.cell_contents = content[0] if content else None
-    if not content:
+    if content:
+        variable.cell_contents = content[0]
+    else:
+        variable.cell_contents = None  # so that there is something to delete
         del variable.cell_contents
 
 

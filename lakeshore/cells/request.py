@@ -6,11 +6,13 @@ plain dicts and lists. A named tuple is stored as a list, since the wire format 
 
 from __future__ import annotations
 
-from typing import Any, Final, NamedTuple, NotRequired, TypedDict, cast
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, NotRequired, TypedDict, cast
 
 from lakeshore import wire
-from lakeshore.shipping.shipment import SentFiles
 from lakeshore.wire.parcel_records import StoredRecords
+
+if TYPE_CHECKING:
+    from lakeshore.shipping.shipment import SentFiles
 
 FORMAT: Final = 2
 """The version of the data format that a kernel and a cell's job exchange."""

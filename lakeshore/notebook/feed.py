@@ -65,7 +65,8 @@ FIGURE_SECONDS = 0.5
 """Minimum interval between figures drawn from a job's values."""
 RATE_SECONDS = 3.0
 """The period over which a job's rate is measured."""
-DISPLAYS_SHOWN, DISPLAY_BYTES = 8, 2 * 1024 * 1024
+DISPLAYS_SHOWN = 8
+DISPLAY_BYTES = 2 * 1024 * 1024
 """Maximum number and total size of the displays in a panel. The newest display is shown at any size."""
 RECENT = 10
 """The number of jobs listed in the view of a queue."""
@@ -135,7 +136,8 @@ class JobFeed:
         clock: Callable[[], float] = time.time,
         offers_load: bool = False,
     ) -> None:
-        self.plane, self._clock = plane, clock
+        self.plane = plane
+        self._clock = clock
         self._reader = reader_of(plane)
         self.panel = PanelState(id, name)
         self.ended = self.has_variables = False
@@ -158,7 +160,8 @@ class JobFeed:
         self._claims = 0
         self._begun: int | None = None
         """The attempt that restarted the values, or None for the first attempt."""
-        self._workers_at, self._has_worker = 0.0, True
+        self._workers_at = 0.0
+        self._has_worker = True
         self._wait_notes = WaitNotes(plane)
         self._is_job = self._row() is not None
         if not self._is_job:
@@ -209,9 +212,11 @@ class JobFeed:
             finished = row is None or (finished and row["state"] in TERMINAL)
             notes = ["the job was deleted (pruned)"] if row is None else []
         if not finished or row is None:
-            self._variables, self.has_variables = None, False
+            self._variables = None
+            self.has_variables = False
         elif self._offers_load and not self._take_variables(row):
-            finished, notes = False, ["waiting for the cell to stop and store its variables"]
+            finished = False
+            notes = ["waiting for the cell to stop and store its variables"]
         self.ended = finished
         self._combine_metrics()
         changed |= self._take_figure()
@@ -228,8 +233,10 @@ class JobFeed:
         return changed or self.ended or before != self._summary()
 
     def _combine_metrics(self) -> None:
-        panel, reported = self.panel, self._reported
-        panel.metrics, panel.usage = reported.with_yielded(self._yielded), reported.usage
+        panel = self.panel
+        reported = self._reported
+        panel.metrics = reported.with_yielded(self._yielded)
+        panel.usage = reported.usage
         panel.progress = reported.progress_or(self._yielded_progress)
 
     def _take_variables(self, row: Mapping[str, Any]) -> bool:
@@ -261,8 +268,10 @@ class JobFeed:
             self.plane.cancel(self.id)
         self.plane.requeue(origin_of(self.plane, self.id))
         self._forget_row()
-        self.ended, self.panel.following = False, "live"
-        self._variables, self.has_variables = None, False
+        self.ended = False
+        self.panel.following = "live"
+        self._variables = None
+        self.has_variables = False
 
     def _forget_row(self) -> None:
         if isinstance(self._reader, BatchReader):
@@ -330,16 +339,20 @@ class JobFeed:
             self._restart()
             self._forget_displays()
             self._values = Cursor(self._reader, self.id, self._since)
-            self._progress, self._reported = Cursor(self._reader, self.id + PROGRESS_SUFFIX), Reported()
+            self._progress = Cursor(self._reader, self.id + PROGRESS_SUFFIX)
+            self._reported = Reported()
         if row["state"] == State.SUCCEEDED and panel.state != State.SUCCEEDED:
             panel.result = result_shown(row["result"])
         if row["state"] in (State.FAILED, State.CANCELLED) and panel.state != row["state"]:
             panel.origin = origin_of(self.plane, self.id)
             panel.has_checkpoint = checkpoints.last_attempt(self.plane, panel.origin) > 0
-        panel.queue, panel.state, panel.attempt = row["queue"], row["state"], row["attempt"]
+        panel.queue = row["queue"]
+        panel.state = row["state"]
+        panel.attempt = row["attempt"]
         self._claims = row["fence"]
         panel.worker = row["worker_id"] if row["state"] != State.QUEUED else None
-        panel.submitted_at, panel.not_before = row["submitted_at"], row["not_before"]
+        panel.submitted_at = row["submitted_at"]
+        panel.not_before = row["not_before"]
         panel.started_at = row["started_at"]
         panel.finished_at = row["finished_at"]
         panel.lease_expires_at = row["lease_expires_at"]
@@ -350,8 +363,12 @@ class JobFeed:
 
     def _restart(self) -> None:
         panel = self.panel
-        panel.frames, panel.rate, panel.figure, panel.tail = 0, 0.0, None, []
-        self._yielded, self._yielded_progress = {}, None
+        panel.frames = 0
+        panel.rate = 0.0
+        panel.figure = None
+        panel.tail = []
+        self._yielded = {}
+        self._yielded_progress = None
         self._rich = self._begun = None
         self._counts.clear()
 
@@ -416,7 +433,9 @@ class JobFeed:
 
     def _take_output(self, item: dict[str, Any]) -> None:
         """Process one log entry: text, a display, or a request to clear the earlier output."""
-        text, display, id = item.get("text"), item.get("display"), item.get("id")
+        text = item.get("text")
+        display = item.get("display")
+        id = item.get("id")
         if item.get("clear"):
             self._terminal = Terminal()
             self._forget_displays()
@@ -459,7 +478,8 @@ class JobFeed:
         self._rich = None
         if newest is not None:
             self.panel.figure = newest
-        changed, displays = bool(self._displays), list(self.panel.displays)
+        changed = bool(self._displays)
+        displays = list(self.panel.displays)
         for key, bundle in self._displays.items():
             id = key if isinstance(key, str) else None
             shown = replace(bundle_figure(bundle) or text_figure(bundle), id=id)
@@ -474,7 +494,8 @@ class JobFeed:
         return newest is not None or changed
 
     def _take_rate(self) -> None:
-        panel, now = self.panel, time.monotonic()
+        panel = self.panel
+        now = time.monotonic()
         self._counts.append((now, panel.frames))
         while len(self._counts) > 1 and now - self._counts[0][0] > RATE_SECONDS:
             self._counts.popleft()
@@ -484,7 +505,8 @@ class JobFeed:
             is_of_attempt = self._since < 0 and (self._claims <= 1 or self._begun == panel.attempt)
             panel.rate = panel.frames / seconds if is_of_attempt and panel.frames > 1 and seconds > 0 else 0.0
         else:
-            seconds, frames = now - self._counts[0][0], panel.frames - self._counts[0][1]
+            seconds = now - self._counts[0][0]
+            frames = panel.frames - self._counts[0][1]
             panel.rate = frames / seconds if seconds >= 0.5 else 0.0
 
     def _worker_present(self) -> bool:
@@ -546,7 +568,8 @@ class GroupFeed:
         name: str | None = None,
         clock: Callable[[], float] = time.time,
     ) -> None:
-        self.plane, self._clock = plane, clock
+        self.plane = plane
+        self._clock = clock
         self._reader = reader_of(plane)
         self._sweep = Sweep(impatient(plane), ids)
         self._wait_notes = WaitNotes(plane)
@@ -582,7 +605,8 @@ class GroupFeed:
         self.panel.jobs = [job for job in self._sweep.jobs.values() if job.row is not None]
         self.ended = not self._sweep.unfinished
         notes = self._notes()
-        changed, self.panel.notes = changed or notes != self.panel.notes, notes
+        changed = changed or notes != self.panel.notes
+        self.panel.notes = notes
         return changed or self.ended
 
     def note(self, text: str) -> None:
@@ -647,7 +671,8 @@ class GroupFeed:
         """Return the notification text for the finished jobs. `name` is their common name."""
         jobs = self.panel.jobs
         rows = [job.row for job in jobs if job.row is not None]
-        ended, began = [row["finished_at"] for row in rows], [row["submitted_at"] for row in rows]
+        ended = [row["finished_at"] for row in rows]
+        began = [row["submitted_at"] for row in rows]
         seconds = max(ended) - min(began) if rows else None  # the jobs may have been pruned
         return text_of_ending(name, [job.state for job in jobs], seconds)
 

@@ -110,7 +110,8 @@ class _Entropy:
         self._urandom = urandom
 
     def __call__(self, size: int, /) -> bytes:
-        accesses.report("entropy", "")
+        with contextlib.suppress(Exception):  # an error here would be raised by the user's call
+            accesses.report("entropy", "")
         return self._urandom(size)
 
     def __reduce__(self) -> Any:

@@ -57,14 +57,13 @@ def test_a_cell_runs_and_is_reused_beside_objects_that_raise(tmp_path):
         for is_reused in (False, True):
             k = start()
             (k.folder / "odd.py").write_text(ODD)
-            (k.folder / "never.py").write_text("open('loaded', 'w').close()")
+            (k.folder / "never.py").write_text("raise OSError('it cannot be loaded')")
             k.ok(*setup)
             seen = k.run(RUN + cell)
             assert seen.error is None, seen.text
             assert "`made` could not be returned" in seen.text
             assert ("attached to job" in seen.text) == is_reused, seen.text
             assert k.ok("values") == "[1, 7]"
-        assert k.run("%unload_ext lakeshore").error is None
-        restored = "import os, random\nos.urandom, random._urandom, 'run_code' in vars(get_ipython())"
-        assert k.ok(restored).count("posix.urandom") == 2
+        k.ok("%unload_ext lakeshore", "import os, posix, random")
+        assert k.ok("os.urandom is random._urandom is posix.urandom") == "True"
         assert k.ok("'run_code' in vars(get_ipython())") == "False"

@@ -9,7 +9,7 @@ import pytest
 
 from lakeshore.cells.changes import Watch
 from lakeshore.cells.ending import apply, pack_changes, variables_in
-from lakeshore.cells.parcel import Packer, Parcel, unpack
+from lakeshore.cells.parcel import PROGRESS_BAR, Packer, Parcel, unpack
 from lakeshore.cells.picklers import digest_of
 from lakeshore.cells.table import Table
 from lakeshore.wire.parcel_records import records_to_stored
@@ -388,3 +388,12 @@ def test_variables_that_changed_in_place_are_described():
         "parts": "dict, 1 item",
         "y": "Tensor, shape (3, 2)",
     }
+
+
+def test_a_progress_bar_is_refused_even_if_it_could_be_pickled():
+    trip = Trip(
+        "import io, tqdm",
+        "bar = tqdm.trange(1, file=io.StringIO()); bar.close(); off = tqdm.trange(1, disable=True)",
+    )
+    assert trip.applied.missing == {"bar": PROGRESS_BAR}
+    assert list(trip.names["off"]) == [0]
