@@ -47,7 +47,6 @@ from lakeshore.planes.contract import (
     ids_of,
     linked,
 )
-from lakeshore.planes.hosted import WithoutHost
 from lakeshore.planes.limits import Limits, NameLimits, check_changes
 from lakeshore.planes.search import Search
 from lakeshore.states import TERMINAL, State
@@ -99,7 +98,7 @@ class Newest(NamedTuple):
     is_all: bool = True
 
 
-class BasePlane(WithoutHost, Plane):
+class BasePlane(Plane):
     """The base class of lakeshore's planes.
 
     Each public method validates its arguments and then calls a private method, which a subclass implements
@@ -847,7 +846,7 @@ class _ForeignPlane:
         self._plane = plane
 
     def __getattr__(self, name: str) -> Any:
-        default = None if name in vars(Plane) else {**vars(WithoutHost), **vars(BasePlane)}.get(name)
+        default = None if name in vars(Plane) else vars(BasePlane).get(name)
         # A private attribute of the plane has nothing to do with the private method of that name.
         if default is None or (not name.startswith("_") and hasattr(self._plane, name)):
             return getattr(self._plane, name)

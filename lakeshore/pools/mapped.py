@@ -18,8 +18,6 @@ from lakeshore.functions.pickler import Pickler
 from lakeshore.planes.place import machine_id
 from lakeshore.wire import Pickled
 
-writes_to_file = arrays.writes_to_file
-
 
 class MappingPickler(Pickler):
     """Pickles a writable memory map as its file name, and any other memory map as a copy."""

@@ -18,8 +18,8 @@ from typing import Any, Final, Literal, Self, TypedDict
 
 from lakeshore.shipping.file_versions import read_file
 from lakeshore.shipping.hidden import HiddenFiles, is_hidden
-from lakeshore.shipping.manifest import FILE_BYTES as FILE_BYTES
 from lakeshore.shipping.manifest import (
+    FILE_BYTES,
     HIDDEN,
     JOB_BYTES,
     MOST_FILES,
@@ -29,7 +29,6 @@ from lakeshore.shipping.manifest import (
     SentModule,
     modules_in,
 )
-from lakeshore.shipping.manifest import content_name as content_name
 from lakeshore.shipping.mentions import Mentions
 from lakeshore.shipping.module_sources import visible_loaded_modules
 from lakeshore.shipping.named_paths import NamedPaths, PathSearch

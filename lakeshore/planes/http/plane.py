@@ -47,6 +47,7 @@ from lakeshore.planes.contract import (
     check_wait,
     check_whole,
 )
+from lakeshore.planes.hosted import WithoutHost
 from lakeshore.planes.http.access import Address, Secret, origin, stored_token
 from lakeshore.planes.http.client import HttpClient, Reply, RetryableError, state_request
 from lakeshore.planes.http.connection import AsyncTransport, HttpxConnection, Transport, Tunnel, run
@@ -84,7 +85,7 @@ _EMPTY_ROW: Final[dict[str, Any]] = {
 }
 
 
-class HttpDispatch(FileTransfers, HttpRules):
+class HttpDispatch(FileTransfers, HttpRules, WithoutHost):
     """A plane that talks to a control plane over HTTP.
 
     Connection errors, dropped connections, and the status codes 429 and 502 to 504 are retried with backoff

@@ -19,6 +19,7 @@ from psycopg import errors
 
 from lakeshore.errors import CaptureError, DispatchError, PlaneUnavailable
 from lakeshore.planes.contract import Claimed, ClaimSpec, Ended, Submission, check_name
+from lakeshore.planes.hosted import WithoutHost
 from lakeshore.planes.postgres import connection, schema
 from lakeshore.planes.postgres.connection import CONFLICTS, Connection, Database, is_transient, unavailable
 from lakeshore.planes.store.engine import Row, Transaction
@@ -40,7 +41,7 @@ _LOST_SECONDS = 3.0
 T = TypeVar("T")
 
 
-class PostgresDispatch(Store):
+class PostgresDispatch(Store, WithoutHost):
     """A plane in a PostgreSQL database (version 13 or newer), which any number of machines can share.
 
     Parameters

@@ -27,6 +27,7 @@ from lakeshore import settings
 from lakeshore.errors import CaptureError, DispatchError, PlaneUnavailable
 from lakeshore.planes import notifier
 from lakeshore.planes.contract import check_name
+from lakeshore.planes.hosted import WithoutHost
 from lakeshore.planes.sqlite import locking, schema
 from lakeshore.planes.sqlite.connection import (
     BUSY_SECONDS,
@@ -66,7 +67,7 @@ _READERS_KEPT = 8
 T = TypeVar("T")
 
 
-class Dispatch(Store):
+class Dispatch(Store, WithoutHost):
     """A plane in a SQLite file, which all processes on this machine can share.
 
     Parameters

@@ -50,7 +50,7 @@ class Notebook:
 
     def forget(self):
         """Forget which cells have run, as a restart does."""
-        self.ok("s = get_ipython()._lakeshore_session; s.jobs.clear(); s.finished.clear(); s.written.clear()")
+        self.ok("s = get_ipython()._lakeshore_session; s.jobs = type(s.jobs)()")
 
     def value(self, expression):
         return self.kernel.value(expression)

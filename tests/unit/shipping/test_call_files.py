@@ -4,9 +4,11 @@ import os
 import sys
 from pathlib import Path
 
+import joblib
 import pytest
 
 from lakeshore import Dispatch, SyncQueue, thunk, wire
+from lakeshore.joblib import Backend
 from lakeshore.shipping import file_versions
 from lakeshore.shipping.job_imports import importing, unload_kept_modules
 from lakeshore.shipping.manifest import Manifest
@@ -37,8 +39,8 @@ def files_in(q, option):
 
 def reader():
     """Return a function that is not part of this module, whose other strings would name files too."""
-    names = {"__name__": "__main__"}
-    exec("def read(name):\n    return open('shared.txt').read() + open(f'{name}.csv').read()", names)
+    names = {"__name__": "__main__", "Path": Path}
+    exec("def read(name):\n    return Path('shared.txt').read_text(), Path(f'{name}.csv').read_text()", names)
     return names["read"]
 
 
@@ -70,6 +72,15 @@ def test_a_loop_of_submits_offers_its_files_once_unless_they_were_pruned(q, monk
     assert len(holds) == 1
     assert q.plane.prune(older_than=0) == 3
     assert files_in(q, options_of(q, q.submit(thunk(reader(), 0)))["files"]) == ["shared.txt"]
+
+
+def test_a_joblib_task_gets_its_files_although_it_is_pickled_early(q):
+    Path("shared.txt").touch()
+    Path("a.csv").touch()
+    with q.worker(), joblib.parallel_config(Backend(q)):
+        joblib.Parallel()([joblib.delayed(reader())("a")])
+    (row,) = q.invocations()
+    assert files_in(q, options_of(q, row["id"])["argument_files"]) == ["a.csv", "shared.txt"]
 
 
 def test_a_call_that_names_nothing_has_no_manifest(q):
