@@ -46,8 +46,11 @@ def _form_of(logger: logging.Logger) -> tuple[str | None, str | None] | None:
     else:
         return None
     formatter = handler.formatter or logging.Formatter()
+    # A formatter may be any object with a `format` method. Only Python's own can be rebuilt on a worker.
     has_percents = type(formatter) is logging.Formatter and type(formatter._style) is logging.PercentStyle
-    return formatter._fmt if has_percents else None, formatter.datefmt
+    text = formatter._fmt if has_percents else None
+    date_format = getattr(formatter, "datefmt", None)
+    return text, date_format
 
 
 @contextmanager
