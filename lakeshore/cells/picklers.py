@@ -21,10 +21,8 @@ from typing import Any, Final
 
 from blake3 import blake3
 
-from lakeshore.analysis.bytecode import globals_read as globals_read
 from lakeshore.analysis.code_objects import function_content
-from lakeshore.analysis.modules import is_own as is_own
-from lakeshore.analysis.modules import loaded_class, names_installed_module
+from lakeshore.analysis.modules import is_own, loaded_class, names_installed_module
 from lakeshore.analysis.primitives import ATOMS, PLAIN_TYPES
 from lakeshore.cells import arrays, rebuild
 from lakeshore.cells.table import LONG_TEXT, Table

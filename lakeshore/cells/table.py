@@ -17,7 +17,7 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from lakeshore.analysis.modules import loaded_class
-from lakeshore.analysis.primitives import ATOMS as ATOMS
+from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells import arrays
 
 LONG_TEXT: Final = 64 * 1024

@@ -12,7 +12,7 @@ from contextlib import aclosing, suppress
 from typing import Any, Final
 
 from lakeshore import wire
-from lakeshore.analysis.primitives import ATOMS as ATOMS
+from lakeshore.analysis.primitives import ATOMS
 from lakeshore.context import current
 from lakeshore.errors import ClaimLost, JobCancelled, PackError
 from lakeshore.functions import exceptions

@@ -17,9 +17,12 @@ from types import MethodType, ModuleType
 from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakKeyDictionary
 
-from lakeshore.analysis.modules import MAIN_MODULES, is_installed_package, names_installed_module
-from lakeshore.analysis.modules import is_among_packages as is_among_packages
-from lakeshore.analysis.modules import is_installed as is_installed
+from lakeshore.analysis.modules import (
+    MAIN_MODULES,
+    is_installed,
+    is_installed_package,
+    names_installed_module,
+)
 from lakeshore.analysis.udf_names import udf_names
 from lakeshore.errors import DispatchError, NotImportable, NotSupported, StaleSource
 from lakeshore.functions.body import BodyWrapper

@@ -18,8 +18,7 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Any, Literal, NamedTuple
 from weakref import WeakKeyDictionary
 
-from lakeshore.analysis.bytecode import globals_of_class_bodies
-from lakeshore.analysis.bytecode import nested_codes as nested_codes
+from lakeshore.analysis.bytecode import globals_of_class_bodies, nested_codes
 from lakeshore.analysis.code_objects import is_same_code
 from lakeshore.analysis.parsing import WORD
 from lakeshore.functions.body import BodyWrapper

@@ -15,11 +15,14 @@ from typing import Any
 from IPython.core.error import UsageError
 from IPython.core.inputtransformer2 import leading_indent
 
-from lakeshore.analysis.scopes import DEFINITIONS, as_module, awaits, yields
-from lakeshore.analysis.scopes import FUNCTIONS as FUNCTIONS
-from lakeshore.analysis.scopes import bindings as bindings
-from lakeshore.analysis.scopes import loads as loads
-from lakeshore.analysis.scopes import own_nodes as own_nodes
+from lakeshore.analysis.scopes import (
+    DEFINITIONS,
+    as_module,
+    awaits,
+    bindings,
+    loads,
+    yields,
+)
 
 FUTURES = sum({getattr(__future__, name).compiler_flag for name in __future__.all_feature_names})
 """The compiler flags of all `__future__` features."""

@@ -12,11 +12,9 @@ from typing import Any, Final
 from IPython.core.error import UsageError
 
 from lakeshore.analysis.cell_names import CellNames, Magic
-from lakeshore.analysis.dynamic import REACHES_NAMES
 from lakeshore.analysis.imports import modules_named_by
 from lakeshore.analysis.parsing import compile_tree
 
-ANY_NAME: Final = REACHES_NAMES
 _INSTALLERS: Final = frozenset({"pip", "conda", "mamba", "micromamba", "uv"})
 _INSTALLS: Final = re.compile(r"\b(pip[\d.]*|conda|(micro)?mamba)\s+(-\S+\s+)*(un)?install\b")
 _KERNEL_MAGICS: Final = frozenset({
