@@ -30,6 +30,8 @@ CHROMIUM_ARGS = [
     "--no-sandbox",
     "--disable-gpu",
     "--disable-quic",
+    # Pages can reach only this machine. Playwright's `route` would do that too, but disables the cache.
+    "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
     "--no-first-run",
     "--disable-background-networking",
     "--disable-component-update",
@@ -241,10 +243,6 @@ def browser() -> Iterator[Any]:
 def _page(browser: Any) -> Any:
     context = browser.new_context(viewport={"width": 1100, "height": 900})
     context.set_default_timeout(90_000)
-    context.route(
-        lambda address: "127.0.0.1" not in address and not address.startswith(("data:", "blob:")),
-        lambda route: route.abort(),
-    )
     return context.new_page()
 
 
