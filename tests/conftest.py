@@ -40,15 +40,20 @@ _ENVIRONMENT = {
 _UNIT_TESTS = ("tests/unit/", "tests/conformance/", "tests/released/", "tests/repository/")
 """Tests in these directories are quick unless they are marked as slow. Others need the marker ``quick``."""
 _QUICK_TUTORIAL = "notebooks/01_training_stream.ipynb"
+_TOGETHER = {
+    "JupyterLab and Chromium": ("tests/browser/",),
+    "a lab machine": tuple(f"tests/integration/connect/test_{name}" for name in ("agent", "files", "recent")),
+}
+"""The files that run in the same process, by the expensive fixture that they share."""
 _LONGEST = (
-    "tests/integration/connect/test_slurm.py",
+    "tests/browser/",
+    "tests/integration/connect/",
     "tests/libraries/",
     "tests/notebook/test_connect.py",
     "tests/notebook/test_run",
-    "tests/browser/test_panels.py",
-    "tests/browser/test_run.py",
+    "notebooks/",
 )
-"""These files start first in their stage, so that no process works on alone at the end."""
+"""These files start first, so that their waits overlap other tests and no process works alone at the end."""
 
 for _name in [name for name in os.environ if name.startswith("LAKESHORE_")]:
     del os.environ[_name]
@@ -108,19 +113,27 @@ def _is_quick(item: pytest.Item) -> bool:
     return _path(item).startswith(_UNIT_TESTS) and not is_excluded
 
 
-def _place(item: pytest.Item) -> tuple[int, bool]:
-    """Return the sort key of a test.
-
-    A shell that was made in this process makes it look like a kernel to whatever comes after, and
-    Playwright keeps an event loop running in the main thread until the session ends. Such tests come last.
-    """
+def _place(item: pytest.Item) -> int:
+    """Return the sort key of a test."""
     path = _path(item)
-    stage = 0
     if path.startswith("tests/unit/notebook/"):
-        stage = 1
-    elif path.startswith("tests/browser/"):
-        stage = 2
-    return stage, not path.startswith(_LONGEST)
+        return 2  # the shell of these tests makes the process look like a kernel to whatever comes after
+    return 0 if path.startswith(_LONGEST) else 1
+
+
+@pytest.hookimpl(optionalhook=True)
+def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Any:
+    """Extend ``--dist loadfile``, so that files which share an expensive fixture go to the same process."""
+    from xdist.scheduler import LoadFileScheduling
+
+    class Scheduling(LoadFileScheduling):
+        def _split_scope(self, nodeid: str) -> str:
+            for fixture, files in _TOGETHER.items():
+                if nodeid.startswith(files):
+                    return fixture
+            return super()._split_scope(nodeid)
+
+    return Scheduling(config, log) if config.getoption("dist") == "loadfile" else None
 
 
 @pytest.hookimpl(tryfirst=True)  # before `-m` selects tests by their markers

@@ -1,4 +1,6 @@
-"""One Jupyter server and one browser for each session, with a page that stays open for each front end.
+"""One Jupyter server and one browser for these tests, with a page that stays open for each front end.
+
+They are closed before other tests run, because Playwright keeps an event loop running in the main thread.
 
 JupyterLab draws text and widgets some time after their cell has finished. Check the page with Playwright's
 `expect`, which waits, or wait for the last element before you read its text.
@@ -218,7 +220,7 @@ def _await_server(server: subprocess.Popen[bytes], url: str, log: Path, deadline
             time.sleep(0.1)
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def lab_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, Path]]:
     """Start JupyterLab in an empty directory, and yield its URL and that directory."""
     root, home = tmp_path_factory.mktemp("lab-root"), tmp_path_factory.mktemp("lab-home")
@@ -226,7 +228,7 @@ def lab_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, 
         yield url, root
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def browser() -> Iterator[Any]:
     """Headless Chromium, driven by Playwright."""
     from playwright.sync_api import expect, sync_playwright
@@ -258,7 +260,7 @@ def lab(lab_server: tuple[str, Path], browser: Any) -> Iterator[Front]:
 _SETUP = (Path(__file__).parent / "setup_cell.py").read_text()
 
 
-@pytest.fixture(scope="session", params=["lab", "notebook"] if LONG else ["lab"])
+@pytest.fixture(scope="package", params=["lab", "notebook"] if LONG else ["lab"])
 def shared_front(
     request: pytest.FixtureRequest, lab_server: tuple[str, Path], browser: Any
 ) -> Iterator[Front]:

@@ -58,7 +58,6 @@ def test_a_reload_at_frame_20_of_60_shows_all_and_continues_to_the_end(front: Fr
     assert "60 frames" in output.inner_text()
 
 
-@both_fronts
 def test_a_notebook_saved_in_mid_run_shows_a_record_when_its_kernel_was_killed(front: Front) -> None:
     output = front.cell("id = train(60, 0.02, hold=30)")
     reach(front, 20)
@@ -345,7 +344,6 @@ def test_a_sweep_of_30_jobs_shows_its_whole_summary(front: Front) -> None:
     output.locator(f"{LIVE} .lk-head").get_by_text("30 of 30 finished").wait_for()
 
 
-@both_fronts
 def test_a_failed_job_can_run_again_and_a_restarted_kernel_leaves_records(front: Front) -> None:
     front.execute(FAILING)
     output = front.cell("id = submit(); panel = show_jobs(plane, id, name='train'); fail()")

@@ -72,13 +72,16 @@ def write(path: Path, outputs: list[str]) -> None:
     nbformat.write(nb, path)
 
 
-@pytest.mark.parametrize("theme", ["JupyterLab Light", "JupyterLab Dark"])
-def test_a_record_reads_well_where_it_is_not_trusted(lab: Front, theme: str) -> None:
-    name = f"untrusted-{theme[-5:].strip()}.ipynb"
-    write(lab.root / name, records())
-    lab.open(name, kernel=False)
-    lab.page.evaluate(THEME, theme)
-    lab.page.wait_for_function("name => document.body.dataset.jpThemeName === name", arg=theme)
+def test_a_record_reads_well_where_it_is_not_trusted(lab: Front) -> None:
+    write(lab.root / "untrusted.ipynb", records())
+    lab.open("untrusted.ipynb", kernel=False)
+    for theme in ("JupyterLab Dark", "JupyterLab Light"):  # the server keeps the last one for later tests
+        lab.page.evaluate(THEME, theme)
+        lab.page.wait_for_function("name => document.body.dataset.jpThemeName === name", arg=theme)
+        check_records(lab)
+
+
+def check_records(lab: Front) -> None:
     job, frozen, group = (lab.output(n) for n in range(3))
     job.get_by_text("succeeded").wait_for()
     assert not lab.page.evaluate(TRUSTED), "the server signed what it had not run"
