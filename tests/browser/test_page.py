@@ -21,7 +21,7 @@ EVIL = "<img src=x onerror=alert(1)>"
 
 
 class Steps:
-    """Lets a job continue after the test has seen what it yielded."""
+    """Lets a job that is sent by reference continue after the test has seen what it yielded."""
 
     go = threading.Event()
 
@@ -75,7 +75,7 @@ def test_a_job_is_watched_from_its_first_value_to_its_result(plane: Dispatch, pa
         page.locator("#token").fill(token)
         page.keyboard.press("Enter")
         page.get_by_text("%%lakeshore submit QUEUE").wait_for()
-        id = queue.submit(thunk(told, EVIL).with_options(log=True))
+        id = queue.submit(thunk(told, EVIL).with_options(log=True, transport="ref"))
         page.locator(f"#j-{id}").click()  # the page found it by itself
         values = page.locator(".values li")
         values.first.wait_for()
@@ -152,7 +152,7 @@ def test_jobs_are_tagged_and_found_by_keyboard(plane: Dispatch, page: Any) -> No
 def test_a_table_shows_the_newest_value_of_each_job(plane: Dispatch, page: Any) -> None:
     queue = SyncQueue("gpu", dispatch=plane)
     with background(create_app(plane, Options(auth=False))) as url, WorkerThread(queue, allow_pickled=True):
-        id = queue.submit(thunk(told, EVIL))
+        id = queue.submit(thunk(told, EVIL).with_options(transport="ref"))
         page.goto(url)
         cell = page.locator(f"td[data-job='{id}']")
         cell.get_by_text(f'1 of 4, 25% · loss: 0.5, pair: (1, 2), big: {2**60}, note: "{EVIL}"').wait_for()
