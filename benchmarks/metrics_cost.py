@@ -13,7 +13,7 @@ from unittest import mock
 
 from lakeshore import Dispatch, SyncQueue, run, run_worker, thunk
 from lakeshore.metrics.recorder import Recorder
-from lakeshore.notebook.feed import JobFeed
+from lakeshore.notebook.panels.job_feeds import JobFeed
 from lakeshore.operations.metrics import JobMetrics
 from lakeshore.worker.journals import Journals
 

@@ -27,7 +27,7 @@ from lakeshore.planes.store.engine import Transaction
 SHOW = """
 import threading, time
 from lakeshore import Dispatch
-from lakeshore.notebook.panel import show_jobs
+from lakeshore.notebook.panels.live_panel import show_jobs
 plane = Dispatch({path!r})
 ids = sorted(row["id"] for row in plane.invocations("sweep", limit=100_000))
 before = time.process_time()

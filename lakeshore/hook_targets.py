@@ -8,8 +8,8 @@ if TYPE_CHECKING:
     from lakeshore.cells.load import variables
     from lakeshore.functions.pickler import loads
     from lakeshore.joblib import Backend
-    from lakeshore.notebook.panel import show_queue, show_stream
-    from lakeshore.notebook.worker import show_worker
+    from lakeshore.notebook.kernel_workers import show_worker
+    from lakeshore.notebook.panels.live_panel import show_queue, show_stream
     from lakeshore.notebook_jobs.saved import save_notebook
     from lakeshore.planes.base import inherit_public_methods
     from lakeshore.planes.default import fetch_key

@@ -7,7 +7,7 @@ from contextlib import closing
 from pathlib import Path
 
 from lakeshore import Dispatch, SyncQueue, wire
-from lakeshore.notebook.feed import JobFeed
+from lakeshore.notebook.panels.job_feeds import JobFeed
 from lakeshore.notebook.render.sanitise import sanitise
 
 

@@ -33,9 +33,9 @@ from lakeshore.cli.options import (
 from lakeshore.cli.output import FAILED, answer, progress_bar
 from lakeshore.errors import DispatchError, NotSupported, UnknownInvocation, WaitTimeout
 from lakeshore.operations import actions, wait
-from lakeshore.operations.compare import inventories_of
 from lakeshore.operations.find import find_ids, queue_not_found, rows_of
 from lakeshore.operations.metrics import status_of
+from lakeshore.operations.mismatch import inventories_of
 from lakeshore.operations.status import limits_of, limits_text
 from lakeshore.operations.summary import JobSummary, describe, summarize
 from lakeshore.operations.why import Why, explain, shell_command

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any, Final, TextIO
 
 from lakeshore.errors import LakeshoreError
 from lakeshore.inventory import Inventory
-from lakeshore.operations.compare import inventory_cells
+from lakeshore.operations.mismatch import inventory_cells
 from lakeshore.operations.summary import (
     CODE_FIELDS,
     JOB_COLUMNS,

@@ -221,8 +221,8 @@ _KINDS: tuple[tuple[tuple[str, ...], str, str], ...] = (
      "Read the values that you need first, and pass those."),
     (("ipywidgets.", "lakeshore_widgets."), "a widget of this kernel", "Pass its value instead: w.value."),
     (("lakeshore.worker.patches.prompts.", "lakeshore.worker.patches.ipython._Display"), "", ""),
-    (("lakeshore.queues.", "lakeshore.planes.", "lakeshore.worker.", "lakeshore.notebook.panel",
-      "lakeshore.notebook.surface", "lakeshore.notebook.worker"),
+    (("lakeshore.queues.", "lakeshore.planes.", "lakeshore.worker.", "lakeshore.notebook.panels.live_panel",
+      "lakeshore.notebook.panels.surface", "lakeshore.notebook.kernel_workers"),
      "a connection that belongs to this process", "Create it inside the function: SyncQueue('name')."),
     (("lakeshore.context.RunContext",), "the context of the current run",
      "Use `from lakeshore import run` inside the function."),
@@ -256,8 +256,9 @@ def _describe_type(kind: type) -> tuple[str, str] | None:
 
 _REFUSED = (
     "IPython.", "ipykernel.", "ipywidgets.", "lakeshore_widgets.", "lakeshore.queues.", "lakeshore.planes.",
-    "lakeshore.worker.", "lakeshore.notebook.panel", "lakeshore.notebook.surface",
-    "lakeshore.notebook.worker", "lakeshore.context.RunContext", "_io.", "asyncio.locks.", "asyncio.queues.",
+    "lakeshore.worker.", "lakeshore.notebook.panels.live_panel", "lakeshore.notebook.panels.surface",
+    "lakeshore.notebook.kernel_workers", "lakeshore.context.RunContext", "_io.", "asyncio.locks.",
+    "asyncio.queues.",
 )  # fmt: skip
 _refused: WeakKeyDictionary[type, bool] = WeakKeyDictionary()
 

@@ -29,8 +29,8 @@ from lakeshore.functions.body import BodyWrapper
 from lakeshore.functions.source import SourceHash, label_of, source_hash
 
 if TYPE_CHECKING:
-    from lakeshore.codebase.mount import Mount
     from lakeshore.planes.remote import RemotePlane
+    from lakeshore.shipping.git_trees.mount import Mount
 
 
 def reference_of(fn: object) -> tuple[str, str] | None:
@@ -257,7 +257,7 @@ def with_code(
         If the work tree exceeds the size limit. The message lists the largest files.
     """
     # Importing this takes 5 ms, and a local plane never needs it.
-    from lakeshore.codebase.git import CodeUnavailable, roots
+    from lakeshore.shipping.git_trees.git import CodeUnavailable, roots
 
     name = reference_of(fn)
     if name is None:

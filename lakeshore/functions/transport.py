@@ -51,7 +51,7 @@ from lakeshore.wire.content import Split
 from lakeshore.wire.large import LARGE, Source
 
 if TYPE_CHECKING:
-    from lakeshore.codebase.mount import Mount
+    from lakeshore.shipping.git_trees.mount import Mount
 
 __all__ = ["capture_report", "describe", "resolve"]
 

@@ -1,1 +1,1 @@
-"""Notebook support: the `magics`, the live `panel`, and the `worker` that runs in the kernel."""
+"""Notebook support: the `magics`, the live `panels`, and the workers that a kernel starts."""

@@ -21,7 +21,7 @@ from lakeshore.planes.place import working_folder
 from lakeshore.planes.ssh.address import SshAddress
 from lakeshore.queues.sync import SyncQueue
 from lakeshore.shipping.manifest import FILE_BYTES, content_name
-from lakeshore.shipping.written import STORED_BYTES, STORED_FILES
+from lakeshore.shipping.written_files import STORED_BYTES, STORED_FILES
 from lakeshore.text import size, some
 from lakeshore.tracking.stamps import Stamp, stamp_of
 

@@ -21,10 +21,10 @@ from IPython.core.magic import Magics, line_cell_magic, magics_class, needs_loca
 
 from lakeshore import settings
 from lakeshore.errors import Detached, DispatchError, LakeshoreError, UnknownInvocation
-from lakeshore.notebook import commands, completion, jobs
-from lakeshore.notebook.errors import restore_syntax_errors, show_syntax_error
+from lakeshore.notebook import commands, completion, job_refs
 from lakeshore.notebook.planes import TAB_SECONDS, answers, impatient, named_planes, plane_at, switch_to
 from lakeshore.notebook.run.session import session_of
+from lakeshore.notebook.syntax_errors import restore_syntax_errors, show_syntax_error
 from lakeshore.notebook.tables import Count, Record, Table, Text
 from lakeshore.operations import actions, connect, summary
 from lakeshore.operations.find import queue_not_found, rows_of, unknown_name, unknown_queue
@@ -110,7 +110,7 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
 
     def _submit(self, options: argparse.Namespace, header: str, body: str, text: str) -> None:
         __tracebackhide__ = True
-        from lakeshore.notebook.submit import submit
+        from lakeshore.notebook.submit.command import submit
 
         number = self._cell_number(body)
         try:
@@ -145,8 +145,8 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
                 "job id."
             )
         require_consent(self.shell, plane, is_given=options.allow_pickled)
-        with jobs.interruptible(plane, ids):
-            jobs.outcomes_of(plane, ids, results=False)
+        with job_refs.interruptible(plane, ids):
+            job_refs.outcomes_of(plane, ids, results=False)
         check_trust = partial(require_consent, self.shell, plane, ids[0], is_given=options.allow_pickled)
         lines = load_into(self.shell, plane, ids[0], check_trust, options.names)
         sys.stdout.write("".join(f"lakeshore: {line}\n" for line in lines))
@@ -155,8 +155,8 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
         from lakeshore.notebook.fetch import fetch
 
         plane, ids = self._find_all(options.ref, names)
-        with jobs.interruptible(plane, ids):
-            jobs.outcomes_of(plane, ids, results=False)
+        with job_refs.interruptible(plane, ids):
+            job_refs.outcomes_of(plane, ids, results=False)
         for line in fetch(plane, ids, options.files, force=options.force) if ids else ():
             sys.stdout.write(f"lakeshore: {line}\n")
 
@@ -167,7 +167,7 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
 
     def _submit_notebook(self, options: argparse.Namespace, text: str) -> None:
         __tracebackhide__ = True
-        from lakeshore.notebook.submit import submit_notebook
+        from lakeshore.notebook.submit.command import submit_notebook
 
         plane, number = _plane_of(options), self._cell_number(text)
         submit_notebook(self.shell, options, options.notebook, plane=plane, number=number, text=text)
@@ -185,25 +185,25 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
 
     def _find_all(self, ref: str, names: dict[str, Any]) -> tuple[Plane, list[str]]:
         """Like `_find`, but a sweep's name refers to all its jobs."""
-        from lakeshore.notebook import sweeps
+        from lakeshore.notebook import sweep_refs
         from lakeshore.notebook.origin import notebook_path
 
         notebook = notebook_path(self.shell)
-        return _on_any_plane(partial(sweeps.resolve, ref=ref, namespace=names, notebook=notebook))
+        return _on_any_plane(partial(sweep_refs.resolve, ref=ref, namespace=names, notebook=notebook))
 
     def _recent(self, options: argparse.Namespace, names: dict[str, Any]) -> Record:
         return _RecentJobs(self._status(options, names), self.shell)
 
     def _status(self, options: argparse.Namespace, names: dict[str, Any]) -> Record:
-        from lakeshore.notebook import worker
+        from lakeshore.notebook import kernel_workers
 
         plane = impatient(default_plane())
-        summaries, workers = summary.summarize_queues(plane), worker.table_of_all(plane, None)
+        summaries, workers = summary.summarize_queues(plane), kernel_workers.table_of_all(plane, None)
         queues = _queues(summaries)
         status = Record(
             **_describe(plane),
             queues=queues,
-            workers_here=worker.table(worker.workers_of(None)),
+            workers_here=kernel_workers.table(kernel_workers.workers_of(None)),
             last=self.shell.user_ns.get("_lakeshore"),
         )
         served = None if agent_url(plane) else {row["queue"] for row in workers}
@@ -214,7 +214,7 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
     def _ls(self, options: argparse.Namespace, names: dict[str, Any]) -> Table:
         plane = impatient(default_plane())
         search = {name: getattr(options, name) for name in ("before", "tags", "name", "since", "until")}
-        search["args"] = {name: jobs.evaluate(name, text, names) for name, text in options.arg}
+        search["args"] = {name: job_refs.evaluate(name, text, names) for name, text in options.arg}
         search = {name: value for name, value in search.items() if value}
         found = rows_of(plane, options.queue, state=options.state, limit=options.limit, **search)
         summaries = [summary.summarize(plane, row) for row in found]
@@ -253,7 +253,7 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
         return record
 
     def _logs(self, options: argparse.Namespace, names: dict[str, Any]) -> Text:
-        text = "".join(jobs.log_lines(*_find_one(options.ref, names)))
+        text = "".join(job_refs.log_lines(*_find_one(options.ref, names)))
         return Text(
             text if options.tail is None else "".join(text.splitlines(keepends=True)[-options.tail :])
         )
@@ -265,7 +265,7 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
         return Text(SyncQueue("-", dispatch=plane).notebook(id, options.file, html=options.html))
 
     def _stream(self, options: argparse.Namespace, names: dict[str, Any]) -> Any:
-        from lakeshore.notebook.panel import show_jobs
+        from lakeshore.notebook.panels.live_panel import show_jobs
 
         plane, ids = self._find_all(options.ref, names)
         panel = show_jobs(
@@ -277,7 +277,7 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
             waits=options.wait,
         )
         if options.wait:
-            with jobs.interruptible(plane, ids):
+            with job_refs.interruptible(plane, ids):
                 panel.wait()
         return DisplayedPanel(panel)
 
@@ -289,23 +289,25 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
                 "%lakeshore wait: these jobs were submitted to different stores or control planes. Run a "
                 "separate %lakeshore wait for each store or control plane."
             )
-        with jobs.interruptible(plane, ids):
-            results = jobs.wait(plane, ids, timeout=math.inf if options.timeout is None else options.timeout)
+        with job_refs.interruptible(plane, ids):
+            results = job_refs.wait(
+                plane, ids, timeout=math.inf if options.timeout is None else options.timeout
+            )
         return results[0] if len(ids) == 1 else results
 
     def _result(self, options: argparse.Namespace, names: dict[str, Any]) -> Any:
         plane, ids = self._find_all(options.ref, names)
-        with jobs.interruptible(plane, ids):
-            outcomes = jobs.outcomes_of(plane, ids, timeout=options.timeout)
-        failures = [outcome for outcome in outcomes if isinstance(outcome, jobs.Failure)]
+        with job_refs.interruptible(plane, ids):
+            outcomes = job_refs.outcomes_of(plane, ids, timeout=options.timeout)
+        failures = [outcome for outcome in outcomes if isinstance(outcome, job_refs.Failure)]
         if failures and len(ids) > 1:
             sys.stdout.write(_failures_text(plane, failures, len(ids)))
         if len(failures) == len(ids):
             raise failures[0].error
-        shape = jobs.listed(names.get(options.ref))
-        if list(jobs.ids_in(shape)) != ids:  # the REF is not a variable, so there is no shape to preserve
-            return outcomes[0] if len(ids) == 1 else jobs.fill_shape(ids, outcomes)
-        return jobs.fill_shape(shape, outcomes)
+        shape = job_refs.listed(names.get(options.ref))
+        if list(job_refs.ids_in(shape)) != ids:  # the REF is not a variable, so there is no shape to preserve
+            return outcomes[0] if len(ids) == 1 else job_refs.fill_shape(ids, outcomes)
+        return job_refs.fill_shape(shape, outcomes)
 
     def _table(self, options: argparse.Namespace, names: dict[str, Any]) -> Any:
         from lakeshore.operations.sweep import table
@@ -380,7 +382,7 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
         raise error(actions.schedule_not_found(plane, options.name))
 
     def _prune(self, options: argparse.Namespace, names: dict[str, Any]) -> Count:
-        from lakeshore.notebook.surface import can_ask
+        from lakeshore.notebook.panels.surface import can_ask
 
         plane = default_plane()
         which = "" if options.state is None else f"{' or '.join(options.state)} "
@@ -399,25 +401,27 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
         return count("removed", actions.prune(plane, options.older_than, options.state).deleted)
 
     def _worker(self, options: argparse.Namespace, names: dict[str, Any]) -> Any:
-        from lakeshore.notebook import worker
+        from lakeshore.notebook import kernel_workers
 
         if options.action == "start":
             names_of_options = ("threads", "process", "detach", "root", "allow_pickled")
             wanted = {name: getattr(options, name) for name in names_of_options}
-            started = worker.start(_plane_of(options), options.queue, **wanted)
-            if difference := worker.difference(started, **wanted):
+            started = kernel_workers.start(_plane_of(options), options.queue, **wanted)
+            if difference := kernel_workers.difference(started, **wanted):
                 sys.stdout.write(f"lakeshore: {difference}\n")
             return started
-        workers = (worker.stop if options.action == "stop" else worker.workers_of)(options.queue)
-        return worker.table(workers, options.queue)
+        workers = (kernel_workers.stop if options.action == "stop" else kernel_workers.workers_of)(
+            options.queue
+        )
+        return kernel_workers.table(workers, options.queue)
 
     def _workers(self, options: argparse.Namespace, names: dict[str, Any]) -> Table:
-        from lakeshore.notebook import worker
+        from lakeshore.notebook import kernel_workers
 
-        return worker.table_of_all(impatient(default_plane()), options.queue)
+        return kernel_workers.table_of_all(impatient(default_plane()), options.queue)
 
     def _open(self, options: argparse.Namespace, names: dict[str, Any]) -> None:
-        from lakeshore.notebook.page import open_page
+        from lakeshore.notebook.open_page import open_page
 
         open_page(default_plane())
 
@@ -448,7 +452,7 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
 
         findings = examine(
             lambda: impatient(default_plane()),
-            render=lambda suggestion: jobs.as_magic(default_plane(), suggestion),
+            render=lambda suggestion: job_refs.as_magic(default_plane(), suggestion),
             another_plane=(
                 "fix the error above, or select another store or control plane with %lakeshore plane PATH"
             ),
@@ -516,7 +520,7 @@ def _find(ref: str, names: dict[str, Any], *, newest: bool = True) -> tuple[Plan
 
     If several jobs have the name, the newest is selected. Commands that change jobs pass ``newest=False``.
     """
-    return _on_any_plane(partial(jobs.resolve, ref=ref, namespace=names, newest=newest))
+    return _on_any_plane(partial(job_refs.resolve, ref=ref, namespace=names, newest=newest))
 
 
 def _find_by_plane(refs: list[str], names: dict[str, Any]) -> list[tuple[Plane, list[str]]]:
@@ -566,10 +570,10 @@ def _say_if_unknown(plane: Plane, queue: str | None) -> None:
 def _explain(plane: Plane, row: Mapping[str, Any]) -> Why:
     from lakeshore.operations.why import explain_row
 
-    return explain_row(plane, row, partial(jobs.as_magic, plane))
+    return explain_row(plane, row, partial(job_refs.as_magic, plane))
 
 
-def _failures_text(plane: Plane, failures: list[jobs.Failure], n_jobs: int) -> str:
+def _failures_text(plane: Plane, failures: list[job_refs.Failure], n_jobs: int) -> str:
     """Return one line for each failed job, with its call and its error, up to `FAILURES_SHOWN` lines."""
     from lakeshore.notebook.render.values import call_shown
 
@@ -625,7 +629,7 @@ def _plane_with_queue(name: str, names: dict[str, Any]) -> Plane:
     plane = impatient(default_plane())
     if note := unknown_queue(plane, name):
         with contextlib.suppress(UnknownInvocation):
-            jobs.resolve(plane, name, names)
+            job_refs.resolve(plane, name, names)
             raise UsageError(
                 f"expected a queue name, but {name!r} is a job. To resume the job from its checkpoint, run: "
                 f"%lakeshore requeue {name} --resume"
@@ -699,9 +703,9 @@ def load(ipython: Any) -> None:
 def unload(ipython: Any) -> None:
     """Stop this kernel's workers and panels, and remove the magics and the completer from the shell."""
     _remove(ipython)
-    if (worker := sys.modules.get("lakeshore.notebook.worker")) is not None:
+    if (worker := sys.modules.get("lakeshore.notebook.kernel_workers")) is not None:
         sys.stdout.write("".join(f"lakeshore: {sentence}\n" for sentence in worker.stop_all()))
-    if (surface := sys.modules.get("lakeshore.notebook.surface")) is not None:
+    if (surface := sys.modules.get("lakeshore.notebook.panels.surface")) is not None:
         surface.shutdown()
 
 

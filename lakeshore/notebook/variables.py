@@ -8,9 +8,9 @@ from typing import Any
 from lakeshore.cells.consent import consent_file, give_consent, has_consent
 from lakeshore.cells.load import load
 from lakeshore.errors import PickleRefused
+from lakeshore.notebook.panels.surface import can_ask
 from lakeshore.notebook.run.holders import old_holders
 from lakeshore.notebook.run.notes import listed
-from lakeshore.notebook.surface import can_ask
 from lakeshore.planes.contract import Plane
 
 

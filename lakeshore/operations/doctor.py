@@ -12,7 +12,7 @@ from typing import Final
 
 from lakeshore.errors import LakeshoreError, NotSupported, PlaneUnavailable
 from lakeshore.inventory import current_inventory
-from lakeshore.operations.compare import described_workers, destination_of, mismatch
+from lakeshore.operations.mismatch import described_workers, destination_of, mismatch
 from lakeshore.operations.status import limits_of
 from lakeshore.operations.why import Render, Suggestion
 from lakeshore.planes.base import BasePlane, capabilities

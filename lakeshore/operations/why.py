@@ -14,9 +14,9 @@ from typing import Any, Literal
 
 from lakeshore import settings
 from lakeshore.errors import UnknownInvocation
-from lakeshore.operations.compare import job_mismatch
 from lakeshore.operations.find import recent_names
 from lakeshore.operations.metrics import status_of
+from lakeshore.operations.mismatch import job_mismatch
 from lakeshore.operations.status import open_needs, origin_of, queue_limits
 from lakeshore.operations.summary import run_time
 from lakeshore.planes.base import capabilities

@@ -19,10 +19,10 @@ from typing import IO, TYPE_CHECKING, BinaryIO, Final, cast
 from urllib.parse import quote, unquote
 
 from lakeshore import context
-from lakeshore.codebase.archive import Bounds, Entry, Names, pack, unpack
 from lakeshore.errors import DispatchError, KeyContractError
 from lakeshore.keys import inside, join
 from lakeshore.planes.protocol import FILE, FOLDER
+from lakeshore.shipping.git_trees.archive import Bounds, Entry, Names, pack, unpack
 
 if TYPE_CHECKING:
     from lakeshore.planes.remote import RemotePlane

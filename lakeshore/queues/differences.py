@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 from weakref import WeakKeyDictionary
 
-from lakeshore.operations.compare import destinations, mismatch
+from lakeshore.operations.mismatch import destinations, mismatch
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.hosted import Destination

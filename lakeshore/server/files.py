@@ -26,7 +26,6 @@ from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response, StreamingResponse
 
 from lakeshore import settings
-from lakeshore.codebase.git import clean_url
 from lakeshore.errors import ClaimLost, LakeshoreError, PlaneUnavailable
 from lakeshore.keys import check_prefix
 from lakeshore.locks import Lock
@@ -62,6 +61,7 @@ from lakeshore.server.fields import Field, Fields, choice, flag, invocation_id, 
 from lakeshore.server.http import JSON, PROTOCOL, Refusal, in_json, refused
 from lakeshore.server.namespaces import SystemStore
 from lakeshore.server.openapi import ANY_MAP, BYTES, ERRORS, ApiRoute, Operation, error_response
+from lakeshore.shipping.git_trees.git import clean_url
 from lakeshore.states import State
 
 KEY_BYTES: Final = 1024

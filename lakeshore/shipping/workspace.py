@@ -23,13 +23,13 @@ from lakeshore.shipping.host_copies import Copies
 from lakeshore.shipping.job_imports import importing
 from lakeshore.shipping.manifest import HIDDEN, FileOptions, LeftFile, Manifest, OpenContent, SentModule
 from lakeshore.shipping.moved_paths import Move, moved, relocate
-from lakeshore.shipping.written import Snapshot, store_all
+from lakeshore.shipping.written_files import Snapshot, store_all
 from lakeshore.text import some
 from lakeshore.tracking.accesses import Access, watching
 from lakeshore.tracking.reads import MOST_FILES
 
 if TYPE_CHECKING:
-    from lakeshore.codebase.mount import Mount
+    from lakeshore.shipping.git_trees.mount import Mount
 
 _COPY_IT: Final = "copy the data to the host, and pass its directory to `connect --cd`"
 _NAME_IT: Final = "write its relative path as a string in the job's code"

@@ -54,7 +54,7 @@ from lakeshore.worker.output import COMMIT_BYTES, Sink
 from lakeshore.worker.written_keys import record_keys
 
 if TYPE_CHECKING:
-    from lakeshore.codebase.mount import Mount
+    from lakeshore.shipping.git_trees.mount import Mount
     from lakeshore.shipping.manifest import FileOptions
     from lakeshore.worker.remote import RemoteFiles
 

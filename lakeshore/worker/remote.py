@@ -8,11 +8,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, cast
 
 from lakeshore import settings
-from lakeshore.codebase.archive import BOUNDS, ArchiveRefused
-from lakeshore.codebase.git import STORAGE
-from lakeshore.codebase.mount import Mount, MountLock, at, cache_folder_of, read_stamp
 from lakeshore.locks import Lock
 from lakeshore.planes import files
+from lakeshore.shipping.git_trees.archive import BOUNDS, ArchiveRefused
+from lakeshore.shipping.git_trees.git import STORAGE
+from lakeshore.shipping.git_trees.mount import Mount, MountLock, at, cache_folder_of, read_stamp
 from lakeshore.worker.heartbeat import retry_while_unavailable
 
 if TYPE_CHECKING:

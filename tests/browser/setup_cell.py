@@ -5,10 +5,10 @@ import threading
 import time
 
 from lakeshore import Dispatch, SyncQueue, errors, wire
-from lakeshore.notebook import panel, surface
-from lakeshore.notebook.panel import show_jobs
+from lakeshore.notebook.panels import live_panel, surface
+from lakeshore.notebook.panels.live_panel import show_jobs
 
-panel.CONFIRM_SECONDS = 600  # a slow machine must not let a confirmation expire
+live_panel.CONFIRM_SECONDS = 600  # a slow machine must not let a confirmation expire
 surface.shutdown()
 plane = Dispatch(":memory:")
 q = SyncQueue("gpu", dispatch=plane)

@@ -39,7 +39,7 @@ def test_a_notebook_opens_the_page_by_a_link_that_is_not_saved(front: Front) -> 
     again = front.cell("%lakeshore open").locator("a").first.get_attribute("href")
     assert again != address
     assert again.partition("#")[0] == address.partition("#")[0]
-    front.execute("from lakeshore.notebook import page\npage.LINK_SECONDS = 0.1")
+    front.execute("from lakeshore.notebook import open_page\nopen_page.LINK_SECONDS = 0.1")
     output = front.cell("%lakeshore open")
     output.get_by_text("the web page is at").wait_for()
     assert output.locator("a[href*=enter]").count() == 0

@@ -46,7 +46,7 @@ HOVERED = """text => [...document.querySelectorAll('.lk-hover i')].some(
     strip => getComputedStyle(strip, '::after').content.includes(text))"""
 RECORD = """
 from IPython.display import HTML
-from lakeshore.notebook.feed import GroupFeed
+from lakeshore.notebook.panels.job_feeds import GroupFeed
 feed = GroupFeed(plane, ids)
 feed.poll()
 HTML(feed.record())

@@ -17,14 +17,14 @@ from typing import Any
 
 import pytest
 
+from lakeshore.notebook.panels.surface import HTML_SECONDS
 from lakeshore.notebook.render.panel import BLANK
-from lakeshore.notebook.surface import HTML_SECONDS
 
 SETUP = """
 import threading, time
 from lakeshore import Dispatch, SyncQueue, wire
-from lakeshore.notebook.panel import show_jobs
-from lakeshore.notebook.surface import UI_THREAD, shutdown
+from lakeshore.notebook.panels.live_panel import show_jobs
+from lakeshore.notebook.panels.surface import UI_THREAD, shutdown
 
 def fresh():
     global plane, q
@@ -288,7 +288,7 @@ def test_updates_carry_the_request_that_is_current(kernel: Kernel) -> None:
 def test_views_of_ended_jobs_do_not_pile_up(kernel: Kernel) -> None:
     kernel.ok(
         """
-        from lakeshore.notebook import surface
+        from lakeshore.notebook.panels import surface
         surface.ENDED_VIEWS = len(surface._ENDED) + 2
         for n in range(5):
             id = q.submit(n); panel = show_jobs(plane, id); plane.cancel(id); panel.wait(60)
@@ -346,7 +346,7 @@ def test_a_kernel_with_live_panels_exits_by_itself() -> None:
 SUBMIT = """
 import threading, time
 from lakeshore import Dispatch, SyncQueue, thunk, run_worker
-from lakeshore.notebook import surface
+from lakeshore.notebook.panels import surface
 surface.CATCH_UP_SECONDS = 60
 q = SyncQueue('gpu', dispatch=Dispatch(':memory:'))
 threading.Thread(target=lambda: run_worker(q, poll=0.02), daemon=True).start()

@@ -25,7 +25,6 @@ class StderrHandler(logging.StreamHandler):
         logging.Handler.__init__(self)
 
 class Format:
-    datefmt = None
     def format(self, record):
         return record.getMessage()
 

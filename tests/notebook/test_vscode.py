@@ -105,8 +105,12 @@ def test_a_client_that_takes_nothing_between_cells_has_it_after_the_next(
 ) -> None:
     """Colab appears to be such a client."""
     notebook = VSCode(kernels())
-    notebook.run("import sys; sys.modules['google.colab'] = sys\nimport lakeshore.notebook.panel as module")
-    notebook.run("module.REPEAT_SECONDS = 0\nimport lakeshore.notebook.surface as s\ns.CATCH_UP_SECONDS = 60")
+    notebook.run(
+        "import sys; sys.modules['google.colab'] = sys\nimport lakeshore.notebook.panels.live_panel as module"
+    )
+    notebook.run(
+        "module.REPEAT_SECONDS = 0\nimport lakeshore.notebook.panels.surface as s\ns.CATCH_UP_SECONDS = 60"
+    )
     cell = notebook.run("%%lakeshore submit gpu\n1")
     (row,) = plane.invocations()
     plane.cancel(row["id"])

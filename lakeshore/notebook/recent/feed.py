@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from lakeshore.notebook import jobs
+from lakeshore.notebook import job_refs
 from lakeshore.notebook.recent import render
 from lakeshore.notebook.render.panel import report_html
 from lakeshore.operations.recent import Listing, RecentJobs, Submission
@@ -73,7 +73,7 @@ class RecentFeed:
         if time.monotonic() >= self._next_why:
             self._next_why, self._reasons = time.monotonic() + _WHY_SECONDS, {}
         for queue in oldest.keys() - self._reasons.keys():
-            self._reasons[queue] = jobs.why(self.plane, oldest[queue])
+            self._reasons[queue] = job_refs.why(self.plane, oldest[queue])
         return [
             f"{why.text.removesuffix('.')}. Run `{why.command}`" if why.command else why.text
             for queue in oldest

@@ -7,10 +7,10 @@ from typing import Any
 
 import lakeshore_widgets
 
-from lakeshore.notebook.feed import Feed, GroupFeed, JobFeed
-from lakeshore.notebook.panel import Panel
-from lakeshore.notebook.reader import recover
-from lakeshore.notebook.surface import Display, Drawn, WidgetSurface
+from lakeshore.notebook.panels.job_feeds import Feed, GroupFeed, JobFeed
+from lakeshore.notebook.panels.live_panel import Panel
+from lakeshore.notebook.panels.reader import recover
+from lakeshore.notebook.panels.surface import Display, Drawn, WidgetSurface
 from lakeshore.operations.recent import Submission
 from lakeshore.planes.contract import Plane
 

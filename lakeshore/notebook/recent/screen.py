@@ -15,11 +15,9 @@ from typing import Any, Final
 
 from lakeshore.errors import LakeshoreError
 from lakeshore.notebook.origin import notebook_path
-from lakeshore.notebook.panel import CONFIRM_SECONDS, Panel
-from lakeshore.notebook.planes import impatient
-from lakeshore.notebook.reader import thread_of
-from lakeshore.notebook.recent.feed import RecentFeed
-from lakeshore.notebook.surface import (
+from lakeshore.notebook.panels.live_panel import CONFIRM_SECONDS, Panel
+from lakeshore.notebook.panels.reader import thread_of
+from lakeshore.notebook.panels.surface import (
     STAND_IN_SECONDS,
     UI_THREAD,
     WidgetSurface,
@@ -27,6 +25,8 @@ from lakeshore.notebook.surface import (
     record_bundle,
     surface,
 )
+from lakeshore.notebook.planes import impatient
+from lakeshore.notebook.recent.feed import RecentFeed
 from lakeshore.notebook.variables import load_on_click
 from lakeshore.operations import actions
 from lakeshore.operations.recent import Submission

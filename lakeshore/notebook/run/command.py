@@ -22,8 +22,10 @@ from lakeshore.errors import CaptureTooLarge, Detached, InvocationCancelled, Inv
 from lakeshore.functions.thunk import thunk
 from lakeshore.functions.uses import packages_of
 from lakeshore.ids import new_id
-from lakeshore.notebook import fetch, jobs
+from lakeshore.notebook import fetch, job_refs
 from lakeshore.notebook.origin import origin
+from lakeshore.notebook.panels.surface import can_ask
+from lakeshore.notebook.recorded_source import recorded
 from lakeshore.notebook.run import code as cell_code
 from lakeshore.notebook.run import results
 from lakeshore.notebook.run.inputs import Inputs, JobOptions, collect
@@ -32,10 +34,8 @@ from lakeshore.notebook.run.outputs import Follower
 from lakeshore.notebook.run.restore import restore_inputs
 from lakeshore.notebook.run.session import session_of
 from lakeshore.notebook.run.status import Status
-from lakeshore.notebook.source import FUTURES
-from lakeshore.notebook.surface import can_ask
+from lakeshore.notebook.submit.source import FUTURES
 from lakeshore.notebook.variables import require_consent
-from lakeshore.notebook.written import recorded
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import JobRow, Plane, Submission, check_name, check_tags
 from lakeshore.planes.hosted import host_of
@@ -147,7 +147,7 @@ class Run:
             raise UsageError(
                 "--fresh starts a new job and --attach reuses an earlier one. Pass only one of them."
             )
-        id = jobs.resolve(self._plane, ref, self._shell.user_ns, newest=True)[0]
+        id = job_refs.resolve(self._plane, ref, self._shell.user_ns, newest=True)[0]
         row = self._plane.get(id)
         earlier = None
         if row is not None:

@@ -28,7 +28,7 @@ from lakeshore.cells.table import Table, without_collections
 from lakeshore.errors import CaptureError
 from lakeshore.functions.uses import imports_of
 from lakeshore.notebook.run.code import Code
-from lakeshore.notebook.source import FUTURES
+from lakeshore.notebook.submit.source import FUTURES
 from lakeshore.planes.place import machine_id
 from lakeshore.reuse.cell_identity import identify_inputs
 from lakeshore.reuse.lineage import Lineage

@@ -7,7 +7,7 @@ import time
 from typing import Any, Final
 
 from lakeshore.errors import PlaneUnavailable, UnknownInvocation, WaitTimeout
-from lakeshore.notebook import detached, jobs
+from lakeshore.notebook import detached_workers, job_refs
 from lakeshore.notebook.planes import impatient
 from lakeshore.notebook.run.status import Status
 from lakeshore.operations.metrics import JobMetrics
@@ -46,7 +46,7 @@ class Follower:
 
     def ensure_worker(self) -> None:
         """Start a worker if the plane is local and has no worker for the job."""
-        if detached.ensure(self._plane, self._queue):
+        if detached_workers.ensure(self._plane, self._queue):
             self._worker_started_at = time.monotonic()
 
     def follow(self) -> JobRow:
@@ -85,7 +85,7 @@ class Follower:
         detail = ""
         if row["state"] == State.QUEUED or absence(row, time.time()):
             self.ensure_worker()
-            why = jobs.why(self._plane, row)
+            why = job_refs.why(self._plane, row)
             is_starting = time.monotonic() - self._worker_started_at < _STARTING_SECONDS
             if is_starting and why.cause in ("no_worker", "lost", "turn"):
                 detail = "starting a worker"

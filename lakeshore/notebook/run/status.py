@@ -10,11 +10,11 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from lakeshore.errors import LakeshoreError
+from lakeshore.notebook.panels.surface import Display, WidgetSurface, surface
 from lakeshore.notebook.render.panel import cell_html
 from lakeshore.notebook.render.state import PanelState
 from lakeshore.notebook.render.text import usage_text
 from lakeshore.notebook.run.notes import Remark
-from lakeshore.notebook.surface import Display, WidgetSurface, surface
 from lakeshore.operations.metrics import JobMetrics
 from lakeshore.operations.summary import run_time
 from lakeshore.planes.contract import Plane

@@ -16,7 +16,6 @@ from pathlib import Path
 from typing import IO, Any, Final
 from urllib.parse import urlencode, urlsplit
 
-from lakeshore.codebase.git import PackedTree, Repository, shipped
 from lakeshore.errors import DispatchError, NotSupported, PlaneUnavailable
 from lakeshore.locks import Lock
 from lakeshore.planes.http.client import HttpClient, RetryableError
@@ -34,6 +33,7 @@ from lakeshore.planes.protocol import (
     read_digest,
 )
 from lakeshore.retry import Backoff, retry
+from lakeshore.shipping.git_trees.git import PackedTree, Repository, shipped
 
 JSON: Final = "application/json"
 _FILES_PATH: Final = "/v1/files/"

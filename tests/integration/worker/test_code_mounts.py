@@ -236,7 +236,7 @@ def test_code_that_cannot_be_stored_is_a_warning(q, repo, daemon, monkeypatch):
 def test_a_tree_over_the_limit_fails_the_submit(q, repo, monkeypatch):
     from lakeshore import TransportError
 
-    monkeypatch.setattr("lakeshore.codebase.git.TREE_BYTES", 1000)
+    monkeypatch.setattr("lakeshore.shipping.git_trees.git.TREE_BYTES", 1000)
     (repo.folder / "weights.bin").write_bytes(b"0" * 2000)
     module = repo.write("def f(x):\n    return x\n")
     with pytest.raises(TransportError, match=r"'weights.bin' \(2,000 bytes\).*lakeshoreignore"):

@@ -15,7 +15,7 @@ from jupyter_client.manager import start_new_kernel
 from waiting import wait_until
 
 from lakeshore import Dispatch, DispatchError, HttpDispatch, SyncQueue, thunk, wire
-from lakeshore.notebook import detached, worker
+from lakeshore.notebook import detached_workers, kernel_workers
 from lakeshore.planes.default import open_postgres, set_default_plane
 from lakeshore.planes.place import environment_id
 from lakeshore.planes.workers import exists
@@ -62,7 +62,7 @@ def log_of(plane):
 def kernel(plane, code, **options):
     """Start a process that has the plane open, and runs `code`."""
     head = (
-        "import os, sys; from lakeshore import Dispatch; from lakeshore.notebook import detached; "
+        "import os, sys; from lakeshore import Dispatch; from lakeshore.notebook import detached_workers; "
         f"plane = Dispatch({str(plane.path)!r}, ns='lab')\n"
     )
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
@@ -71,25 +71,27 @@ def kernel(plane, code, **options):
 
 def test_ensure_starts_one_worker_that_runs_the_job(plane):
     job = submit(plane, "6 * 7")
-    assert [detached.ensure(plane, "q") for _ in range(2)] == [True, False]
+    assert [detached_workers.ensure(plane, "q") for _ in range(2)] == [True, False]
     assert result(plane, job) == 42
-    assert not detached.ensure(plane, "q")
+    assert not detached_workers.ensure(plane, "q")
     assert [row["pid"] for row in plane.workers("q")] == [pid_of(plane)]
     assert log_of(plane).stat().st_mode & 0o777 == 0o600
     assert job in log_of(plane).read_text()
 
 
 def test_ensure_does_nothing_in_memory():
-    assert not detached.ensure(Dispatch(":memory:"), "q")
+    assert not detached_workers.ensure(Dispatch(":memory:"), "q")
 
 
 def test_an_explicit_worker_is_enough(plane):
     plane.claim("q", "in-a-terminal")
-    assert not detached.ensure(plane, "q")
+    assert not detached_workers.ensure(plane, "q")
 
 
 def test_concurrent_kernels_start_one_worker(plane):
-    kernels = [kernel(plane, "print(flush=True); input(); print(detached.ensure(plane, 'q'))") for _ in "abc"]
+    kernels = [
+        kernel(plane, "print(flush=True); input(); print(detached_workers.ensure(plane, 'q'))") for _ in "abc"
+    ]
     for process in kernels:
         process.stdout.readline()
     for process in kernels:
@@ -99,7 +101,7 @@ def test_concurrent_kernels_start_one_worker(plane):
 
 def test_the_worker_outlives_its_kernel_and_has_nothing_of_its_notebook(plane, tmp_path):
     (tmp_path / "of_project.py").touch()
-    code = "os.environ['LATER'] = '1'; detached.ensure(plane, 'q'); print(flush=True); input()"
+    code = "os.environ['LATER'] = '1'; detached_workers.ensure(plane, 'q'); print(flush=True); input()"
     variables = {**os.environ, "AT_START": "1", "JPY_PARENT_PID": "1"}
     with kernel(plane, code, env=variables, cwd=tmp_path, start_new_session=True) as process:
         process.stdout.readline()
@@ -115,37 +117,37 @@ def test_an_idle_worker_exits_but_not_while_a_job_waits(plane, monkeypatch):
     monkeypatch.setattr(launch, "IDLE_SECONDS", 0.0)
     job = submit(plane, "1", delay=2.5)
     submit(plane, "2", environment="0" * 16)
-    detached.ensure(plane, "q")
+    detached_workers.ensure(plane, "q")
     pid = pid_of(plane)
     assert result(plane, job) == 1
     wait_until(lambda: not exists(pid))
-    assert detached.ensure(plane, "q")
+    assert detached_workers.ensure(plane, "q")
 
 
 def test_a_draining_worker_is_replaced_at_once(plane):
     long = submit(plane, "__import__('time').sleep(600)")
-    detached.ensure(plane, "q")
+    detached_workers.ensure(plane, "q")
     wait_until(lambda: plane.get(long)["state"] == "running")
     os.kill(pid_of(plane), signal.SIGTERM)
     job = submit(plane, "1")
-    wait_until(lambda: detached.ensure(plane, "q"))
+    wait_until(lambda: detached_workers.ensure(plane, "q"))
     assert result(plane, job) == 1
     assert plane.get(long)["state"] == "running"
 
 
 def test_the_job_of_a_killed_worker_runs_again(plane):
     job = submit(plane, "__import__('lakeshore').run.attempt > 1 or __import__('time').sleep(600)")
-    detached.ensure(plane, "q")
+    detached_workers.ensure(plane, "q")
     wait_until(lambda: plane.get(job)["state"] == "running")
     os.kill(pid_of(plane), signal.SIGKILL)
-    wait_until(lambda: detached.ensure(plane, "q"))
+    wait_until(lambda: detached_workers.ensure(plane, "q"))
     assert result(plane, job) is True
 
 
 @pytest.mark.parametrize("what", ["folder", "file", "replaced"])
 def test_the_worker_exits_when_its_store_is_gone(plane, what):
     job = submit(plane, "__import__('time').sleep(600)")
-    detached.ensure(plane, "q")
+    detached_workers.ensure(plane, "q")
     wait_until(lambda: plane.get(job)["state"] == "running")
     pid = pid_of(plane)
     children = psutil.Process(pid).children()
@@ -163,15 +165,15 @@ def test_a_worker_that_cannot_start_is_reported(plane, monkeypatch):
     monkeypatch.setattr(psutil.Process, "environ", lambda self: {**os.environ, "LAKESHORE_KEEP": "a while"})
     started = []
     with pytest.raises(DispatchError, match=r"(?s)\b3 times.*LAKESHORE_KEEP") as raised:
-        wait_until(lambda: started.append(detached.ensure(plane, "q")))
+        wait_until(lambda: started.append(detached_workers.ensure(plane, "q")))
     assert sum(started) == 3
     assert str(log_of(plane)) in str(raised.value)
     monkeypatch.undo()
-    assert detached.ensure(plane, "q")
+    assert detached_workers.ensure(plane, "q")
 
 
 def test_the_log_is_bounded(plane):
-    detached.ensure(plane, "q")
+    detached_workers.ensure(plane, "q")
     with log_of(plane).open("a") as log:
         log.write("an old line\n" * 200_000 + "the last line\n")
 
@@ -186,7 +188,7 @@ def test_the_log_is_bounded(plane):
 def test_the_command_stops_it(plane, is_up, capsys):
     from lakeshore.cli.app import run
 
-    detached.ensure(plane, "q")
+    detached_workers.ensure(plane, "q")
     pid = pid_of(plane)
     if is_up:
         wait_until(lambda: plane.workers("q"))
@@ -199,13 +201,13 @@ def test_the_command_stops_it(plane, is_up, capsys):
 def workers(plane):
     """The workers of a kernel whose default plane is `plane`."""
     set_default_plane(plane)
-    yield worker
-    worker.stop()
+    yield kernel_workers
+    kernel_workers.stop()
     set_default_plane(None)
 
 
 def test_a_kernel_shows_and_stops_the_automatic_worker_but_leaves_it_at_unload(plane, workers):
-    detached.ensure(plane, "q")
+    detached_workers.ensure(plane, "q")
     result(plane, submit(plane, "1"))
     wait_until(lambda: repr(workers.workers_of("q")) == "[worker for 'q' (automatic): running, 1 executed]")
     assert workers.stop_all() == []
@@ -215,17 +217,19 @@ def test_a_kernel_shows_and_stops_the_automatic_worker_but_leaves_it_at_unload(p
 
 
 def test_a_kernel_leaves_the_automatic_worker_of_another_environment_alone(plane, workers, tmp_path):
-    with kernel(plane, "detached.ensure(plane, 'q')", env={**os.environ, "PYTHONPATH": str(tmp_path)}):
+    with kernel(
+        plane, "detached_workers.ensure(plane, 'q')", env={**os.environ, "PYTHONPATH": str(tmp_path)}
+    ):
         pass
     assert workers.stop() == []
     wait_until(lambda: plane.workers("q"))
-    assert detached.ensure(plane, "q")
+    assert detached_workers.ensure(plane, "q")
     assert len(record.living(plane, "q")) == 2
 
 
 def test_a_detached_worker_takes_all_jobs_and_is_started_once(plane, workers, tmp_path):
     root = str(tmp_path)
-    with kernel(plane, f"detached.start(plane, 'q', root={root!r}, allow_pickled=False)"):
+    with kernel(plane, f"detached_workers.start(plane, 'q', root={root!r}, allow_pickled=False)"):
         pass
     pid = pid_of(plane)
     started = workers.start(plane, "q", detach=True)
@@ -235,7 +239,7 @@ def test_a_detached_worker_takes_all_jobs_and_is_started_once(plane, workers, tm
     assert workers.difference(started, root=None, **wanted) is None
     assert "worker start q --detach --root /b" in workers.difference(started, root="/b", **wanted)
     assert SyncQueue("q", dispatch=plane).call(thunk(abs, -2), timeout=60) == 2
-    assert not detached.ensure(plane, "q")
+    assert not detached_workers.ensure(plane, "q")
 
 
 def test_a_detached_worker_that_cannot_start_says_why(plane, workers):
@@ -247,20 +251,20 @@ def test_a_detached_worker_that_cannot_start_says_why(plane, workers):
 
 def test_a_plane_in_memory_has_no_detached_worker():
     with pytest.raises(DispatchError, match="--detach"):
-        worker.start(Dispatch(":memory:"), "q", detach=True)
+        kernel_workers.start(Dispatch(":memory:"), "q", detach=True)
 
 
 def test_a_detached_worker_of_a_control_plane_has_no_token_in_sight(home, tmp_path):
     with served.Process(tmp_path / "server") as server:
         remote = HttpDispatch(server.url, token=server.token)
         try:
-            started = worker.start(remote, "q", detach=True, allow_pickled=True, root=str(tmp_path))
+            started = kernel_workers.start(remote, "q", detach=True, allow_pickled=True, root=str(tmp_path))
             assert server.token not in " ".join(psutil.Process(started.pid).cmdline())
             assert SyncQueue("q", dispatch=remote).call(thunk(lambda: 3), timeout=60) == 3
             assert not any(server.token in file.read_text() for file in (home / "workers").iterdir())
-            assert not detached.ensure(remote, "other")
+            assert not detached_workers.ensure(remote, "other")
         finally:
-            worker.stop()
+            kernel_workers.stop()
             remote.close()
             set_default_plane(None)
     assert started.state == "stopped"
@@ -277,16 +281,16 @@ def test_the_workers_of_a_real_kernel(plane):
 
         execute(
             f"import os; os.environ.update(LAKESHORE_HOME={str(plane.path.parent)!r})\n"
-            "from lakeshore import Dispatch, SyncQueue; from lakeshore.notebook import detached, worker\n"
+            "from lakeshore import Dispatch, SyncQueue; from lakeshore.notebook import detached_workers, kernel_workers\n"
             "from lakeshore.planes.default import default_plane\n"
-            "worker.start(default_plane(), 'q', process=True)\n"
-            "assert default_plane().workers('q')[0]['worker_id'].endswith('-kernel'); worker.stop()\n"
-            f"plane = Dispatch({str(plane.path)!r}, ns='lab'); worker.start(plane, 'q')"
+            "kernel_workers.start(default_plane(), 'q', process=True)\n"
+            "assert default_plane().workers('q')[0]['worker_id'].endswith('-kernel'); kernel_workers.stop()\n"
+            f"plane = Dispatch({str(plane.path)!r}, ns='lab'); kernel_workers.start(plane, 'q')"
         )
         job = submit(plane, "__import__('os').getppid()", is_run=True)
         assert result(plane, submit(plane, "1")) == 1
         assert plane.get(job)["state"] == "queued"
-        execute("assert detached.ensure(plane, 'q')")
+        execute("assert detached_workers.ensure(plane, 'q')")
     finally:
         client.stop_channels()
         manager.shutdown_kernel()
@@ -297,9 +301,9 @@ def test_the_workers_of_a_real_kernel(plane):
 def test_a_detached_worker_of_a_postgresql_database(home, tmp_path):
     with open_postgres(postgres_server.shared_dsn(), "detached") as store:
         try:
-            started = worker.start(store, "q", detach=True, allow_pickled=True, root=str(tmp_path))
+            started = kernel_workers.start(store, "q", detach=True, allow_pickled=True, root=str(tmp_path))
             assert "postgresql" not in " ".join(psutil.Process(started.pid).cmdline()[1:])
             assert SyncQueue("q", dispatch=store).call(thunk(lambda: 3), timeout=60) == 3
         finally:
-            worker.stop()
+            kernel_workers.stop()
             set_default_plane(None)

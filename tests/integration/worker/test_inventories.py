@@ -28,7 +28,7 @@ def _nothing_expires(monkeypatch):
     monkeypatch.setattr(inventories, "FLEET_SECONDS", 3600.0)
     for module in ("planes.store.inventories", "operations.why", "operations.doctor"):
         monkeypatch.setattr(f"lakeshore.{module}.PRESENT_SECONDS", 3600.0)
-    monkeypatch.setattr("lakeshore.operations.compare._ASK_SECONDS", 3600.0)
+    monkeypatch.setattr("lakeshore.operations.mismatch._ASK_SECONDS", 3600.0)
     monkeypatch.setattr(differences, "LOOK_SECONDS", 0.0)
     monkeypatch.setattr(differences, "_QUIET_SECONDS", 3600.0)
 

@@ -13,7 +13,7 @@ import pytest
 from IPython.core.error import UsageError
 from IPython.core.inputtransformer2 import TransformerManager
 
-from lakeshore.notebook import cell, source
+from lakeshore.notebook.submit import planner, source
 
 
 def train(lr: float = 0.1, *args: Any, **kwargs: Any) -> float:
@@ -55,10 +55,10 @@ NAMES: dict[str, Any] = {
 }
 
 
-def plan(body: str, **options: Any) -> cell.Plan:
+def plan(body: str, **options: Any) -> planner.Plan:
     names = {**NAMES, "own": sys.modules["own_module"]}
     read = source.read(body, header="%%lakeshore submit q", filename="<c>", transformer=TransformerManager())
-    return cell.plan(read, names, number="7", **options)
+    return planner.plan(read, names, number="7", **options)
 
 
 @pytest.mark.parametrize(

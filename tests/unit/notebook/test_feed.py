@@ -13,9 +13,9 @@ import pytest
 
 from lakeshore import Dispatch, SyncQueue, run_worker, thunk, wire
 from lakeshore.errors import UnknownInvocation
-from lakeshore.notebook import feed as notebook_feed
-from lakeshore.notebook import reader as notebook_reader
-from lakeshore.notebook.feed import GroupFeed, JobFeed, queue_state
+from lakeshore.notebook.panels import job_feeds as notebook_feed
+from lakeshore.notebook.panels import reader as notebook_reader
+from lakeshore.notebook.panels.job_feeds import GroupFeed, JobFeed, queue_state
 from lakeshore.notebook.render.terminal import line_text
 from lakeshore.notebook.render.text import RECORD_ROWS
 from lakeshore.operations.status import PRESENT_SECONDS

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from lakeshore.errors import Detached
-from lakeshore.notebook import jobs
+from lakeshore.notebook import job_refs
 from tests.unit.notebook.conftest import Notebook
 
 
@@ -90,12 +90,12 @@ def test_too_large_a_capture_names_the_flag(nb: Notebook) -> None:
 def test_an_interrupt_says_that_a_job_is_queued(nb: Notebook) -> None:
     nb("%%lakeshore submit gpu -q\n1 + 1")
     id = nb.names["_lakeshore"]
-    with pytest.raises(Detached) as let_go, jobs.interruptible(nb.plane, [id]):
+    with pytest.raises(Detached) as let_go, job_refs.interruptible(nb.plane, [id]):
         raise KeyboardInterrupt
     queued = str(let_go.value)
     assert queued.startswith(f"detached: {id}") and f"%lakeshore cancel {id}" in queued and "worker" in queued
     assert nb.plane.claim("gpu", "w") is not None
-    with pytest.raises(Detached) as running, jobs.interruptible(nb.plane, [id]):
+    with pytest.raises(Detached) as running, job_refs.interruptible(nb.plane, [id]):
         raise KeyboardInterrupt
     assert str(running.value) == str(Detached.of(id)) != queued
 

@@ -16,8 +16,8 @@ from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
 from lakeshore import Dispatch, SyncQueue, wire
-from lakeshore.notebook import feed as notebook_feed
-from lakeshore.notebook.feed import GroupFeed, JobFeed
+from lakeshore.notebook.panels import job_feeds as notebook_feed
+from lakeshore.notebook.panels.job_feeds import GroupFeed, JobFeed
 from lakeshore.notebook.render.curves import record_plots
 from lakeshore.notebook.render.images import Figure
 from lakeshore.notebook.render.sanitise import MAX_DEPTH, MAX_HTML_BYTES, balanced, sanitise

@@ -14,10 +14,10 @@ import pytest
 from lakeshore import SyncQueue, wire
 from lakeshore.cells.consent import give_consent
 from lakeshore.cells.stored import STOPPING_SECONDS
-from lakeshore.notebook.feed import Feed, JobFeed
-from lakeshore.notebook.panel import Panel
+from lakeshore.notebook.panels.job_feeds import Feed, JobFeed
+from lakeshore.notebook.panels.live_panel import Panel
+from lakeshore.notebook.panels.surface import Surface, shutdown
 from lakeshore.notebook.render.panel import report_html
-from lakeshore.notebook.surface import Surface, shutdown
 
 if TYPE_CHECKING:
     from conftest import Notebook

@@ -225,7 +225,7 @@ def test_workers_are_those_of_the_plane_with_the_columns_of_the_command_line(
     assert {row["queue"]: row["kind"] for row in rows} == {"gpu": "2 threads", "cpu": "elsewhere"}
     nb("%lakeshore worker stop")
     assert [row["queue"] for row in nb("%lakeshore workers")] == ["cpu"]
-    monkeypatch.setattr("lakeshore.notebook.worker.is_gone", lambda worker: True)
+    monkeypatch.setattr("lakeshore.notebook.kernel_workers.is_gone", lambda worker: True)
     assert nb("%lakeshore workers") == []
 
 

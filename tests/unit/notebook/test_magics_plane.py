@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from lakeshore.notebook import planes
-from lakeshore.notebook.feed import JobFeed
+from lakeshore.notebook.panels.job_feeds import JobFeed
 from tests.unit.notebook.conftest import Notebook
 
 

@@ -507,7 +507,7 @@ def test_the_result_variable_holds_errors_in_place_of_missing_results(
     submitted = nb.run(f"%%lakeshore submit gpu -q --wait 60 -r values --retries 0\n{cell}")
     assert isinstance(submitted.error, InvocationFailed)
     assert "100 // x" in submitted.out, "the error is shown with its traceback"
-    nb("from lakeshore.notebook.jobs import map_shape")
+    nb("from lakeshore.notebook.job_refs import map_shape")
     assert repr(nb("map_shape(values, lambda value: getattr(value, 'type', value))")) == shown
     assert nb("map_shape(values, lambda value: len(str(value).splitlines()))") == nb(
         "map_shape(fits, lambda _: 1)"

@@ -8,7 +8,7 @@ from types import ModuleType
 
 import pytest
 
-from lakeshore.notebook import surface
+from lakeshore.notebook.panels import surface
 from tests.unit.notebook.conftest import Notebook
 
 WRITE = "import pathlib, sys; pathlib.Path(sys.argv[1]).write_text(sys.argv[2])"

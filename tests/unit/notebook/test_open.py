@@ -10,7 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from lakeshore.notebook import page
+from lakeshore.notebook import open_page
 from tests.unit.notebook.conftest import Notebook
 
 
@@ -26,18 +26,18 @@ def test_a_terminal_gets_the_link_as_text(nb: Notebook, monkeypatch: pytest.Monk
 def test_jupyter_s_own_path_is_known(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("JUPYTER_RUNTIME_DIR", str(tmp_path))
     monkeypatch.setenv("JPY_PARENT_PID", "12")
-    assert page._jupyter_path() is None
+    assert open_page._jupyter_path() is None
     (tmp_path / "jpserver-12.json").write_text(json.dumps({"base_url": "/lab/", "token": "secret"}))
-    assert page._jupyter_path() == "/lab/"
+    assert open_page._jupyter_path() == "/lab/"
 
 
 @pytest.fixture
 def shown(nb: Notebook, monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """The HTML that `open_page` shows in a kernel on a machine without a browser."""
     contents: list[str] = []
-    monkeypatch.setattr(page.browser, "has_browser", lambda: False)
-    monkeypatch.setattr(page, "get_ipython", lambda: SimpleNamespace(kernel=object()))
-    monkeypatch.setattr(page, "_show", lambda content, text: contents.append(content))
+    monkeypatch.setattr(open_page.browser, "has_browser", lambda: False)
+    monkeypatch.setattr(open_page, "get_ipython", lambda: SimpleNamespace(kernel=object()))
+    monkeypatch.setattr(open_page, "_show", lambda content, text: contents.append(content))
     return contents
 
 
@@ -45,7 +45,7 @@ def test_on_a_hub_the_first_link_leads_through_its_proxy(
     nb: Notebook, shown: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("JUPYTERHUB_SERVICE_PREFIX", "/user/ada/")
-    monkeypatch.setattr(page, "is_colab", lambda: False)
+    monkeypatch.setattr(open_page, "is_colab", lambda: False)
     nb("%lakeshore open")
     assert re.match(r'<p><a href="/user/ada/proxy/\d+/#enter=.*jupyter-server-proxy.*ssh -N -L', shown[0])
 

@@ -12,9 +12,9 @@ from waiting import wait_until
 
 from lakeshore import Dispatch, SyncQueue, wire
 from lakeshore.errors import Detached, PlaneUnavailable, UnknownInvocation, WaitTimeout
-from lakeshore.notebook.feed import Feed, GroupFeed, JobFeed
-from lakeshore.notebook.panel import REDRAW_SECONDS, Panel, show_jobs, show_queue, show_stream
-from lakeshore.notebook.surface import MESSAGES_PER_SECOND, TICK_SECONDS, UI_THREAD, UiThread
+from lakeshore.notebook.panels.job_feeds import Feed, GroupFeed, JobFeed
+from lakeshore.notebook.panels.live_panel import REDRAW_SECONDS, Panel, show_jobs, show_queue, show_stream
+from lakeshore.notebook.panels.surface import MESSAGES_PER_SECOND, TICK_SECONDS, UI_THREAD, UiThread
 from tests.unit.notebook.conftest import interrupt_inside
 
 
@@ -156,7 +156,7 @@ def test_an_idle_panel_is_drawn_by_its_clock_only(plane: Dispatch, job: str) -> 
 def test_clicks_are_handled_by_the_ui_thread(
     plane: Dispatch, job: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("lakeshore.notebook.panel.CONFIRM_SECONDS", 600.0)
+    monkeypatch.setattr("lakeshore.notebook.panels.live_panel.CONFIRM_SECONDS", 600.0)
     panel, recorder = live(plane, job)
     recorder.click("requeue")
     wait_until(lambda: recorder.labels == [("requeue", "Cancel and run again?")])
@@ -173,7 +173,7 @@ def test_clicks_are_handled_by_the_ui_thread(
 
 
 def test_cancel_asks_once_for_several_jobs(plane: Dispatch, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("lakeshore.notebook.panel.CONFIRM_SECONDS", 600.0)
+    monkeypatch.setattr("lakeshore.notebook.panels.live_panel.CONFIRM_SECONDS", 600.0)
     ids = SyncQueue("gpu", dispatch=plane).submit_many([{"n": n} for n in range(3)])
     recorder = Recorder()
     panel = Panel(GroupFeed(plane, ids), recorder).show()

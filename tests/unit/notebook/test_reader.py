@@ -14,9 +14,9 @@ from unit.planes_http.scripted_server import status
 from waiting import wait_until
 
 from lakeshore import HttpDispatch, PlaneUnavailable, SyncQueue, wire
-from lakeshore.notebook import reader as notebook_reader
-from lakeshore.notebook.feed import GroupFeed, JobFeed
-from lakeshore.notebook.reader import BatchReader, reader_of, recover
+from lakeshore.notebook.panels import reader as notebook_reader
+from lakeshore.notebook.panels.job_feeds import GroupFeed, JobFeed
+from lakeshore.notebook.panels.reader import BatchReader, reader_of, recover
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from lakeshore import Dispatch, SyncQueue, thunk, wire
-from lakeshore.notebook.feed import GroupFeed, JobFeed, queue_state
+from lakeshore.notebook.panels.job_feeds import GroupFeed, JobFeed, queue_state
 from lakeshore.notebook.render.images import Figure
 from lakeshore.notebook.render.panel import record_html
 from lakeshore.notebook.render.state import PanelState

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from lakeshore.analysis.name_flow import free_names
 from lakeshore.notebook import whole
-from lakeshore.notebook.whole_compiler import compile_module
+from lakeshore.notebook.submit.whole_compiler import compile_module
 
 
 def reads(text: str) -> set[str]:

@@ -13,7 +13,7 @@ import pytest
 from lakeshore import Dispatch, SyncQueue
 from lakeshore.metrics.numbers import Metric, Progress
 from lakeshore.metrics.usage import Usage
-from lakeshore.notebook.feed import GroupFeed
+from lakeshore.notebook.panels.job_feeds import GroupFeed
 from lakeshore.notebook.render.sweep import PAGE, SweepState, View, live_parts, sweep_record, sweep_text
 from lakeshore.operations.sweep import SweepJob
 from tests.unit.notebook.conftest import Notebook

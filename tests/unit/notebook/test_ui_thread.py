@@ -10,7 +10,7 @@ import pytest
 from IPython.core.events import EventManager
 from IPython.core.interactiveshell import InteractiveShell
 
-from lakeshore.notebook.surface import UiThread
+from lakeshore.notebook.panels.surface import UiThread
 
 
 class IdlePanel:

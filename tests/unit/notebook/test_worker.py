@@ -13,8 +13,8 @@ from IPython.core.interactiveshell import InteractiveShell
 from IPython.utils.capture import capture_output
 
 from lakeshore import Dispatch, SyncQueue
-from lakeshore.notebook import surface
-from lakeshore.notebook.worker import WorkerPanel, show_worker
+from lakeshore.notebook.kernel_workers import WorkerPanel, show_worker
+from lakeshore.notebook.panels import surface
 from tests.unit.notebook.conftest import Notebook
 
 
@@ -85,7 +85,7 @@ def test_the_panel_keeps_no_worker_alive(sent: list[tuple[str, bool]]) -> None:
 def test_a_blocked_kernel_suggests_process(
     sent: list[tuple[str, bool]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("lakeshore.notebook.worker.LAG_SECONDS", 0.1)
+    monkeypatch.setattr("lakeshore.notebook.kernel_workers.LAG_SECONDS", 0.1)
     worker = Fake()
     worker.current = "01JOB"
     panel = WorkerPanel(worker, None, "thread")
@@ -156,7 +156,7 @@ def test_a_worker_that_ended_says_so(nb: Notebook) -> None:
 
 
 def test_the_end_of_a_process_is_counted() -> None:
-    from lakeshore.notebook.worker import _Process
+    from lakeshore.notebook.kernel_workers import _Process
 
     daemon = _Process.__new__(_Process)
     daemon._tail, daemon.executed, daemon.current = __import__("collections").deque(), 0, None

@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from lakeshore import Dispatch, SyncQueue, thunk
-from lakeshore.notebook.jobs import as_magic
+from lakeshore.notebook.job_refs import as_magic
 from lakeshore.operations.why import Suggestion
 
 

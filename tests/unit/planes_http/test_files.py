@@ -250,7 +250,7 @@ def test_push_code_warns_of_skipped_files_and_refuses_large_trees(plane, tmp_pat
         plane.push_code(repo)
     plane.push_code(repo)  # warns only once
     (repo / "big").write_bytes(b"0" * 100)
-    monkeypatch.setattr("lakeshore.codebase.git.TREE_BYTES", 50)
+    monkeypatch.setattr("lakeshore.shipping.git_trees.git.TREE_BYTES", 50)
     with pytest.raises(TransportError, match="'big'"):
         plane.push_code(repo)
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from lakeshore import wire
-from lakeshore.shipping import cluster_sharing, shipment, written
+from lakeshore.shipping import cluster_sharing, shipment, written_files
 from lakeshore.shipping.host_copies import Copies
 from lakeshore.shipping.manifest import Manifest
 from lakeshore.shipping.shipment import Shipment
@@ -162,12 +162,12 @@ def test_the_lock_and_the_copies_of_an_ended_allocation_are_removed(tmp_path, in
 
 
 def test_a_data_set_does_not_crowd_out_the_model(folder, monkeypatch):
-    monkeypatch.setattr(written, "STORED_FILES", 1)
-    before = written.Snapshot(folder)
+    monkeypatch.setattr(written_files, "STORED_FILES", 1)
+    before = written_files.Snapshot(folder)
     (folder / "set").mkdir()
     for name in ("set/1.png", "model.pt", "data/.cache"):
         (folder / name).write_text(name * (9 if name == "model.pt" else 1))
-    found = written.store_all(folder, before.changed([]), lambda path, key: True)
+    found = written_files.store_all(folder, before.changed([]), lambda path, key: True)
     assert [(each.name, each.content is not None) for each in found] == [
         ("model.pt", True),
         ("set/1.png", False),

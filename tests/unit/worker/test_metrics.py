@@ -18,7 +18,7 @@ from waiting import wait_until
 from lakeshore import run, thunk, wire
 from lakeshore.metrics import memory
 from lakeshore.metrics.usage import Usage
-from lakeshore.notebook.feed import JobFeed
+from lakeshore.notebook.panels.job_feeds import JobFeed
 from lakeshore.operations.metrics import JobMetrics, status_of
 from lakeshore.operations.sweep import Sweep
 from lakeshore.worker.outcome import earlier_attempts

@@ -22,7 +22,15 @@ from types import ModuleType
 from typing import BinaryIO, Final
 
 from lakeshore.analysis.modules import is_standard_or_ours
-from lakeshore.codebase.archive import BOUNDS, ArchiveRefused, Bounds, check_digest, fault, unpack, verify
+from lakeshore.shipping.git_trees.archive import (
+    BOUNDS,
+    ArchiveRefused,
+    Bounds,
+    check_digest,
+    fault,
+    unpack,
+    verify,
+)
 
 _WAIT_SECONDS: Final = 0.1
 _PARTIAL: Final = "unpacking-"

@@ -17,8 +17,8 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from lakeshore.codebase import archive, mount
-from lakeshore.codebase.archive import ArchiveRefused, Bounds, Entry, pack, unpack, verify
+from lakeshore.shipping.git_trees import archive, mount
+from lakeshore.shipping.git_trees.archive import ArchiveRefused, Bounds, Entry, pack, unpack, verify
 
 
 def packed(*entries):
@@ -336,7 +336,7 @@ def test_threads_that_need_the_same_code_share_one_folder(tmp_path):
 
 _KILLED = """
 import io, os, signal, sys
-from lakeshore.codebase import archive, mount
+from lakeshore.shipping.git_trees import archive, mount
 from pathlib import Path
 data = Path(sys.argv[2]).read_bytes()
 whole = archive._write

@@ -18,7 +18,7 @@ from IPython.core.error import UsageError
 
 from lakeshore.analysis.scopes import loads
 from lakeshore.functions.thunk import result_of
-from lakeshore.notebook.source import Source
+from lakeshore.notebook.submit.source import Source
 
 _SUBMITS = frozenset({"thunk", "submit", "submit_many", "map", "remote", "schedule"})
 """In the arguments of these functions, `result_of` is meant for a job that the cell itself submits."""

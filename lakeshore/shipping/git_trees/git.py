@@ -19,8 +19,8 @@ from typing import IO, Any, Final, NamedTuple
 from urllib.parse import urlsplit, urlunsplit
 
 from lakeshore.analysis.modules import PACKAGE_FOLDERS
-from lakeshore.codebase.archive import BOUNDS, Entry, Names, pack
 from lakeshore.errors import TransportError
+from lakeshore.shipping.git_trees.archive import BOUNDS, Entry, Names, pack
 from lakeshore.shipping.hidden import CLUTTER, INCLUDE_FILE, HiddenFiles, how_to_send
 
 TREE_BYTES: Final = 256 * 1024 * 1024

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from lakeshore.errors import UnknownInvocation
-from lakeshore.notebook import jobs
+from lakeshore.notebook import job_refs
 from lakeshore.operations.find import find_ids, recent_sweeps, stored_members
 from lakeshore.operations.members import Members
 from lakeshore.operations.summary import listed_envelope
@@ -18,23 +18,23 @@ from lakeshore.wire.origin import Origin
 
 
 def resolve(plane: Plane, ref: str, namespace: Mapping[str, Any], notebook: str | None) -> list[str]:
-    """Return the ids that a REF refers to, like `jobs.resolve`. A sweep's name refers to all its jobs.
+    """Return the ids that a REF refers to, like `job_refs.resolve`. A sweep's name refers to all its jobs.
 
     Parameters
     ----------
     notebook : str or None
         The path of this notebook. Variables from other notebooks are ignored.
     """
-    if held := jobs.held_by(plane, ref, namespace):
+    if held := job_refs.held_by(plane, ref, namespace):
         return held
     ids = find_ids(plane, ref)
     found = None
     if ids:
         found = _named(plane, ref, ids[0])
-    elif not any(jobs.ids_in(namespace.get(ref))):  # otherwise its jobs are deleted or on another plane
+    elif not any(job_refs.ids_in(namespace.get(ref))):  # otherwise its jobs are deleted or on another plane
         found = _recent(plane, ref, notebook)
     if found is None:
-        return jobs.chosen(plane, ref, ids, namespace, newest=True)
+        return job_refs.chosen(plane, ref, ids, namespace, newest=True)
     row, members = found
     stored = stored_members(plane, members, row["queue"])
     if not stored:

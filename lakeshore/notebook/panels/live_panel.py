@@ -20,10 +20,9 @@ from IPython.core.getipython import get_ipython
 
 from lakeshore.errors import Detached, DispatchError, PlaneUnavailable, WaitTimeout
 from lakeshore.locks import Lock
-from lakeshore.notebook.feed import Feed, GroupFeed, JobFeed, queue_state
-from lakeshore.notebook.reader import recover, thread_of
-from lakeshore.notebook.render.queue import queue_html, queue_text
-from lakeshore.notebook.surface import (
+from lakeshore.notebook.panels.job_feeds import Feed, GroupFeed, JobFeed, queue_state
+from lakeshore.notebook.panels.reader import recover, thread_of
+from lakeshore.notebook.panels.surface import (
     UI_THREAD,
     ReplacedSurface,
     Surface,
@@ -33,6 +32,7 @@ from lakeshore.notebook.surface import (
     publish,
     surface,
 )
+from lakeshore.notebook.render.queue import queue_html, queue_text
 from lakeshore.planes.contract import Plane
 from lakeshore.states import TERMINAL
 

@@ -11,9 +11,9 @@ import types
 import pytest
 from waiting import wait_until
 
-from lakeshore.codebase import mount
-from lakeshore.codebase.archive import ArchiveRefused
-from lakeshore.codebase.mount import MountLock
+from lakeshore.shipping.git_trees import mount
+from lakeshore.shipping.git_trees.archive import ArchiveRefused
+from lakeshore.shipping.git_trees.mount import MountLock
 
 
 def code(folder, files=None, **modules):

@@ -9,10 +9,10 @@ import subprocess
 
 import pytest
 
-from lakeshore.codebase import git
-from lakeshore.codebase.archive import unpack, verify
-from lakeshore.codebase.git import CodeUnavailable, Repository, clean_url
 from lakeshore.errors import TransportError
+from lakeshore.shipping.git_trees import git
+from lakeshore.shipping.git_trees.archive import unpack, verify
+from lakeshore.shipping.git_trees.git import CodeUnavailable, Repository, clean_url
 
 pytestmark = pytest.mark.skipif(shutil.which("git") is None, reason="git is not installed")
 

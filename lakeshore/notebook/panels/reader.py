@@ -27,7 +27,7 @@ from lakeshore.errors import (
     WireError,
 )
 from lakeshore.locks import Lock
-from lakeshore.notebook import jobs
+from lakeshore.notebook import job_refs
 from lakeshore.notebook.render.values import clip
 from lakeshore.operations.status import open_needs
 from lakeshore.operations.summary import name_of
@@ -171,7 +171,7 @@ class WaitNotes:
             ]
             more = f" and {len(needs) - len(names)} more" if len(needs) > len(names) else ""
             return [f"waiting for {', '.join(names)}{more}"]
-        why = jobs.why(self._plane, row)
+        why = job_refs.why(self._plane, row)
         if why.cause == "allocation":
             self.is_about_allocation = True
             return [why.text]

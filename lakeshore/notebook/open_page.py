@@ -15,7 +15,7 @@ from IPython.core.getipython import get_ipython
 
 from lakeshore.errors import NotSupported
 from lakeshore.install import install_command
-from lakeshore.notebook.surface import Display, is_colab
+from lakeshore.notebook.panels.surface import Display, is_colab
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.http import browser

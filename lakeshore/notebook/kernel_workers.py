@@ -1,8 +1,8 @@
 """Start, stop and display this kernel's workers: threads, or a process that exits with the kernel.
 
 There is one worker for each plane and queue, and starting it again returns the running worker. Detached
-workers (see `lakeshore.notebook.detached`) are displayed and stopped in the same way, but they outlive the
-kernel and the extension.
+workers (see `lakeshore.notebook.detached_workers`) are displayed and stopped in the same way, but they
+outlive the kernel and the extension.
 """
 
 from __future__ import annotations
@@ -24,12 +24,12 @@ from typing import Any
 from lakeshore import posix, settings
 from lakeshore.errors import DispatchError
 from lakeshore.locks import Lock
-from lakeshore.notebook import detached
-from lakeshore.notebook.detached import DetachedProcess
+from lakeshore.notebook import detached_workers
+from lakeshore.notebook.detached_workers import DetachedProcess
+from lakeshore.notebook.panels.surface import UI_THREAD, Display, surface
 from lakeshore.notebook.planes import flag, named_planes
-from lakeshore.notebook.surface import UI_THREAD, Display, surface
 from lakeshore.notebook.tables import Table
-from lakeshore.operations.compare import inventories_of, inventory_cells
+from lakeshore.operations.mismatch import inventories_of, inventory_cells
 from lakeshore.operations.summary import name_of
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane, WorkerRow
@@ -319,7 +319,9 @@ def start(
         if existing is not None and existing.running and not existing.stopping:
             return existing
         if detach:
-            worker = _detached(plane, detached.start(plane, queue, root=root, allow_pickled=allow_pickled))
+            worker = _detached(
+                plane, detached_workers.start(plane, queue, root=root, allow_pickled=allow_pickled)
+            )
         else:
             worker = _attached(
                 plane, queue, threads=threads, process=process, root=root, allow_pickled=allow_pickled
@@ -389,7 +391,7 @@ def workers_of(queue: str | None) -> list[KernelWorker]:
         planes.append(default_plane())
     with _lock:
         for plane in planes:
-            for process in detached.running(plane):
+            for process in detached_workers.running(plane):
                 _detached(plane, process)
     return [worker for worker in _known() if queue in (None, worker.queue)]
 

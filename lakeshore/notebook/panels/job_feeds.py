@@ -21,8 +21,8 @@ from lakeshore.cells.stored import Stored
 from lakeshore.errors import UnknownInvocation, WireError
 from lakeshore.metrics.numbers import Metric, Progress, add_numbers, yielded_progress
 from lakeshore.metrics.reports import Reported
+from lakeshore.notebook.panels.reader import BatchReader, Cursor, WaitNotes, reader_of
 from lakeshore.notebook.planes import flag, impatient
-from lakeshore.notebook.reader import BatchReader, Cursor, WaitNotes, reader_of
 from lakeshore.notebook.render import panel as job_panel
 from lakeshore.notebook.render.images import Figure
 from lakeshore.notebook.render.queue import QueueState

@@ -29,11 +29,12 @@ from lakeshore.functions import transport
 from lakeshore.functions.arguments import read_calls
 from lakeshore.functions.capture import LargeCaptureWarning, UndefinedNameWarning
 from lakeshore.functions.thunk import Thunk, thunk
-from lakeshore.notebook import cell, earlier, hints, jobs, seeds, source, whole
-from lakeshore.notebook.duplicates import duplicate_note
+from lakeshore.notebook import job_refs, whole
 from lakeshore.notebook.origin import origin
+from lakeshore.notebook.recorded_source import recorded
+from lakeshore.notebook.submit import hints, planner, result_calls, seeds, source
+from lakeshore.notebook.submit.duplicates import duplicate_note
 from lakeshore.notebook.tables import Table
-from lakeshore.notebook.written import recorded
 from lakeshore.operations.members import Members
 from lakeshore.operations.summary import name_of
 from lakeshore.planes.base import capabilities
@@ -103,7 +104,7 @@ def submit(
         transformer=shell.input_transformer_manager,
         flags=flags,
     )
-    plan = cell.plan(
+    plan = planner.plan(
         code,
         shell.user_ns,
         number=number,
@@ -124,7 +125,7 @@ def submit(
         sys.stdout.write(f"lakeshore: {warning}\n")
         sys.stdout.flush()  # show the warning before the local code blocks the kernel
     states = {} if plan.code is None else seeds.states_for(shell, plan.code, repeats=options.cron is not None)
-    with earlier.lent(shell.user_ns, plan.results):
+    with result_calls.lent(shell.user_ns, plan.results):
         shape, calls = _make_calls(shell, plan, options, code, flags, states)
         lines_shown = (
             seeds.hint(shell, states, body),
@@ -157,7 +158,7 @@ def submit_notebook(
         return
     _check(shell, options, plane)
     notebook = Notebook(file)
-    plan = cell.Plan("def", options.name or notebook.__name__, notebook.__name__, "", ast.Module([], []))
+    plan = planner.Plan("def", options.name or notebook.__name__, notebook.__name__, "", ast.Module([], []))
     shape, calls = _calls_of(notebook, shell.user_ns, options)
     _record_origin(shell, calls, number, text)
     _submit_calls(shell, plan, shape, calls, options, plane)
@@ -177,11 +178,11 @@ def _check(shell: Any, options: argparse.Namespace, plane: Plane) -> None:
         raise UsageError("--fn submits one function and --cell submits the whole cell. Use only one of them")
     _check_schedule(options)
     for refs in (options.after, options.after_any):
-        refs[:] = [id for ref in refs for id in jobs.resolve(plane, ref, shell.user_ns, newest=True)]
+        refs[:] = [id for ref in refs for id in job_refs.resolve(plane, ref, shell.user_ns, newest=True)]
 
 
 def _submit_calls(
-    shell: Any, plan: cell.Plan, shape: Any, calls: list[Call], options: argparse.Namespace, plane: Plane
+    shell: Any, plan: planner.Plan, shape: Any, calls: list[Call], options: argparse.Namespace, plane: Plane
 ) -> None:
     """Submit the calls, show their jobs, and wait for them if `--wait` was given."""
     __tracebackhide__ = True
@@ -202,19 +203,19 @@ def _submit_calls(
         repeats = duplicate_note(plane, options.queue, marks) if is_compared else None
         has_page = False
         if options.notify and not options.quiet:
-            from lakeshore.notebook.surface import shows_notices  # imported lazily, see `_show`
+            from lakeshore.notebook.panels.surface import shows_notices  # imported lazily, see `_show`
 
             has_page = shows_notices(text=options.text)
         ids = submit_with_notice(plane, options.queue, items, options.notify, has_page=has_page)
         for call, id in zip(calls, ids, strict=True):
             call.id = id
-        shape = jobs.map_shape(shape, lambda call: call.id)
+        shape = job_refs.map_shape(shape, lambda call: call.id)
     if repeats is not None:
         sys.stdout.write(f"lakeshore: {repeats}\n")
     shell.user_ns.update({name: shape for name in (*plan.targets, options.out, "_lakeshore") if name})
     if options.quiet and options.wait is None:
         return
-    with jobs.interruptible(plane, ids, options.on_interrupt):
+    with job_refs.interruptible(plane, ids, options.on_interrupt):
         panel = None if options.quiet else _show(plan, calls[0], items, ids, options, plane, has_page)
         if options.wait is None:
             return
@@ -222,19 +223,19 @@ def _submit_calls(
         if panel is not None:
             panel.wait(None if options.wait == math.inf else options.wait)
         remaining = max(0.0, options.wait - (time.monotonic() - started))
-        outcomes = jobs.outcomes_of(plane, ids, timeout=remaining, results=bool(options.result))
+        outcomes = job_refs.outcomes_of(plane, ids, timeout=remaining, results=bool(options.result))
     is_alone = isinstance(shape, str)
-    if options.result and not (is_alone and isinstance(outcomes[0], jobs.Failure)):
-        shell.user_ns[options.result] = jobs.fill_shape(shape, outcomes)
-    if panel is not None and is_alone and isinstance(outcomes[0], jobs.Failure):
+    if options.result and not (is_alone and isinstance(outcomes[0], job_refs.Failure)):
+        shell.user_ns[options.result] = job_refs.fill_shape(shape, outcomes)
+    if panel is not None and is_alone and isinstance(outcomes[0], job_refs.Failure):
         error = outcomes[0].error
         error.args = (first_line(str(error), 300),)  # the panel already shows the traceback
-    jobs.raise_failure(outcomes)
+    job_refs.raise_failure(outcomes)
 
 
 def _make_calls(
     shell: Any,
-    plan: cell.Plan,
+    plan: planner.Plan,
     options: argparse.Namespace,
     code: source.Source,
     flags: int,
@@ -279,7 +280,7 @@ def _make_calls(
     calls: list[Call] = []
 
     def collect(fn: Any, /, *args: Any, **kwargs: Any) -> Call:
-        if not cell.is_function(fn):
+        if not planner.is_function(fn):
             raise UsageError(
                 f"cannot submit {getattr(fn, '__name__', type(fn).__name__)}: expected a function, got "
                 f"{type(fn).__name__}. Check what the cell assigns to this name"
@@ -365,7 +366,7 @@ def _warnings_as_lines() -> Iterator[None]:
         yield
 
 
-def _thunk(call: Call, plan: cell.Plan, options: argparse.Namespace) -> Thunk:
+def _thunk(call: Call, plan: planner.Plan, options: argparse.Namespace) -> Thunk:
     name = options.name or call.name
     try:
         made = thunk(call.fn, *call.args, **call.kwargs)
@@ -386,7 +387,7 @@ def _thunk(call: Call, plan: cell.Plan, options: argparse.Namespace) -> Thunk:
 
 
 def _submissions(
-    plan: cell.Plan, calls: list[Call], options: argparse.Namespace, batch: Batch
+    plan: planner.Plan, calls: list[Call], options: argparse.Namespace, batch: Batch
 ) -> list[Submission]:
     """Serialize all jobs before any is stored. In a fan-out, each job's key is `--key` plus its index."""
     ids: Sequence[str | None] = [None]
@@ -448,7 +449,7 @@ def _check_schedule(options: argparse.Namespace) -> None:
         raise UsageError(f"--cron creates a schedule, so it cannot be combined with {' or '.join(given)}")
 
 
-def _schedule(plan: cell.Plan, calls: list[Call], options: argparse.Namespace, plane: Plane) -> None:
+def _schedule(plan: planner.Plan, calls: list[Call], options: argparse.Namespace, plane: Plane) -> None:
     """Create a schedule for the cell's call, and print the time of its next run."""
     if len(calls) > 1:
         raise UsageError(f"--cron can schedule only one call, but {plan.label} makes {len(calls)} calls")
@@ -479,14 +480,17 @@ def _schedule(plan: cell.Plan, calls: list[Call], options: argparse.Namespace, p
             f"{timestamp(schedule.next_at, tz=schedule.tz)} ({age(schedule.next_at)}). "
             "List schedules with %lakeshore schedules\n"
         )
-        from lakeshore.notebook.feed import no_worker_note, worker_present  # imported lazily, see `_show`
+        from lakeshore.notebook.panels.job_feeds import (  # imported lazily, see `_show`
+            no_worker_note,
+            worker_present,
+        )
 
         if not worker_present(plane, schedule.queue, time.time()):
             sys.stdout.write(f"lakeshore: {no_worker_note(schedule.queue, plane)}\n")
 
 
 def _show(
-    plan: cell.Plan,
+    plan: planner.Plan,
     first: Call,
     items: list[Submission],
     ids: list[str],
@@ -496,7 +500,7 @@ def _show(
 ) -> Any:
     """Print the hints, and show the panel of the jobs."""
     # Imported lazily, so that `--quiet` does not load the renderers.
-    from lakeshore.notebook.panel import show_jobs
+    from lakeshore.notebook.panels.live_panel import show_jobs
     from lakeshore.notebook.render.values import call_shown
 
     lines = [*plan.hints, _variables_hint(plan, ids[0], options), _id_hint(plane, first)]
@@ -521,7 +525,7 @@ def _show(
     )
 
 
-def _variables_hint(plan: cell.Plan, id: str, options: argparse.Namespace) -> str | None:
+def _variables_hint(plan: planner.Plan, id: str, options: argparse.Namespace) -> str | None:
     """Return the hint about a whole cell's variables, excluding those that the magic itself assigns."""
     assigned, copied = (
         [name for name in names if name not in (options.result, options.out)]
@@ -541,14 +545,14 @@ def _id_hint(plane: Plane, call: Call) -> str | None:
     return None
 
 
-def _existing_key(plan: cell.Plan, plane: Plane, item: Submission, id: str) -> str:
+def _existing_key(plan: planner.Plan, plane: Plane, item: Submission, id: str) -> str:
     """Return the note about an existing job with the same key, or an empty string if that job is gone."""
     row = plane.get(id)
     if row is None:
         return ""
     state = f"{row['state']}, submitted {age(row['submitted_at'])}"
     line = f"key {item.key!r} exists: {id} ({state}). No new job was submitted"
-    stored = jobs.envelope_of(plane, id)
+    stored = job_refs.envelope_of(plane, id)
     new = wire.Envelope.from_bytes(item.envelope)
     if stored is None or _content(plan, stored) != _content(plan, new):
         line += (
@@ -560,7 +564,7 @@ def _existing_key(plan: cell.Plan, plane: Plane, item: Submission, id: str) -> s
     return line
 
 
-def _content(plan: cell.Plan, envelope: wire.Envelope) -> tuple[Any, ...]:
+def _content(plan: planner.Plan, envelope: wire.Envelope) -> tuple[Any, ...]:
     """Return the parts of an envelope that differ if the cell has changed."""
     fn = envelope.fn
     text = str(fn.get("source") or "")
@@ -569,7 +573,7 @@ def _content(plan: cell.Plan, envelope: wire.Envelope) -> tuple[Any, ...]:
     return fn.get("kind"), fn.get("module"), text, envelope.args, envelope.kwargs
 
 
-def _show_dry_run(plan: cell.Plan, calls: list[Call], options: argparse.Namespace, plane: Plane) -> None:
+def _show_dry_run(plan: planner.Plan, calls: list[Call], options: argparse.Namespace, plane: Plane) -> None:
     from IPython.display import display
 
     rows: list[tuple[str, str, str, int, str]] = []

@@ -28,10 +28,10 @@ from lakeshore.analysis.imports import modules_named_by
 from lakeshore.analysis.modules import find_own, is_installed, names_installed_module
 from lakeshore.analysis.name_flow import free_names, required_names
 from lakeshore.analysis.scopes import DEFINITIONS, FUNCTIONS, has_star_import, loads, name_of_alias
-from lakeshore.notebook.earlier import with_results
-from lakeshore.notebook.hints import assigned_names, may_change
-from lakeshore.notebook.source import Source
-from lakeshore.notebook.whole_compiler import compile_module
+from lakeshore.notebook.submit.hints import assigned_names, may_change
+from lakeshore.notebook.submit.result_calls import with_results
+from lakeshore.notebook.submit.source import Source
+from lakeshore.notebook.submit.whole_compiler import compile_module
 from lakeshore.text import nearest, plural
 
 Shape = Literal["call", "def", "cell"]
