@@ -64,6 +64,7 @@ def page(browser: Any) -> Iterator[Any]:
     context.close()
 
 
+@pytest.mark.quick
 def test_a_job_is_watched_from_its_first_value_to_its_result(plane: Dispatch, page: Any) -> None:
     token = Tokens(plane).create(ns=EVERYWHERE, role="admin")[0]
     queue = SyncQueue("gpu", dispatch=plane)

@@ -124,6 +124,7 @@ def the_next_is_clean(kernel: Kernel) -> None:
     assert kernel.value("value") == 42
 
 
+@pytest.mark.quick
 def test_on_interrupt_cancel(kernel: Kernel, plane: Dispatch) -> None:
     _, reply = interrupted(kernel, "%%lakeshore submit gpu --wait --on-interrupt cancel\nsilent()")
     assert (reply.status, reply.ename) == ("error", "Detached")

@@ -67,6 +67,7 @@ def test_tab_and_question_mark(shared_kernel: Kernel) -> None:
     assert all(word in page["data"]["text/plain"] for word in ("submit", "--on-interrupt", "doctor"))
 
 
+@pytest.mark.quick
 def test_reattach_after_a_kernel_restart(
     kernels: Callable[[], Kernel], home: Path, plane: Dispatch, tmp_path: Path
 ) -> None:

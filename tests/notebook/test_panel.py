@@ -221,6 +221,7 @@ def test_a_panel_that_a_job_displays_is_one_display_of_its_log(kernel: Kernel) -
     assert shown.splitlines()[-1] == "[['text/html', 'text/plain']]"
 
 
+@pytest.mark.quick
 def test_the_panel_advances_while_the_main_thread_is_busy(kernel: Kernel) -> None:
     kernel.ok("id = q.submit({'x': 1}); panel = show_jobs(plane, id); plane.claim('gpu', 'w')")
     kernel.ok(

@@ -45,11 +45,13 @@ def shown(seen):
     return outputs
 
 
+@pytest.mark.quick
 def test_the_cell_runs_in_another_process_and_its_variables_come_back(k):
     k.ok("import os; epochs = 3", RUN + "pid = os.getpid()\nlosses = [1 / (e + 1) for e in range(epochs)]")
     assert k.ok("pid != os.getpid(), len(losses)") == "(True, 3)"
 
 
+@pytest.mark.quick
 def test_an_object_changed_in_place_is_changed_for_everyone_who_holds_it(k):
     k.ok("class Model:\n    weight = 0\nmodel = Model(); models = [model]", RUN + "model.weight += 5")
     assert k.ok("models[0].weight, models[0] is model, type(model) is Model") == "(5, True, True)"

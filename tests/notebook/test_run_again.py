@@ -24,6 +24,7 @@ def runs(kernel):
     return len((kernel.folder / "runs").read_text())
 
 
+@pytest.mark.quick
 def test_after_a_kill_the_same_cell_attaches_to_its_job(start):
     setup = "import random\nmodel = {'init': random.random()}; lr = 0.1; models = [model]"
     cell = RUN + "print('before', model['init'])\n" + HOLD + "print('after'); model['lr'] = lr"

@@ -23,6 +23,7 @@ DOCUMENTED = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("module", DOCUMENTED)
 def test_it_loads(module: str) -> None:
     code = f"from {module} import {DOCUMENTED[module]}"

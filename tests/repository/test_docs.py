@@ -152,6 +152,7 @@ def anchors(page):
     return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
+@pytest.mark.slow
 def test_the_links_of_the_guide_lead_to_files_and_headings():
     broken = []
     for page in filter(Path.is_file, [*PAGES, ROOT / "CHANGELOG.md", ROOT / "benchmarks/README.md"]):

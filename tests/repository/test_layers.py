@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import functools
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
@@ -72,7 +73,12 @@ def package_of(parts: tuple[str, ...]) -> str:
     return parts[0] if parts else "__init__"
 
 
-def imports(path: Path) -> Iterator[tuple[int, str]]:
+@functools.cache
+def imports(path: Path) -> list[tuple[int, str]]:
+    return list(_imports(path))
+
+
+def _imports(path: Path) -> Iterator[tuple[int, str]]:
     """Yield ``(line, dotted module)`` of each import in a file: at the top, inline, or by a literal name."""
     package = path.relative_to(ROOT).parent.parts
     for node in ast.walk(ast.parse(path.read_text("utf-8"))):
@@ -148,6 +154,7 @@ def cycles(graph: Mapping[str, set[str]]) -> list[set[str]]:
     return [set(group) for group in sorted(groups, key=sorted)]
 
 
+@pytest.mark.slow
 def test_no_modules_import_each_other() -> None:
     assert cycles(import_graph(LIBRARY)) == ACCEPTED_CYCLES, (
         "move what these modules share into a module below them, or describe it with a Protocol"

@@ -39,6 +39,7 @@ def machine_words():
     return words
 
 
+@pytest.mark.slow
 def test_no_file_names_this_machine():
     words = machine_words()
     names = [

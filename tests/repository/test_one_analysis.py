@@ -27,6 +27,7 @@ def bytecode_readers(source):
     return found
 
 
+@pytest.mark.slow
 def test_no_other_package_reads_bytecode():
     files = [file for file in PACKAGE.rglob("*.py") if not file.is_relative_to(PACKAGE / "analysis")]
     found = {file.relative_to(PACKAGE).as_posix(): bytecode_readers(file.read_bytes()) for file in files}

@@ -48,6 +48,7 @@ def test_only_proof_or_the_user_passes_the_store_on(tmp_path, changes, state):
         assert ownership.acquire(layout, depose=1).store == 2
 
 
+@pytest.mark.slow
 def test_racing_processes_make_one_owner_each_time(tmp_path):
     command = [sys.executable, "-c", RACER, tmp_path]
     racers = [subprocess.Popen(command, stdin=-1, stdout=-1, text=True, bufsize=1) for _ in range(3)]

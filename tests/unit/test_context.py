@@ -89,6 +89,7 @@ def test_a_path_that_is_too_long_is_refused(tmp_path, key):
     assert not list(tmp_path.iterdir())
 
 
+@pytest.mark.slow
 @given(st.text(max_size=40))
 def test_every_accepted_key_is_inside_the_root(tmp_path_factory, key):
     root = tmp_path_factory.getbasetemp() / "prop"
@@ -165,6 +166,7 @@ def test_a_chdir_does_not_change_the_root(tmp_path, monkeypatch):
         assert run.write("x") == tmp_path / "x"
 
 
+@pytest.mark.slow
 def test_an_abandoned_generator_does_not_change_the_scope(tmp_path):
     def feed(name):
         with scope(name):

@@ -87,6 +87,7 @@ def test_an_exception_has_its_class_and_the_traceback_of_the_job(q: SyncQueue) -
         assert q.count("failed") == 3
 
 
+@pytest.mark.slow
 def test_map_puts_many_calls_into_one_job(q: SyncQueue) -> None:
     with q.worker(), Executor(q) as executor:
         assert list(executor.map(double, range(2000))) == list(range(0, 4000, 2))
@@ -141,6 +142,7 @@ def hold(folder: Path) -> str:
     return "held"
 
 
+@pytest.mark.slow
 def test_one_thread_waits_for_all_and_ends(q: SyncQueue) -> None:
     executor = Executor(q)
     before = set(threading.enumerate())
@@ -201,6 +203,7 @@ def test_ctrl_c_leaves_the_jobs_in_the_queue(q: SyncQueue) -> None:
     assert all(id in str(caught.value) for id in ids)
 
 
+@pytest.mark.slow
 def test_it_works_through_a_control_plane() -> None:
     with RealServer() as server, contextlib.closing(HttpDispatch(server.url, token=TOKEN)) as plane:
         q = SyncQueue("gpu", dispatch=plane)
@@ -218,6 +221,7 @@ def test_it_works_with_an_older_control_plane() -> None:
         assert future.result(60) == 8
 
 
+@pytest.mark.slow
 def test_map_keeps_the_options_of_a_udf(q: SyncQueue) -> None:
     limited = udf(double, timeout=600)
     lasting = udf(double, retries=3, name="twice")

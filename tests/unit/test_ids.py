@@ -4,6 +4,7 @@ import os
 import time
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
 from ulid import ULID
 
 from lakeshore import ids
@@ -21,6 +22,7 @@ def test_ids_rise_also_when_the_clock_goes_back(monkeypatch):
     assert made == sorted(set(made))
 
 
+@pytest.mark.slow
 def test_threads_and_forked_processes_make_different_ids():
     with ThreadPoolExecutor(8) as pool:
         made = list(pool.map(lambda _: ids.new_id(), range(5000)))

@@ -67,6 +67,7 @@ def refuse_or_wait(n: int, released: Path) -> None:
     wait_until(released.exists)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("order", ["import joblib, lakeshore", "import lakeshore, joblib, lakeshore.joblib"])
 def test_the_backend_is_registered_in_either_import_order(order: str) -> None:
     code = f"{order}; joblib.parallel_config('lakeshore', queue='grid')"
@@ -106,6 +107,7 @@ def test_the_numbers_are_those_without_a_queue(q: SyncQueue, compute: Any) -> No
     assert q.count("succeeded") >= 4
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("order", ["C", "F"])
 def test_a_large_array_is_stored_once(q: SyncQueue, order: Any) -> None:
     array = np.asarray(np.random.default_rng(0).random((1000, 1000)), order=order)
@@ -119,6 +121,7 @@ def test_a_large_array_is_stored_once(q: SyncQueue, order: Any) -> None:
         assert n_stored(q) == 2
 
 
+@pytest.mark.slow
 def test_a_study_continues_with_what_was_done(q: SyncQueue, capsys: pytest.CaptureFixture[str]) -> None:
     def search(*values: float) -> Any:
         with joblib.parallel_config("lakeshore", queue=q, study="svm-1"):
@@ -134,6 +137,7 @@ def test_a_study_continues_with_what_was_done(q: SyncQueue, capsys: pytest.Captu
     assert q.count("succeeded") == 9
 
 
+@pytest.mark.slow
 def test_a_study_continues_in_another_process(tmp_path: Path) -> None:
     script = tmp_path / "search.py"
     script.write_text(SEARCH)
@@ -172,6 +176,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 def test_a_study_runs_an_edited_function_again(q: SyncQueue, capsys: pytest.CaptureFixture[str]) -> None:
     def run(factor: int) -> list[int]:
         with joblib.parallel_config("lakeshore", queue=q, study="s"):
@@ -201,6 +206,7 @@ def score(model, X, y):
 """
 
 
+@pytest.mark.slow
 def test_a_study_runs_again_after_any_edit(q: SyncQueue, capsys: pytest.CaptureFixture[str]) -> None:
     def search(n: int, **edits: object) -> str:
         source, file = (
@@ -222,6 +228,7 @@ def test_a_study_runs_again_after_any_edit(q: SyncQueue, capsys: pytest.CaptureF
     assert search(5, top=2) == ""
 
 
+@pytest.mark.slow
 def test_a_study_runs_what_failed_again(q: SyncQueue, tmp_path: Path) -> None:
     def run() -> Any:
         with joblib.parallel_config("lakeshore", queue=q, study="s"):
@@ -246,6 +253,7 @@ def test_an_error_cancels_the_other_tasks(q: SyncQueue, tmp_path: Path) -> None:
     assert q.count("cancelled") > 0
 
 
+@pytest.mark.slow
 def test_one_job_at_a_time_runs_here(q: SyncQueue) -> None:
     with joblib.parallel_config("lakeshore", queue=q, n_jobs=1):
         assert joblib.Parallel()(joblib.delayed(refuse)(n) for n in range(3)) == [0, 1, 2]
@@ -277,6 +285,7 @@ def study(q: SyncQueue, *tasks: Any) -> Any:
         return joblib.Parallel(timeout=60)(joblib.delayed(function)(*args) for function, *args in tasks)
 
 
+@pytest.mark.slow
 def test_a_study_tells_lambdas_of_one_line_apart(q: SyncQueue) -> None:
     assert study(q, (lambda n: n + 1, 5), (lambda n: n * 2, 5)) == [6, 10]
 
@@ -342,6 +351,7 @@ def test_an_array_may_change_between_the_calls_of_one_parallel(q: SyncQueue) -> 
             assert parallel([joblib.delayed(look)(array, 0)])[0][1] == n
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["table", "sparse"])
 def test_a_task_does_not_change_a_shared_value_for_the_others(q: SyncQueue, kind: str) -> None:
     def double(value: Any) -> float:
@@ -377,6 +387,7 @@ def test_a_study_runs_what_failed_with_the_current_data(q: SyncQueue) -> None:
     assert q.count("succeeded") == 1
 
 
+@pytest.mark.slow
 def test_a_study_runs_what_failed_after_a_prune(q: SyncQueue, tmp_path: Path) -> None:
     task = (lambda _, path: refuse(3, path), np.zeros(300_000), tmp_path / "fixed")
     with pytest.raises(ZeroDivisionError):

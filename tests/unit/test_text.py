@@ -247,6 +247,7 @@ def test_a_text_is_one_line():
     assert text.first_line("first\r\nsecond") == "first"
 
 
+@pytest.mark.slow
 @given(st.text("ab\r\n\u202e\x1b\ud800"), st.integers(1, 20))
 def test_a_line_has_at_most_so_many_characters_and_nothing_active(any_text, limit):
     line = text.one_line(any_text, limit)

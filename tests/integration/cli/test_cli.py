@@ -60,6 +60,7 @@ def done(q, fn, *args, **options):
     return inv
 
 
+@pytest.mark.quick
 def test_ls_shows_jobs_newest_first_and_filters(cli, q):
     first, second = done(q, lambda: 1), q.submit(thunk(lambda: 2))
     code, out, _ = cli("ls")

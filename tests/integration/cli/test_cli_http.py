@@ -28,6 +28,7 @@ def cli(home, capsys):
     return call
 
 
+@pytest.mark.quick
 def test_commands_work_with_a_url(cli, tmp_path):
     (tmp_path / "token").write_text("tok\n")
     with RealServer() as server:

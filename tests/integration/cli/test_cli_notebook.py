@@ -39,6 +39,7 @@ def start(home, tmp_path, monkeypatch):
     return call
 
 
+@pytest.mark.quick
 def test_a_notebook_runs_without_a_worker(start):
     with start("print('one')", "1 / 0") as process:
         out, err = process.communicate(timeout=120)

@@ -67,6 +67,7 @@ def submit_waiting_job(plane, path):
     return job
 
 
+@pytest.mark.quick
 def test_a_running_job_ends_first(cli, start, plane, tmp_path, monkeypatch):
     supervisor = start(*WORKER, "--workers", "2", count=2)
     job = submit_waiting_job(plane, tmp_path / "go")

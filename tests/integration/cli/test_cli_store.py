@@ -43,6 +43,7 @@ def cli(plane, capsys):
 # -- backup
 
 
+@pytest.mark.quick
 def test_backup(cli, plane, tmp_path):
     plane.submit("gpu", b"x", id="j")
     code, out, _ = cli("backup", tmp_path / "b.sqlite")

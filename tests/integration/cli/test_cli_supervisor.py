@@ -66,6 +66,7 @@ def test_one_signal_to_all_processes_keeps_the_grace_period(q, start, tmp_path, 
     assert (q.status(job)["state"], q.status(job)["attempt"]) == ("succeeded", 1)
 
 
+@pytest.mark.quick
 def test_a_second_signal_releases_the_job_at_once(q, start, tmp_path):
     job = submit_waiting_job(q, tmp_path)
     supervisor = start("start", "--grace", "300")

@@ -8,6 +8,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 README = Path(__file__).parents[3] / "README.md"
 
 WITHOUT_POSIX = """
@@ -90,6 +92,7 @@ for words in ("worker start gpu", "worker once gpu", "worker stop"):
 """
 
 
+@pytest.mark.quick
 def test_submitting_panels_the_client_and_the_thread_worker_need_no_posix(home, tmp_path):
     from lakeshore import Dispatch
     from lakeshore.server import Options, create_app

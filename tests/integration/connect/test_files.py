@@ -92,6 +92,7 @@ found = work()
 """
 
 
+@pytest.mark.quick
 def test_modules_and_files_follow_and_an_edit_makes_a_new_job(notebook):
     notebook.write({**MODULES, "data/a.csv": "a" * 100_000, "../shared.csv": "s"})
     notebook.run(READING)

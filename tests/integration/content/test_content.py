@@ -222,6 +222,7 @@ def test_a_job_writes_to_its_data_and_no_other_sees_it(site, isolation):
     assert [tuple(site.q.result(job)) for job in jobs] == [(argument.sum(), captured.sum())] * 3
 
 
+@pytest.mark.quick
 @everywhere
 def test_equal_arguments_are_separate_and_a_changed_array_is_new_data(site):
     def overwrite(x, y):

@@ -113,6 +113,7 @@ def prune_job(where, id):
 # -- backup
 
 
+@pytest.mark.quick
 def test_a_backup_is_one_file_with_the_arguments_and_results_of_all_namespaces(path, tmp_path, cli):
     ended, _ = submit(path, DATA + 1)
     result(path, ended)

@@ -54,6 +54,7 @@ def ok(*command: str | Path, cwd: Path = ROOT) -> str:
 # -- compose -------------------------------------------------------------------------------------------
 
 
+@pytest.mark.quick
 def test_the_compose_file_is_valid(tmp_path: Path) -> None:
     text = with_defaults((DEPLOY / "compose" / "compose.yaml").read_text("utf-8"))
     spec = pytest.importorskip("compose_spec", reason="no compose-spec: the extra dev brings it")

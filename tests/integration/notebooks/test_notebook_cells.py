@@ -188,6 +188,7 @@ def result(q, ids):
     return [result(q, id) for id in ids] if isinstance(ids, list) else q.result(ids, timeout=60)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("name", [name for name in CASES if name not in REFUSED])
 def test_the_job_returns_its_value(ran, name):
     answers, q = ran

@@ -82,6 +82,7 @@ def q():
     return SyncQueue("notebooks", dispatch=Dispatch(":memory:"))
 
 
+@pytest.mark.quick
 def test_parameters_outputs_and_progress(make, q):
     file = make(
         "import sys",

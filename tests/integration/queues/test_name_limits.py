@@ -86,6 +86,7 @@ def test_each_claim_takes_the_first_job_that_may_start(q, seed):
     assert q.count() == len(having("queued"))
 
 
+@pytest.mark.quick
 def test_one_claim_passes_a_whole_sweep(q, monkeypatch):
     q.limit(running=1, name="abs")
     sweep = q.submit_many(thunk(abs, n) for n in range(1500))

@@ -101,6 +101,7 @@ def test_random_graphs(plane):
             assert met or states[name] == "failed", f"seed {seed}: {name} {states[name]}, {waited}"
 
 
+@pytest.mark.quick
 def test_many_that_wait_for_one_start_at_once(plane):
     queue = f"m{time.time_ns():x}"
     first = plane.submit(queue, b"e", id=f"{queue}-first")

@@ -89,6 +89,7 @@ def test_a_key_written_by_one_worker_is_read_by_another(q: SyncQueue, tmp_path: 
     assert (tmp_path / "here.bin").read_bytes() == b"weights" * 1000
 
 
+@pytest.mark.quick
 def test_a_daemon_elsewhere_writes_and_the_notebook_reads(
     q: SyncQueue, server: Process, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

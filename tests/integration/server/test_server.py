@@ -43,6 +43,7 @@ def cli(tmp_path, monkeypatch, capsys):
     return call
 
 
+@pytest.mark.quick
 def test_a_laptop_needs_no_other_set_up(tmp_path, cli):
     with Process(tmp_path) as server:
         file = next(path for path in (tmp_path / "tokens").iterdir() if "127.0.0.1" in path.name)

@@ -145,6 +145,7 @@ def read() -> int:
     return len(run.read("out/w.bin").read_bytes())
 
 
+@pytest.mark.quick
 def test_one_worker_reads_what_another_wrote(plane: HttpDispatch, tmp_path: Path) -> None:
     q = SyncQueue("files", dispatch=plane)
     wrote = q.submit(thunk(write).with_options(transport="pickle"))

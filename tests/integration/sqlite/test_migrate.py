@@ -93,6 +93,7 @@ def as_shown(dsn):
 # -- exact, both ways
 
 
+@pytest.mark.quick
 def test_there_and_back_is_the_same_row_for_row(source, fresh, tmp_path, cli, filled):
     before = moved_store.rows_of_file(source)
     code, out, err = cli(source, fresh)

@@ -338,6 +338,7 @@ def test_a_failed_write_anywhere_loses_nothing(tmp_path: Path) -> None:
     assert all(int(line.split()[1]) > 30 for line in out.splitlines()), out
 
 
+@pytest.mark.quick
 @pytest.mark.slow
 def test_a_power_cut_loses_nothing_acknowledged(tmp_path: Path) -> None:
     assert python(POWER_CUT, tmp_path, 100 if LONG else 3) == ("100\n" if LONG else "3\n")

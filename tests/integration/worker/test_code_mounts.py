@@ -161,6 +161,7 @@ def test_an_inline_worker_runs_jobs_of_two_commits_in_turn(q, repo, tmp_path, mo
     assert here.STATE == []
 
 
+@pytest.mark.quick
 def test_a_package_under_src_can_read_its_data(q, repo, daemon):
     package = f"{repo.name}_pkg"
     (repo.folder / "src" / package).mkdir(parents=True)

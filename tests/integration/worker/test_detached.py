@@ -69,6 +69,7 @@ def kernel(plane, code, **options):
     return subprocess.Popen([sys.executable, "-c", head + code], text=True, **pipes, **options)
 
 
+@pytest.mark.quick
 def test_ensure_starts_one_worker_that_runs_the_job(plane):
     job = submit(plane, "6 * 7")
     assert [detached_workers.ensure(plane, "q") for _ in range(2)] == [True, False]
@@ -281,7 +282,8 @@ def test_the_workers_of_a_real_kernel(plane):
 
         execute(
             f"import os; os.environ.update(LAKESHORE_HOME={str(plane.path.parent)!r})\n"
-            "from lakeshore import Dispatch, SyncQueue; from lakeshore.notebook import detached_workers, kernel_workers\n"
+            "from lakeshore import Dispatch, SyncQueue\n"
+            "from lakeshore.notebook import detached_workers, kernel_workers\n"
             "from lakeshore.planes.default import default_plane\n"
             "kernel_workers.start(default_plane(), 'q', process=True)\n"
             "assert default_plane().workers('q')[0]['worker_id'].endswith('-kernel'); kernel_workers.stop()\n"

@@ -51,6 +51,7 @@ def test_show_displays_and_closes_the_open_figures(shown):
     assert shown(job) == ["png", "png"]
 
 
+@pytest.mark.quick
 def test_a_figure_that_stays_open_is_shown_once(shown):
     def job():
         import matplotlib.pyplot as plt

@@ -71,6 +71,7 @@ def findings(q):
     return {finding.check: finding for finding in examine(lambda: q.plane, another_plane="")}
 
 
+@pytest.mark.quick
 def test_a_difference_is_reported_once_and_the_job_still_runs(q):
     join(q, "old", older())
     pin = f"scikit-learn=={late_import()}"

@@ -121,6 +121,7 @@ def test_a_job_and_a_sweep_are_told_once_each(plane, webhook, isolation):
     assert re.fullmatch(r"3 jobs of train: 2 succeeded, 1 failed after [\d.]+ s", many)
 
 
+@pytest.mark.quick
 def test_each_job_of_a_schedule_is_told(plane, webhook):
     q = SyncQueue("nightly", dispatch=plane)
     call = thunk(train, 0).with_options(transport="pickle")

@@ -100,6 +100,7 @@ def gone(pid):
 linux = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("isolation", ["process", "inline"])
 def test_another_worker_finishes_the_job_of_a_killed_one(daemon, plane, q, tmp_path, isolation):
     first = str(tmp_path / "first")

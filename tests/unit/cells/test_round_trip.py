@@ -294,6 +294,7 @@ def test_a_memory_map_stays_one_of_its_file(tmp_path):
     assert numpy.fromfile(tmp_path / "a", "i8").tolist() == [0, 1, 0, 1, 1, 7, 1]
 
 
+@pytest.mark.slow
 def test_unchanged_data_is_not_sent_back():
     pytest.importorskip("numpy")
     setup = "import numpy as np\ndata = {'x': np.ones(10**6), 'raw': bytes(10**6), 'rows': [[n] for n in range(9999)]}"

@@ -76,6 +76,7 @@ def test_an_axis_holds_its_values_and_its_labels_are_exact(values: list[float]) 
             )
 
 
+@pytest.mark.slow
 @given(st.lists(st.lists(st.tuples(st.floats(), st.floats()), max_size=6), max_size=7))
 def test_any_points_can_be_plotted(lines: list[list[tuple[float, float]]]) -> None:
     curves = [

@@ -75,6 +75,7 @@ def test_ctrl_c_during_startup_exits_quietly(home, interrupt):
     assert (done.returncode, done.stdout, done.stderr) == (130, "", "")
 
 
+@pytest.mark.slow
 def test_piped_help_groups_the_commands_as_plain_text_without_importing_rich():
     code = "import sys; from lakeshore.cli.app import run; run(['--help']); sys.exit('rich' in sys.modules)"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=120)

@@ -62,6 +62,7 @@ def test_an_unknown_state_is_refused_with_the_known_ones(q, capsys, words, state
     assert all(word in err for word in ("--state", repr(state[-4:]), "cancelled, "))
 
 
+@pytest.mark.slow
 def test_requeue_by_state_asks_for_several(jobs, q, capsys, monkeypatch):
     assert list(listed(capsys, "requeue", "--state", "failed")) == [jobs["fail"]]
     both = [jobs["new"], jobs["old"]]

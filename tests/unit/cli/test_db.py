@@ -51,6 +51,7 @@ def data_of(capfd: pytest.CaptureFixture[str], *words: str) -> Any:
     return json.loads(text_of(capfd, *words, "--json"))
 
 
+@pytest.mark.slow
 def test_a_file_is_backed_up_and_migrated(
     file: Path, next_version: None, capfd: pytest.CaptureFixture[str]
 ) -> None:
@@ -73,6 +74,7 @@ def test_a_file_is_backed_up_and_migrated(
     db.close()
 
 
+@pytest.mark.slow
 def test_a_current_file_has_no_pending_migrations(file: Path, capfd: pytest.CaptureFixture[str]) -> None:
     assert "up to date" in text_of(capfd, "status", "--plane", str(file.parent / "jobs.sqlite"))
     assert text_of(capfd, "sql", "--plane", str(file)) == ""
@@ -80,6 +82,7 @@ def test_a_current_file_has_no_pending_migrations(file: Path, capfd: pytest.Capt
     assert list(file.parent.glob("*before*")) == []
 
 
+@pytest.mark.slow
 def test_a_database_is_created_and_migrated(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     dsn = postgres_server.shared().fresh()
     newest = engine.newest("postgres")
@@ -112,6 +115,7 @@ def test_a_named_pipe_is_rejected_without_blocking(
     assert re.search("pipe.sqlite.*not a (regular )?file", capfd.readouterr().err)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("to", ["file", "database"])
 def test_a_moved_store_reports_its_new_location(
     file: Path, tmp_path: Path, to: str, capfd: pytest.CaptureFixture[str]

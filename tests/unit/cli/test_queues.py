@@ -51,6 +51,7 @@ def end(q, *, failed=False):
     return job.id
 
 
+@pytest.mark.slow
 def test_a_job_waits_for_others_and_shows_it(q, lakeshore):
     call = "submit statistics:mean -a data=[1] --queue gpu"
     first = lakeshore(f"{call} --name first --json")["id"]
@@ -76,6 +77,7 @@ def test_a_job_waits_for_others_and_shows_it(q, lakeshore):
     assert q.count() == 0
 
 
+@pytest.mark.slow
 def test_a_requeue_of_jobs_that_wait_for_each_other(q, lakeshore):
     ids = [q.submit({})]
     ids += [q.submit({}, after=ids[0])]
@@ -102,6 +104,7 @@ def test_a_requeue_goes_on_from_the_checkpoint(q, lakeshore):
         assert frames[:1] == kept
 
 
+@pytest.mark.slow
 def test_a_queue_is_paused_and_resumed(q, lakeshore):
     job = q.submit({})
     assert lakeshore("pause gpu --json") == {
@@ -123,6 +126,7 @@ def test_a_queue_is_paused_and_resumed(q, lakeshore):
     assert end(q) == job
 
 
+@pytest.mark.slow
 def test_a_wait_says_why_a_job_does_not_run(q, lakeshore, monkeypatch):
     job = q.submit({})
     q.pause()
@@ -144,6 +148,7 @@ def test_a_wait_says_why_a_job_does_not_run(q, lakeshore, monkeypatch):
     assert lakeshore(f"result {job}", code=1).count("Run: lakeshore resume gpu") == 1
 
 
+@pytest.mark.slow
 def test_a_name_is_limited(q, lakeshore):
     q.submit(thunk(round, 1))
     lakeshore("limit gpu --running 4")
@@ -172,6 +177,7 @@ def test_a_queue_is_limited_before_the_first_job(home, lakeshore, line):
         assert list(plane.limits()) == ["gpu"]
 
 
+@pytest.mark.slow
 def test_limits_are_set_one_by_one_and_ended_together(q, lakeshore):
     q.submit({})
     assert lakeshore("limit gpu") == "gpu: no limits\n"
@@ -201,6 +207,7 @@ def test_a_call_is_submitted_with_its_options(q, lakeshore):
     assert (cfg["retries"], cfg["timeout"]) == (0, 300)
 
 
+@pytest.mark.slow
 def test_a_schedule_is_made_run_paused_and_removed(q, lakeshore):
     line = "submit statistics:mean -a data=[1] --queue gpu --cron '0 3 * * *' --tz Europe/Berlin --json"
     row = lakeshore(f"{line} --name nightly --missed all --overlap")
@@ -228,6 +235,7 @@ def test_a_schedule_is_made_run_paused_and_removed(q, lakeshore):
     assert re.match("no schedules.* lakeshore submit", lakeshore("schedules"))
 
 
+@pytest.mark.slow
 def test_a_schedule_replaces_another_only_by_name(q, lakeshore):
     line = "submit statistics:mean -a data=[1] --cron @daily --queue"
     for _ in range(2):
@@ -256,6 +264,7 @@ def test_invalid_arguments_are_rejected(q, lakeshore, line, message):
     assert q.schedules() == []
 
 
+@pytest.mark.slow
 def test_names_are_completed(q, monkeypatch, capsys):
     job = q.submit({})
     q.schedule(thunk(pow, 2, 3), "@daily", name="nightly")

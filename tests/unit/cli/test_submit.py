@@ -67,6 +67,7 @@ def test_a_queue_without_a_worker_is_named(home, capsys, more):
     assert capsys.readouterr().err == ""
 
 
+@pytest.mark.slow
 def test_a_call_is_submitted_with_literals_and_text(home, capsys, monkeypatch):
     monkeypatch.setenv("LAKESHORE_QUEUE", "gpu")
     words = ["-a", "x=[1, 2.5]", "-a", "name=a=b c", "--arg", "rate=1e-3", "--name", "from the shell"]
@@ -106,6 +107,7 @@ def test_a_text_notebook_is_rejected_with_a_hint(folder, capsys, words):
     assert "jupytext --to ipynb train.py" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_a_grid_gives_a_job_for_each_point(home, capsys):
     words = ["submit", "shell_jobs:join", "--queue", "gpu", "-a", "x=0"]
     assert run([*words, "--grid", "rate=[0.1, 0.2]", "--grid", "name='a','b'", "--json"]) == 0
@@ -125,6 +127,7 @@ def test_a_grid_gives_a_job_for_each_point(home, capsys):
         assert re.search(message, capsys.readouterr().err)
 
 
+@pytest.mark.slow
 def test_a_notebook_is_a_function_of_its_parameters(home, capsys, folder):
     cell = {"cell_type": "code", "metadata": {"tags": ["parameters"]}, "source": ["lr = 0.1\n", "name = ''"]}
     content = {"nbformat": 4, "nbformat_minor": 5, "metadata": {}, "cells": [cell]}
@@ -196,6 +199,7 @@ def test_a_file_that_cannot_be_imported_is_rejected(home, folder, capsys, file, 
     assert not (home / "dispatch.sqlite").exists()
 
 
+@pytest.mark.slow
 def test_files_go_to_jobs_and_come_back(home, folder, capsys):
     (folder / "notes.txt").write_text("hello")
     assert run(["submit", "shell_jobs:copy", "-a", "source=in/notes.txt", "--queue", "gpu"]) == 0

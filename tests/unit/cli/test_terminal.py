@@ -80,6 +80,7 @@ def test_json_is_exact(store: Path, capsys: pytest.CaptureFixture[str], command:
     assert json.loads(capsys.readouterr().out) == EVIL
 
 
+@pytest.mark.slow
 def test_a_terminal_gets_the_colours_of_a_log_and_nothing_else(store: Path) -> None:
     out, code = on_terminal("logs", "bad", "--plane", store)
     assert code == 0
@@ -106,6 +107,7 @@ def test_logs(text: str, terminal: str, file: str) -> None:
     assert log_text(text, colours=False) == file
 
 
+@pytest.mark.slow
 @settings(deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(st.text(alphabet="\x1b[]PX^_\\\x07\x08\x9b\x90\r\n;:0123?m Kab\u202e\ud800", max_size=40))
 def test_any_text_is_safe(text: str) -> None:
@@ -142,6 +144,7 @@ def test_the_last_lines_of_a_log(texts, count, end):
     assert "".join(entry["text"] for entry in last_lines(entries, count)) == end
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("columns", [80, 120])
 def test_long_arguments_leave_room_for_the_other_columns(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, columns: int

@@ -129,6 +129,7 @@ def test_an_expiry_needs_a_unit_and_is_printed(home: Path, capsys: pytest.Captur
     assert end in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_only_create_makes_a_new_store(
     home: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -162,6 +163,7 @@ def test_a_store_named_by_a_file(home: Path, file: Path, tmp_path: Path) -> None
     assert not (home / "dispatch.sqlite").exists()
 
 
+@pytest.mark.slow
 def test_a_token_is_changed_as_the_guide_says(
     home: Path, file: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -44,6 +44,7 @@ part = st.text(st.characters(codec="utf-8", exclude_categories=("Cs", "Cc")), mi
 path = st.lists(part, min_size=1, max_size=4).map("/".join)
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(st.dictionaries(path, st.tuples(st.binary(max_size=2000), st.booleans()), max_size=8))
 def test_packed_files_are_unpacked(tmp_path_factory, files):
@@ -229,6 +230,7 @@ def test_a_malformed_archive_is_refused(what, tmp_path):
     assert not [p for p in tmp_path.rglob("*") if p.is_symlink() or p.name in ("passwd", "up.py", "evil")]
 
 
+@pytest.mark.slow
 def test_a_compression_bomb_is_refused(tmp_path):
     zeros = packed(Entry("zeros", 32 << 20, (bytes(1 << 20) for _ in range(32))))
     assert len(zeros) < 100_000
@@ -246,6 +248,7 @@ def test_too_many_files_or_folders_are_refused(tmp_path):
         opened(packed(file("/".join("d" * 60))), tmp_path / "folders", files=50)
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(st.integers(0, 10_000), st.integers(1, 255), st.booleans())
 def test_a_damaged_archive_writes_nothing_outside_its_folder(tmp_path_factory, at, flip, inside):

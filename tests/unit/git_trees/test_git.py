@@ -191,6 +191,7 @@ def test_lakeshoreignore_excludes_tracked_and_untracked_files(repo):
     assert ship(repo)[0] == stamp
 
 
+@pytest.mark.slow
 def test_a_tree_over_the_limit_is_refused_with_its_largest_files(repo, monkeypatch):
     monkeypatch.setattr(git, "TREE_BYTES", 50_000)
     (repo / "weights.bin").write_bytes(os.urandom(60_000))
@@ -207,6 +208,7 @@ def test_a_tree_over_the_limit_is_refused_with_its_largest_files(repo, monkeypat
         ship(repo)
 
 
+@pytest.mark.slow
 def test_a_tree_that_compresses_too_well_is_refused(repo):
     (repo / "zeros.bin").write_bytes(bytes(40 << 20))
     with pytest.raises(TransportError, match=r" 200 .*'zeros.bin'"):
@@ -251,6 +253,7 @@ def test_a_repository_without_a_commit_is_packed(tmp_path):
     assert (stamp["dirty"], stamp["base"], stamp["commit"]) == (True, None, stamp["tree"])
 
 
+@pytest.mark.slow
 def test_linked_work_trees_and_shallow_clones_are_packed(repo, tmp_path):
     first, _, _ = ship(repo)
     run(repo, "worktree", "add", "-q", "--detach", str(tmp_path / "linked"))

@@ -33,6 +33,7 @@ def _the_process_is_left_as_it_was():
     sys.path[:] = path
 
 
+@pytest.mark.slow
 def test_two_commits_of_one_module_are_loaded_apart(tmp_path):
     a = code(tmp_path / "a", mounted_m="import mounted_n\nv = 'a' + mounted_n.v", mounted_n="v = 1 and 'A'")
     b = code(tmp_path / "b", mounted_m="import mounted_n\nv = 'b' + mounted_n.v", mounted_n="v = 1 and 'B'")
@@ -187,6 +188,7 @@ def test_a_wait_for_other_code_can_be_stopped(tmp_path):
 
 
 # The injected exception may also land in a finalizer, or in the start or end of the thread.
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")
 def test_a_stop_at_any_moment_leaves_nothing_mounted(tmp_path):

@@ -306,6 +306,7 @@ WORDS = [
 ]
 
 
+@pytest.mark.slow
 @settings(max_examples=200)
 @given(st.lists(st.sampled_from(WORDS), max_size=25).map("".join))
 def test_any_output_can_be_read(text):

@@ -25,6 +25,7 @@ def reader_of(reports, **options):
     return reported
 
 
+@pytest.mark.slow
 @given(
     st.lists(st.tuples(st.floats(allow_nan=False), st.floats()), min_size=1, max_size=60), st.integers(5, 20)
 )
@@ -116,6 +117,7 @@ FIELDS = (
 KEYS = st.sampled_from(["done", "total", "note", "left", "usage", "latest", "points", "outline", "logged"])
 
 
+@pytest.mark.slow
 @given(st.lists(st.dictionaries(KEYS, FIELDS), max_size=3), st.booleans())
 def test_a_reader_ignores_malformed_values(reports, is_coarse):
     reported = Reported(is_coarse=is_coarse)

@@ -91,6 +91,7 @@ def test_what_cannot_be_expanded_is_an_error(line: str) -> None:
         expanded(line)
 
 
+@pytest.mark.slow
 @settings(suppress_health_check=[HealthCheck.too_slow])  # the first string loads the Unicode tables
 @given(
     st.recursive(

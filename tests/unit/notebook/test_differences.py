@@ -31,6 +31,7 @@ def test_a_sweep_prints_one_line(nb):
     assert (cell.error, cell.out.count(PIN), cell.err) == (None, 1, "")
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("old_worker")
 def test_a_run_cell_uses_only_what_it_reads(nb, monkeypatch):
     def stop(*arguments):

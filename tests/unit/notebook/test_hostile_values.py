@@ -149,6 +149,7 @@ def test_an_int_too_long_to_write_out_shows_its_size(plane: Dispatch) -> None:
 NASTY = ["'\"&<>" * 200, "\u200b" * 600, "\U0001f600" * 900, "\n" * 900, "\x00" * 900, "<" * 5000, "é" * 5000]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("text", NASTY)
 def test_a_record_has_a_bound_whatever_a_job_yields(plane: Dispatch, text: str) -> None:
     wide = {f"{n}{text}": text for n in range(64)}
@@ -222,6 +223,7 @@ def test_the_size_of_a_display_is_linear_in_its_html(html: str) -> None:
     assert made is not None and len(made.html.encode()) <= 2 * MAX_HTML_BYTES + 100
 
 
+@pytest.mark.slow
 def test_any_order_of_tags_keeps_its_size() -> None:
     made = random.Random(7)  # noqa: S311 - a test's choice
     tags = [*FORMATS, *"p div td tr table th li ul br span caption details blockquote".split()]
@@ -232,6 +234,7 @@ def test_any_order_of_tags_keeps_its_size() -> None:
         assert len(sanitise(html)) < 4 * len(html)
 
 
+@pytest.mark.slow
 @given(st.lists(st.sampled_from(["<b>", "</b>", "<p>", "</p>", "<td>", "</td>", "<table>", "</table>", "x"])))
 def test_what_a_parser_gets_is_well_nested_and_shallow(tokens: list[str]) -> None:
     html = balanced("".join(tokens * 20))

@@ -63,6 +63,7 @@ def test_unloading_removes_all(nb: Notebook) -> None:
     assert nb("%lakeshore ls") == []
 
 
+@pytest.mark.slow
 def test_the_first_cell_loads_nothing_heavy() -> None:
     import subprocess
     import sys
@@ -561,6 +562,7 @@ def test_completion(nb: Notebook) -> None:
     assert complete(nb, "%lakeshore ls --st") == ["--state"]
 
 
+@pytest.mark.slow
 def test_completion_in_the_body_is_untouched(nb: Notebook) -> None:
     nb("submarine = 1")
     plain = complete(nb, "subm")

@@ -215,6 +215,7 @@ def test_an_error_shows_its_line(cells: Notebook, body: str, number: int, line: 
     assert line in str(failed.value)
 
 
+@pytest.mark.slow
 def test_a_cell_of_five_thousand_lines(cells: Notebook) -> None:
     body = "\n".join(f"v{n} = {n}" for n in range(5000))
     cells(f"{SUBMIT}\n{body}\nv4999 + 1")

@@ -219,6 +219,7 @@ def test_force(nb: Notebook) -> None:
     assert "--fn" in said and "--cell" in said
 
 
+@pytest.mark.slow
 def test_what_runs_here_may_use_magics_and_fail(nb: Notebook) -> None:
     nb("def f(x): return x")
     nb(f"{SUBMIT}\n%env LAKESHORE_TEST_MAGIC=1\nwords = !echo one two\nf(list(words))")
@@ -480,6 +481,7 @@ def test_another_plane_is_not_touched(nb: Notebook, tmp_path: Any) -> None:
     other.close()
 
 
+@pytest.mark.slow
 def test_an_error_of_the_users_code_keeps_its_traceback(nb: Notebook) -> None:
     own = nb.run(f"{SUBMIT}\nx = int('seven')\ndef job(): return x")
     assert isinstance(own.error, ValueError)

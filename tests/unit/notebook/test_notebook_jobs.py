@@ -20,6 +20,7 @@ def train(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
     return "train.ipynb"
 
 
+@pytest.mark.slow
 def test_a_notebook_is_submitted_and_saved(nb: Notebook, train: str) -> None:
     nb("rate = 0.5")
     assert "train.ipynb(lr=0.5)" in nb.run(f"%lakeshore submit {train} gpu -a lr=rate -o job --text").out

@@ -222,6 +222,7 @@ def test_a_call_gets_the_results_of_a_sweep(nb: Notebook) -> None:
     assert nb("%lakeshore result winner") == 5
 
 
+@pytest.mark.slow
 def test_a_whole_cell_gets_the_result_of_another_job(nb: Notebook) -> None:
     nb("from lakeshore import result_of\ndef train(): return 3\ndef score(x): return x * 10")
     nb(f"{SUBMIT}\nmodel = train()")

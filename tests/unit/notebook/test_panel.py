@@ -132,6 +132,7 @@ def test_a_live_panel_follows_from_the_one_thread(plane: Dispatch, job: str) -> 
     shutdown()
 
 
+@pytest.mark.slow
 def test_a_flood_is_drawn_at_the_pace_of_the_ticks(plane: Dispatch, job: str) -> None:
     panel, recorder = live(plane, job)
     plane.claim("gpu", "w")

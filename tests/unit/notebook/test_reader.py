@@ -72,6 +72,7 @@ def polled(feeds: list[JobFeed]) -> Callable[[], object]:
     return lambda: [feed.poll() for feed in feeds if not feed.ended]
 
 
+@pytest.mark.slow
 def test_many_panels_are_a_few_requests_and_each_shows_its_own(ours: RealServer, plane: HttpDispatch) -> None:
     ids = jobs(ours, 12)
     feeds = [JobFeed(plane, id, name="x") for id in ids]
@@ -103,6 +104,7 @@ def test_many_panels_are_a_few_requests_and_each_shows_its_own(ours: RealServer,
     assert all(feed.panel.result for feed in feeds)
 
 
+@pytest.mark.slow
 def test_two_panels_of_one_job_and_a_late_one_show_the_same(ours: RealServer, plane: HttpDispatch) -> None:
     (id,) = jobs(ours, 1)
     feeds = [JobFeed(plane, id, name="x") for _ in range(2)]
@@ -120,6 +122,7 @@ def test_two_panels_of_one_job_and_a_late_one_show_the_same(ours: RealServer, pl
     assert len({tuple(shown.text for shown in feed.panel.tail) for feed in feeds}) == 1
 
 
+@pytest.mark.slow
 def test_another_attempt_and_a_requeue_are_seen(ours: RealServer, plane: HttpDispatch) -> None:
     (id,) = jobs(ours, 1)
     feed = JobFeed(plane, id, name="x")
@@ -153,6 +156,7 @@ def test_a_fan_out_is_looked_at_together(ours: RealServer, plane: HttpDispatch) 
     assert group.state == "succeeded"
 
 
+@pytest.mark.slow
 def test_an_outage_is_reported_until_it_ends(
     ours: RealServer, plane: HttpDispatch, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -75,6 +75,7 @@ def test_a_sweep_is_one_row_and_changes_are_followed(nb, reader, flags, monkeypa
     assert listed(jobs) == [("f(0)", "queued", 1)]
 
 
+@pytest.mark.slow
 def test_reading_the_changes_gives_the_newest_jobs_of_the_notebook(nb):
     rng, jobs, ours = random.Random(0), RecentJobs(nb.plane, OURS, None), [submit(nb.plane, OURS)]
     for _ in range(12):

@@ -313,6 +313,7 @@ def test_hostile_text_is_inert_wherever_it_stands(make: object) -> None:
     assert "\u202e" not in html and "\x1b" not in html and "\x00" not in html
 
 
+@pytest.mark.slow
 @given(st.text(st.characters(), max_size=80), st.floats(), st.floats() | st.none(), st.integers())
 def test_any_state_renders(text: str, done: float, total: float | None, count: int) -> None:
     metric = Metric(text)

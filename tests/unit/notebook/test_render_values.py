@@ -265,6 +265,7 @@ def test_a_megabyte_line_is_clipped_and_counted() -> None:
     assert clip("x" * 1_000_000) == "x" * 600 + "… +999,400 characters"
 
 
+@pytest.mark.slow
 @given(
     st.recursive(st.none() | st.floats() | st.integers() | st.text() | st.binary(), st.lists, max_leaves=20)
 )

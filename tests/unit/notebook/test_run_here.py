@@ -1,6 +1,9 @@
 """`%%lakeshore run` in a shell without a kernel, with an in-memory plane and a worker thread."""
 
+import pytest
 
+
+@pytest.mark.slow
 def test_the_cell_gets_a_process_of_its_own_and_prints_one_status_line(nb):
     nb("import os; seen = []")
     nb("%lakeshore worker start gpu")
@@ -11,6 +14,7 @@ def test_the_cell_gets_a_process_of_its_own_and_prints_one_status_line(nb):
     assert nb("len(seen), os.getpid() in seen") == (1, False)
 
 
+@pytest.mark.slow
 def test_a_last_value_is_the_value_of_the_cell(nb):
     nb("%lakeshore worker start default")
     assert nb("%%lakeshore run\n[6, 7]") == [6, 7]

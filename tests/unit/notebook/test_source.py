@@ -207,6 +207,7 @@ _STEP = st.one_of(
 )
 
 
+@pytest.mark.slow
 @given(st.lists(_STEP, max_size=8))
 def test_what_is_taken_along_suffices(steps: list[str]) -> None:
     """A cell behaves the same with only its free names as with the whole namespace."""

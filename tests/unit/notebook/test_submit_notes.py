@@ -111,6 +111,7 @@ def test_a_loop_that_is_not_a_sweep_gets_no_advice(nb, loop):
     assert "the loop" not in nb.run(f"{SUBMIT}\n{loop}").out
 
 
+@pytest.mark.slow
 def test_the_proposed_size_is_enough(nb):
     nb("data = bytes(12 * 2**20)")
     text = nb.refused(f"{SUBMIT} --max-size 10M\nprint(len(data))")
@@ -207,6 +208,7 @@ def seeded(nb):
     random.setstate(state)
 
 
+@pytest.mark.slow
 def test_a_whole_cell_continues_from_the_notebooks_seed(seeded):
     draw = "[random.random(), float(np.random.rand())]"
     assert "seed" not in seeded.run(f"{SUBMIT} -o job\n{draw}").out

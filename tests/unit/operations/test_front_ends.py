@@ -68,6 +68,7 @@ def test_ls_is_identical_in_the_shell_and_the_notebook(jobs, cli, nb):
     assert {name for name, row in by_name.items() if row["error"]} == {"failed", "retrying", "lost"}
 
 
+@pytest.mark.slow
 def test_the_web_page_lists_the_same_values(jobs, cli, web):
     for shell, page in zip(parse(cli("ls")), web.table("jobs", "jobs=1"), strict=True):
         for heading in ("state", "queue", "key"):
@@ -83,6 +84,7 @@ def test_the_web_page_lists_the_same_values(jobs, cli, web):
                 assert page[heading] == shell[heading]
 
 
+@pytest.mark.slow
 def test_show_displays_the_values_of_ls(jobs, cli, nb):
     for row in parse(cli("ls")):
         lines = (line.strip().partition("  ") for line in cli(f"show {row['id']}").splitlines())

@@ -42,6 +42,7 @@ def requeue(request):
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cancelled", [None, 1, 2])
 def test_the_order_of_the_ids_does_not_matter(q, requeue, cancelled):
     for order in itertools.permutations(range(3)):
@@ -73,6 +74,7 @@ def test_a_dependency_that_sorts_after_its_dependent(q, monkeypatch):
     assert actions.requeue(q.plane, ["a", "b"]) == dict.fromkeys("ab", actions.Requeue(True))
 
 
+@pytest.mark.slow
 def test_every_front_end_names_the_dependency_that_blocks_a_job(q, cli, nb, web):
     first, second, last = ids = failed_chain(q)
     assert first in cli(f"requeue {last}", code=1)

@@ -49,6 +49,7 @@ def test_doctor_suggests_a_command_of_its_own_front_end(q, cli, nb):
         assert {row["check"]: row["fix"] for row in findings}["queue gpu"] == f"{prefix}lakeshore resume gpu"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("code", "unwanted"),
     [

@@ -172,6 +172,7 @@ def test_a_running_job_whose_worker_is_silent(plane, monkeypatch):
     fault(found(plane)["queue gpu"], "1 running", "not responding", "start --queue gpu")
 
 
+@pytest.mark.slow
 def test_a_running_job_whose_worker_was_killed(plane):
     plane.submit("gpu", b"x", id="a")
     claim = f"from lakeshore import Dispatch; Dispatch({str(plane.path)!r}).claim('gpu', 'w', lease=600)"

@@ -56,6 +56,7 @@ def test_a_worker_sleeps_while_a_due_job_may_not_start(limits, due, monkeypatch)
         assert len(checks) < 10, "the worker polls in a busy loop"
 
 
+@pytest.mark.slow
 def test_one_name_too_many_is_refused():
     with Dispatch() as plane:
         for n in range(MOST_NAMES):

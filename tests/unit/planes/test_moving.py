@@ -426,6 +426,7 @@ _UNTIMED = settings(deadline=None, suppress_health_check=[HealthCheck.too_slow])
 _KEYS = st.dictionaries(st.integers(0, 30), st.sampled_from("ab"), max_size=12)
 
 
+@pytest.mark.slow
 @_UNTIMED
 @given(source=_KEYS, target=_KEYS)
 def test_the_differences_make_the_one_the_other(source, target):

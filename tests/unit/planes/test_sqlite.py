@@ -93,6 +93,7 @@ def test_namespaces_share_a_file_and_nothing_else(tmp_path: Path) -> None:
     assert one.envelope("same") == b"1"
 
 
+@pytest.mark.slow
 def test_a_prune_leaves_nothing_of_a_row(tmp_path: Path) -> None:
     plane = Dispatch(tmp_path / "p.sqlite")
     for i in range(250):
@@ -153,6 +154,7 @@ def test_a_sqlite_that_loses_writes_is_refused(monkeypatch: pytest.MonkeyPatch) 
             connection.check_sqlite_version()
 
 
+@pytest.mark.slow
 def test_a_large_journal_is_read_in_bounded_steps(tmp_path: Path) -> None:
     plane = Dispatch(tmp_path / "p.sqlite", durable=False)
     plane.journal_extend("topic", [b"x" * 1_000_000] * 20)
@@ -219,6 +221,7 @@ def test_a_rare_queue_is_listed_by_the_indexes_alike(
         assert any(walked)
 
 
+@pytest.mark.slow
 def test_a_file_that_another_process_reads_is_compacted_later(tmp_path):
     path = tmp_path / "jobs.sqlite"
     with Dispatch(path) as plane:
@@ -249,6 +252,7 @@ def test_a_batch_stores_each_large_envelope_with_its_own_job() -> None:
     assert [plane.envelope(id) for id in ids] == [items[0].envelope, b"earlier", items[2].envelope]
 
 
+@pytest.mark.slow
 def test_files_may_be_checked_while_another_thread_opens_them(tmp_path: Path) -> None:
     with Dispatch(tmp_path / "plane.sqlite") as plane:
         plane.submit("gpu", b"e", id="a")

@@ -72,6 +72,7 @@ async def until(condition):
             await asyncio.sleep(0.005)
 
 
+@pytest.mark.slow
 def test_waits_and_streams_hold_no_threads(server, q):
     async def main():
         ids = await q.submit_many(range(15))

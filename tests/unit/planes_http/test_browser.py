@@ -50,6 +50,7 @@ def enter(url: str, code: str) -> httpx.Response:
     return httpx.get(f"{url}/page/enter", headers={"Authorization": f"Bearer {code}"}, trust_env=False)
 
 
+@pytest.mark.slow
 def test_a_link_holds_a_code_for_one_use(client: HttpDispatch) -> None:
     url, code = browser.link_to(client).split("/#enter=")
     assert url == client.url

@@ -23,6 +23,7 @@ def q(connect, server):
     return SyncQueue("gpu", dispatch=connect(server))
 
 
+@pytest.mark.slow
 def test_pickled_functions_run_only_with_allow_pickled(q, server, tmp_path):
     def local():
         return 42
@@ -41,6 +42,7 @@ def test_pickled_functions_run_only_with_allow_pickled(q, server, tmp_path):
     assert TOKEN not in done.stdout + done.stderr
 
 
+@pytest.mark.slow
 def test_the_daemon_reads_its_plane_from_the_environment(q, server, tmp_path):
     def squares(n):
         for i in range(n):
@@ -66,6 +68,7 @@ def test_a_worker_reads_a_token_file_as_people_save_it(saved, tmp_path):
     assert environment.token_file == tmp_path / "token"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("isolation", ["process", "inline"])
 def test_a_body_and_its_subprocesses_do_not_see_the_token(q, server, tmp_path, isolation):
     def look():
@@ -102,6 +105,7 @@ def test_a_worker_s_child_process_starts_without_the_token(monkeypatch):
     assert os.environ["LAKESHORE_CLIENT_TOKEN"] == TOKEN
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("flags", "message"),
     [

@@ -155,6 +155,7 @@ def test_with_timeout_gives_up_sooner(connect, absent_url):
         plane.with_timeout(0.2).queues()
 
 
+@pytest.mark.slow
 def test_threads_share_one_connection_pool(server, connect):
     plane = connect(server)
     for n in range(20):

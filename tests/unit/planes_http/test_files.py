@@ -217,6 +217,7 @@ def repo(tmp_path, monkeypatch):
     return folder
 
 
+@pytest.mark.slow
 def test_code_is_pushed_once_for_each_tree(plane, line, repo):
     stamp = plane.push_code(repo)
     assert stamp["dirty"] is False
@@ -233,6 +234,7 @@ def test_code_is_pushed_once_for_each_tree(plane, line, repo):
     assert dirty["digest"] != stamp["digest"]
 
 
+@pytest.mark.slow
 def test_another_process_does_not_push_the_same_code_again(plane, line, repo):
     stamp = plane.push_code(repo)
     sent = line.sent

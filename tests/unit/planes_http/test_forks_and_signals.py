@@ -35,6 +35,7 @@ def child(work):
     return -signal.SIGKILL
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning")
 def test_a_forked_child_has_connections_of_its_own(server, connect):
     plane = connect(server)
@@ -95,6 +96,7 @@ def interrupt(server, call):
             process.kill()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "call",
     [
@@ -108,11 +110,13 @@ def test_ctrl_c_ends_a_wait_at_once(server, call):
     interrupt(server, call)
 
 
+@pytest.mark.slow
 def test_ctrl_c_ends_a_pause_between_retries(legacy):
     legacy.script["submit"] = [status(503)]
     interrupt(legacy, "plane.submit('gpu', b'e', id='a')")
 
 
+@pytest.mark.slow
 def test_httpx_is_loaded_by_the_first_client_alone():
     code = (
         "import sys, lakeshore; lakeshore.HttpDispatch; import lakeshore.planes.default;"

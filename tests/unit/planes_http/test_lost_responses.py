@@ -54,6 +54,7 @@ def got(plane):
     return into.getvalue()
 
 
+@pytest.mark.slow
 def test_every_request_takes_effect_once_though_its_response_is_lost(lossy, connect, tmp_path, monkeypatch):
     monkeypatch.setattr(files, "PART_BYTES", 100_000)
     plane, store = connect(lossy), lossy.plane
@@ -150,6 +151,7 @@ def test_every_request_takes_effect_once_though_its_response_is_lost(lossy, conn
             assert len(lost) >= lossy.drops, f"no answer of {route.method} {route.template} was lost"
 
 
+@pytest.mark.slow
 def test_a_checkpoint_has_its_own_frames_though_responses_are_lost(lossy, connect):
     plane, store = connect(lossy), lossy.plane
     plane.submit("gpu", b"e", id="a")

@@ -23,6 +23,7 @@ from lakeshore.server.worker import POLL
 NAMES = st.text(st.characters(exclude_categories=("Cs", "Cc")), min_size=1, max_size=60)
 
 
+@pytest.mark.slow
 @settings(deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(NAMES)
 def test_a_name_is_one_segment_of_the_path(name):

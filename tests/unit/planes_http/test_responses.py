@@ -259,6 +259,7 @@ def test_a_413_during_the_upload_is_reported(legacy, connect):
         legacy.http.RequestHandlerClass.do_POST = original
 
 
+@pytest.mark.slow
 def test_payloads_and_results_of_8_mb_work(server, connect):
     plane, large = connect(server), b"x" * 8_000_000
     plane.submit("gpu", large, id="a")

@@ -38,6 +38,7 @@ def pauses(monkeypatch):
     return pauses
 
 
+@pytest.mark.slow
 def test_every_request_is_retried_after_errors_that_pass(connect, tmp_path, monkeypatch):
     monkeypatch.setattr(client, "FIRST_PAUSE", 0.001)
     with RealServer(options=Options(auth=False, storage=str(tmp_path))) as server:

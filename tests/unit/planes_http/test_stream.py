@@ -257,6 +257,7 @@ def test_keepalives_are_skipped(legacy, connect):
     assert list(connect(legacy).journal_read("a")) == list(enumerate(PLAIN))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rows", [True, False], ids=["rows", "frames"])
 def test_a_journal_cut_forty_times_is_read_once(server, connect, rows, monkeypatch):
     """The real server's stream of a job with a retry, cut anywhere: each frame once, in order."""

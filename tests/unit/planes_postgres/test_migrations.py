@@ -102,6 +102,7 @@ def old_server(code: Path, dsn: str, name: str) -> subprocess.Popen[str]:
     )
 
 
+@pytest.mark.slow
 def test_servers_of_the_release_before_run_on_while_it_is_migrated_and_after(
     first: str, before: Path
 ) -> None:
@@ -215,6 +216,7 @@ def test_two_at_once_take_each_step_once(first: str) -> None:
     assert postgres_migrate.migrate(first, say=lambda line: None) == []
 
 
+@pytest.mark.slow
 def test_a_step_waits_for_no_table_long_and_is_tried_again(first: str) -> None:
     heard: list[str] = []
     with psycopg.connect(first) as reader:

@@ -151,6 +151,7 @@ with PostgresDispatch(sys.argv[1]) as dp:
 """
 
 
+@pytest.mark.slow
 def test_several_processes_open_an_empty_database_at_once(fresh):
     ids = [f"j{n}" for n in range(4)]
     processes = [
@@ -194,6 +195,7 @@ def test_a_wait_in_one_process_ends_by_a_submit_in_another(dsn, monkeypatch):
         assert wait_until(lambda: got)[0].id == "j"
 
 
+@pytest.mark.slow
 def test_large_values_and_many_frames(dsn):
     with PostgresDispatch(dsn, ns=uuid.uuid4().hex) as dp:
         large = os.urandom(3_000_000)

@@ -169,6 +169,7 @@ def test_what_is_more_than_a_ready_row_goes_by_the_transaction(dp):
     assert dp.get("lapsed")["losses"] == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("temperature", [5e-324, 1e-300, 1e-12, 1.0, 1e290, 1e304, LARGEST])
 def test_no_draw_overflows(dp, temperature):
     extremes = (-LARGEST, -4e307, -1e300, -1.0, -5e-324, 0.0, 5e-324, 1.0, 1e300, 4e307, LARGEST)

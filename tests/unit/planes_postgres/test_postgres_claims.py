@@ -121,6 +121,7 @@ def test_a_lapsed_lease_is_found_without_reading_the_ready_rows(dsn, kind):
         assert dp.claim("q", "w", kind=kind).id == lapsed.id
 
 
+@pytest.mark.slow
 def test_cancel_and_requeue_of_a_chain_read_few_rows_for_each_job_without_statistics(fresh, monkeypatch):
     fetched = "SELECT sum(idx_tup_fetch + seq_tup_read) FROM pg_stat_xact_user_tables"
     with PostgresDispatch(fresh) as dp:

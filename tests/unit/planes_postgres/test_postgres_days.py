@@ -237,6 +237,7 @@ def test_a_day_that_somebody_reads_is_dropped_another_time_and_nobody_waits(days
     assert "ago_20" not in days.names()
 
 
+@pytest.mark.slow
 def test_to_drop_a_day_writes_a_tenth_of_what_its_rows_would(days: Days) -> None:
     """The cost is measured in bytes of WAL, which does not depend on the load of the machine."""
     written = {}

@@ -19,6 +19,7 @@ def ask(dsn, sql):
         return raw.execute(sql)
 
 
+@pytest.mark.slow
 def test_submits_under_a_key_beside_cancels_and_prunings(dsn):
     numbers, end, errors = itertools.count(), time.monotonic() + 1.5, []
 

@@ -92,6 +92,7 @@ def _reload(raw, name, value):
         time.sleep(0.01)  # the server re-reads when it gets to it, and tells nobody
 
 
+@pytest.mark.slow
 def test_all_is_well_with_a_new_database(plane):
     rows = found(plane)
     assert not [row for row in rows.values() if row.state == "fault"]
@@ -105,6 +106,7 @@ def test_all_is_well_with_a_new_database(plane):
     assert rows.keys() < whole.keys()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("option", ["--plane", "--store"])
 def test_the_command(own, option):
     at = f"{own.fresh()}&password=s3cr3t"
@@ -226,6 +228,7 @@ def test_a_missing_index_and_the_statement_that_makes_it(plane, raw, name):
     assert found(plane)["indexes"].state == "ok"
 
 
+@pytest.mark.slow
 def test_dead_rows(plane, raw, monkeypatch):
     monkeypatch.setattr(admin, "DEAD_ROWS", (100, 1000))
     with setting(raw, "autovacuum", "off"):

@@ -31,6 +31,7 @@ def served() -> Iterator[str]:
         yield url
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rule", RULES)
 def test_rule(rule: str, served: str) -> None:
     (outcome,) = check(lambda: HttpDispatch(served, timeout=60), only=[rule])

@@ -61,6 +61,7 @@ def notified(monkeypatch):
     return lambda notifier: sum(1 for each, digests in sent if each is notifier and digests[0][-1] != "!")
 
 
+@pytest.mark.slow
 def test_a_process_listens_while_somebody_waits_in_it(notifier):
     mine, other = notifier(), notifier()
     for _ in range(3):
@@ -124,6 +125,7 @@ def test_the_last_notifications_are_sent_before_the_end(notifier, monkeypatch):
     subscription.close()
 
 
+@pytest.mark.slow
 def test_a_program_that_ends_without_closing_has_notified(dsn):
     ns = uuid.uuid4().hex
     program = """
@@ -160,6 +162,7 @@ def test_a_subscription_may_be_closed_while_it_is_woken(notifier, monkeypatch):
     closing.join()
 
 
+@pytest.mark.slow
 def test_many_waiters_of_an_event_loop_share_the_connections(fresh, monkeypatch):
     # Without the periodic checks. On a busy machine, those of 500 waiters would keep the pool saturated, and
     # each cancel would queue behind all of them.

@@ -66,6 +66,7 @@ def send_all(sock, data):
     sock.shutdown(socket.SHUT_WR)
 
 
+@pytest.mark.slow
 def test_concurrent_connections_carry_their_own_bytes_in_both_directions(link):
     seeded = random.Random(1)
     sizes = [0, 1, 70_000, 300_000, WINDOW_BYTES + 1]

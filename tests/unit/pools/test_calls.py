@@ -147,6 +147,7 @@ def test_a_relative_path_means_the_folder_of_the_caller(elsewhere: SyncQueue, sp
     assert out[0] == 1
 
 
+@pytest.mark.slow
 def test_calls_that_happen_to_share_a_job_share_no_objects(q: SyncQueue) -> None:
     def halve(config: dict[str, Any], _: int) -> float:
         config["lr"] /= 2
@@ -159,6 +160,7 @@ def test_calls_that_happen_to_share_a_job_share_no_objects(q: SyncQueue) -> None
     assert q.count("succeeded") == 260
 
 
+@pytest.mark.slow
 def test_a_call_imports_the_callers_module_as_it_is_now(
     elsewhere: SyncQueue, spread: Callable[..., list[Any]], monkeypatch: pytest.MonkeyPatch
 ) -> None:

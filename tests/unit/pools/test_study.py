@@ -169,6 +169,7 @@ def test_the_source_of_an_editable_package_counts(tmp_path: Path) -> None:
     assert digests[0] == digests[2] != digests[1]
 
 
+@pytest.mark.slow
 def test_a_file_that_a_task_has_read_counts(
     q: SyncQueue, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -230,6 +231,7 @@ def test_a_parquet_file_that_is_opened_in_c_counts(
     assert q.count("succeeded") == 2
 
 
+@pytest.mark.slow
 def test_a_result_of_a_worker_without_the_programs_variable_is_not_reused(
     elsewhere: SyncQueue, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -205,6 +205,7 @@ def test_working(q):
     assert asyncio.run(main()) == (21, 1)
 
 
+@pytest.mark.slow
 def test_many_streams_at_once(q):
     async def main():
         ids = await q.submit_many(range(40))

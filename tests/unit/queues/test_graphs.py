@@ -108,6 +108,7 @@ def steps_of(q, work):
     return len(steps)
 
 
+@pytest.mark.slow
 def test_the_requeue_of_a_chain_is_linear(q):
     def cost(n):
         calls = [thunk(abs, 0)]
@@ -122,6 +123,7 @@ def test_the_requeue_of_a_chain_is_linear(q):
     assert 0 < cost(100) * 12 > cost(1000)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("order", [list.sort, list.reverse, random.Random(0).shuffle])
 def test_requeuing_all_that_one_job_needs_is_about_linear(q, order):
     def cost(n):

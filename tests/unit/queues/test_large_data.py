@@ -125,6 +125,7 @@ def test_a_large_frame_comes_back_the_same_and_can_be_changed(q, shape):
     )
 
 
+@pytest.mark.slow
 def test_the_weights_of_a_torch_model_are_stored_once_and_can_be_trained(q):
     torch = pytest.importorskip("torch")
     model, batch = torch.nn.Linear(1000, 500), torch.ones(400, 1000)
@@ -173,6 +174,7 @@ def test_an_array_that_is_changed_in_place_between_calls_is_new_data(q):
     assert results(q, jobs) == [1, 2, 3]
 
 
+@pytest.mark.slow
 def test_temporary_arrays_at_one_address_are_not_taken_for_each_other(q):
     class Filled:
         def __init__(self, number):

@@ -165,6 +165,7 @@ def test_a_worker_that_leaves_during_the_wait_is_noticed(monkeypatch):
     plane.close()
 
 
+@pytest.mark.slow
 def test_a_worker_whose_process_died_is_not_waited_for(tmp_path):
     plane = Dispatch(str(tmp_path / "dispatch.sqlite"))
     q = SyncQueue("g p u", dispatch=plane)
@@ -179,6 +180,7 @@ def test_a_worker_whose_process_died_is_not_waited_for(tmp_path):
     plane.close()
 
 
+@pytest.mark.slow
 def test_a_wait_at_the_end_of_a_long_chain_names_its_first_job(monkeypatch):
     calls = [thunk(int)]
     for _ in range(1100):  # more than the recursion limit

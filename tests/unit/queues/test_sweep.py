@@ -173,6 +173,7 @@ def test_arguments_are_known_by_name_without_their_data(queue: SyncQueue) -> Non
     assert [job.name for job in jobs.jobs.values()] == ["train", "<lambda>", ""]
 
 
+@pytest.mark.slow
 def test_the_last_numbers_are_right_after_any_flood(queue: SyncQueue) -> None:
     ids = [queue.submit({"n": n}) for n in range(3)]
     claims = [queue.claim() for _ in ids]

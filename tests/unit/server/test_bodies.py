@@ -160,6 +160,7 @@ def test_large_headers_are_refused(serve):
     assert served.get("/healthz", x="y" * 1000).status_code == 200
 
 
+@pytest.mark.slow
 def test_a_client_that_stops_reading_is_disconnected(serve):
     served = serve(stall_seconds=0.5)
     for _ in range(40):

@@ -173,6 +173,7 @@ main()
 """
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform == "win32", reason="has no such limit")
 def test_more_connections_than_files_lock_nobody_out(tmp_path):
     env = {**os.environ, "LAKESHORE_HOME": str(tmp_path)}

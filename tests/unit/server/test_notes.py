@@ -37,6 +37,7 @@ def test_a_long_job_stays_bound_to_the_claiming_token(serve):
     assert first.plane.result("a") == b"of 31 days"
 
 
+@pytest.mark.slow
 def test_a_legacy_claim_survives_a_restart(tmp_path):
     with Dispatch(tmp_path / "d.sqlite") as plane:
         mine, others = (Tokens(plane).create(ns="default", role="worker")[0] for _ in range(2))
@@ -100,6 +101,7 @@ def test_metadata_is_removed_with_its_row_or_by_age(guarded):
     assert RequestMetadata(guarded.plane).claimer(row, job["fence"]) is None
 
 
+@pytest.mark.slow
 def test_many_metadata_records_are_removed_in_batches(served):
     keep = NamespaceStore(served.plane, RESERVED)
     for n in range(1100):

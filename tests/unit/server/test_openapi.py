@@ -6,6 +6,7 @@ import re
 from pathlib import Path
 
 import jsonschema  # type: ignore[import-untyped]
+import pytest
 
 from lakeshore.planes import protocol
 from lakeshore.planes.contract import LONGEST_SPAN
@@ -32,6 +33,7 @@ def test_it_names_every_route_of_the_protocol(shared):
     assert paths == served
 
 
+@pytest.mark.slow
 def test_its_schemas_are_valid(shared):
     reply = shared.get("/openapi.json").reply
     distinct = {

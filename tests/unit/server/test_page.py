@@ -62,6 +62,7 @@ def test_another_namespace_is_not_there(serve: Callable[..., Served]) -> None:
     assert admin.text.count("<option") == 2
 
 
+@pytest.mark.slow
 def test_every_text_of_a_job_stays_a_text(served: Served) -> None:
     queue = SyncQueue("<b>q</b>", dispatch=served.plane)
     id = queue.submit(thunk(fail, EVIL).with_options(retries=0, name=EVIL), key="<i>k</i>", tags="<i>t</i>")

@@ -157,6 +157,7 @@ def test_nothing_is_unpickled_and_every_name_stays_text(served: Served, tmp_path
     assert not (tmp_path / "loaded").exists()
 
 
+@pytest.mark.slow
 def test_a_damaged_journal_leaves_the_page_usable(served: Served) -> None:
     junk = [None, 5, "ending", 1e400, [], [[]], [[b"a", {}]], [["a", [1e400]]], {}, {"records": 1}, {1: 2}]
     choose = random.Random(0).choice
@@ -216,6 +217,7 @@ def test_jobs_without_curves_are_plotted_against_an_argument(served: Served) -> 
         assert "result by log10(C), from 0.5 to 0.7" in view(served, f"compare={'+'.join(ids)}")
 
 
+@pytest.mark.slow
 def test_a_comparison_keeps_a_spike_and_shows_the_lines_that_differ(served: Served) -> None:
     ids = [
         plant(

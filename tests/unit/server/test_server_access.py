@@ -70,6 +70,7 @@ def test_no_route_answers_without_a_token(shared_guarded, method, path, body, ro
         assert shared_guarded.ask(method, f"{path}{joint}{query}={token}", body).status_code == 401
 
 
+@pytest.mark.slow
 def test_probes_and_the_openapi_document_need_no_token(shared_guarded):
     for path in ("/healthz", "/readyz", "/openapi.json"):
         assert shared_guarded.get(path).status_code == 200
@@ -175,6 +176,7 @@ def test_a_producer_may_post_to_topics_and_not_to_jobs(guarded):
     assert guarded.post("/v1/daemon/result-chunk", post, token=producer).status_code == 403
 
 
+@pytest.mark.slow
 def test_a_revoked_or_expired_token_is_refused(guarded, monkeypatch):
     expiring, revoked = guarded.token("producer", expires=3600), guarded.token("producer")
     for token in (expiring, revoked):

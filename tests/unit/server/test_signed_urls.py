@@ -253,6 +253,7 @@ def test_a_size_over_the_limit_is_refused_however_it_comes(client: Client) -> No
     assert put(url, content=bytes(1000)).status_code == 200
 
 
+@pytest.mark.slow
 def test_many_uploads_of_one_key_end_whole(client: Client) -> None:
     answers: list[int] = []
 
@@ -292,7 +293,8 @@ def test_a_url_opens_one_operation_on_one_file_for_a_time(client: Client) -> Non
     assert get(write).status_code == 403
     assert post(read).status_code == 405
     base, _, mac = read.rpartition(".")
-    for odd in (base, f"{base}.", f"{base}.{mac[:-2]}AA", f"{base}x.{mac}", base[:-40], f"{base}.é", "!!.!!"):
+    altered = ("B" if mac[0] == "A" else "A") + mac[1:]
+    for odd in (base, f"{base}.", f"{base}.{altered}", f"{base}x.{mac}", base[:-40], f"{base}.é", "!!.!!"):
         odd_url = odd if "://" in odd else f"{client.base}/v1/files/{odd}"
         assert get(odd_url).status_code in (403, 404), odd
 

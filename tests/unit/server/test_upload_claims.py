@@ -189,6 +189,7 @@ def test_what_a_job_wrote_is_written_under_its_claim_alone(guarded: Any) -> None
     assert guarded.http.get(read).content == b"of the job"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("isolation", ["inline", "process"])
 def test_a_job_that_lost_its_claim_stores_nothing(
     served: Any, plane: HttpDispatch, tmp_path: Path, isolation: Any, monkeypatch: Any

@@ -69,6 +69,7 @@ def _presigned(served: Any, operation: str) -> str:
     return str(answer.json()["url"])
 
 
+@pytest.mark.slow
 def test_jobs_continue_while_the_storage_hangs(served: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     url, release, hanging = _presigned(served, "get"), threading.Event(), []
     monkeypatch.setattr(context, "_STORAGE_SECONDS", 600.0)

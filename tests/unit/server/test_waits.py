@@ -96,6 +96,7 @@ def test_the_periodic_check_finds_an_expired_lease_even_after_an_outage(serve, m
     assert not served.app.context.waiters._checks.done()
 
 
+@pytest.mark.slow
 def test_many_pollers_get_a_job_each(served):
     with ThreadPoolExecutor(20) as pool:
         polls = [pool.submit(served.poll, f"w{n}", timeout_s=600) for n in range(20)]
@@ -286,6 +287,7 @@ threading.Thread.start = refuse
 """
 
 
+@pytest.mark.slow
 def test_a_server_stops_quietly_while_python_exits():
     done = subprocess.run([sys.executable, "-c", AT_EXIT], capture_output=True, text=True, timeout=120)
     assert (done.returncode, done.stderr) == (0, "")

@@ -85,6 +85,7 @@ def test_an_array_subclass_is_refused_with_a_fix_that_works():
         assert_same(round_trip(fixed), fixed)
 
 
+@pytest.mark.slow
 def test_damaged_arrays_raise_only_unpack_error():
     out = run(
         r"""

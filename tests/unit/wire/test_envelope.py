@@ -19,6 +19,7 @@ def table(**changes):
     return {**msgpack.unpackb(envelope().to_bytes()), **changes}
 
 
+@pytest.mark.slow
 @given(
     st.text(),
     st.none() | st.text(),

@@ -41,6 +41,7 @@ def test_kinds_and_which_are_terminal():
     assert [kind for kind in FrameKind if kind.terminal] == [END, ERROR]
 
 
+@pytest.mark.slow
 @given(
     st.sampled_from(FrameKind),
     st.integers(0, 2**63 - 1),
@@ -293,6 +294,7 @@ def test_damaged_frames_raise_only_unpack_error():
                 pass
 
 
+@pytest.mark.slow
 def test_a_value_of_110_mb_is_read_back():
     value = b"x" * (110 * 1024 * 1024)
     assembler = Assembler()

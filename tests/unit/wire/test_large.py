@@ -54,6 +54,7 @@ def test_a_large_array_comes_back_at_any_location(name, nest):
     assert not large.held.leaves and not large._views
 
 
+@pytest.mark.slow
 def test_threads_do_not_mix_their_arrays():
     def work(number):
         for _ in range(20):

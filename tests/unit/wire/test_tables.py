@@ -136,6 +136,7 @@ def test_a_plain_arrow_stream_is_read_as_a_frame():
     assert got.to_dict() == {"a": {"r": 1, "s": 2}}
 
 
+@pytest.mark.slow
 @settings(max_examples=40)
 @given(
     st.lists(
@@ -276,6 +277,7 @@ def test_a_small_file_of_a_huge_image_is_refused():
             unpack(msgpack.packb(msgpack.ExtType(3, msgpack.packb(["PNG", png]))))
 
 
+@pytest.mark.slow
 def test_a_uniform_image_can_be_read_back():
     image = Image.new("1", (8000, 8000))
     assert round_trip(image).size == (8000, 8000)

@@ -62,6 +62,7 @@ def test_a_special_tensor_is_refused_with_the_fix(make, name):
         pack({"w": eval(make, {"torch": torch})})
 
 
+@pytest.mark.slow
 def test_damaged_tensors_raise_only_errors():
     torch = pytest.importorskip("torch")
     data = pack(torch.arange(4.0))

@@ -352,6 +352,7 @@ def test_only_bytes_can_be_unpacked(wrong):
         unpack(wrong)
 
 
+@pytest.mark.slow
 def test_damaged_bytes_raise_only_unpack_error():
     for value in ALL[::2]:
         data = pack(value)
@@ -368,6 +369,7 @@ def test_damaged_bytes_raise_only_unpack_error():
             unpack(data + b"\0")
 
 
+@pytest.mark.slow
 def test_declared_lengths_cost_no_memory():
     code = """
         import resource, sys
@@ -440,6 +442,7 @@ def test_a_missing_package_is_named():
     )
 
 
+@pytest.mark.slow
 def test_threads_pack_and_unpack_at_once():
     value = {"a": [(n, {n}, 2**70) for n in range(50)], "b": np.arange(100), "c": nested(20, lambda v: (v,))}
     with ThreadPoolExecutor(4) as pool:

@@ -59,12 +59,14 @@ def logged(q, job):
     return "".join(lines)
 
 
+@pytest.mark.slow
 def test_a_retry_continues_at_the_checkpoint_and_its_values_too(q, isolation):
     job = q.submit(thunk(epochs, 6, fail_at=(3, 5)).with_options(retries=2))
     assert result(q, job, isolation=isolation) == 6
     assert list(q.stream(job)) == list(range(6))
 
 
+@pytest.mark.slow
 def test_a_checkpoint_has_the_class_that_came_with_the_function(q, isolation):
     call = thunk(epochs, 4, fail_at=(2,)).with_options(retries=1, transport="pickle")
     assert result(q, q.submit(call), isolation=isolation) == 4
@@ -113,6 +115,7 @@ def test_a_changed_value_does_not_change_its_checkpoint(q, isolation):
     assert result(q, job, isolation=isolation) == [1]
 
 
+@pytest.mark.slow
 def test_a_large_checkpoint_comes_back(q, isolation):
     def body():
         import numpy
@@ -323,6 +326,7 @@ def test_the_next_claim_deletes_the_pieces_of_a_worker_that_died(q, has_earlier)
     assert frames_of_checkpoint(q, job) == 2 * has_earlier
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("released_client")
 def test_a_live_reader_gets_no_value_of_two_attempts(q, monkeypatch, isolation):
     """Kill the worker between the commits of a large value; its next attempt gives another value there."""
@@ -375,6 +379,7 @@ def small_disk(tmp_path):
     subprocess.run(["umount", "-l", str(folder)], check=True)
 
 
+@pytest.mark.slow
 def test_a_full_disk_leaves_the_checkpoint_before(small_disk):
     def body():
         first = run.resume()
@@ -473,6 +478,7 @@ def test_a_resumed_job_has_the_result_that_it_returned(q, drain, returned):
     assert q.result(job) == returned
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first", ["0", 0])
 def test_the_keys_of_all_attempts_are_the_result_however_many(q, drain, isolation, first):
     def texts():
@@ -488,6 +494,7 @@ def test_the_keys_of_all_attempts_are_the_result_however_many(q, drain, isolatio
     assert q.result(job) == ([str(n) for n in range(200)] if first == "0" else None)
 
 
+@pytest.mark.slow
 def test_a_checkpoint_does_not_grow_with_the_texts_before_it(q, drain):
     def texts(n):
         for done in range(n):
@@ -539,6 +546,7 @@ def test_a_job_that_does_not_resume_keeps_no_values_of_the_run_before(q, drain, 
     assert list(q.stream(job)) == []
 
 
+@pytest.mark.slow
 def test_a_checkpoint_that_has_returned_survives_its_worker(home, isolation):
     def work(has_parent):
         done = run.resume(0)

@@ -9,6 +9,7 @@ from lakeshore import InvocationFailed, run, thunk
 from lakeshore.worker.display import abridged, bounded
 
 
+@pytest.mark.slow
 def test_display_and_run_display_write_to_the_log(work, streams):
     out, err = streams()
 
@@ -24,7 +25,7 @@ def test_display_and_run_display_write_to_the_log(work, streams):
         display("text")  # noqa: F821 - a notebook has it built in, and so has a body
         return
 
-    shown = [item["display"] for item in work(job)]
+    shown = [item.get("display", item) for item in work(job)]
     assert shown == [{"text/plain": "one", "text/html": "<b>1</b>"}, {"text/plain": "'text'"}]
 
 
@@ -42,6 +43,7 @@ def test_ipython_s_display_writes_to_the_log(work, streams):
     assert out.getvalue() == ""
 
 
+@pytest.mark.slow
 def test_a_figure_is_shown_as_png(work, streams):
     pytest.importorskip("matplotlib")
     out, err = streams()
@@ -57,6 +59,7 @@ def test_a_figure_is_shown_as_png(work, streams):
     assert item["display"]["image/png"].startswith("iVBOR")
 
 
+@pytest.mark.slow
 def test_a_display_over_a_mebibyte_is_made_smaller(work, streams):
     pytest.importorskip("PIL")
     out, err = streams()
@@ -143,6 +146,7 @@ def progress_display():
     return type(handle).__name__
 
 
+@pytest.mark.slow
 def test_a_display_is_updated_and_output_is_cleared_as_in_a_cell(q, drain, isolation):
     job = q.submit(thunk(progress_display))
     drain(isolation=isolation)

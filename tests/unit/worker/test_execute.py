@@ -396,6 +396,7 @@ def without_pickles(function):
     return {"allow_pickled": False, "registry": {function.__qualname__: function}}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("form", ["dict", "object", "yield", "async yield"])
 def test_without_pickles_a_value_with_no_codec_fails_the_job_and_is_displayed(q, drain, form, isolation):
     function = unpackable(form)

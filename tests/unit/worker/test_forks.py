@@ -67,6 +67,7 @@ def drain(q: SyncQueue, isolation: str) -> None:
     run_worker(q, isolation=isolation, stop=lambda: q.count("queued") + q.count("running") == 0)
 
 
+@pytest.mark.slow
 def test_a_forked_process_ends_with_its_body(q, plane, tmp_path, isolation):
     ways = {"exit": 3, "raise": 1, "return": 0}
     plain = {code: q.submit(thunk(fork_and_return, then)) for then, code in ways.items()}
@@ -90,6 +91,7 @@ def test_a_forked_process_ends_with_its_body(q, plane, tmp_path, isolation):
     assert [q.result(inv) for inv in after] == list(range(5))
 
 
+@pytest.mark.slow
 def test_reports_of_a_forked_process_are_ignored(q, plane, isolation):
     def body():
         import os

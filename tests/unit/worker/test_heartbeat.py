@@ -133,6 +133,7 @@ def test_a_timeout_fails_the_job_with_its_traceback(q, plane, drain, kind, begun
         assert got[:4] == [0, 1, 2, 3]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["sync", "async", "generator"])
 def test_a_body_that_catches_its_timeout_still_fails(q, plane, drain, kind, isolation, begun):
     def swallows():

@@ -139,6 +139,7 @@ def test_a_lost_claim_is_raised_at_the_next_value(plane, flusher):
             time.sleep(0.002)
 
 
+@pytest.mark.slow
 def test_a_log_keeps_its_beginning_and_its_newest_lines(plane, flusher):
     journals, began = journals_of(plane, flusher), time.monotonic()
     for n in range(80_000):

@@ -26,6 +26,7 @@ def work():
     logging.getLogger("ls_other").warning("other")
 
 
+@pytest.mark.slow
 def test_format_and_levels_hold_in_a_process_of_the_worker(logging_of_a_notebook, q, drain):
     job = q.submit(thunk(work))
     drain(isolation="process")
@@ -38,6 +39,7 @@ def test_nothing_travels_where_logging_is_not_set_up(monkeypatch):
     assert logging_setup() is None
 
 
+@pytest.mark.slow
 def test_a_logger_with_a_handler_of_its_own_keeps_it(monkeypatch, q, drain):
     """Notebooks set up one logger, and keep what it logs from the root."""
     monkeypatch.setattr(logging.root, "handlers", [])

@@ -176,6 +176,7 @@ def test_an_idle_worker_uses_almost_no_cpu(tmp_path):
     assert float(subprocess.check_output(command, timeout=60)) < 0.03
 
 
+@pytest.mark.slow
 def test_the_job_of_a_body_that_catches_its_stop_is_released(q, plane, tmp_path, isolation):
     def swallows(started):
         import time
@@ -354,6 +355,7 @@ def test_a_body_may_remove_the_working_directory(q, plane, tmp_path, monkeypatch
     assert q.result(inv) == 1
 
 
+@pytest.mark.slow
 def test_two_signals_at_once_block_no_worker():
     """As `lakeshore worker stop --now` sends them; one may come within the other's handler."""
     code = """

@@ -46,6 +46,7 @@ def every_view(q, id):
     return found
 
 
+@pytest.mark.slow
 def test_printed_logged_and_yielded_numbers(q, drain, isolation):
     def prints():
         for epoch in (1, 2):
@@ -91,6 +92,7 @@ def test_log_does_nothing_outside_a_job(capsys):
         run.log(0.41)
 
 
+@pytest.mark.slow
 def test_curves_continue_from_the_checkpoint(q, drain, isolation):
     def train(style, resumes=True, size=0):
         start, _ = run.resume((0, b"")) if resumes else (0, b"")
@@ -129,6 +131,7 @@ def test_a_requeued_job_starts_its_curves_again(q, drain):
         assert not followed.curves and not feed.panel.metrics
 
 
+@pytest.mark.slow
 def test_a_running_job_shows_its_bar_its_numbers_and_its_use(q, isolation, tmp_path):
     def train(gate):
         from tqdm import tqdm
@@ -169,6 +172,7 @@ def test_the_last_of_many_quick_reports_arrives_while_the_job_runs(q, tmp_path):
             (tmp_path / "gate").touch()
 
 
+@pytest.mark.slow
 def test_a_job_that_is_killed_for_lack_of_memory_says_so(q, tmp_path, monkeypatch):
     counter, gate = tmp_path / "vmstat", tmp_path / "gate"
     counter.write_text("oom_kill 0\n")
@@ -221,6 +225,7 @@ class _LoggerConnector:
 }
 
 
+@pytest.mark.slow
 def test_values_that_libraries_do_not_print(q, drain, tmp_path, monkeypatch):
     """The libraries are imitated here. ``tests/unit/metrics/make_logs.py`` runs the real ones."""
     for name, code in LIBRARIES.items():

@@ -5,6 +5,8 @@ import logging
 import subprocess
 import sys
 
+import pytest
+
 from lakeshore.worker import patches
 
 
@@ -106,6 +108,7 @@ def test_log_false_writes_no_log(work, streams):
     assert work(lambda: print("hush"), log=False) == []
 
 
+@pytest.mark.slow
 def test_capturing_loads_no_ipython():
     code = (
         "import sys; from lakeshore import Dispatch, SyncQueue, run_worker, thunk\n"

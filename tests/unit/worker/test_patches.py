@@ -97,6 +97,7 @@ def test_a_captured_replacement_keeps_its_name_in_pickles(name):
     assert names[names.index("lakeshore.worker.patches") + 1] == name
 
 
+@pytest.mark.slow
 def test_notebook_progress_bars_become_text(q, drain, isolation):
     pytest.importorskip("tqdm")
     pytest.importorskip("ipywidgets")
@@ -125,6 +126,7 @@ def test_notebook_progress_bars_become_text(q, drain, isolation):
     assert not [item for item in items if "display" in item]
 
 
+@pytest.mark.slow
 def test_an_output_widget_clears_only_itself(q, drain, isolation):
     """So do rich's live displays in a kernel, whose each frame clears one and displays in it."""
     pytest.importorskip("ipywidgets")
@@ -154,6 +156,7 @@ def test_an_output_widget_clears_only_itself(q, drain, isolation):
     assert "".join(item.get("text", "") for item in items) == "kept\n"
 
 
+@pytest.mark.slow
 def test_tqdm_and_pyplot_are_restored():
     notebook = pytest.importorskip("tqdm.notebook")
     pyplot = pytest.importorskip("matplotlib.pyplot")
@@ -166,6 +169,7 @@ def test_tqdm_and_pyplot_are_restored():
     assert (notebook.tqdm_notebook.__init__, pyplot._get_backend_mod, Gcf.figs) == before
 
 
+@pytest.mark.slow
 def test_functions_and_classes_of_a_job_reach_its_processes(q, drain, isolation):
     class Point:
         def __init__(self, x):

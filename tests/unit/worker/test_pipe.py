@@ -3,6 +3,7 @@
 import socket
 import threading
 
+import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
@@ -43,6 +44,7 @@ def talk(sizes, cut):
     return [len(message[2]) for message in got]
 
 
+@pytest.mark.slow
 @settings(max_examples=40, deadline=None)
 @given(SIZES, st.sampled_from([None, 4096, 65_537, 1_048_576]))
 def test_every_message_arrives_whole(sizes, cut):

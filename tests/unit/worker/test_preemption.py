@@ -73,6 +73,7 @@ def first(q, job, n):
     return [next(stream) for _ in range(n)]
 
 
+@pytest.mark.slow
 def test_killed_workers_lose_no_epoch_and_repeat_none(q, daemon):
     jobs = [q.submit(thunk(epochs, EPOCHS)) for _ in range(JOBS)]
     live = {job: [] for job in jobs[:5]}
@@ -109,6 +110,7 @@ def until_resumed():
     return start + 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("isolation", ["process", "inline"])
 def test_a_worker_that_is_to_stop_puts_the_job_back_at_its_next_checkpoint(q, daemon, isolation):
     job = q.submit(thunk(until_resumed))
@@ -142,6 +144,7 @@ async def rarely_async():
         yield "not reached"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("body", [rarely, rarely_async])
 @pytest.mark.parametrize("isolation", ["process", "inline"])
 def test_stopping_leaves_time_for_a_checkpoint(q, body, isolation):

@@ -124,6 +124,7 @@ def drain(q: SyncQueue, **options) -> None:
     run_worker(q, isolation="process", stop=lambda: q.count("queued") + q.count("running") == 0, **options)
 
 
+@pytest.mark.slow
 def test_output_of_a_leftover_thread_is_not_in_the_next_log(q):
     def leaves():
         import sys
@@ -159,6 +160,7 @@ def test_output_of_a_leftover_thread_is_not_in_the_next_log(q):
         assert status_of(q.plane, inv).progress is None
 
 
+@pytest.mark.slow
 def test_output_of_a_leftover_process_delays_no_job(q):
     def floods():
         import subprocess
@@ -173,6 +175,7 @@ def test_output_of_a_leftover_process_delays_no_job(q):
         assert [q.result(inv) for inv in ids] == ["flooding", 2]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["os", "C"])
 def test_a_dead_child_is_noticed_while_its_fork_lives(q, how):
     def dies(how):
@@ -204,6 +207,7 @@ def closes_all():
     time.sleep(600)
 
 
+@pytest.mark.slow
 def test_a_body_that_closes_the_pipe_is_reported_as_such(q):
     one = q.submit(thunk(closes_all))
     run_worker(q, isolation="process", allow_pickled=True, once=True, retries=0)
@@ -230,6 +234,7 @@ def looks():
     return [os.environ.get("LEFT"), os.environ["HOME"], "PATH" in os.environ, umask, sys.getrecursionlimit()]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("isolation", ["process", "inline"])
 def test_environment_umask_and_recursion_limit_are_restored(q, monkeypatch, isolation):
     monkeypatch.setenv("HOME", "/home/of/mine")
@@ -249,6 +254,7 @@ def test_environment_umask_and_recursion_limit_are_restored(q, monkeypatch, isol
     assert q.result(ids[1]) == [variable, "/home/of/mine", True, 0o027, sys.getrecursionlimit()]
 
 
+@pytest.mark.slow
 def test_a_child_ends_after_as_many_jobs_as_it_may_run(q):
     jobs = [q.submit(thunk(os.getpid)) for _ in range(5)]
     with q.worker(isolation="process", jobs_per_process=2):
@@ -258,6 +264,7 @@ def test_a_child_ends_after_as_many_jobs_as_it_may_run(q):
         run_worker(q, jobs_per_process=2)
 
 
+@pytest.mark.slow
 def test_a_child_that_is_idle_for_long_is_replaced(q, monkeypatch):
     monkeypatch.setattr(process, "IDLE_SECONDS", 0.1)
     job = q.submit(thunk(os.getpid))
@@ -267,6 +274,7 @@ def test_a_child_that_is_idle_for_long_is_replaced(q, monkeypatch):
         assert q.result(q.submit(thunk(os.getpid))) != first
 
 
+@pytest.mark.slow
 def test_a_job_that_was_sent_to_be_followed_is_not_taken_back(monkeypatch):
     """The flusher's thread takes back jobs ahead while the worker's own sends the next one."""
     send = process.ChildProcess.send_jobs
@@ -283,6 +291,7 @@ def test_a_job_that_was_sent_to_be_followed_is_not_taken_back(monkeypatch):
         assert q.result(job) == 8
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not hasattr(ctypes.CDLL(None), "mallopt"), reason="only glibc returns it so soon")
 def test_a_worker_reuses_the_memory_of_large_values():
     """Each page that the system gives anew is a fault: 256 of them for 1 MiB."""

@@ -30,6 +30,7 @@ def drain(q, **options):
     run_worker(q, stop=lambda: q.count("queued") + q.count("running") == 0, log=False, **options)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("isolation", ISOLATIONS)
 def test_results_of_every_kind_reach_the_later_job(q, isolation):
     def fit(scale):
@@ -48,6 +49,7 @@ def test_results_of_every_kind_reach_the_later_job(q, isolation):
     assert q.result(used) == 21
 
 
+@pytest.mark.slow
 def test_the_results_of_several_jobs_keep_their_order_and_keys(q):
     sweep = q.submit_many([thunk(pow, n, 2) for n in range(200)])
     call = thunk(pow, 2, 5)
@@ -62,6 +64,7 @@ def test_the_results_of_several_jobs_keep_their_order_and_keys(q):
     assert [q.result(job) for job in jobs] == [199**2, [0, 1, 4], {"a": 9, "b": [16, [25]]}, 33]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("isolation", ISOLATIONS)
 def test_a_large_result_and_none(q, isolation):
     large, nothing = q.submit(thunk(np.zeros, 9_000_000)), q.submit(thunk(print))
@@ -70,6 +73,7 @@ def test_a_large_result_and_none(q, isolation):
     assert q.result(used) == (72_000_000, None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("isolation", ISOLATIONS)
 def test_it_stands_beside_arguments_that_are_pickled(q, isolation):
     first = q.submit(thunk(pow, 2, 3))
@@ -114,6 +118,7 @@ def test_a_result_that_was_deleted_fails_the_job_by_name(q, isolation):
         q.result(second)
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 def test_a_large_result_takes_little_memory_on_its_way(q):
     """The child needs at most 2.5 times the value, and the worker a part of it."""

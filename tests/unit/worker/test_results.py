@@ -23,6 +23,7 @@ class Unpicklable:
         raise ValueError("bound to this process")
 
 
+@pytest.mark.slow
 def test_an_instance_of_the_reader_s_own_class_comes_back(q, drain, isolation):
     job = q.submit(thunk(lambda: {"model": Model([1.0]), "at": [Point(1, 2)]}))
     drain(isolation=isolation)
@@ -40,6 +41,7 @@ def test_an_instance_of_a_local_class_comes_back(q, drain, isolation):
     assert q.result(job).rows == 3
 
 
+@pytest.mark.slow
 def test_a_yield_comes_back_as_a_result_does(q, drain, isolation):
     def epochs():
         yield 1
@@ -50,6 +52,7 @@ def test_a_yield_comes_back_as_a_result_does(q, drain, isolation):
     assert list(q.stream(job)) == [1, Model([2.0])]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("make", "path"),
     [
@@ -103,6 +106,7 @@ def test_the_result_of_a_job_that_forgot_a_key_is_kept(q, drain, isolation, tmp_
     assert next(q.stream(job)) == {"accuracy": 0.9}
 
 
+@pytest.mark.slow
 def test_a_yield_with_a_part_that_cannot_be_stored_ends_no_job(q, drain, isolation):
     def epochs():
         yield {"epoch": 1, "model": Model([threading.Lock(), 0.5])}

@@ -79,6 +79,7 @@ LEAVE = """
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("job", ["time.sleep, 600", "eval, 'any(0 for _ in iter(int, 1))'"])
 def test_the_interpreter_exits_and_releases_the_job(tmp_path, job):
     file = tmp_path / "d.sqlite"
@@ -91,6 +92,7 @@ def test_the_interpreter_exits_and_releases_the_job(tmp_path, job):
     plane.close()
 
 
+@pytest.mark.slow
 def test_the_interpreter_exits_and_releases_a_job_that_is_about_to_begin(tmp_path):
     code = """
         import sys, threading, time

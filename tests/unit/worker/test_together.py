@@ -30,6 +30,7 @@ def claims(plane, monkeypatch):
     return sizes
 
 
+@pytest.mark.slow
 def test_short_jobs_end_and_are_claimed_together(q, plane, claims, monkeypatch):
     monkeypatch.setattr("lakeshore.worker.slot.GATHER", 600.0)  # every job counts as short
     jobs = [q.submit(thunk(lambda n: n, n)) for n in range(100)]
@@ -41,6 +42,7 @@ def test_short_jobs_end_and_are_claimed_together(q, plane, claims, monkeypatch):
     assert {plane.get(job)["attempt"] for job in jobs} == {1}
 
 
+@pytest.mark.slow
 def test_endings_that_have_waited_go_with_the_next_claim(q, monkeypatch, isolation):
     """While jobs wait too: a commit for endings alone takes as long."""
     alone, end_many = [], Dispatch.end_many
@@ -138,6 +140,7 @@ def test_a_plane_of_the_user_needs_no_new_verb(plane):
     assert [q.result(job) for job in jobs] == list(range(SHORT))
 
 
+@pytest.mark.slow
 def test_a_child_process_keeps_the_prints_of_each_job_apart(q):
     """It begins the next job without its worker, except after one that printed."""
 
@@ -155,6 +158,7 @@ def test_a_child_process_keeps_the_prints_of_each_job_apart(q):
     assert logs == [f"{n}\n" if n % 3 < 2 else "" for n in range(60)]
 
 
+@pytest.mark.slow
 def test_a_long_job_in_a_child_process_holds_up_no_other(q, plane, tmp_path):
     """Those that were sent to the child with it are taken back."""
 
