@@ -285,10 +285,11 @@ def install_torch():
     return False
 
 
-def run_in_parallel(env, markers, processes):
+def run_in_parallel(env, markers):
     """Run the tests and notebooks that `markers` select in one run, so that waiting overlaps computing."""
+    processes = min(2 * (os.cpu_count() or 1), 16)
     # Sorting the files by size would undo the order that tests/conftest.py gives them.
-    parallel = ["-n", str(min(processes, 16)), "--dist", "loadfile", "--no-loadscope-reorder"]
+    parallel = ["-n", str(processes), "--dist", "loadfile", "--no-loadscope-reorder"]
     return run(
         [PYTHON, "-m", "pytest", "-q", *parallel, *NBVAL, "-m", markers, "tests", "notebooks"], env=env
     )
@@ -306,17 +307,16 @@ def test(arguments):
     Any other arguments are passed to pytest.
     """
     has_torch = install_torch()
-    cores = os.cpu_count() or 1
     with isolated() as env:
         if not arguments:
-            return run_in_parallel(env, "quick", cores + 1)
+            return run_in_parallel(env, "quick")
         if arguments not in (["all"], ["rest"]):
             return run([PYTHON, "-m", "pytest", *arguments], env=env)
         programs([])
         if has_torch:  # otherwise these libraries would install a CUDA build of several GB
             install("test-libraries")
         markers = "not timing" if arguments == ["all"] else "not timing and not quick"
-        code = run_in_parallel(env, markers, 2 * cores)  # these tests wait more
+        code = run_in_parallel(env, markers)
         timing = [PYTHON, "-m", "pytest", "-q", "-m", "timing", "-p", "no:nbval", *timing_files()]
         timing_code = run(timing, env=env)
         return code or timing_code
