@@ -52,15 +52,19 @@ def resolve(plane: Plane, ref: str, namespace: Mapping[str, Any], *, newest: boo
     A REF is an id, a unique id prefix, a key, a name, or a variable in `namespace` that contains ids. If
     `newest` is true, a name that several jobs share selects the newest job and prints a note.
     """
-    return held_by(plane, ref, namespace) or chosen(
-        plane, ref, find_ids(plane, ref), namespace, newest=newest
-    )
+    held = held_by(plane, ref, namespace)
+    if held:
+        return held
+    ids = find_ids(plane, ref)
+    return chosen(plane, ref, ids, namespace, newest=newest)
 
 
 def held_by(plane: Plane, ref: str, namespace: Mapping[str, Any]) -> list[str]:
     """Return the ids in the variable `ref` if all of them are jobs on this plane, or else an empty list."""
     held = list(ids_in(namespace.get(ref)))
-    return held if all(plane.get(id) is not None for id in held) else []
+    if any(plane.get(id) is None for id in held):
+        return []
+    return held
 
 
 def chosen(
@@ -73,10 +77,13 @@ def chosen(
         sys.stdout.write(f"lakeshore: {len(ids)} jobs are named {ref!r}; using the newest, {ids[0]}\n")
         return ids[:1]
     if ids:
-        shown = ", ".join(ids[:5]) + (", …" if len(ids) > 5 else "")
+        shown = ", ".join(ids[:5])
+        if len(ids) > 5:
+            shown += ", …"
         raise UnknownInvocation(f"{ref!r} matches {len(ids)} jobs: {shown}. Use a job id.")
     variable = ""
-    if held := list(ids_in(namespace.get(ref))):
+    held = list(ids_in(namespace.get(ref)))
+    if held:
         variable = f" (the variable {ref} holds {held[0]}, which is not a job on {plane!r})"
     elif ref in namespace:
         variable = f" (the variable {ref} does not hold a job id)"
@@ -95,8 +102,11 @@ def ids_in(value: object) -> Iterator[str]:
             yield value
     elif _is_row(value):
         yield value["id"]
-    elif isinstance(value, (Mapping, list, tuple)):
-        for item in value.values() if isinstance(value, Mapping) else value:
+    elif isinstance(value, Mapping):
+        for item in value.values():
+            yield from ids_in(item)
+    elif isinstance(value, (list, tuple)):
+        for item in value:
             yield from ids_in(item)
     elif not isinstance(value, type) and isinstance(getattr(value, "id", None), str):
         yield from ids_in(getattr(value, "id", None))
@@ -105,7 +115,9 @@ def ids_in(value: object) -> Iterator[str]:
 def listed(value: object) -> object:
     """Return the ids in a DataFrame from `%lakeshore table` as a list, and any other value unchanged."""
     index: Any = getattr(value, "index", None)
-    return list(index) if getattr(index, "name", None) == "id" else value
+    if getattr(index, "name", None) == "id":
+        return list(index)
+    return value
 
 
 def _is_row(value: object) -> TypeGuard[Mapping[str, Any]]:
@@ -164,7 +176,8 @@ def outcomes_of(
     plane: Plane, ids: Sequence[str], *, timeout: float = math.inf, results: bool = True
 ) -> list[Any]:
     """Wait like `wait`, but return a `Failure` for each job that did not succeed instead of raising."""
-    deadline, watch = time.monotonic() + timeout, Watch(plane, why)
+    deadline = time.monotonic() + timeout
+    watch = Watch(plane, why)
     outcomes: list[Any] = []
     for id in ids:
         try:
@@ -193,14 +206,24 @@ def fill_shape(shape: object, outcomes: Iterable[Any]) -> Any:
         return error
 
     values = map(value, outcomes)
-    return map_shape(shape, lambda leaf: next(values) if any(ids_in(leaf)) else leaf)
+
+    def fill(leaf: Any) -> Any:
+        if any(ids_in(leaf)):
+            return next(values)
+        return leaf
+
+    return map_shape(shape, fill)
 
 
 def _timeout_error(plane: Plane, ids: Iterable[str], timeout: float) -> WaitTimeout:
     rows = _open_rows(plane, ids)
     jobs = f"job {rows[0]['id']} is" if len(rows) == 1 else f"{len(rows)} jobs are"
-    state = "queued" if rows and rows[0]["state"] == "queued" else "running"
-    command = " ".join(["%lakeshore wait", *(row["id"] for row in rows[:1])])
+    state = "running"
+    command = "%lakeshore wait"
+    if rows:
+        command += f" {rows[0]['id']}"
+        if rows[0]["state"] == "queued":
+            state = "queued"
     return WaitTimeout(f"{jobs} still {state} after {duration(timeout)}. To keep waiting, run: {command}")
 
 
@@ -226,15 +249,19 @@ def _detached(plane: Plane, ids: Sequence[str], on_interrupt: str) -> Detached:
         from lakeshore.operations.actions import cancel
 
         cancelled = [id for id, is_cancelled in cancel(plane, open_ids).items() if is_cancelled]
-        again = f"; to run it again: %lakeshore requeue {cancelled[0]}" if len(cancelled) == 1 else ""
-        return Detached(
-            f"cancelled: {' '.join(cancelled) or 'nothing, all jobs had already finished'}{again}"
-        )
+        if not cancelled:
+            return Detached("cancelled: nothing, all jobs had already finished")
+        message = f"cancelled: {' '.join(cancelled)}"
+        if len(cancelled) == 1:
+            message += f"; to run it again: %lakeshore requeue {cancelled[0]}"
+        return Detached(message)
     if not rows:
         return Detached("detached: all jobs had already finished")
     if any(row["state"] != "queued" for row in rows):
         return Detached.of(*open_ids)
-    shown = " ".join(open_ids[:8]) + (" …" if len(open_ids) > 8 else "")
+    shown = " ".join(open_ids[:8])
+    if len(open_ids) > 8:
+        shown += " …"
     return Detached(
         f"detached: {shown} will still run when a worker is available. To cancel: {Detached.command} {shown}"
     )
@@ -249,8 +276,10 @@ def why(plane: Plane, row: Mapping[str, Any]) -> Why:
 
 def as_magic(plane: Plane, suggestion: Suggestion) -> str:
     """Format a suggested command as a line magic."""
-    plane_flag = flag(plane) if suggestion.action == "worker start" else ""
-    return f"%lakeshore {suggestion.action} {suggestion.arguments()}{plane_flag}"
+    magic = f"%lakeshore {suggestion.action} {suggestion.arguments()}"
+    if suggestion.action == "worker start":
+        magic += flag(plane)
+    return magic
 
 
 def log_lines(plane: Plane, id: str) -> Iterator[str]:
@@ -262,7 +291,8 @@ def log_lines(plane: Plane, id: str) -> Iterator[str]:
                 yield str(value["text"])
             else:
                 display = value.get("display") or {}
-                yield f"{display.get('text/plain') or '(a display: ' + ', '.join(display) + ')'}\n"
+                text = display.get("text/plain") or f"(a display: {', '.join(display)})"
+                yield f"{text}\n"
 
 
 def envelope_of(plane: Plane, id: str) -> wire.Envelope | None:

@@ -19,7 +19,7 @@ import time
 import weakref
 from collections import deque
 from collections.abc import Iterable
-from typing import Any
+from typing import Any, NamedTuple
 
 from lakeshore import posix, settings
 from lakeshore.errors import DispatchError
@@ -86,8 +86,12 @@ class KernelWorker:
         root: str | None,
         allow_pickled: bool,
     ) -> None:
-        self.plane, self.queue, self.root, self.allow_pickled = plane, queue, root, allow_pickled
-        self.kind, self._runner = kind, runner
+        self.plane = plane
+        self.queue = queue
+        self.root = root
+        self.allow_pickled = allow_pickled
+        self.kind = kind
+        self._runner = runner
         self._has_asked = isinstance(runner, DetachedProcess) and not runner.record.starts
 
     @property
@@ -98,7 +102,9 @@ class KernelWorker:
     @property
     def pid(self) -> int:
         """The id of the process that runs the jobs."""
-        return os.getpid() if isinstance(self._runner, WorkerThread) else self._runner.pid
+        if isinstance(self._runner, WorkerThread):
+            return os.getpid()
+        return self._runner.pid
 
     @property
     def running(self) -> bool:
@@ -122,9 +128,13 @@ class KernelWorker:
     @property
     def state(self) -> str:
         """``"starting"``, ``"running"``, ``"stopping"``, ``"stopped"``, or ``"ended"`` after an error."""
-        if self.running:
-            return "stopping" if self.stopping else "starting" if self.starting else "running"
-        return "ended" if self.error else "stopped"
+        if not self.running:
+            return "ended" if self.error else "stopped"
+        if self.stopping:
+            return "stopping"
+        if self.starting:
+            return "starting"
+        return "running"
 
     @property
     def executed(self) -> int:
@@ -140,7 +150,9 @@ class KernelWorker:
     def error(self) -> str | None:
         """The error that ended the worker, or None."""
         error = self._runner.error
-        return f"{type(error).__name__}: {error}" if isinstance(error, BaseException) else error
+        if error is None:
+            return None
+        return _error_text(error)
 
     def tell_to_stop(self, *, drain: bool = True) -> None:
         """Ask the worker to stop, without waiting. If `drain` is false, a thread releases its job at once."""
@@ -163,6 +175,13 @@ class KernelWorker:
 
     def _ipython_display_(self) -> None:
         show_worker(self, plane=self.plane, kind=self.kind)
+
+
+def _error_text(error: BaseException | str) -> str:
+    """Describe what ended a worker. A thread reports an exception, and a process reports text."""
+    if isinstance(error, str):
+        return error
+    return f"{type(error).__name__}: {error}"
 
 
 class _Process:
@@ -207,7 +226,8 @@ class _Process:
         if match[1] == "start":
             self.current = match[2]
         elif match[2] == self.current:
-            self.executed, self.current = self.executed + 1, None
+            self.executed += 1
+            self.current = None
 
     @property
     def running(self) -> bool:
@@ -222,8 +242,10 @@ class _Process:
         code = self._process.poll()
         if not code:
             return None
-        how = f"exit code {code}" if code > 0 else f"signal {-code}"
-        return f"{how}: {self._tail[-1] if self._tail else 'no output'}"
+        last_line = self._tail[-1] if self._tail else "no output"
+        if code < 0:  # this is how `subprocess` reports a signal
+            return f"signal {-code}: {last_line}"
+        return f"exit code {code}: {last_line}"
 
     def stop(self, drain: bool, timeout: float) -> None:
         """Ask the process to drain, without waiting."""
@@ -235,7 +257,8 @@ class _Process:
 
 def _environment(plane: Plane) -> dict[str, str]:
     """Return the environment variables that make the daemon open this plane."""
-    path, environment = capabilities(plane).path, settings.read()
+    path = capabilities(plane).path
+    environment = settings.read()
     if plane is default_plane() and (environment.url or path == environment.database):
         return dict(os.environ)
     if path is None or path.name != environment.database.name:
@@ -274,10 +297,11 @@ def _attached(
     runner: WorkerThread | _Process
     if process:
         runner = _Process(plane, queue, root, allow_pickled=allow_pickled)
+        kind = "process"
     else:
         allowed = {"allow_pickled": True} if allow_pickled else {}  # the default depends on the plane
         runner = WorkerThread(q, root=root, concurrency=threads, **allowed).start()
-    kind = "process" if process else "thread" if threads == 1 else f"{threads} threads"
+        kind = "thread" if threads == 1 else f"{threads} threads"
     return KernelWorker(plane, queue, runner, kind=kind, root=root, allow_pickled=allow_pickled)
 
 
@@ -319,9 +343,8 @@ def start(
         if existing is not None and existing.running and not existing.stopping:
             return existing
         if detach:
-            worker = _detached(
-                plane, detached_workers.start(plane, queue, root=root, allow_pickled=allow_pickled)
-            )
+            detached = detached_workers.start(plane, queue, root=root, allow_pickled=allow_pickled)
+            worker = _detached(plane, detached)
         else:
             worker = _attached(
                 plane, queue, threads=threads, process=process, root=root, allow_pickled=allow_pickled
@@ -347,14 +370,7 @@ def _stop(workers: list[KernelWorker], *, drain: bool) -> list[KernelWorker]:
     """Stop these workers. If `drain` is false, a thread's job returns to the queue immediately."""
     for worker in workers:
         worker.tell_to_stop(drain=drain)
-    started = time.monotonic()
-    while running := [worker for worker in workers if worker.running]:
-        waited = time.monotonic() - started
-        if waited > (IDLE_SECONDS if drain else UNLOAD_SECONDS):
-            break
-        if waited > STOP_SECONDS and all(worker.current for worker in running):
-            break
-        time.sleep(_LOOK_SECONDS)
+    _wait_for_exit(workers, IDLE_SECONDS if drain else UNLOAD_SECONDS)
     with _lock:
         for key, worker in list(_workers.items()):
             if worker in workers:
@@ -364,21 +380,39 @@ def _stop(workers: list[KernelWorker], *, drain: bool) -> list[KernelWorker]:
     return workers
 
 
+def _wait_for_exit(workers: list[KernelWorker], timeout: float) -> None:
+    """Wait up to `timeout` seconds for the workers to exit, but only `STOP_SECONDS` for those with a job."""
+    started = time.monotonic()
+    while True:
+        running = [worker for worker in workers if worker.running]
+        waited = time.monotonic() - started
+        if not running or waited > timeout:
+            return
+        if waited > STOP_SECONDS and all(worker.current for worker in running):
+            return
+        time.sleep(_LOOK_SECONDS)
+
+
 def stop_all() -> list[str]:
     """Stop all workers except detached ones when the extension is unloaded. Return a message for each."""
-    sentences = []
     workers = [worker for worker in _known() if not worker.is_detached]
-    for worker in workers:
-        if not worker.running:
-            continue
-        sentence = f"the worker for {worker.queue!r} ({worker.kind}) was stopped along with the extension"
-        process = worker.kind == "process"
-        if (id := worker.current) is not None:
-            sentence += f"; {id} {'has a grace period to finish' if process else 'returns to the queue'}"
-        command = f"{shlex.quote(worker.queue)}{flag(worker.plane)}{' --process' if process else ''}"
-        sentences.append(f"{sentence}. Restart the worker with %lakeshore worker start {command}")
+    messages = [_unload_message(worker) for worker in workers if worker.running]
     _stop(workers, drain=False)
-    return sentences
+    return messages
+
+
+def _unload_message(worker: KernelWorker) -> str:
+    """Say what unloading the extension does to a worker and its job, and how to restart the worker."""
+    arguments = shlex.quote(worker.queue) + flag(worker.plane)
+    fate = "returns to the queue"
+    if worker.kind == "process":
+        arguments += " --process"
+        fate = "has a grace period to finish"
+    sentence = f"the worker for {worker.queue!r} ({worker.kind}) was stopped along with the extension"
+    id = worker.current
+    if id is not None:
+        sentence += f"; {id} {fate}"
+    return f"{sentence}. Restart the worker with %lakeshore worker start {arguments}"
 
 
 def workers_of(queue: str | None) -> list[KernelWorker]:
@@ -398,7 +432,8 @@ def workers_of(queue: str | None) -> list[KernelWorker]:
 
 def _known() -> list[KernelWorker]:
     with _lock:
-        for pid in [pid for pid, worker in _found.items() if not worker.running]:
+        exited = [pid for pid, worker in _found.items() if not worker.running]
+        for pid in exited:
             del _found[pid]
         stopping = [worker for worker in _stopping if worker.running]
         return list(dict.fromkeys((*_workers.values(), *stopping, *_found.values())))
@@ -414,36 +449,62 @@ def difference(
     detach: bool = False,
 ) -> str | None:
     """Return a message if the running worker differs from the requested one, otherwise None."""
-    kind = "process" if process else f"{threads} threads" if threads > 1 else worker.kind
-    kind = "detached" if detach else kind
+    if detach:
+        kind = "detached"
+        flags = ["--detach"]
+    elif process:
+        kind = "process"
+        flags = ["--process"]
+    elif threads > 1:
+        kind = f"{threads} threads"
+        flags = [f"--threads {threads}"]
+    else:  # no kind was requested, so any kind will do
+        kind = worker.kind
+        flags = []
     if kind == worker.kind and root in (None, worker.root) and allow_pickled <= worker.allow_pickled:
         return None
-    flags = ["--process"] if process else [f"--threads {threads}"] if threads > 1 else []
-    flags = ["--detach"] if detach else flags
-    flags += [] if root is None else [f"--root {shlex.quote(root)}"]
-    flags += ["--allow-pickled"] if allow_pickled else []
+    if root is not None:
+        flags.append(f"--root {shlex.quote(root)}")
+    if allow_pickled:
+        flags.append("--allow-pickled")
     queue = shlex.quote(worker.queue)
-    what = "detached process" if worker.is_detached else worker.kind
-    article = "" if what.endswith("threads") else "a "
-    folder = f" in {worker.root}" if worker.root is not None else ""
     return (
-        f"the worker for {worker.queue!r} is already running as {article}{what}{folder} and was not "
+        f"the worker for {worker.queue!r} is already running as {_running_as(worker)} and was not "
         f"changed. To change it, run %lakeshore worker stop {queue}, then %lakeshore worker start "
         f"{' '.join([queue, *flags])}"
     )
 
 
+def _running_as(worker: KernelWorker) -> str:
+    """Describe how a worker runs, such as "4 threads" or "a process in /data"."""
+    if worker.is_detached:
+        text = "a detached process"
+    elif worker.kind.endswith("threads"):
+        text = worker.kind
+    else:
+        text = f"a {worker.kind}"
+    if worker.root is not None:
+        text += f" in {worker.root}"
+    return text
+
+
 def table(workers: Iterable[KernelWorker], queue: str | None = None) -> Table:
     """Return this kernel's workers as a table. `queue` is the queue that they were filtered by."""
     rows = [_row(worker) for worker in workers]
-    columns = [*_COLUMNS, *(["note"] if any(row["note"] for row in rows) else [])]
-    others = [] if rows else [_row(worker) for worker in workers_of(None) if worker.running]
+    columns = list(_COLUMNS)
+    if any(row["note"] for row in rows):
+        columns.append("note")
+    others = []
+    if not rows:
+        others = [_row(worker) for worker in workers_of(None) if worker.running]
     empty = none_for(queue, others) or "no workers in this kernel. Use %lakeshore worker start QUEUE"
     return Table(rows, columns, empty=empty)
 
 
 def _row(worker: KernelWorker) -> dict[str, Any]:
-    return {**{name: getattr(worker, name) for name in _COLUMNS}, "note": worker.note()}
+    row = {name: getattr(worker, name) for name in _COLUMNS}
+    row["note"] = worker.note()
+    return row
 
 
 def _is_present(row: WorkerRow, now: float) -> bool:
@@ -455,6 +516,26 @@ def _is_present(row: WorkerRow, now: float) -> bool:
 
 def table_of_all(plane: Plane, queue: str | None) -> Table:
     """Return a table of the plane's active workers on all machines, plus all workers of this kernel."""
+    rows = _rows_of_all(plane, queue)
+    columns = ["worker", "queue", "host", "pid", "version", "seen", "running"]
+    inventories = inventories_of(plane, [row for row in rows if "worker_id" in row])
+    if inventories:
+        for row in rows:
+            inventory = inventories.get(row.get("worker_id", ""))
+            row.update(inventory_cells(inventory))
+        columns += inventory_cells(None)
+    columns += [name for name in ("error", "note") if any(row.get(name) for row in rows)]
+    others = [] if rows or queue is None else table_of_all(plane, None)
+    if agent_url(plane):
+        advice = "The agent on the host starts workers when jobs need them"
+    else:
+        advice = "Use %lakeshore worker start QUEUE"
+    empty = none_for(queue, others) or f"no active workers. {advice}"
+    return Table(rows, columns, empty=empty)
+
+
+def _rows_of_all(plane: Plane, queue: str | None) -> list[dict[str, Any]]:
+    """Return one row for each worker of this kernel, and one for each active worker elsewhere."""
     own = {(worker.pid, worker.queue): worker for worker in workers_of(queue)}
     elsewhere = {"kind": "elsewhere", "state": "running", **dict.fromkeys(("executed", "current", "error"))}
     rows: dict[object, dict[str, Any]] = {}
@@ -467,29 +548,18 @@ def table_of_all(plane: Plane, queue: str | None) -> Table:
         seen = []
     for row in sorted(seen, key=lambda row: len(row["worker_id"])):
         worker = own.get((row["pid"], row["queue"]))
+        cells = {**row, "worker": row["worker_id"], "seen": age(row["seen_at"])}
         if worker in rows:  # another thread of the same worker
             rows[worker]["running"] += row["running"]
-        elif worker is not None or (not is_gone(row) and (row["running"] or _is_present(row, now))):
-            more = {"worker": row["worker_id"], "seen": age(row["seen_at"])}
-            rows[worker or row["worker_id"]] = {**row, **more, **(_row(worker) if worker else elsewhere)}
+        elif worker is not None:
+            rows[worker] = cells | _row(worker)
+        elif not is_gone(row) and (row["running"] or _is_present(row, now)):
+            rows[row["worker_id"]] = cells | elsewhere
     for worker in own.values():
         # The worker has not requested a job yet, or uses another plane.
         here = {"host": socket.gethostname(), "pid": worker.pid, "version": __version__, "seen": "not yet"}
         rows.setdefault(worker, {**here, **_row(worker)})
-    columns = ["worker", "queue", "host", "pid", "version", "seen", "running"]
-    if inventories := inventories_of(plane, [row for row in rows.values() if "worker_id" in row]):
-        for entry in rows.values():
-            entry |= inventory_cells(inventories.get(entry.get("worker_id", "")))
-        columns += inventory_cells(None)
-    columns += [name for name in ("error", "note") if any(row.get(name) for row in rows.values())]
-    others = [] if rows or queue is None else table_of_all(plane, None)
-    advice = (
-        "The agent on the host starts workers when jobs need them"
-        if agent_url(plane)
-        else "Use %lakeshore worker start QUEUE"
-    )
-    empty = none_for(queue, others) or f"no active workers. {advice}"
-    return Table(rows.values(), columns, empty=empty)
+    return list(rows.values())
 
 
 def _line(worker: KernelWorker | WorkerThread, kind: str, job: str | None) -> str:
@@ -497,10 +567,20 @@ def _line(worker: KernelWorker | WorkerThread, kind: str, job: str | None) -> st
     line = f"worker for {worker.queue!r} ({kind}): "
     error = worker.error
     if error is not None and not worker.running:
-        return f"{line}ended: {error if isinstance(error, str) else f'{type(error).__name__}: {error}'}"
+        return f"{line}ended: {_error_text(error)}"
     note = worker.note() if isinstance(worker, KernelWorker) else None
-    now = f", now {job}" if job and note is None and worker.running else ""
+    now = ""
+    if job and note is None and worker.running:
+        now = f", now {job}"
     return f"{line}{note or worker.state}, {worker.executed} executed{now}"
+
+
+class _RunningJob(NamedTuple):
+    """The job on a status line: its id, its id and name as displayed, and when it was first seen."""
+
+    id: str
+    label: str
+    since: float
 
 
 class WorkerPanel:
@@ -511,12 +591,13 @@ class WorkerPanel:
     """
 
     def __init__(self, worker: KernelWorker | WorkerThread, plane: Plane | None, kind: str) -> None:
-        self._worker, self._plane, self._kind = weakref.ref(worker), plane, kind
+        self._worker = weakref.ref(worker)
+        self._plane = plane
+        self._kind = kind
         self._queue = worker.queue
         self._display = Display()
         self.hint = ""
-        self._job: tuple[str, str, float] | None = None
-        """The running job's id and name, and when it was first seen."""
+        self._job: _RunningJob | None = None
         self._last_text = ""
         self._next = 0.0
         self._over = threading.Event()
@@ -570,58 +651,88 @@ class WorkerPanel:
         if worker is None:
             return f"worker for {self._queue!r} ({self._kind}): stopped"
         line = _line(worker, self._kind, self._describe_job(worker.current))
-        return f"{line}\n{self.hint}" if self.hint and worker.running else line
+        if self.hint and worker.running:
+            return f"{line}\n{self.hint}"
+        return line
 
     def _describe_job(self, id: str | None) -> str | None:
         if id is None:
             self._job = None
             return None
-        if self._job is None or self._job[0] != id:
-            name = None
-            if self._plane is not None:
-                with contextlib.suppress(DispatchError):  # the id is enough if the plane is unavailable
-                    name = name_of(self._plane, id)
-            self._job = id, f" {name}" if name else "", time.monotonic()
-        _, name, since = self._job
-        seconds = time.monotonic() - since
-        return f"{id}{name}" + (f" for {duration(seconds)}" if seconds >= 1 else "")
+        if self._job is None or self._job.id != id:
+            self._job = _RunningJob(id, self._label_of(id), time.monotonic())
+        job = self._job
+        seconds = time.monotonic() - job.since
+        if seconds < 1:
+            return job.label
+        return f"{job.label} for {duration(seconds)}"
+
+    def _label_of(self, id: str) -> str:
+        if self._plane is not None:
+            with contextlib.suppress(DispatchError):  # the id is enough if the plane is unavailable
+                name = name_of(self._plane, id)
+                if name:
+                    return f"{id} {name}"
+        return id
 
     def _publish(self, text: str, *, update: bool = False) -> None:
         self._last_text = text
+        bundle = {"text/html": self._html(text), "text/plain": text}
+        if update:
+            self._display.replace(bundle)
+        else:
+            self._display.show(bundle)
+
+    def _html(self, text: str) -> str:
         worker = self._worker()
-        running = worker is not None and worker.running
-        hint = self.hint if running else ""
-        line = text.removesuffix(f"\n{hint}") if hint else text
-        at = f", as of {timestamp(time.time(), utc=True)}" if running and self._job is not None else ""
-        warning = (
-            f'<div style="color:var(--jp-warn-color0,#b45309)">{html.escape(hint)}</div>' if hint else ""
-        )
-        box = (
+        symbol = "○"
+        as_of = ""
+        warning = ""
+        if worker is not None and worker.running:
+            symbol = "●"
+            if self._job is not None:
+                as_of = f", as of {timestamp(time.time(), utc=True)}"
+            hint = self.hint
+            if hint:
+                text = text.removesuffix(f"\n{hint}")
+                warning = f'<div style="color:var(--jp-warn-color0,#b45309)">{html.escape(hint)}</div>'
+        return (
             f'<div class="lakeshore-worker" role="status" style="{_STYLE}">'
-            f"{'●' if running else '○'} {html.escape(line)}{at}{warning}</div>"
+            f"{symbol} {html.escape(text)}{as_of}{warning}</div>"
         )
-        (self._display.replace if update else self._display.show)({"text/html": box, "text/plain": text})
 
     def _watch_lag(self) -> None:
         """Detect a job that holds the GIL by measuring how late this thread wakes from a sleep."""
-        while (worker := self._worker()) is not None and worker.running:
-            executed, job = worker.executed, worker.current
-            del worker
+        while True:
+            worker = self._worker()
+            if worker is None or not worker.running:
+                return
+            executed = worker.executed
+            job = worker.current
+            del worker  # this thread must not keep the worker alive while it sleeps
             began = time.monotonic()
             if self._over.wait(_LAG_TICK):
                 return
             late = time.monotonic() - began - _LAG_TICK
-            if late > LAG_SECONDS and (worker := self._worker()) is not None:
-                # A job may have started and finished during the sleep.
-                job = job or worker.current or ("a job" if worker.executed != executed else None)
-                if job is not None:
-                    self.hint = (
-                        f"the kernel was blocked for {duration(late)} because {job} held the GIL. To keep "
-                        f"the notebook responsive, run %lakeshore worker stop {self._queue}, then "
-                        f"%lakeshore worker start {self._queue} --process"
-                    )
-                    self._next = 0.0
-                del worker
+            if late > LAG_SECONDS:
+                self._explain_lag(late, job, executed)
+
+    def _explain_lag(self, seconds: float, job_before: str | None, executed_before: int) -> None:
+        """Set the hint if the worker ran a job while the kernel was blocked."""
+        worker = self._worker()
+        if worker is None:
+            return
+        job = job_before or worker.current
+        if not job:
+            if worker.executed == executed_before:
+                return
+            job = "a job"  # it started and finished during the sleep
+        self.hint = (
+            f"the kernel was blocked for {duration(seconds)} because {job} held the GIL. To keep "
+            f"the notebook responsive, run %lakeshore worker stop {self._queue}, then "
+            f"%lakeshore worker start {self._queue} --process"
+        )
+        self._next = 0.0
 
 
 _panels: weakref.WeakKeyDictionary[Any, WorkerPanel] = weakref.WeakKeyDictionary()
@@ -633,6 +744,7 @@ def show_worker(
     """Display a worker's status line and update it until the worker exits. Each worker has one panel."""
     panel = _panels.get(worker)
     if panel is None:
-        panel = _panels[worker] = WorkerPanel(worker, plane, kind)
+        panel = WorkerPanel(worker, plane, kind)
+        _panels[worker] = panel
     panel.show()
     return panel

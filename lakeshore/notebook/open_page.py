@@ -34,10 +34,12 @@ def open_page(plane: Plane) -> None:
     NotSupported
         If the packages needed to serve the page are not installed.
     """
-    is_local = capabilities(plane).remote is None
-    client = _local_page(plane) if is_local else capabilities(plane).remote
-    assert client is not None
-    is_open, link = browser.open_page(client), browser.link_to(client)
+    client = capabilities(plane).remote
+    is_local = client is None
+    if client is None:
+        client = _local_page(plane)
+    is_open = browser.open_page(client)
+    link = browser.link_to(client)
     if getattr(get_ipython(), "kernel", None) is None:
         sys.stdout.write(f"the web page: {link}\n")
         return
@@ -48,18 +50,28 @@ def open_page(plane: Plane) -> None:
         address = urlsplit(link)
         output.serve_kernel_port_as_window(address.port, path=f"/#{address.fragment}", anchor_text=words)
         return
-    if is_local and (base := browser.hub_path()):
-        parts = [_anchor(browser.through_jupyter(link, base), words) + _NEEDS_PROXY]
-        parts.append(f"Without the proxy, {_by_tunnel(client)}, then {_anchor(link, 'use this link')}")
+    if is_local:
+        paragraphs = _local_paragraphs(client, link, words, is_open=is_open)
+        where = f"{client.url} while this kernel runs"
     else:
-        parts = [_anchor(link, words)]
-        if is_local and (not is_open or browser.is_remote()):
-            parts.append(_from_elsewhere(client, link))
-    until = " while this kernel runs" if is_local else ""
-    _show(
-        "".join(f"<p>{part}</p>" for part in parts),
-        f"the web page is at {client.url}{until}. Run %lakeshore open to get a link to it",
-    )
+        paragraphs = [_anchor(link, words)]
+        where = client.url
+    content = "".join(f"<p>{paragraph}</p>" for paragraph in paragraphs)
+    _show(content, f"the web page is at {where}. Run %lakeshore open to get a link to it")
+
+
+def _local_paragraphs(client: RemotePlane, link: str, words: str, *, is_open: bool) -> list[str]:
+    """Return HTML with the link to a page that this kernel serves, and the ways to reach that page."""
+    base = browser.hub_path()
+    if base:
+        return [
+            _anchor(browser.through_jupyter(link, base), words) + _NEEDS_PROXY,
+            f"Without the proxy, {_by_tunnel(client)}, then {_anchor(link, 'use this link')}",
+        ]
+    paragraphs = [_anchor(link, words)]
+    if not is_open or browser.is_remote():
+        paragraphs.append(_from_elsewhere(client, link))
+    return paragraphs
 
 
 def _local_page(plane: Plane) -> RemotePlane:
@@ -83,7 +95,8 @@ def _by_tunnel(client: RemotePlane) -> str:
 def _from_elsewhere(client: RemotePlane, link: str) -> str:
     """Return HTML instructions for reaching this machine's page from a browser on another machine."""
     ways = _by_tunnel(client)
-    if (base := _jupyter_path()) is not None:
+    base = _jupyter_path()
+    if base is not None:
         proxied = _anchor(browser.through_jupyter(link, base), "open it through Jupyter")
         ways = f"{proxied}{_NEEDS_PROXY}, or {ways}"
     return f"If your browser and Jupyter are on different machines: {ways}"
@@ -102,7 +115,8 @@ def _jupyter_path() -> str | None:
 
 def _show(content: str, text: str) -> None:
     """Show the link in a widget, since widget content is not saved. Replace it by text when it expires."""
-    view, display = ipywidgets.HTML(content), Display()
+    view = ipywidgets.HTML(content)
+    display = Display()
     reference = {"model_id": view.model_id, "version_major": 2, "version_minor": 0}
     display.show({"application/vnd.jupyter.widget-view+json": reference, "text/plain": text})
 

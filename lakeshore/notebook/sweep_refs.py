@@ -25,7 +25,8 @@ def resolve(plane: Plane, ref: str, namespace: Mapping[str, Any], notebook: str 
     notebook : str or None
         The path of this notebook. Variables from other notebooks are ignored.
     """
-    if held := job_refs.held_by(plane, ref, namespace):
+    held = job_refs.held_by(plane, ref, namespace)
+    if held:
         return held
     ids = find_ids(plane, ref)
     found = None
@@ -39,13 +40,15 @@ def resolve(plane: Plane, ref: str, namespace: Mapping[str, Any], notebook: str 
     stored = stored_members(plane, members, row["queue"])
     if not stored:
         raise UnknownInvocation(f"the jobs of sweep {ref!r} no longer exist. See %lakeshore ls")
+    note = f"{ref!r} is a sweep of {members.size} jobs"
+    if members.name not in ("", ref):
+        note += f" of {one_line(members.name, 60)}"
+    note += f", submitted {age(row['submitted_at'])}"
     missing = members.size - len(stored)
-    gaps = f"; skipping {missing} that {'was' if missing == 1 else 'were'} not found" if missing else ""
-    of = f" of {one_line(members.name, 60)}" if members.name not in ("", ref) else ""
-    sys.stdout.write(
-        f"lakeshore: {ref!r} is a sweep of {members.size} jobs{of}, "
-        f"submitted {age(row['submitted_at'])}{gaps}\n"
-    )
+    if missing:
+        verb = "was" if missing == 1 else "were"
+        note += f"; skipping {missing} that {verb} not found"
+    sys.stdout.write(f"lakeshore: {note}\n")
     return stored
 
 
@@ -55,7 +58,9 @@ def _named(plane: Plane, ref: str, id: str) -> tuple[JobRow, Members] | None:
     if row is None or ref == row["key"] or id.startswith((ref, ref.upper())):
         return None
     members = Members.of(listed_envelope(plane, id))
-    return (row, members) if members is not None and members.name == ref else None
+    if members is None or members.name != ref:
+        return None
+    return row, members
 
 
 def _recent(plane: Plane, ref: str, notebook: str | None) -> tuple[JobRow, Members] | None:

@@ -55,41 +55,44 @@ def destination_of(worker: DescribedWorker) -> Destination:
 
 def destinations(plane: Plane, queue: str) -> list[Destination]:
     """Return where this process's jobs may run, or nothing if they can run in its own environment."""
-    if (destination := host_of(plane).destination()) is not None:
+    destination = host_of(plane).destination()
+    if destination is not None:
         return [destination]
     workers = described_workers(plane, queue)
     if not workers or any(map(is_like_this_process, workers)):
         return []
     # An automatic worker only accepts the jobs of its own environment.
-    return [
-        destination_of(worker)
-        for worker in workers
-        if (share := share_of(worker.worker_id)) is None or share.environment is None
-    ]
+    return [destination_of(worker) for worker in workers if not _is_automatic(worker)]
+
+
+def _is_automatic(worker: DescribedWorker) -> bool:
+    share = share_of(worker.worker_id)
+    return share is not None and share.environment is not None
 
 
 def is_like_this_process(worker: DescribedWorker) -> bool:
     """Return whether a worker has the packages of this process. A busy worker's report may be outdated."""
-    here, there = current_inventory(), worker.inventory
+    here = current_inventory()
+    there = worker.inventory
     is_shared = worker.host == socket.gethostname() and there.paths == here.paths
     return there.python == here.python and (is_shared or there.packages == here.packages)
 
 
 def mismatch(needed: Requirements, places: Sequence[Destination]) -> str | None:
     """Describe how the closest place differs from a job, with the fix. Return None if any place fits."""
-    differences, place = min(
-        ((needed.unmet(place.inventory), place) for place in places),
-        key=lambda pair: len(pair[0]),
-        default=([], None),
-    )
-    if place is None or not differences:
+    if not places:
+        return None
+    compared = [(needed.unmet(place.inventory), place) for place in places]
+    differences, place = min(compared, key=lambda pair: len(pair[0]))
+    if not differences:
         return None
     return f"{place.name} has {listed(differences)}. {place.advise(differences)}"
 
 
 def job_mismatch(plane: Plane, row: Mapping[str, Any]) -> str | None:
     """Describe how the workers that could run a job, or the worker that ran it, differ from the job."""
-    own, id = capabilities(plane), row["id"]
+    own = capabilities(plane)
+    id = row["id"]
     workers = [
         worker
         for worker in described_workers(plane, row["queue"])
@@ -106,7 +109,8 @@ def job_mismatch(plane: Plane, row: Mapping[str, Any]) -> str | None:
         if destination is not None:
             places = [destination]
     lacking = [place for place in places if needed.unmet(place.inventory)]
-    if (text := mismatch(needed, lacking)) is None:
+    text = mismatch(needed, lacking)
+    if text is None:
         return None
     if len(lacking) < len(places):
         return f"The job is waiting for a worker that meets all of its requirements, because {text}"

@@ -96,7 +96,9 @@ class KeptVariables:
             return False
         if stored.ending is not None:
             return bool(stored.ending["records"]) and self._are_kept
-        return None if stored.may_come(row, now) and self._are_kept else False
+        if stored.may_come(row, now) and self._are_kept:
+            return None
+        return False
 
 
 class JobFeed:
@@ -140,7 +142,8 @@ class JobFeed:
         self._clock = clock
         self._reader = reader_of(plane)
         self.panel = PanelState(id, name)
-        self.ended = self.has_variables = False
+        self.ended = False
+        self.has_variables = False
         self._offers_load = offers_load
         self._variables: KeptVariables | None = None
         self._since = since
@@ -208,9 +211,12 @@ class JobFeed:
         notes = []
         if self._is_job:
             changed |= self._take_log(deadline) | self._take_progress(deadline)
-            finished = finished and self._log.finished and self._progress.finished
-            finished = row is None or (finished and row["state"] in TERMINAL)
-            notes = ["the job was deleted (pruned)"] if row is None else []
+            if row is None:
+                finished = True
+                notes = ["the job was deleted (pruned)"]
+            else:
+                is_read = finished and self._log.finished and self._progress.finished
+                finished = is_read and row["state"] in TERMINAL
         if not finished or row is None:
             self._variables = None
             self.has_variables = False
@@ -221,16 +227,24 @@ class JobFeed:
         self._combine_metrics()
         changed |= self._take_figure()
         self._take_rate()
-        if row is not None and row["state"] == State.QUEUED:
+        if row is not None:
+            notes += self._delay_notes(row)
+        self.panel.notes = notes
+        return changed or self.ended or before != self._summary()
+
+    def _delay_notes(self, row: Mapping[str, Any]) -> list[str]:
+        """Explain why a queued job has not started, or what has become of a running job's worker."""
+        notes = []
+        if row["state"] == State.QUEUED:
             notes += self._wait_notes.of(row)
             if not self._wait_notes.is_about_allocation and not self._worker_present():
                 notes.append(no_worker_note(row["queue"], self.plane))
-        if row is not None and (fault := absence(row, self._clock())):
+        fault = absence(row, self._clock())
+        if fault:
             if fault == "silent":
                 fault += f"; its lease expired at {timestamp(row['lease_expires_at'])}"
             notes.append(_absent_note(row["worker_id"], fault, self._worker_present()))
-        self.panel.notes = notes
-        return changed or self.ended or before != self._summary()
+        return notes
 
     def _combine_metrics(self) -> None:
         panel = self.panel
@@ -279,7 +293,9 @@ class JobFeed:
 
     def question(self, gesture: str) -> str:
         """Return the confirmation prompt for a button, or an empty string if none is needed."""
-        return "Cancel and run again?" if gesture == "requeue" and self.state not in TERMINAL else ""
+        if gesture == "requeue" and self.state not in TERMINAL:
+            return "Cancel and run again?"
+        return ""
 
     def parts(self) -> dict[str, Callable[[], Any]]:
         """Map each attribute of the view to the function that renders that part of the live panel."""
@@ -356,8 +372,12 @@ class JobFeed:
         panel.started_at = row["started_at"]
         panel.finished_at = row["finished_at"]
         panel.lease_expires_at = row["lease_expires_at"]
-        panel.error = row["error"] if row["state"] == State.FAILED else None
-        panel.traceback = row.get("traceback") if row["state"] == State.FAILED else None
+        if row["state"] == State.FAILED:
+            panel.error = row["error"]
+            panel.traceback = row.get("traceback")
+        else:
+            panel.error = None
+            panel.traceback = None
         if panel.name is None:
             panel.name = call_shown(self.plane.envelope(self.id))
 
@@ -369,11 +389,13 @@ class JobFeed:
         panel.tail = []
         self._yielded = {}
         self._yielded_progress = None
-        self._rich = self._begun = None
+        self._rich = None
+        self._begun = None
         self._counts.clear()
 
     def _forget_displays(self) -> None:
-        self._n_displays = self.panel.displays_before = 0
+        self._n_displays = 0
+        self.panel.displays_before = 0
         self.panel.displays = []
         self._displays.clear()
         self._display_ids.clear()
@@ -394,7 +416,8 @@ class JobFeed:
                 newest.clear()
                 self._restart()
                 attempt = (event.meta or {}).get("attempt")
-                self.panel.attempt = attempt if type(attempt) is int else self.panel.attempt
+                if type(attempt) is int:
+                    self.panel.attempt = attempt
                 self._begun = self.panel.attempt
         shown = [value if isinstance(value, Shown) else show(value) for value in newest]
         self.panel.tail = [*self.panel.tail, *shown][-RECORD_ROWS:]
@@ -410,9 +433,10 @@ class JobFeed:
                 self._rich = value
             return
         reported = self._reported.progress
-        is_reported = reported is not None and not reported.is_captured
-        progress, key = (None, "") if is_reported else yielded_progress(value)
-        self._yielded_progress = progress or self._yielded_progress
+        key = ""
+        if reported is None or reported.is_captured:
+            progress, key = yielded_progress(value)
+            self._yielded_progress = progress or self._yielded_progress
         add_numbers(self._yielded, value, self.panel.frames - 1, key)
 
     def _take_log(self, deadline: float) -> bool:
@@ -424,7 +448,8 @@ class JobFeed:
             elif event.kind == "attempt":
                 # `_take_values` must not do this, since the log may be read before the values.
                 self._forget_displays()
-                self._terminal.divide(clip(f"attempt {short_repr((event.meta or {}).get('attempt'))}", 40))
+                attempt = (event.meta or {}).get("attempt")
+                self._terminal.divide(clip(f"attempt {short_repr(attempt)}", 40))
             elif isinstance(event.value, dict):
                 self._take_output(event.value)
         if changed:
@@ -442,7 +467,8 @@ class JobFeed:
         if isinstance(text, str):
             self._terminal.feed(text)
         elif isinstance(display, dict) and isinstance(id, str):
-            self._n_displays += id not in self._display_ids
+            if id not in self._display_ids:
+                self._n_displays += 1
             self._display_ids.add(id)
             self._keep_display(id, display)
         elif isinstance(display, dict) and is_rich_bundle(display):
@@ -474,7 +500,9 @@ class JobFeed:
         if not self.ended and time.monotonic() - self._figure_at <= FIGURE_SECONDS:
             return False
         self._figure_at = time.monotonic()
-        newest = None if self._rich is None else figure(self._rich)
+        newest = None
+        if self._rich is not None:
+            newest = figure(self._rich)
         self._rich = None
         if newest is not None:
             self.panel.figure = newest
@@ -483,11 +511,7 @@ class JobFeed:
         for key, bundle in self._displays.items():
             id = key if isinstance(key, str) else None
             shown = replace(bundle_figure(bundle) or text_figure(bundle), id=id)
-            index = next((n for n, other in enumerate(displays) if id and other.id == id), None)
-            if index is None:
-                displays.append(shown)
-            else:
-                displays[index] = shown
+            _add_or_replace(displays, shown)
         self._displays.clear()
         self.panel.displays = _fitting(displays)
         self.panel.displays_before = self._n_displays - len(self.panel.displays)
@@ -503,10 +527,14 @@ class JobFeed:
         if panel.finished_at and seconds is not None:
             # After a resume, the frame count includes earlier attempts but the elapsed time does not.
             is_of_attempt = self._since < 0 and (self._claims <= 1 or self._begun == panel.attempt)
-            panel.rate = panel.frames / seconds if is_of_attempt and panel.frames > 1 and seconds > 0 else 0.0
+            if is_of_attempt and panel.frames > 1 and seconds > 0:
+                panel.rate = panel.frames / seconds
+            else:
+                panel.rate = 0.0
         else:
-            seconds = now - self._counts[0][0]
-            frames = panel.frames - self._counts[0][1]
+            counted_at, counted = self._counts[0]
+            seconds = now - counted_at
+            frames = panel.frames - counted
             panel.rate = frames / seconds if seconds >= 0.5 else 0.0
 
     def _worker_present(self) -> bool:
@@ -519,6 +547,16 @@ class JobFeed:
                 for worker in self._reader.workers(self.panel.queue or "")
             )
         return self._has_worker
+
+
+def _add_or_replace(displays: list[Figure], display: Figure) -> None:
+    """Put a display in the place of the one with the same id, or else at the end."""
+    if display.id:
+        for index, other in enumerate(displays):
+            if other.id == display.id:
+                displays[index] = display
+                return
+    displays.append(display)
 
 
 def _fitting(displays: list[Figure]) -> list[Figure]:
@@ -536,10 +574,9 @@ def worker_present(plane: Plane | BatchReader, queue: str, now: float) -> bool:
 
 def _absent_note(worker: str, fault: str, taken_over: bool) -> str:
     """Return the note for a running job whose worker is silent or gone."""
-    follows = (
-        "another worker will run the job again" if taken_over else "no other worker serves the job's queue"
-    )
-    return f"worker {worker} is {fault}, and {follows}"
+    if taken_over:
+        return f"worker {worker} is {fault}, and another worker will run the job again"
+    return f"worker {worker} is {fault}, and no other worker serves the job's queue"
 
 
 def no_worker_note(queue: str, plane: Plane) -> str:
@@ -634,7 +671,9 @@ class GroupFeed:
     def question(self, gesture: str) -> str:
         """Return the confirmation prompt for a button, or an empty string if none is needed."""
         n = len(self._sweep.unfinished)
-        return f"Cancel {n} jobs?" if gesture == "cancel" and n > 1 else ""
+        if gesture == "cancel" and n > 1:
+            return f"Cancel {n} jobs?"
+        return ""
 
     def opening(self) -> str:
         """Return one line of HTML for front ends that cannot show widgets."""
@@ -684,21 +723,27 @@ class GroupFeed:
         now = self._clock()
         rows = [job.row for job in self.panel.jobs if job.row is not None]
         running = [row for row in rows if row["state"] == State.RUNNING]
-        running.sort(key=lambda row: row["lease_expires_at"] or 0.0, reverse=True)
-        last_of_process = {_SLOT.sub("", str(row["worker_id"])): row for row in running}
-        absent = next(
-            ((row, fault) for row in last_of_process.values() if (fault := absence(row, now))), None
-        )
         waiting = next((row for row in rows if row["state"] == State.QUEUED), None)
-        notes = [] if waiting is None else self._wait_notes.of(waiting)
-        queue = (absent[0] if absent else waiting or {}).get("queue")
-        if queue is None or (running and not absent):
-            return notes
-        present = worker_present(self._reader, queue, now)
-        if absent:
-            return [*notes, _absent_note(absent[0]["worker_id"], absent[1], present)]
-        is_explained = present or self._wait_notes.is_about_allocation
-        return notes if is_explained else [*notes, no_worker_note(queue, self.plane)]
+        notes = []
+        if waiting is not None:
+            notes += self._wait_notes.of(waiting)
+        for row in _earliest_leases(running):
+            fault = absence(row, now)
+            if fault:
+                present = worker_present(self._reader, row["queue"], now)
+                return [*notes, _absent_note(row["worker_id"], fault, present)]
+        if waiting is not None and not running:
+            present = worker_present(self._reader, waiting["queue"], now)
+            if not present and not self._wait_notes.is_about_allocation:
+                notes.append(no_worker_note(waiting["queue"], self.plane))
+        return notes
+
+
+def _earliest_leases(running: Sequence[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
+    """Return, for each worker process, the row of its running job whose lease expires first."""
+    latest_first = sorted(running, key=lambda row: row["lease_expires_at"] or 0.0, reverse=True)
+    by_process = {_SLOT.sub("", str(row["worker_id"])): row for row in latest_first}
+    return list(by_process.values())
 
 
 Feed = JobFeed | GroupFeed
@@ -710,8 +755,11 @@ def queue_state(plane: Plane, name: str, now: float) -> QueueState:
     has_worker = not counts[State.QUEUED] or worker_present(plane, name, now)
     rows = plane.invocations(name, limit=RECENT)
     names = {row["id"]: call_shown(plane.envelope(row["id"])) for row in rows}
-    notes = [] if has_worker else [no_worker_note(name, plane)]
-    if limits := limits_text(limits_of(plane, name).get(name, Limits())):
+    notes = []
+    if not has_worker:
+        notes.append(no_worker_note(name, plane))
+    limits = limits_text(limits_of(plane, name).get(name, Limits()))
+    if limits:
         notes.append(f"limits: {limits}")
     workers = [worker for worker in plane.workers(name) if not is_gone(worker)]
     return QueueState(name, counts, rows, workers, notes, names)

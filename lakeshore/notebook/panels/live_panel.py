@@ -1,6 +1,6 @@
 """Panels: the live view of a job, a fan-out, a stream or a queue in a notebook.
 
-A `Panel` reads a job through a `feed.JobFeed`, is drawn by `render.panel`, and appears on a
+A `Panel` reads a job through a `job_feeds.JobFeed`, is drawn by `render.panel`, and appears on a
 `surface.Surface`. Each panel has its own cursor, so it does not consume another reader's values. The job
 continues no matter what happens to the panel.
 """
@@ -14,7 +14,7 @@ import threading
 import time
 from collections import deque
 from collections.abc import Sequence
-from typing import Any, Literal
+from typing import Any, Literal, NamedTuple
 
 from IPython.core.getipython import get_ipython
 
@@ -40,8 +40,12 @@ REDRAW_SECONDS = 1.0
 """Maximum interval between redraws, since a panel shows the elapsed time."""
 LOOK_SECONDS = 0.1
 """Polling interval of `Panel.wait`."""
-CATCH_UP_SECONDS, CATCH_UP_ENDED_SECONDS, CATCH_UP_ALONE_SECONDS = 0.3, 2.0, 60.0
-"""How long `show` reads the backlog of a running job, of a finished job, and without a UI thread."""
+CATCH_UP_SECONDS = 0.3
+"""How long `show` reads the backlog of a running job."""
+CATCH_UP_ENDED_SECONDS = 2.0
+"""How long `show` reads the backlog of a finished job."""
+CATCH_UP_ALONE_SECONDS = 60.0
+"""How long `show` reads a backlog if the UI thread will not read the rest."""
 CONFIRM_SECONDS = 5.0
 """Time allowed for the second click that confirms an action."""
 REPEAT_SECONDS = 30.0
@@ -53,6 +57,13 @@ PRINT_SECONDS = 0.5
 PRINTED_LINES = 200
 
 log = logging.getLogger(__name__)
+
+
+class _Click(NamedTuple):
+    """The first click on a button that needs a confirmation."""
+
+    gesture: str
+    at: float
 
 
 class Panel:
@@ -67,7 +78,8 @@ class Panel:
     """
 
     def __init__(self, feed: Feed, surface: Surface, *, notify: str | None = None) -> None:
-        self._feed, self._surface = feed, surface
+        self._feed = feed
+        self._surface = surface
         self._notify = notify
         self._gestures: deque[str] = deque()
         """Button clicks and method calls that the UI thread has yet to handle."""
@@ -81,10 +93,12 @@ class Panel:
         self._polling = False
         self._feed_lock = Lock()
         self._fault: Exception | None = None
-        self._next_poll = self._polled_at = self._next_draw = self._drawn_at = 0.0
+        self._next_poll = 0.0
+        self._polled_at = 0.0
+        self._next_draw = 0.0
+        self._drawn_at = 0.0
         self._changed = True
-        self._clicked: tuple[str, float] | None = None
-        """The button that is waiting for a confirming click, and the time of the first click."""
+        self._clicked: _Click | None = None
         self._repeat_until = 0.0
         self._settled_in: dict[str, Any] | None = None
         """The header of the latest cell at the time when the record was displayed."""
@@ -166,16 +180,22 @@ class Panel:
 
     def _poll_until_ended(self, deadline: float | None) -> None:
         """Poll from this thread if no other thread does, and print a line for each change."""
-        n_printed, last, printed_at = 0, "", 0.0
+        n_printed = 0
+        last = ""
+        printed_at = 0.0
         while not self._feed.ended:
             changed = self._feed.poll()
             if self._feed.ended:
                 break
-            now, line = time.monotonic(), self._feed.line()
-            due = now - printed_at >= PRINT_SECONDS * (1 + n_printed // 20) and n_printed < PRINTED_LINES
+            now = time.monotonic()
+            line = self._feed.line()
+            interval = PRINT_SECONDS * (1 + n_printed // 20)  # it grows after every 20 lines
+            due = now - printed_at >= interval and n_printed < PRINTED_LINES
             if changed and due and line != last and not self._settled.is_set():
                 sys.stdout.write(f"{line}\n")
-                n_printed, last, printed_at = n_printed + 1, line, now
+                n_printed += 1
+                last = line
+                printed_at = now
             self._check(deadline)
             time.sleep(LOOK_SECONDS)
         if not self._settled.is_set():
@@ -188,8 +208,7 @@ class Panel:
         began = time.monotonic()
         while True:
             self._feed.poll()
-            seconds = CATCH_UP_ENDED_SECONDS if self._feed.state in TERMINAL else CATCH_UP_SECONDS
-            seconds = seconds if self._surface.live else CATCH_UP_ALONE_SECONDS
+            seconds = self._catch_up_seconds()
             if self._feed.ended or not self._feed.backlog or time.monotonic() - began > seconds:
                 break
         self._feed.require()
@@ -205,6 +224,13 @@ class Panel:
             self._drawn_at = time.monotonic()
             UI_THREAD.add(self)
         return self
+
+    def _catch_up_seconds(self) -> float:
+        if not self._surface.live:
+            return CATCH_UP_ALONE_SECONDS
+        if self._feed.state in TERMINAL:
+            return CATCH_UP_ENDED_SECONDS
+        return CATCH_UP_SECONDS
 
     def _on_gesture(self, gesture: str) -> None:
         """Pass a button click or method call to the UI thread. Safe to call from any thread."""
@@ -271,23 +297,32 @@ class Panel:
         self._repeat_until = 0.0
 
     def _carry_out(self, now: float) -> None:
-        if self._clicked is not None and now - self._clicked[1] > CONFIRM_SECONDS:
+        if self._clicked is not None and now - self._clicked.at > CONFIRM_SECONDS:
             self._forget_click()
         while self._gestures and not self._settled.is_set():
             gesture = self._gestures.popleft()
-            is_confirmed = self._clicked is not None and self._clicked[0] == gesture
+            is_confirmed = self._clicked is not None and self._clicked.gesture == gesture
             self._forget_click()
-            if gesture in ("freeze", "detach"):
-                self._settle("frozen" if gesture == "freeze" else "detached")
+            if gesture == "freeze":
+                self._settle("frozen")
+            elif gesture == "detach":
+                self._settle("detached")
             elif gesture not in self._feed.gestures:
                 self._feed.arrange(gesture)
-            elif (question := self._feed.question(gesture)) and not is_confirmed:
-                # An accidental click could discard hours of work.
-                self._clicked = gesture, now
-                self._surface.label(gesture, question)
             else:
-                self._commands.append(gesture)
-            self._changed, self._next_draw = True, 0.0
+                self._ask_or_command(gesture, now, is_confirmed=is_confirmed)
+            self._changed = True
+            self._next_draw = 0.0
+
+    def _ask_or_command(self, gesture: str, now: float, *, is_confirmed: bool) -> None:
+        """Queue a button's command, or ask for a second click if the command needs a confirmation."""
+        question = self._feed.question(gesture)
+        if question and not is_confirmed:
+            # An accidental click could discard hours of work.
+            self._clicked = _Click(gesture, now)
+            self._surface.label(gesture, question)
+        else:
+            self._commands.append(gesture)
 
     def _rearrange(self) -> int:
         """Sort, page or choose the plot of a finished panel, and return the number of messages sent."""
@@ -300,7 +335,7 @@ class Panel:
 
     def _forget_click(self) -> None:
         if self._clicked is not None:
-            self._surface.label(self._clicked[0], "")
+            self._surface.label(self._clicked.gesture, "")
             self._clicked = None
 
     def _poll_in_thread(self) -> None:
@@ -320,12 +355,13 @@ class Panel:
                     self._feed.cancel()
                 else:
                     self._feed.requeue()
-                self._commands.popleft()
+                self._commands.popleft()  # only now, so that a command is sent again after an outage
             changed = self._feed.poll()
             self._changed = self._changed or changed
         except PlaneUnavailable as error:
             self._feed.note(f"the plane is unavailable, retrying: {error}")
-            self._next_poll, self._changed = now + REDRAW_SECONDS, True
+            self._next_poll = now + REDRAW_SECONDS
+            self._changed = True
             return
         finally:
             self._polled_at = now
@@ -351,7 +387,8 @@ class Panel:
             n_messages = self._surface.update(self._feed)
             self._next_draw = now + self._feed.pause * (time.thread_time() - used)
             if n_messages or not self._changed:
-                self._changed, self._drawn_at = False, now
+                self._changed = False
+                self._drawn_at = now
             return n_messages
         finally:
             self._feed_lock.release()
@@ -415,7 +452,8 @@ def show_jobs(
     UnknownInvocation
         If a job does not exist and there is no topic with that name.
     """
-    ids = [ids] if isinstance(ids, str) else ids
+    if isinstance(ids, str):
+        ids = [ids]
     recover(plane)
     place: Surface | None = None
     if is_colab():

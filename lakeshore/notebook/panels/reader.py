@@ -48,8 +48,10 @@ FORGET_SECONDS: Final = 5.0
 WORKERS_SECONDS: Final = 1.9
 AWAY_SECONDS: Final = 2.0
 """How long a request tries to reach the plane before the panels report that the plane is unavailable."""
-CACHED_BYTES, UNREAD_BYTES = 1024 * 1024, 4 * 1024 * 1024
-"""Limits for each journal: frames that were read but are kept for a second panel, and unread frames."""
+CACHED_BYTES = 1024 * 1024
+"""Limit for each journal on the frames that were read, but are kept for a second panel."""
+UNREAD_BYTES = 4 * 1024 * 1024
+"""Limit for each journal on the frames that have not been read."""
 NAMES_BYTES: Final = 40_000
 """Maximum total length of the names in one request."""
 NEEDS_SHOWN: Final = 5
@@ -72,15 +74,20 @@ class Cursor:
     """
 
     def __init__(self, plane: Plane | BatchReader, journal: str, since: int = -1) -> None:
-        self._plane, self._journal, self.seq = plane, journal, since
+        self._plane = plane
+        self._journal = journal
+        self.seq = since
         self._assembler = wire.Assembler()
-        self._skipping = self._at_end = False
-        self.finished = self.behind = False
+        self._skipping = False
+        self._at_end = False
+        self.finished = False
+        self.behind = False
         self.gap = 0
 
     def read(self, deadline: float) -> Iterator[wire.Event | str]:
         """Yield events up to the newest frame or the deadline. A str explains an unreadable frame."""
-        self.finished = self.behind = False
+        self.finished = False
+        self.behind = False
         began = time.monotonic()
         with closing(self._frames()) as frames:
             for n, (seq, data) in enumerate(frames, 1):
@@ -135,7 +142,10 @@ class Cursor:
             nonlocal room
             room -= size_of(name)
             store = getattr(self._plane, "content_store", None)
-            return None if store is None or room < 0 else store.load(name)
+            if store is None or room < 0:
+                return None
+            content: memoryview | None = store.load(name)
+            return content
 
         return opener
 
@@ -151,7 +161,8 @@ class WaitNotes:
     """
 
     def __init__(self, plane: Plane) -> None:
-        self._plane, self._read_at = plane, -math.inf
+        self._plane = plane
+        self._read_at = -math.inf
         self._notes: list[str] = []
         self.is_about_allocation = False
 
@@ -165,18 +176,22 @@ class WaitNotes:
 
     def _read(self, row: Mapping[str, Any]) -> list[str]:
         self.is_about_allocation = False
-        if needs := open_needs(self._plane, row["id"]):
+        needs = open_needs(self._plane, row["id"])
+        if needs:
             names = [
                 f"{name_of(self._plane, need.id) or need.id} ({need.state})" for need in needs[:NEEDS_SHOWN]
             ]
-            more = f" and {len(needs) - len(names)} more" if len(needs) > len(names) else ""
-            return [f"waiting for {', '.join(names)}{more}"]
+            note = f"waiting for {', '.join(names)}"
+            if len(needs) > len(names):
+                note += f" and {len(needs) - len(names)} more"
+            return [note]
         why = job_refs.why(self._plane, row)
         if why.cause == "allocation":
             self.is_about_allocation = True
             return [why.text]
-        is_of_queue = why.cause in ("paused", "limit", "rate")
-        return [f"{why.text}; change this with `{why.command}`"] if is_of_queue else []
+        if why.cause in ("paused", "limit", "rate"):
+            return [f"{why.text}; change this with `{why.command}`"]
+        return []
 
 
 class PlaneThread:
@@ -231,16 +246,26 @@ class _Journal:
     size: int = 0
     asked_at: float = field(default_factory=time.monotonic)
 
+    @property
+    def last_seq(self) -> int:
+        """The number of the last frame that was received."""
+        if not self.frames:
+            return self.base
+        seq, _ = self.frames[-1]
+        return seq
+
     def add(self, frames: list[tuple[int, bytes]], finished: bool) -> None:
         self.frames += frames
         self.size += sum(len(data) for _, data in frames)
-        self.finished, self.live = finished, True
+        self.finished = finished
+        self.live = True
 
     def drop(self, since: int) -> None:
         """Drop frames that were already read until at most `CACHED_BYTES` remain."""
         while self.size > CACHED_BYTES and self.frames and self.frames[0][0] <= since:
             self.base = self.frames[0][0]
-            self.size -= len(self.frames.pop(0)[1])
+            _, data = self.frames.pop(0)
+            self.size -= len(data)
 
 
 @dataclass(slots=True)
@@ -258,7 +283,8 @@ class BatchReader:
     """
 
     def __init__(self, plane: Any) -> None:
-        self._plane, self._quick = plane, plane.with_timeout(AWAY_SECONDS)
+        self._plane = plane
+        self._quick = plane.with_timeout(AWAY_SECONDS)
         self._lock = Lock()
         self._journals: dict[str, _Journal] = {}
         self._rows: dict[str, _Row] = {}
@@ -321,10 +347,8 @@ class BatchReader:
                 live = journal.live and since >= journal.base
                 if live:
                     journal.drop(since)
-                    frames, finished = (
-                        [frame for frame in journal.frames if frame[0] > since],
-                        journal.finished,
-                    )
+                    frames = [frame for frame in journal.frames if frame[0] > since]
+                    finished = journal.finished
         if live:
             yield from frames
             if finished:
@@ -368,19 +392,21 @@ class BatchReader:
             with self._lock:
                 self._journals.clear()
                 self._rows.clear()
-                self._thread = self.fault = None
+                self._thread = None
+                self.fault = None
 
     def _request(self) -> bool:
         """Request the changes to all followed rows and journals. Return False if none are followed."""
         began = time.monotonic()
         with self._lock:
             for entries in (self._journals, self._rows):
-                for name in [name for name, e in entries.items() if began - e.asked_at > FORGET_SECONDS]:
+                unused = [name for name, entry in entries.items() if began - entry.asked_at > FORGET_SECONDS]
+                for name in unused:
                     del entries[name]
             if not (self._journals or self._rows):
                 return False
             cursors = {
-                name: (journal.frames[-1][0] if journal.frames else journal.base, journal.finished)
+                name: (journal.last_seq, journal.finished)
                 for name, journal in self._journals.items()
                 if journal.size < UNREAD_BYTES
             }
@@ -399,7 +425,8 @@ class BatchReader:
                     journal.add(*news.journals.get(name, ([], journal.finished)))
             for name, (version, row) in news.rows.items():
                 if name in self._rows:
-                    self._rows[name].version, self._rows[name].row = version, row
+                    self._rows[name].version = version
+                    self._rows[name].row = row
         time.sleep(max(0.0, PAUSE_SECONDS - (time.monotonic() - began)))
         return True
 

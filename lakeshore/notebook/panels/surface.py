@@ -35,8 +35,12 @@ PLOT_SECONDS = 0.5
 """Minimum interval between updates of the plots."""
 HTML_SECONDS = 0.9
 """Interval between updates of a display that is replaced as a whole. An idle panel redraws every second."""
-STAND_IN_SHARE, STAND_IN_SECONDS, STAND_IN_BYTES = 0.1, 30.0, 20_000
-"""A stand-in's maximum lag, as a fraction of the panel's age and in seconds, and its bytes per second."""
+STAND_IN_SHARE = 0.1
+"""A stand-in's maximum lag, as a fraction of the panel's age."""
+STAND_IN_SECONDS = 30.0
+"""A stand-in's maximum lag, in seconds."""
+STAND_IN_BYTES = 20_000
+"""Limit for one stand-in, in bytes per second."""
 STAND_INS_SECONDS = 0.25
 """Interval between any two stand-in updates, since each stylesheet makes the browser restyle the page."""
 CATCH_UP_SECONDS = 1.0
@@ -61,7 +65,7 @@ class Updated(Protocol):
 
 
 class Drawn(Protocol):
-    """An object that a surface displays. `feed.JobFeed` describes the members."""
+    """An object that a surface displays. `job_feeds.JobFeed` describes the members."""
 
     @property
     def id(self) -> str: ...  # noqa: D102
@@ -97,7 +101,8 @@ class UiThread:
     def add(self, panel: Updated) -> None:
         """Keep updating a panel until its `over` property is true."""
         with self._lock:
-            if (shell := get_ipython()) is not None:
+            shell = get_ipython()
+            if shell is not None:
                 # Register on every call, since Ctrl-C may have interrupted an earlier one. IPython ignores
                 # a callback that is already registered.
                 self._events = shell.events
@@ -120,7 +125,9 @@ class UiThread:
         while time.monotonic() - began < CATCH_UP_SECONDS:
             with self._lock:
                 panels = list(self._panels)
-            if not [panel for panel in panels if panel.is_late(began)]:
+            # Ask every panel, without stopping at the first: `is_late` also schedules the update.
+            late = [panel for panel in panels if panel.is_late(began)]
+            if not late:
                 return
             self._wake.set()
             time.sleep(0.01)
@@ -132,7 +139,8 @@ class UiThread:
     def shutdown(self, timeout: float = 2.0) -> None:
         """Freeze every panel and stop the thread, waiting at most `timeout` seconds."""
         with self._lock:
-            thread, self._stopping = self._thread, True
+            thread = self._thread
+            self._stopping = True
             if self._events is not None:
                 with suppress(ValueError):  # Ctrl-C interrupted `add` before the callback was registered
                     self._events.unregister("post_run_cell", self.catch_up)
@@ -146,8 +154,10 @@ class UiThread:
             began = time.monotonic()
             self._wake.clear()
             with self._lock:
-                panels, stopping = list(self._panels), self._stopping
-            n_messages = n_updated = 0
+                panels = list(self._panels)
+                stopping = self._stopping
+            n_messages = 0
+            n_updated = 0
             with _quick_switches():
                 for panel in panels:
                     if stopping or self._stopping:
@@ -202,7 +212,9 @@ def cell_header() -> dict[str, Any] | None:
     global _cell_header
     kernel: Any = getattr(get_ipython(), "kernel", None)
     # Other kernels, such as xeus-python, do not expose an IOPub socket.
-    request = kernel.get_parent("shell") if hasattr(kernel, "iopub_socket") else {}
+    if not hasattr(kernel, "iopub_socket"):
+        return _cell_header
+    request = kernel.get_parent("shell")
     # Ignore the code that VS Code runs itself, which it keeps out of the history.
     if request.get("msg_type") == "execute_request" and request["content"].get("store_history", True):
         _cell_header = request["header"]
@@ -239,7 +251,10 @@ class Display:
         # Bypass the shell's publisher, which uses any request as the parent and which `%%capture` replaces.
         kernel = get_ipython().kernel
         content = {"data": bundle, "metadata": {}, "transient": {"display_id": self.id}}
-        for parent in [header, self._header] if last and header != self._header else [header]:
+        parents: list[dict[str, Any] | None] = [header]
+        if last and header != self._header:
+            parents.append(self._header)
+        for parent in parents:
             kernel.session.send(
                 kernel.iopub_socket, "update_display_data", content, parent=parent, ident=b"display_data"
             )
@@ -248,6 +263,10 @@ class Display:
 def record_bundle(feed: Drawn) -> dict[str, Any]:
     """Return the static record as a MIME bundle."""
     return {"text/html": feed.record(), "text/plain": feed.text()}
+
+
+def _text_bundle(feed: Drawn) -> dict[str, Any]:
+    return {"text/plain": feed.text()}
 
 
 class Surface:
@@ -260,8 +279,11 @@ class Surface:
 
     def open(self, feed: Drawn, on_gesture: Callable[[str], None]) -> None:
         """Display the panel for the first time. `on_gesture` is called with the name of a clicked button."""
-        note = f"\nthis is a snapshot; follow the job with `%lakeshore stream {feed.id} --wait`"
-        publish({"text/html": feed.record(), "text/plain": feed.text() + ("" if self.waits else note)})
+        bundle = record_bundle(feed)
+        if not self.waits:
+            note = f"this is a snapshot; follow the job with `%lakeshore stream {feed.id} --wait`"
+            bundle["text/plain"] += f"\n{note}"
+        publish(bundle)
 
     def update(self, feed: Drawn) -> int:
         """Display the current state and return the number of messages sent. Called by the UI thread."""
@@ -294,7 +316,7 @@ class ReplacedSurface(Surface):
     live = True
 
     def __init__(self, *, text: bool = False) -> None:
-        self._bundle = (lambda feed: {"text/plain": feed.text()}) if text else record_bundle
+        self._bundle = _text_bundle if text else record_bundle
         self._display = Display()
         self._next = 0.0
         self._last: dict[str, Any] = {}
@@ -340,17 +362,20 @@ class WidgetSurface(Surface):
 
     def __init__(self, widgets: Any) -> None:
         self._widgets = widgets
-        self._display, self._stand_in = Display(), Display()
+        self._display = Display()
+        self._stand_in = Display()
         self._view: Any = None
         self._due: dict[str, float] = {}
         """The earliest time at which each part may be sent again."""
-        self._stand_in_at = self._opened_at = 0.0
+        self._stand_in_at = 0.0
+        self._opened_at = 0.0
 
     def open(self, feed: Drawn, on_gesture: Callable[[str], None]) -> None:
         """Display the widget, with HTML and text fallbacks for front ends that cannot show widgets."""
         css = STYLE + hiding(self._stand_in.id[:8])
-        view = self._view = getattr(self._widgets, feed.view)(css=css, gestures=feed.gestures)
-        view.on_gesture(on_gesture)
+        view_class = getattr(self._widgets, feed.view)
+        self._view = view_class(css=css, gestures=feed.gestures)
+        self._view.on_gesture(on_gesture)
         self._send(feed.parts())
         self._display.show({**self._reference(), "text/html": feed.opening(), "text/plain": feed.text()})
         self._stand_in.show({"image/png": BLANK})
@@ -371,11 +396,11 @@ class WidgetSurface(Surface):
 
     def update(self, feed: Drawn) -> int:
         """Send the parts that have changed. Larger parts are sent less often."""
-        now, n_messages = time.monotonic(), 0
+        now = time.monotonic()
         if self in _ENDED:  # the job runs again
             _ENDED.remove(self)
             self._view.resume()
-        n_messages += self._send(feed.parts())
+        n_messages = self._send(feed.parts())
         if now >= max(self._stand_in_at, WidgetSurface._stand_ins_at):
             bundle = self._hidden_record(feed)
             self._stand_in.replace(bundle)
@@ -387,14 +412,19 @@ class WidgetSurface(Surface):
 
     def _send(self, parts: dict[str, Callable[[], Any]]) -> int:
         """Send the parts that have changed and are due, and return how many were sent."""
-        now, n_sent = time.monotonic(), 0
+        now = time.monotonic()
+        n_sent = 0
         for name, make in parts.items():
-            if now >= self._due.get(name, 0.0) and (part := make()) != getattr(self._view, name):
-                setattr(self._view, name, part)
-                n_sent += 1
-                if isinstance(part, str):
-                    least = PLOT_SECONDS if name == "plot" else 0.0
-                    self._due[name] = now + max(least, len(part) / BYTES_PER_SECOND)
+            if now < self._due.get(name, 0.0):
+                continue
+            part = make()
+            if part == getattr(self._view, name):
+                continue
+            setattr(self._view, name, part)
+            n_sent += 1
+            if isinstance(part, str):
+                least = PLOT_SECONDS if name == "plot" else 0.0
+                self._due[name] = now + max(least, len(part) / BYTES_PER_SECOND)
         return n_sent
 
     def label(self, gesture: str, text: str) -> None:
@@ -460,7 +490,9 @@ def shutdown() -> None:
 def can_ask(shell: Any) -> bool:
     """Return whether a user can answer `input`, unlike in scripts or runners such as nbclient."""
     kernel = getattr(shell, "kernel", None)
-    return sys.stdin.isatty() if kernel is None else bool(getattr(kernel, "_allow_stdin", True))
+    if kernel is None:
+        return sys.stdin.isatty()
+    return bool(getattr(kernel, "_allow_stdin", True))
 
 
 def is_colab() -> bool:

@@ -38,10 +38,7 @@ from lakeshore.notebook.tables import Table
 from lakeshore.operations.members import Members
 from lakeshore.operations.summary import name_of
 from lakeshore.planes.base import capabilities
-from lakeshore.planes.contract import (
-    Plane,
-    Submission,
-)
+from lakeshore.planes.contract import Plane, Submission
 from lakeshore.planes.hosted import host_of
 from lakeshore.queues.batch import Batch
 from lakeshore.queues.differences import EnvironmentWarning
@@ -119,19 +116,18 @@ def submit(
             f"{flag} passes arguments to a function, so the cell must end with a function definition (def). "
             f"Instead of a function, this cell would submit: {plan.label}"
         )
-    lines = code.lines if plan.code is None else code.as_function(plan.name)
-    linecache.cache[plan.filename] = (sum(map(len, lines)), None, list(lines), plan.filename)
-    if plan.shape == "call" and (warning := hints.local_work(plan.local.body, plan.label)):
-        sys.stdout.write(f"lakeshore: {warning}\n")
-        sys.stdout.flush()  # show the warning before the local code blocks the kernel
-    states = {} if plan.code is None else seeds.states_for(shell, plan.code, repeats=options.cron is not None)
+    _register_source(plan, code)
+    if plan.shape == "call":
+        _warn_of_local_work(plan)
+    states = {}
+    if plan.code is not None:
+        states = seeds.states_for(shell, plan.code, repeats=options.cron is not None)
     with result_calls.lent(shell.user_ns, plan.results):
         shape, calls = _make_calls(shell, plan, options, code, flags, states)
-        lines_shown = (
-            seeds.hint(shell, states, body),
-            None if plan.code else hints.changed_copies(code.tree, shell.user_ns),
-        )
-        plan = replace(plan, hints=(*plan.hints, *filter(None, lines_shown)))
+        more_hints = [seeds.hint(shell, states, body)]
+        if plan.code is None:
+            more_hints.append(hints.changed_copies(code.tree, shell.user_ns))
+        plan = replace(plan, hints=(*plan.hints, *filter(None, more_hints)))
         _record_origin(shell, calls, number, text)
         if host_of(plane).placement() is not None:
             used = (part for call in calls for part in (call.fn, call.args, call.kwargs))
@@ -164,6 +160,20 @@ def submit_notebook(
     _submit_calls(shell, plan, shape, calls, options, plane)
 
 
+def _register_source(plan: planner.Plan, code: source.Source) -> None:
+    """Let tracebacks and `inspect` find the cell's lines under the plan's file name."""
+    lines = code.lines if plan.code is None else code.as_function(plan.name)
+    # `linecache.checkcache` keeps an entry whose modification time is None.
+    linecache.cache[plan.filename] = (sum(map(len, lines)), None, list(lines), plan.filename)
+
+
+def _warn_of_local_work(plan: planner.Plan) -> None:
+    warning = hints.local_work(plan.local.body, plan.label)
+    if warning:
+        sys.stdout.write(f"lakeshore: {warning}\n")
+        sys.stdout.flush()  # show the warning before the local code blocks the kernel
+
+
 def _record_origin(shell: Any, calls: list[Call], number: str, text: str) -> None:
     place = origin(shell, number=number, source=recorded(text, len(calls)))
     for call in calls:
@@ -193,14 +203,16 @@ def _submit_calls(
         if options.cron is not None:
             if options.max_size is not None:
                 job = _thunk(calls[0], plan, options)
-                batch.check_size(len(job.__envelope__(id="size", plane=plane, split=batch.split).to_bytes()))
+                envelope = job.__envelope__(id="size", plane=plane, split=batch.split)
+                batch.check_size(len(envelope.to_bytes()))
             _schedule(plan, calls, options, plane)
             return
         items = _submissions(plan, calls, options, batch)
         batch.compare(options.queue)
         marks = {call.cfg["fingerprint"] for call in calls if "fingerprint" in call.cfg}
-        is_compared = marks and not (options.key or options.quiet)
-        repeats = duplicate_note(plane, options.queue, marks) if is_compared else None
+        repeats = None
+        if marks and not (options.key or options.quiet):
+            repeats = duplicate_note(plane, options.queue, marks)
         has_page = False
         if options.notify and not options.quiet:
             from lakeshore.notebook.panels.surface import shows_notices  # imported lazily, see `_show`
@@ -216,7 +228,9 @@ def _submit_calls(
     if options.quiet and options.wait is None:
         return
     with job_refs.interruptible(plane, ids, options.on_interrupt):
-        panel = None if options.quiet else _show(plan, calls[0], items, ids, options, plane, has_page)
+        panel = None
+        if not options.quiet:
+            panel = _show(plan, calls[0], items, ids, options, plane, has_page)
         if options.wait is None:
             return
         started = time.monotonic()
@@ -224,10 +238,10 @@ def _submit_calls(
             panel.wait(None if options.wait == math.inf else options.wait)
         remaining = max(0.0, options.wait - (time.monotonic() - started))
         outcomes = job_refs.outcomes_of(plane, ids, timeout=remaining, results=bool(options.result))
-    is_alone = isinstance(shape, str)
-    if options.result and not (is_alone and isinstance(outcomes[0], job_refs.Failure)):
+    only_job_failed = isinstance(shape, str) and isinstance(outcomes[0], job_refs.Failure)
+    if options.result and not only_job_failed:
         shell.user_ns[options.result] = job_refs.fill_shape(shape, outcomes)
-    if panel is not None and is_alone and isinstance(outcomes[0], job_refs.Failure):
+    if panel is not None and only_job_failed:
         error = outcomes[0].error
         error.args = (first_line(str(error), 300),)  # the panel already shows the traceback
     job_refs.raise_failure(outcomes)
@@ -256,12 +270,10 @@ def _make_calls(
         )
         setattr(function, transport.WHOLE_CELL, True)
         call = Call(function, (), {}, content=[ast.dump(code.tree), *map(namespace.get, plan.captures)])
-        if options.keep != ():
-            call.cfg["keep"] = (
-                {"bytes": options.keep}
-                if isinstance(options.keep, int)
-                else {"names": list(options.keep or ())}
-            )
+        if isinstance(options.keep, int):
+            call.cfg["keep"] = {"bytes": options.keep}
+        elif options.keep != ():
+            call.cfg["keep"] = {"names": list(options.keep or ())}
         return call, [call]
     allowed = flags | ast.PyCF_ALLOW_TOP_LEVEL_AWAIT
     local = compile(shell.transform_ast(plan.local), plan.filename, "exec", allowed, dont_inherit=True)
@@ -343,7 +355,9 @@ def _calls_of(
     except ValueError as error:
         raise UsageError(str(error)) from error
     calls = [Call(fn, (), kwargs) for kwargs in points]
-    return calls if options.grid else calls[0], calls
+    if options.grid:
+        return calls, calls
+    return calls[0], calls
 
 
 @contextlib.contextmanager
@@ -371,8 +385,10 @@ def _thunk(call: Call, plan: planner.Plan, options: argparse.Namespace) -> Thunk
     try:
         made = thunk(call.fn, *call.args, **call.kwargs)
     except TypeError as error:  # the arguments do not match the signature
-        fix = " Pass arguments with -a NAME=EXPR" if plan.shape == "def" and not call.kwargs else ""
-        raise UsageError(f"{error}{fix}") from error
+        message = str(error)
+        if plan.shape == "def" and not call.kwargs:
+            message += " Pass arguments with -a NAME=EXPR"
+        raise UsageError(message) from error
     made = made.with_cfg(**call.cfg).with_any_arguments()
     if "files" in call.cfg:  # its modules are sent with it, so it needs no git working tree
         made = made.with_options(transport="pickle")
@@ -395,7 +411,9 @@ def _submissions(
     if len(calls) > 1:
         variables = [name for name in (*plan.targets, options.out) if name]
         members = Members.new([options.name or call.name for call in calls], options.key, variables)
-        ids, keys, sweep = members.ids(), members.keys(), members.cfg()
+        ids = members.ids()
+        keys = members.keys()
+        sweep = members.cfg()
         for call in calls:
             call.cfg["sweep"] = sweep
     _record_fingerprints(calls)
@@ -417,10 +435,16 @@ def _record_fingerprints(calls: list[Call]) -> None:
 
     for call in calls:
         names = sorted(call.kwargs)
-        parts = [digest(call.fn, call.content), *map(digest, (*call.args, *map(call.kwargs.get, names)))]
+        parts = [digest(call.fn, call.content)]
+        parts += [digest(value) for value in call.args]
+        parts += [digest(call.kwargs[name]) for name in names]
         if "files" in call.cfg:
-            parts.append(digest(call.cfg["files"], call.cfg["files"].identity()["files"]))
-        if all(parts) and (mark := digest_of([b"".join(filter(None, parts)), names], {})):
+            shipment = call.cfg["files"]
+            parts.append(digest(shipment, shipment.identity()["files"]))
+        if not all(parts):  # a value has no digest, so the call cannot be compared
+            continue
+        mark = digest_of([b"".join(filter(None, parts)), names], {})
+        if mark:
             call.cfg["fingerprint"] = mark.hex()
 
 
@@ -430,7 +454,8 @@ def _with_advice_on_size() -> Iterator[None]:
     try:
         yield
     except CaptureTooLarge as error:
-        limit, mebibytes = settings.payload_limit(), math.ceil(1.1 * error.size_bytes / 2**20)
+        limit = settings.payload_limit()
+        mebibytes = math.ceil(1.1 * error.size_bytes / 2**20)
         advice = f"Or raise the limit with --max-size {mebibytes}M."
         if limit is not None and error.size_bytes > limit:
             advice = f"LAKESHORE_MAX_PAYLOAD limits every job to {size(limit)}, regardless of --max-size."
@@ -501,36 +526,41 @@ def _show(
     """Print the hints, and show the panel of the jobs."""
     # Imported lazily, so that `--quiet` does not load the renderers.
     from lakeshore.notebook.panels.live_panel import show_jobs
-    from lakeshore.notebook.render.values import call_shown
 
     lines = [*plan.hints, _variables_hint(plan, ids[0], options), _id_hint(plane, first)]
     lines += [
         _existing_key(plan, plane, item, id) for item, id in zip(items, ids, strict=True) if id != item.id
     ]
     sys.stdout.write("".join(f"lakeshore: {line}\n" for line in lines if line))
-    is_named = plan.label.partition("(")[0] == plan.name
-    name = plan.label if is_named else f"{plan.name} ({plan.label})"
-    if len(ids) == 1:
-        call = call_shown(plane.envelope(ids[0]))
-        # Argument values are more informative than the source text, which is the fallback without them.
-        if call.startswith(f"{plan.name}(") or (call and ids[0] != items[0].id):
-            name = call
     return show_jobs(
         plane,
         ids,
-        name=name,
+        name=_panel_name(plan, items, ids, plane),
         text=options.text,
         waits=options.wait is not None,
         notify=common_name(items) if has_page else None,
     )
 
 
+def _panel_name(plan: planner.Plan, items: list[Submission], ids: list[str], plane: Plane) -> str:
+    """Return the title of the panel: the call with its argument values, or else the submitted source."""
+    from lakeshore.notebook.render.values import call_shown  # imported lazily, see `_show`
+
+    if len(ids) == 1:
+        call = call_shown(plane.envelope(ids[0]))
+        is_existing_job = ids[0] != items[0].id  # its key was already in use
+        if call.startswith(f"{plan.name}(") or (call and is_existing_job):
+            return call
+    if plan.label.partition("(")[0] == plan.name:
+        return plan.label
+    return f"{plan.name} ({plan.label})"
+
+
 def _variables_hint(plan: planner.Plan, id: str, options: argparse.Namespace) -> str | None:
     """Return the hint about a whole cell's variables, excluding those that the magic itself assigns."""
-    assigned, copied = (
-        [name for name in names if name not in (options.result, options.out)]
-        for names in (plan.assigned, plan.copied)
-    )
+    of_magic = (options.result, options.out)
+    assigned = [name for name in plan.assigned if name not in of_magic]
+    copied = [name for name in plan.copied if name not in of_magic]
     return hints.variables(assigned, copied, id, keeps=options.keep != ())
 
 
@@ -584,14 +614,14 @@ def _show_dry_run(plan: planner.Plan, calls: list[Call], options: argparse.Names
         fn = envelope.fn
         captured_bytes = sum(map(size_of, set(fn.get("content", ()))))
         if fn["kind"] == "pickle":
-            rows.append(
-                (call.name, plan.label, "by value", len(fn["blob"]) + captured_bytes, fn["runtime"]["python"])
-            )
+            function_bytes = len(fn["blob"]) + captured_bytes
+            rows.append((call.name, plan.label, "by value", function_bytes, fn["runtime"]["python"]))
             captures = transport.capture_report(call.fn)
             rows += [(name, "captured", kind, n_bytes, "") for name, kind, n_bytes in captures]
         else:
             rows.append((call.name, plan.label, f"reference {fn['module']}:{fn['qualname']}", 0, ""))
-        n_arguments, n_bytes = len(call.args) + len(call.kwargs), len(envelope.args) + len(envelope.kwargs)
-        rows.append(("arguments", str(n_arguments), "packed", n_bytes + split.size - captured_bytes, ""))
+        n_arguments = len(call.args) + len(call.kwargs)
+        argument_bytes = len(envelope.args) + len(envelope.kwargs) + split.size - captured_bytes
+        rows.append(("arguments", str(n_arguments), "packed", argument_bytes, ""))
     columns = ("name", "what", "type", "size", "python")
     display(Table((dict(zip(columns, row, strict=True)) for row in rows), columns, {"size": size}))

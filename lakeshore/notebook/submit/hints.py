@@ -33,7 +33,8 @@ def local_work(statements: Sequence[ast.stmt], job: str) -> str | None:
                 what = f"{name}(…)"
             case _:
                 continue
-        first, last = statements[0].lineno, statements[-1].end_lineno
+        first = statements[0].lineno
+        last = statements[-1].end_lineno
         lines = f"line {first} runs" if first == last else f"lines {first}-{last} run"
         return (
             f"{lines} in the kernel, including {what} on line {node.lineno}. Only {job} is submitted. "
@@ -67,17 +68,13 @@ def changed_copies(cell: ast.Module, namespace: Mapping[str, Any]) -> str | None
     for function in functions.values():
         positional = [each.arg for each in (*function.args.posonlyargs, *function.args.args)]
         own = {*positional, *(each.arg for each in function.args.kwonlyargs), *bindings(function)}
-        given: list[tuple[str | None, ast.expr]] = []
-        for node in (inner for last in cell.body[-1:] for inner in ast.walk(last)):
-            match node:
-                case ast.Call(func=ast.Name(id=name)) if name == function.name:
-                    given += [
-                        *zip(positional, node.args, strict=False),
-                        *((k.arg, k.value) for k in node.keywords),
-                    ]
+        given = _arguments_given(cell, function.name, positional)
         for name in _changed_in_place(function):
-            passed = [value.id for key, value in given if key == name and isinstance(value, ast.Name)]
-            changed |= dict.fromkeys(passed if name in own else [name])
+            if name in own:  # it is a notebook object only if the call passes one
+                passed = [value.id for key, value in given if key == name and isinstance(value, ast.Name)]
+                changed |= dict.fromkeys(passed)
+            else:
+                changed[name] = None
     names = [name for name in changed if name in namespace and may_change(namespace[name])]
     if not names:
         return None
@@ -85,6 +82,19 @@ def changed_copies(cell: ast.Module, namespace: Mapping[str, Any]) -> str | None
         f"the job works on a copy of {_listed(names)}, so its changes do not reach the notebook. "
         "Return the changed values from the function"
     )
+
+
+def _arguments_given(
+    cell: ast.Module, function: str, positional: list[str]
+) -> list[tuple[str | None, ast.expr]]:
+    """Return the parameter and value of each argument that the cell's last statement passes to a function."""
+    given: list[tuple[str | None, ast.expr]] = []
+    for node in ast.walk(cell.body[-1]):
+        match node:
+            case ast.Call(func=ast.Name(id=name)) if name == function:
+                given += zip(positional, node.args, strict=False)
+                given += [(keyword.arg, keyword.value) for keyword in node.keywords]
+    return given
 
 
 def _changed_in_place(function: ast.AST) -> Iterator[str]:
@@ -105,19 +115,23 @@ def _changed_in_place(function: ast.AST) -> Iterator[str]:
 
 def variables(assigned: Sequence[str], copied: Sequence[str], id: str, *, keeps: bool) -> str | None:
     """Return a hint about the variables that a whole cell assigns and the objects that it copies."""
-    does = [f"assigns {_listed(assigned)}"] if assigned else []
+    does = []
+    if assigned:
+        does.append(f"assigns {_listed(assigned)}")
     if copied:
-        does.append(f"uses {'a copy' if len(copied) == 1 else 'copies'} of {_listed(copied)}")
+        copies = "a copy" if len(copied) == 1 else "copies"
+        does.append(f"uses {copies} of {_listed(copied)}")
     if not does:
         return None
-    end = (
-        f"Use %lakeshore load {id} to load what the job assigned or changed"
-        if keeps
-        else "Whatever the job assigns or changes is discarded"
-    )
+    if keeps:
+        end = f"Use %lakeshore load {id} to load what the job assigned or changed"
+    else:
+        end = "Whatever the job assigns or changes is discarded"
     return f"the job {' and '.join(does)}; the notebook's variables do not change. {end}"
 
 
 def _listed(names: Sequence[str]) -> str:
-    shown = (f"`{name}`" for name in names[:NAMES_SHOWN])
-    return ", ".join(shown) + (", …" if len(names) > NAMES_SHOWN else "")
+    shown = [f"`{name}`" for name in names[:NAMES_SHOWN]]
+    if len(names) > NAMES_SHOWN:
+        shown.append("…")
+    return ", ".join(shown)

@@ -18,7 +18,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from types import CodeType, FunctionType, ModuleType
-from typing import Any, Literal
+from typing import Any, Literal, NamedTuple
 
 from IPython.core.error import UsageError
 
@@ -126,11 +126,20 @@ def plan(
         return planner.as_def(fn)
     if whole or source.indivisible:
         return planner.as_cell()
-    if (calls := planner.as_calls()) is not None:
+    calls = planner.as_calls()
+    if calls is not None:
         return calls
     if isinstance(source.tree.body[-1], FUNCTIONS) and all(map(_is_definition, source.tree.body)):
         return planner.as_def(planner.uncalled_function())
     return planner.as_cell()
+
+
+class _JobCall(NamedTuple):
+    """A call that becomes a job. `shadowed` contains the variables of the enclosing comprehensions."""
+
+    node: ast.Call
+    callee: _Callee
+    shadowed: frozenset[str]
 
 
 class _Planner:
@@ -153,8 +162,10 @@ class _Planner:
 
     def make(self, shape: Shape, name: str, label: str, local: ast.Module, **fields: Any) -> Plan:
         name = self.name or name
-        unnamed = name in ("cell", f"cell-{self.number}")
-        filename = f"<lakeshore {'' if unnamed else _NOT_IN_NAMES.sub('-', name) + ' '}cell {self.number}>"
+        if name in ("cell", f"cell-{self.number}"):
+            filename = f"<lakeshore cell {self.number}>"
+        else:
+            filename = f"<lakeshore {_NOT_IN_NAMES.sub('-', name)} cell {self.number}>"
         return Plan(shape, name, label, filename, local, **fields)
 
     def as_calls(self) -> Plan | None:
@@ -170,59 +181,61 @@ class _Planner:
                 targets = (target,)
             case _:
                 return None
-        calls: list[tuple[ast.Call, _Callee, frozenset[str]]] = []
+        calls: list[_JobCall] = []
         collected = self.elements(value, frozenset(), calls)
         if collected is None:
             return None
-        for call, callee, shadowed in calls:
-            self.refuse_nested(call, callee, shadowed)
+        for call in calls:
+            self.refuse_nested(call.node, call.callee, call.shadowed)
         arguments = ast.arguments([], [ast.arg(COLLECT)], None, [], [], None, [])
         expression = ast.Expression(ast.copy_location(ast.Lambda(arguments, collected), value))
         plan = self.make(
             "call",
-            calls[0][1].text.rpartition(".")[2],
+            calls[0].callee.text.rpartition(".")[2],
             _short(ast.unparse(value)),
             ast.Module(self.body[:-1], []),
             calls=ast.fix_missing_locations(expression),
             targets=targets,
             hints=tuple(_import_hints(stmt for stmt in self.body if isinstance(stmt, FUNCTIONS))),
         )
-        self.source.check_used([call for call, _, _ in calls])
+        self.source.check_used([call.node for call in calls])
         return plan
 
-    def elements(
-        self, node: ast.expr, shadowed: frozenset[str], calls: list[tuple[ast.Call, _Callee, frozenset[str]]]
-    ) -> ast.expr | None:
+    def each_element(
+        self, nodes: Iterable[ast.expr], shadowed: frozenset[str], calls: list[_JobCall]
+    ) -> list[ast.expr] | None:
+        """Apply `elements` to each node. Return None if there are no nodes, or if one is not a job."""
+        replaced = [self.elements(node, shadowed, calls) for node in nodes]
+        if not replaced or None in replaced:
+            return None
+        return [node for node in replaced if node is not None]
+
+    def elements(self, node: ast.expr, shadowed: frozenset[str], calls: list[_JobCall]) -> ast.expr | None:
         """Return `node` with each callee replaced by the collector, or None if an element is not a job."""
-
-        def collected(nodes: Iterable[ast.expr], hidden: frozenset[str] = shadowed) -> list[ast.expr] | None:
-            out = [self.elements(n, hidden, calls) for n in nodes]
-            return None if not out or None in out else [n for n in out if n is not None]
-
         match node:
             case ast.Call():
                 callee = self.callees.of(node.func, shadowed)
                 if callee is None:
                     return None
-                calls.append((node, callee, shadowed))
+                calls.append(_JobCall(node, callee, shadowed))
                 collect = ast.Name(COLLECT, ast.Load())
                 return ast.copy_location(ast.Call(collect, [node.func, *node.args], node.keywords), node)
             case ast.List() | ast.Tuple():
-                elts = collected(node.elts)
-                return None if elts is None else ast.copy_location(type(node)(elts, ast.Load()), node)
-            case ast.Dict():
-                values = collected(node.values) if None not in node.keys else None
-                return None if values is None else ast.copy_location(ast.Dict(node.keys, values), node)
-            case ast.ListComp() | ast.DictComp():
-                hidden = shadowed | {
-                    n.id for g in node.generators for n in ast.walk(g.target) if isinstance(n, ast.Name)
-                }
-                one = collected([node.elt if isinstance(node, ast.ListComp) else node.value], hidden)
-                if one is None:
-                    return None
-                if isinstance(node, ast.ListComp):
-                    return ast.copy_location(ast.ListComp(one[0], node.generators), node)
-                return ast.copy_location(ast.DictComp(node.key, one[0], node.generators), node)
+                items = self.each_element(node.elts, shadowed, calls)
+                if items is not None:
+                    return ast.copy_location(type(node)(items, ast.Load()), node)
+            case ast.Dict() if None not in node.keys:  # a key of None stands for `**mapping`
+                values = self.each_element(node.values, shadowed, calls)
+                if values is not None:
+                    return ast.copy_location(ast.Dict(node.keys, values), node)
+            case ast.ListComp():
+                item = self.elements(node.elt, shadowed | _loop_variables(node.generators), calls)
+                if item is not None:
+                    return ast.copy_location(ast.ListComp(item, node.generators), node)
+            case ast.DictComp():
+                value = self.elements(node.value, shadowed | _loop_variables(node.generators), calls)
+                if value is not None:
+                    return ast.copy_location(ast.DictComp(node.key, value, node.generators), node)
         return None
 
     def refuse_nested(self, call: ast.Call, outer: _Callee, shadowed: frozenset[str]) -> None:
@@ -247,11 +260,12 @@ class _Planner:
 
     def uncalled_function(self) -> str:
         """Return the name of the only function that the rest of the cell does not refer to."""
-        mentioned = {
-            name
-            for stmt in self.body
-            for name in loads(stmt) - ({stmt.name} if isinstance(stmt, FUNCTIONS) else set())
-        }
+        mentioned: set[str] = set()
+        for stmt in self.body:
+            used = loads(stmt)
+            if isinstance(stmt, FUNCTIONS):  # a recursive call does not count
+                used = used - {stmt.name}
+            mentioned |= used
         uncalled = [name for name in self.defs if name not in mentioned]
         if len(uncalled) != 1:
             names = uncalled or list(self.defs)
@@ -295,10 +309,12 @@ class _Planner:
         defined = {*self.namespace, *dir(builtins), *_IPYTHON}
         known = [name for name in self.namespace if not name.startswith("_")]
         for name in captures:
-            if isinstance(function := self.namespace[name], FunctionType):  # it may assign a `global`
-                defined |= globals_assigned(function.__code__)
-        # Python 3.14 evaluates annotations only on demand.
-        flags = self.flags | (__future__.annotations.compiler_flag if sys.version_info >= (3, 14) else 0)
+            value = self.namespace[name]
+            if isinstance(value, FunctionType):  # it may assign a `global`
+                defined |= globals_assigned(value.__code__)
+        flags = self.flags
+        if sys.version_info >= (3, 14):  # it evaluates annotations only on demand
+            flags |= __future__.annotations.compiler_flag
         for name, line in required_names(self.source.tree, flags=flags).items():
             if name in defined or (name.startswith("__") and name.endswith("__")):
                 continue
@@ -333,7 +349,8 @@ class _Planner:
     def hints(self) -> Iterable[str]:
         last = self.body[-1]
         yield from _import_hints(self.body)
-        if (sweep := self.as_sweep(last)) is not None:
+        sweep = self.as_sweep(last)
+        if sweep is not None:
             yield (
                 f"the loop runs as one job. If the calls are independent, write {sweep} "
                 "to submit one job per call"
@@ -353,8 +370,10 @@ def _import_hints(nodes: Iterable[ast.stmt]) -> Iterable[str]:
     for node in statements:
         for module in modules_named_by(node):
             name = module.partition(".")[0]
-            location = None if name in seen else find_own(name)
+            if name in seen:
+                continue
             seen.add(name)
+            location = find_own(name)
             if location is None:
                 continue
             folder = Path((location.folders or location.places)[0]).parent
@@ -362,6 +381,11 @@ def _import_hints(nodes: Iterable[ast.stmt]) -> Iterable[str]:
                 f"line {node.lineno} imports {name} on the worker, which works only if the worker runs in "
                 f"{folder}. To send the module with the job, import {name} in an earlier cell instead"
             )
+
+
+def _loop_variables(generators: Iterable[ast.comprehension]) -> set[str]:
+    """Return the names in the targets of a comprehension."""
+    return {node.id for loop in generators for node in ast.walk(loop.target) if isinstance(node, ast.Name)}
 
 
 def _is_definition(stmt: ast.stmt) -> bool:
@@ -389,7 +413,9 @@ def _is_exit(value: object) -> bool:
 
 def _short(text: str, limit: int = 60) -> str:
     line = " ".join(text.split())
-    return line if len(line) <= limit else line[: limit - 1] + "…"
+    if len(line) <= limit:
+        return line
+    return line[: limit - 1] + "…"
 
 
 @dataclass(frozen=True, slots=True)
@@ -445,11 +471,8 @@ class _Callees:
         nodes = self._bound.get(name)
         if nodes is None:
             return _is_udf(self._namespace.get(name))
-        return any(
-            "udf" in loads(d) or "udf" in _attributes(d)
-            for n in nodes
-            for d in getattr(n, "decorator_list", ())
-        )
+        decorators = [decorator for node in nodes for decorator in getattr(node, "decorator_list", ())]
+        return any("udf" in loads(decorator) or "udf" in _attributes(decorator) for decorator in decorators)
 
     def _named(self, name: str) -> _Callee | None:
         nodes = self._bound.get(name)
@@ -476,12 +499,13 @@ class _Callees:
         return None
 
     def _renamed(self, name: str, other: str) -> _Callee | None:
-        if (nodes := self._bound.get(other)) is not None and not all(
-            isinstance(node, (*FUNCTIONS, ast.Lambda, ast.ImportFrom)) for node in nodes
-        ):
+        nodes = self._bound.get(other, [])
+        if not all(isinstance(node, (*FUNCTIONS, ast.Lambda, ast.ImportFrom)) for node in nodes):
             return None  # a chain of assignments is not followed
         callee = self._named(other)
-        return None if callee is None else _Callee(name, callee.module)
+        if callee is None:
+            return None
+        return _Callee(name, callee.module)
 
     def _module(self, node: ast.expr, shadowed: frozenset[str]) -> ModuleType | None:
         value: object = None
@@ -493,6 +517,7 @@ class _Callees:
                     case [ast.Import(names=names)]:
                         alias = next(a for a in names if name_of_alias(a) == name)
                         module = _import(alias.name)
+                        # `import a.b as c` binds the submodule, but `import a.b` binds the package.
                         value = module if alias.asname else sys.modules.get(name)
             case ast.Attribute(value=base, attr=attr):
                 value = getattr(self._module(base, shadowed), attr, None)

@@ -113,7 +113,8 @@ def read(body: str, *, header: str, filename: str, transformer: Any, flags: int 
     first = next((n for n, line in enumerate(lines) if n and line.strip()), len(lines))
     lines[first:] = leading_indent(lines[first:])  # as IPython does in any cell
     for number, line in enumerate(lines, 1):
-        if (bad := _SURROGATE.search(line)) is not None:
+        bad = _SURROGATE.search(line)
+        if bad is not None:
             raise UsageError(
                 f"line {number}: source code cannot contain the lone surrogate U+{ord(bad[0]):04X}. "
                 f"Write it as '\\u{ord(bad[0]):04x}'"
@@ -141,9 +142,10 @@ def read(body: str, *, header: str, filename: str, transformer: Any, flags: int 
 
 
 def _without_ipython(line: str) -> str:
+    timer = _TIMERS.search(line)
     if re.search(r"[!%]\s*(pip|conda|mamba|uv)\b", line):
         fix = "Install the package in the worker's environment before starting the worker"
-    elif timer := _TIMERS.search(line):
+    elif timer:
         fix = f"Use %%lakeshore run, or remove {timer[0]} (the panel shows the elapsed time)"
     elif re.search(r"(^|=\s*)!", line):
         fix = "Use %%lakeshore run, or subprocess.run([...], check=True)"

@@ -69,8 +69,8 @@ def _tar(entries: Iterable[Entry]) -> Iterator[bytes]:
             yield _header(b"long", len(record), b"x", 0o644)
             yield record + _padding(len(record))
             name = name[: _NAME_BYTES - 1]
-        kind, mode = (b"5", 0o755) if entry.folder else (b"0", 0o755 if entry.executable else 0o644)
-        yield _header(name, entry.size, kind, mode)
+        kind = b"5" if entry.folder else b"0"
+        yield _header(name, entry.size, kind, _mode_of(entry))
         written = 0
         for part in entry.parts:
             written += len(part)
@@ -82,6 +82,12 @@ def _tar(entries: Iterable[Entry]) -> Iterator[bytes]:
             )
         yield _padding(written)
     yield bytes(2 * BLOCK)
+
+
+def _mode_of(entry: Entry) -> int:
+    if entry.folder or entry.executable:
+        return 0o755
+    return 0o644
 
 
 def _padding(size: int) -> bytes:
@@ -195,7 +201,9 @@ def unpack(archive: BinaryIO, into: Path, bounds: Bounds = BOUNDS) -> int:
     files = 0
     folders: set[Path] = {into}
     for member in _members(stream):
-        path = member.path[:-1] if member.folder and member.path.endswith("/") else member.path
+        path = member.path
+        if member.folder:
+            path = path.removesuffix("/")
         invalid = names.add(path, folder=member.folder)
         if invalid is not None:
             raise _rejected(f"the name {path!r:.200} {invalid}")
@@ -218,7 +226,8 @@ def _make_folders(folder: Path, folders: set[Path]) -> None:
 
 def _write(stream: _Stream, target: Path, member: Entry) -> None:
     flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | getattr(os, "O_NOFOLLOW", 0)
-    with os.fdopen(os.open(target, flags, 0o755 if member.executable else 0o644), "wb") as file:
+    descriptor = os.open(target, flags, _mode_of(member))
+    with os.fdopen(descriptor, "wb") as file:
         for start in range(0, member.size, _READ):
             file.write(stream.read(min(member.size - start, _READ)))
     stream.skip(-member.size % BLOCK)
@@ -245,9 +254,10 @@ def _members(stream: _Stream) -> Iterator[Entry]:
                 continue
             if long_name is not None:
                 raise _damaged("the tar headers specify more than one name for the same file")
-            long_name = (
-                extra.rstrip(b"\0") if kind == b"L" else _records(extra, {b"path", b"mtime"}).get(b"path")
-            )
+            if kind == b"L":  # GNU tar stores the name itself instead of pax records
+                long_name = extra.rstrip(b"\0")
+            else:
+                long_name = _records(extra, {b"path", b"mtime"}).get(b"path")
             if long_name is not None and not 0 < len(long_name) <= PATH_BYTES + 1:
                 raise _rejected("a file name is empty or too long")
             continue
@@ -271,12 +281,17 @@ def _read_header(header: bytes) -> tuple[bytes, int, int, bytes]:
     posix = header[257:263] == b"ustar\0"
     if not posix and header[257:265] != b"ustar  \0":
         raise _damaged("a tar header is missing")
-    if _number(header[148:156]) != sum(header[:148]) + 32 * 8 + sum(header[156:]):
+    checksum = sum(header[:148]) + 32 * 8 + sum(header[156:])  # its own field counts as eight spaces
+    if _number(header[148:156]) != checksum:
         raise _damaged("a tar header has an incorrect checksum")
-    name = _text(header[:100])
-    prefix = _text(header[345:500]) if posix else b""
-    path = prefix + b"/" + name if prefix else name
-    return path, _number(header[124:136]), _number(header[100:108]), header[156:157]
+    path = _text(header[:100])
+    if posix:
+        prefix = _text(header[345:500])
+        if prefix:
+            path = prefix + b"/" + path
+    size = _number(header[124:136])
+    mode = _number(header[100:108])
+    return path, size, mode, header[156:157]
 
 
 def _text(field: bytes) -> bytes:
@@ -298,7 +313,9 @@ def _records(extra: bytes, allowed: set[bytes]) -> dict[bytes, bytes]:
     records: dict[bytes, bytes] = {}
     while extra:
         size, space, _ = extra.partition(b" ")
-        end = int(size) if space and size.isdigit() and len(size) < 7 else 0
+        if not (space and size.isdigit() and len(size) < 7):
+            raise _damaged("an extended tar header is invalid")
+        end = int(size)
         record = extra[len(size) + 1 : end]
         name, equals, value = record[:-1].partition(b"=")
         if end > len(extra) or not record.endswith(b"\n") or not equals or name in records:
@@ -326,7 +343,8 @@ class _Stream:
         self._bounds = bounds
         self._decompressor = zlib.decompressobj(31)
         self._buffer = bytearray()
-        self._packed = self._unpacked = 0
+        self._packed = 0
+        self._unpacked = 0
 
     def read(self, size: int) -> bytes:
         """Return exactly `size` bytes."""

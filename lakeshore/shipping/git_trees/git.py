@@ -132,7 +132,9 @@ class _StagedTree:
                 shutil.copyfileobj(source, target)
             times = os.fstat(source.fileno())  # use the open file, because git may replace the index
             os.utime(scratch / "index", ns=(times.st_atime_ns, times.st_mtime_ns))
-        ignore = ["-X", str(top / IGNORE_FILE)] if (top / IGNORE_FILE).is_file() else []
+        ignore = []
+        if (top / IGNORE_FILE).is_file():
+            ignore = ["-X", str(top / IGNORE_FILE)]
         self._stage(ignore)
         tree = self._tree_without(ignore, self._env)
         commit = self._line("rev-parse", "-q", "--verify", "HEAD^{commit}") or None
@@ -163,9 +165,10 @@ class _StagedTree:
 
     def _tree_without(self, ignore: list[str], env: dict[str, str]) -> str:
         """Remove the ignored files from the index in `env`, and return the hash of the resulting tree."""
-        ignored = _run(self._top, ["ls-files", "-z", "-c", "-i", *ignore], env).stdout if ignore else b""
-        if ignored:
-            _run(self._top, ["update-index", "-z", "--force-remove", "--stdin"], env, input=ignored)
+        if ignore:
+            ignored = _run(self._top, ["ls-files", "-z", "-c", "-i", *ignore], env).stdout
+            if ignored:
+                _run(self._top, ["update-index", "-z", "--force-remove", "--stdin"], env, input=ignored)
         return _run(self._top, ["write-tree"], env).stdout.decode().strip()
 
     def _stage(self, ignore: list[str]) -> None:
@@ -178,11 +181,11 @@ class _StagedTree:
             for flag in ("--no-assume-unchanged", "--no-skip-worktree"):
                 self._git("update-index", flag, "-z", "--stdin", input=existing)
         new = _split(self._git("ls-files", "-z", "-o", "--exclude-standard", *ignore).stdout)
-        self._note(
-            [name for name in new if name.endswith(b"/")], "a nested repository that is not a submodule"
-        )
+        nested = [name for name in new if name.endswith(b"/")]
+        self._note(nested, "a nested repository that is not a submodule")
         new = self._without_hidden([name for name in new if not name.endswith(b"/")])
-        names = list(dict.fromkeys((*new, *_split(self._git("ls-files", "-z", "-m").stdout))))
+        modified = _split(self._git("ls-files", "-z", "-m").stdout)
+        names = list(dict.fromkeys((*new, *modified)))
         stamps = [(os.fsdecode(name), _stamp(self._top, name)) for name in names]
         _check_size([(name, stamp[2] if stamp else 0) for name, stamp in stamps])
         if names:
@@ -202,19 +205,20 @@ class _StagedTree:
     def _note(self, names: list[bytes], reason: str) -> None:
         if names:
             shown = ", ".join(repr(name.decode("utf-8", "backslashreplace")) for name in names[:3])
-            more = f" and {len(names) - 3:,} more" if len(names) > 3 else ""
-            self.notes.append(f"{shown}{more}: {reason}")
+            if len(names) > 3:
+                shown += f" and {len(names) - 3:,} more"
+            self.notes.append(f"{shown}: {reason}")
 
     def _remote(self, branch: str | None) -> str:
         """Return the URL of the branch's remote or any other remote, without credentials, or ``"local"``."""
-        name = self._line("config", "--get", f"branch.{branch}.remote") if branch is not None else ""
+        name = ""
+        if branch is not None:
+            name = self._line("config", "--get", f"branch.{branch}.remote")
         url = self._line("config", "--get", f"remote.{name or 'origin'}.url")
         if not url:
-            url = (
-                self._line("config", "--get-regexp", r"^remote\..*\.url$")
-                .partition("\n")[0]
-                .partition(" ")[2]
-            )
+            remotes = self._line("config", "--get-regexp", r"^remote\..*\.url$")
+            first = remotes.partition("\n")[0]
+            url = first.partition(" ")[2]  # each line is a key and its value
         return clean_url(url) or "local"
 
     def _list(self, tree: str) -> tuple[list[_File], list[dict[str, str]]]:
@@ -342,8 +346,10 @@ def shipped(repository: Repository) -> Iterator[PackedTree]:
             else:
                 faults.append(f"{file.path!r} {fault}")
         if faults:
-            more = f" and {len(faults) - 3:,} more" if len(faults) > 3 else ""
-            tree.notes.append("; ".join(faults[:3]) + more)
+            note = "; ".join(faults[:3])
+            if len(faults) > 3:
+                note += f" and {len(faults) - 3:,} more"
+            tree.notes.append(note)
         pointers: list[str] = []
         with tree.reader() as read:
 
@@ -386,15 +392,24 @@ def clean_url(url: str) -> str:
         match = _SCP.fullmatch(url)
         if match is None:
             return url
-        user = f"{match[1].partition(':')[0]}@" if match[1] else ""
-        return f"{user}{match[2]}:{match[3]}"
+        login, host, path = match.groups()
+        return f"{_user_prefix(login)}{host}:{path}"
     try:
         parts = urlsplit(url)
     except ValueError:
         return ""
-    user, _, host = parts.netloc.rpartition("@")
-    user = f"{user.partition(':')[0]}@" if user and parts.scheme in ("ssh", "git+ssh") else ""
-    return urlunsplit((parts.scheme, user + host, parts.path, "", ""))
+    login, _, host = parts.netloc.rpartition("@")
+    if parts.scheme in ("ssh", "git+ssh"):
+        host = _user_prefix(login) + host
+    return urlunsplit((parts.scheme, host, parts.path, "", ""))
+
+
+def _user_prefix(login: str | None) -> str:
+    """Return ``user@`` for ``user`` or ``user:password``, and an empty string if there is no login."""
+    if not login:
+        return ""
+    user, _, _ = login.partition(":")
+    return f"{user}@"
 
 
 def _too_large(fault: str, sizes: list[tuple[str, int]]) -> TransportError:

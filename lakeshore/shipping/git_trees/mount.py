@@ -102,13 +102,22 @@ def read_stamp(stamp: object) -> tuple[str, tuple[str, ...]] | None:
             "100 directories"
         )
     for root in roots:
-        invalid = "is not a string" if not isinstance(root, str) else None if root == "." else fault(root)
+        invalid = _root_fault(root)
         if invalid is not None:
             raise ArchiveRefused(
                 "the code that was sent with the job has an invalid entry in its import path: "
                 f"{root!r:.200} {invalid}"
             )
     return digest, tuple(roots)
+
+
+def _root_fault(root: object) -> str | None:
+    """Return why `root` cannot be an import root, or None."""
+    if not isinstance(root, str):
+        return "is not a string"
+    if root == ".":
+        return None
+    return fault(root)
 
 
 def at(folder: Path, roots: tuple[str, ...]) -> Mount:
@@ -254,8 +263,9 @@ def _delete_old(code: Path) -> None:
     now = time.time()
     for folder in code.iterdir():
         is_partial = folder.name.startswith(_PARTIAL)
+        kept_for = _PARTIAL_SECONDS if is_partial else _UNUSED_SECONDS
         with contextlib.suppress(OSError):
-            if now - folder.stat().st_mtime <= (_PARTIAL_SECONDS if is_partial else _UNUSED_SECONDS):
+            if now - folder.stat().st_mtime <= kept_for:
                 continue
             if not is_partial:
                 folder = folder.rename(folder.with_name(f"{_PARTIAL}{folder.name}"))

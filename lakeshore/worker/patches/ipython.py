@@ -35,10 +35,12 @@ areas: ContextVar[tuple[Area, ...]] = ContextVar("lakeshore_areas", default=())
 
 def _area_id() -> str | None:
     """Return the id of the next display in the current output widget, or None outside of one."""
-    if not (entered := areas.get()):
+    entered = areas.get()
+    if not entered:
         return None
-    entered[-1].shown += 1
-    return f"output-{id(entered[-1])}-{entered[-1].shown}"
+    area = entered[-1]
+    area.shown += 1
+    return f"output-{id(area)}-{area.shown}"
 
 
 def patch_shell(patches: Patches, shell: Any) -> None:
@@ -96,7 +98,8 @@ def _clear(clear: Callable[..., Any], wait: bool = False, *args: Any, **kwargs: 
     sink = output.sink()
     if sink is None:
         return clear(wait, *args, **kwargs)
-    if entered := areas.get():
+    entered = areas.get()
+    if entered:
         entered[-1].shown = 0
         return None
     return sink.clear(wait=wait)
@@ -108,13 +111,16 @@ def _display_in_job(
     if clear:
         sink.clear(wait=True)
     handle = None
+    id = None
     if display_id:
+        if display_id is True:  # the handle generates an id
+            display_id = None
         # The handle's `update` calls the replaced `display`.
-        handle = importlib.import_module(DISPLAY_MODULE).DisplayHandle(
-            None if display_id is True else display_id
-        )
-    id = None if handle is None else handle.display_id
-    for obj in objs or ([""] if id is not None else []):
+        handle = importlib.import_module(DISPLAY_MODULE).DisplayHandle(display_id)
+        id = handle.display_id
+    if not objs and id is not None:
+        objs = ("",)
+    for obj in objs:
         if type(obj).__module__ == OUTPUT_WIDGET_MODULE:  # it has no content yet
             continue
         if kwargs.get("raw") and isinstance(obj, dict):
@@ -138,7 +144,9 @@ class _Display:
 
     def __call__(self, *objs: Any, **kwargs: Any) -> Any:
         sink = None if self.is_off else output.sink()
-        return self.__wrapped__(*objs, **kwargs) if sink is None else _display_in_job(sink, *objs, **kwargs)
+        if sink is None:
+            return self.__wrapped__(*objs, **kwargs)
+        return _display_in_job(sink, *objs, **kwargs)
 
     def __reduce__(self) -> Any:
         return pkgutil.resolve_name, (f"{DISPLAY_MODULE}:display",)
@@ -152,5 +160,7 @@ class _BuiltinDisplay:
         if sink is not None:
             return _display_in_job(sink, *objs, **kwargs)
         module = sys.modules.get(DISPLAY_MODULE)
-        show = print if module is None else module.display
-        return show(*objs, **({} if module is None else kwargs))
+        if module is None:
+            print(*objs)  # noqa: T201 - this is the display of a process without IPython
+            return None
+        return module.display(*objs, **kwargs)

@@ -55,7 +55,7 @@ def _line(task: Any, *, is_lightning: bool) -> str:
         description = _LAST_EPOCH.sub(lambda found: f"{int(found[1]) + 1}/{int(found[2]) + 1}", description)
     total = f"{task.total:.0f}" if task.total and math.isfinite(task.total) else "?"
     seconds = task.time_remaining
-    left = (
-        "?" if seconds is None or not math.isfinite(seconds) else f"{seconds // 60:.0f}:{seconds % 60:02.0f}"
-    )
+    left = "?"
+    if seconds is not None and math.isfinite(seconds):
+        left = f"{seconds // 60:.0f}:{seconds % 60:02.0f}"
     return f"{description}: {task.completed:.0f}/{total} [00:00<{left}, ?it/s]\n"

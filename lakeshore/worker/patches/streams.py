@@ -76,7 +76,7 @@ class OutputStream(io.TextIOBase):
     @property
     def closed(self) -> bool:
         """Whether the original is closed. Always False in a job."""
-        return False if output.sink() is not None else bool(self.original.closed)
+        return output.sink() is None and bool(self.original.closed)
 
     def __del__(self) -> None:
         """Leave the original open."""
@@ -113,7 +113,9 @@ class OutputStream(io.TextIOBase):
     def buffer(self) -> Any:
         """The original's binary buffer or, in a job, one that writes to the job's log."""
         to = output.sink()
-        return self.original.buffer if to is None else _Binary(to, self._name)
+        if to is None:
+            return self.original.buffer
+        return _Binary(to, self._name)
 
     def __getattr__(self, name: str) -> Any:
         if name == "original":  # `copy` and `pickle` look up attributes before the instance has any

@@ -44,7 +44,8 @@ def patch_widget(patches: Patches, module: ModuleType) -> None:
         @functools.wraps(original)
         def display(self: Any, *args: Any, **kwargs: Any) -> None:
             original(self, *args, **kwargs)
-            if (observer := output.observer()) is not None:
+            observer = output.observer()
+            if observer is not None:
                 with tolerating("record the progress bars of tqdm"):
                     text = self.format_meter(**{**self.format_dict, "bar_format": None, "ncols": None})
                     observer.observe(f"{text}{_UP * abs(self.pos)}\n")
