@@ -365,6 +365,8 @@ def warnings_as_messages() -> Iterator[None]:
     """Print the warnings from a block as plain messages, without a source location."""
     with warnings.catch_warnings():
         warnings.simplefilter("always")
+        # While Python exits, it applies the filters of the last warning, and would report the open plane.
+        warnings.simplefilter("ignore", ResourceWarning)
         warnings.showwarning = lambda message, *_: typer.echo(f"lakeshore: {message}", err=True)
         yield
 

@@ -8,7 +8,7 @@ itself; see `lakeshore.metrics.logged`.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from enum import IntEnum
 from functools import lru_cache
 from typing import Final, NamedTuple
@@ -81,6 +81,7 @@ _AFTER_SPLIT: Final = rf"(?:{'|'.join(SPLITS)}|cv agg)(?: \d+)?(?: s)?"
 _TERMS: Final = (
     # Phrases that mean something other than their words.
     _Term(Goal.HIGHER, r"d2 (?:\w+ )*score"),  # the fraction of an error that a model explains
+    _Term(Goal.HIGHER, r"(?:\w+ )*skill score"),  # the same, compared with a reference forecast
     _Term(Goal.HIGHER, r"explained variance|(?:positive )?likelihood ratio|reciprocal rank|combined score"),
     _Term(Goal.HIGHER, r"true (?:positive|negative)s?|negative predictive value|signal (?:to )?noise ratio"),
     _Term(Goal.LOWER, r"false (?:positive|negative)s?|negative likelihood ratio|cross entropy(?: lambda)?"),
@@ -142,6 +143,13 @@ def key_of(name: str) -> str:
     """Return the key of a captured metric: ``Training Loss`` becomes ``training_loss``."""
     name = name.lower().replace("^", "").replace("²", "2")
     return _NOT_IN_KEY.sub("_", name).strip("_.-/")[:LONGEST_KEY]
+
+
+def key_among(name: str, keys: Container[str]) -> str:
+    """Return the key of the metric that a job calls `name`. A printed name is stored as its `key_of`."""
+    if name not in keys and key_of(name) in keys:
+        return key_of(name)
+    return name
 
 
 def is_score(key: str) -> bool:

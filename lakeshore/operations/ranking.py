@@ -5,19 +5,20 @@
 - The **main metric** is the one that the user chose, or else the first column of metrics that has a number.
 - The **best job** has the best latest value of the main metric among the jobs that succeeded. An unfinished
   job is not comparable with those. No job is best if the goal is unknown, or if there is only one candidate.
+  Nor is one by default if the jobs state a goal for a metric that none of them has, as after a typo.
 - A **sorted** column has its numbers first, then its other values, and last the missing ones.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from typing import Any, Literal, NamedTuple
 
 from lakeshore.charts.columns import differing
 from lakeshore.charts.numbers import cell_text
 from lakeshore.charts.plot import has_curve
-from lakeshore.metrics.names import Goal, goal, is_counter, ranked
+from lakeshore.metrics.names import Goal, goal, is_counter, key_among, ranked
 from lakeshore.metrics.numbers import as_float, is_finite, is_number
 from lakeshore.operations.sweep import SweepJob, metric_keys
 from lakeshore.states import State
@@ -60,20 +61,22 @@ class Ranking:
 
     def __init__(self, jobs: Sequence[SweepJob], chosen: str = "") -> None:
         self.jobs = jobs
-        self._stated = _stated_goals(jobs)
 
         settings = [job.settings for job in jobs]
         varied, self.shared = differing(settings)
         self.arguments = {name: _argument_column(name, settings) for name in varied}
 
         keys = metric_keys(jobs)
+        self._stated = _stated_goals(jobs, keys)
         stated = [key for key in self._stated if key in keys]
         ordered = dict.fromkeys([*stated, *ranked(keys), *keys])
         self.metrics = {key: Column("metric", key, [job.latest(key) for job in jobs]) for key in ordered}
 
         self.metric = chosen if chosen in self.metrics else next(iter(self.with_numbers()), "")
         self.goal = self.goal_of(self.metric)
-        self.best = self._best()
+        self.best = None
+        if chosen in self.metrics or stated or not self._stated:
+            self.best = self._best()
 
     def goal_of(self, key: str) -> Goal:
         """Return the goal that the jobs state for a metric, or else the one that its name implies."""
@@ -132,11 +135,12 @@ def sorted_rows(values: Sequence[Any], *, is_descending: bool) -> list[int]:
     return numbers + others + missing
 
 
-def _stated_goals(jobs: Sequence[SweepJob]) -> dict[str, Goal]:
+def _stated_goals(jobs: Sequence[SweepJob], keys: Container[str]) -> dict[str, Goal]:
     """Return the goals that the jobs have stated. A metric on which they disagree has an unknown goal."""
     goals: dict[str, Goal] = {}
     for job in jobs:
-        for key, stated in job.goals.items():
+        for name, stated in job.goals.items():
+            key = key_among(name, keys)
             if goals.setdefault(key, stated) != stated:
                 goals[key] = Goal.UNKNOWN
     return goals

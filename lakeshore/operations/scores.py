@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
 from lakeshore.charts.numbers import cell_text, number
-from lakeshore.metrics.names import Goal, goal, ranked
+from lakeshore.metrics.names import Goal, goal, key_among, ranked
 from lakeshore.metrics.numbers import EPOCHS, Metric, Progress
 from lakeshore.text import one_line, precise_duration
 
@@ -35,6 +35,7 @@ class Score(NamedTuple):
 
 def scores_of(metrics: Mapping[str, Metric], stated: Mapping[str, Goal]) -> list[Score]:
     """Return the score of each metric except counters, the most important first."""
+    stated = {key_among(name, metrics): better for name, better in stated.items()}
     return [_score(metrics[key], stated.get(key, goal(key))) for key in ranked(metrics)]
 
 

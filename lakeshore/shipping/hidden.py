@@ -12,7 +12,7 @@ import functools
 import os
 import posixpath
 from pathlib import Path, PurePath
-from typing import Final
+from typing import Final, NamedTuple
 
 from lakeshore.text import some
 
@@ -43,6 +43,13 @@ def not_sent(names: list[str], where: str) -> str:
     return f"the job names {some(names)}, but hidden files and links to them are not sent. {fix}."
 
 
+class _Rule(NamedTuple):
+    """A pattern of `INCLUDE_FILE`, split at its slashes. An exception is a line that starts with ``!``."""
+
+    pattern: list[str]
+    is_exception: bool
+
+
 class HiddenFiles:
     """The hidden files of the project in `folder`. All names are relative to it, with forward slashes."""
 
@@ -51,34 +58,64 @@ class HiddenFiles:
 
     def withholds(self, name: str) -> bool:
         """Return whether a file or directory must stay on this machine."""
-        if is_hidden(name) or self.leads_to_hidden(name):
-            return not self._is_included(name)
+        if is_hidden(name) and not _is_selected(_parts_of(name), self._rules):
+            return True
+        if self.leads_to_hidden(name):
+            # The target itself must be asked for. Listing a directory does not ask for those of its links.
+            return not _is_selected(self._target_of(name), self._rules_for_targets)
         return False
 
     def leads_to_hidden(self, name: str) -> bool:
         """Return whether a path is hidden once all links are followed. The path may be absolute."""
+        return any(map(_is_hidden_part, self._target_of(name)))
+
+    def _target_of(self, name: str) -> list[str]:
+        """Return the parts of a path once all links are followed, relative to the project."""
         target = PurePath(os.path.realpath(self._folder / name)).parts
         n_shared = len(os.path.commonprefix([target, self._real_parts]))  # noqa: RUF071 - of parts
-        return any(map(_is_hidden_part, target[n_shared:]))
+        n_upward = len(self._real_parts) - n_shared
+        return [".."] * n_upward + list(target[n_shared:])
 
     @functools.cached_property
     def _real_parts(self) -> tuple[str, ...]:
         return PurePath(os.path.realpath(self._folder)).parts
 
-    def _is_included(self, name: str) -> bool:
-        parts = posixpath.normpath(name).split("/")
-        return any(_starts_with(parts, pattern) for pattern in self._included)
-
     @functools.cached_property
-    def _included(self) -> list[list[str]]:
-        """The patterns in `INCLUDE_FILE`, each split at its slashes."""
+    def _rules(self) -> list[_Rule]:
+        """The lines of `INCLUDE_FILE`."""
         try:
             text = (self._folder / INCLUDE_FILE).read_text("utf-8-sig", "replace")
         except OSError:
             return []
-        lines = (line.strip() for line in text.splitlines())
-        patterns = (line for line in lines if line and not line.startswith("#"))
-        return [posixpath.normpath(pattern).lstrip("/").split("/") for pattern in patterns]
+        rules = []
+        for line in map(str.strip, text.replace("\0", "").splitlines()):
+            if line and not line.startswith("#"):
+                pattern = _parts_of(line.removeprefix("!").lstrip("/"))
+                rules.append(_Rule(pattern, is_exception=line.startswith("!")))
+        return rules
+
+    @functools.cached_property
+    def _rules_for_targets(self) -> list[_Rule]:
+        """The rules with their links followed, so that listing a link by its name asks for its target."""
+        return [rule._replace(pattern=self._target_of("/".join(rule.pattern))) for rule in self._rules]
+
+
+def _parts_of(name: str) -> list[str]:
+    return posixpath.normpath(name).split("/")
+
+
+def _is_selected(parts: list[str], rules: list[_Rule]) -> bool:
+    """Return whether a rule asks for a path, and no exception covers it."""
+    if any(rule.is_exception and _is_excepted(parts, rule.pattern) for rule in rules):
+        return False
+    return any(not rule.is_exception and _starts_with(parts, rule.pattern) for rule in rules)
+
+
+def _is_excepted(parts: list[str], pattern: list[str]) -> bool:
+    """Return whether a pattern matches a path or a directory above it. Here, a wildcard matches any name."""
+    if len(parts) < len(pattern):
+        return False
+    return all(map(fnmatch.fnmatchcase, parts, pattern))
 
 
 def _starts_with(parts: list[str], pattern: list[str]) -> bool:

@@ -52,6 +52,8 @@ def best_of(jobs, chosen=""):
     [
         ("val_neg_log_loss", None, 3),
         ("val_brier_score", None, 1),
+        ("val_brier_skill_score", None, 3),
+        ("val_acc", {"minimize": "Val Acc"}, 1),
         ("speed", {"maximize": "speed"}, 3),
         ("speed", {"minimize": "speed"}, 1),
         ("accuracy", {"minimize": "accuracy"}, 1),
@@ -67,6 +69,8 @@ def test_no_job_is_best_without_an_agreed_goal(queue):
     assert best_of(finished(queue, [thunk(trial, n, {"speed": n}) for n in (1, 2)]), "speed")[1] is None
     calls = [thunk(trial, 1, {}, {"minimize": "loss"}), thunk(trial, 2, {}, {"maximize": "loss"})]
     assert best_of(finished(queue, calls)) == ("loss", None)
+    misspelled = [thunk(trial, n, {"speed": n}, {"maximize": "sped"}) for n in (1, 2)]
+    assert best_of(finished(queue, misspelled)) == ("loss", None)
 
 
 def test_only_finite_values_of_successful_jobs_compete(queue):
