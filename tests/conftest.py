@@ -116,7 +116,7 @@ def _is_quick(item: pytest.Item) -> bool:
 def _place(item: pytest.Item) -> int:
     """Return the sort key of a test."""
     path = _path(item)
-    if path.startswith("tests/unit/notebook/"):
+    if path.startswith(("tests/unit/notebook/", "tests/unit/operations/")):
         return 2  # the shell of these tests makes the process look like a kernel to whatever comes after
     return 0 if path.startswith(_LONGEST) else 1
 

@@ -7,10 +7,15 @@ from contextlib import contextmanager
 def wait_until(condition, timeout=60.0):
     """Return the first true value of `condition()`; fail after `timeout` seconds."""
     deadline = time.monotonic() + timeout
-    while not (value := condition()):
-        assert time.monotonic() < deadline, f"not true within {timeout} s"
-        time.sleep(0.005)
-    return value
+    while True:
+        began = time.monotonic()
+        value = condition()
+        if value:
+            return value
+        now = time.monotonic()
+        assert now < deadline, f"not true within {timeout} s"
+        # An expensive condition is checked less often, so that it leaves the cores to what it waits for.
+        time.sleep(min(max(0.005, 4 * (now - began)), 0.1))
 
 
 @contextmanager

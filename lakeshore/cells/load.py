@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import sys
-import warnings
 from collections.abc import Callable, Collection
 from typing import Any, NamedTuple
 
@@ -24,6 +23,7 @@ from lakeshore.install import install_command
 from lakeshore.planes.contract import Plane
 from lakeshore.states import TERMINAL
 from lakeshore.text import nearest
+from lakeshore.warning import warn_user
 from lakeshore.wire.parcel_records import Kind, Record, records_from_stored
 
 
@@ -163,5 +163,5 @@ def variables(plane: Plane, id: str, names: Collection[str], *, allow_pickled: b
 
     loaded = load(plane, id, names, vars(sys.modules["__main__"]), check_trust)
     for name, why in loaded.missing.items():
-        warnings.warn(f"the variable {name!r} of job {id} is not available: {why}", stacklevel=5)
+        warn_user(f"the variable {name!r} of job {id} is not available: {why}")
     return loaded.values

@@ -4,12 +4,9 @@ from __future__ import annotations
 
 import builtins
 import functools
-import os
 import sys
-import warnings
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from pathlib import Path
 from types import FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
@@ -30,7 +27,6 @@ from lakeshore.functions.source import (
 MAX_SEARCHED = 20_000
 """The maximum number of objects that `path_to` visits."""
 
-_OURS = str(Path(__file__).parents[1]) + os.sep
 _SMALL = (type(None), int, float, complex, type, ModuleType)
 """Types whose instances are never the large part of a job."""
 
@@ -41,16 +37,6 @@ class LargeCaptureWarning(UserWarning):
 
 class UndefinedNameWarning(UserWarning):
     """A function that is sent by value uses an undefined name."""
-
-
-def warn(text: str, category: type[Warning]) -> None:
-    """Issue a warning that points at the user's code, which is the first stack frame outside lakeshore."""
-    frame = sys._getframe(1)
-    level = 2
-    while frame.f_back is not None and frame.f_code.co_filename.startswith(_OURS):
-        frame = frame.f_back
-        level += 1
-    warnings.warn(text, category, stacklevel=level)
 
 
 class Captured(NamedTuple):

@@ -33,6 +33,7 @@ from lakeshore.planes.contract import (
 )
 from lakeshore.planes.hosted import host_of
 from lakeshore.planes.place import working_folder
+from lakeshore.warning import warn_user
 from lakeshore.wire import WIRE_VERSION, Envelope, ResultOf, pack, pack_apart
 from lakeshore.wire.content import Split
 from lakeshore.wire.values import whole
@@ -487,7 +488,6 @@ class Thunk:
     ) -> FileOptions:
         """Return the options that send the call's files and modules from `folder` to a host."""
         # Only a submit to a host needs these modules.
-        from lakeshore.functions.capture import warn
         from lakeshore.shipping.call_files import CallFiles
         from lakeshore.shipping.shipment import Shipment
 
@@ -500,7 +500,7 @@ class Thunk:
             batch = {}
         key = (CallFiles, id(self.fn), folder)
         if key not in batch:
-            batch[key] = CallFiles(Path(folder), self.fn, lambda text: warn(text, UserWarning))
+            batch[key] = CallFiles(Path(folder), self.fn, warn_user)
         files: CallFiles = batch[key]
         return files.options(self._arguments(), split)
 

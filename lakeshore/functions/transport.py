@@ -46,6 +46,7 @@ from lakeshore.inventory import current_inventory
 from lakeshore.planes.requirements import Requirements, listed, worker_advice
 from lakeshore.text import nearest
 from lakeshore.text import size as shown_size
+from lakeshore.warning import warn_user
 from lakeshore.wire.codecs import marks_in
 from lakeshore.wire.content import Split
 from lakeshore.wire.large import LARGE, Source
@@ -136,7 +137,7 @@ def describe(
         _check_size(body, args, kwargs, size, capture_limit)
     for name in capture.undefined(pickler.functions):
         place = f"{capture.line_of(name)}: {name.name!r} is not defined, so the job will fail at this line"
-        capture.warn(f"{place}.{nearest(name.name, name.user.__globals__)}", capture.UndefinedNameWarning)
+        warn_user(f"{place}.{nearest(name.name, name.user.__globals__)}", capture.UndefinedNameWarning)
     described: dict[str, Any] = {
         "kind": "pickle",
         **_stored(*pickler.apart(call, blob, label_of(fn)), split if is_split else None),
@@ -201,7 +202,7 @@ def _check_size(
         )
         error.size_bytes = size
         raise error
-    capture.warn(f"{label} {takes}{names}. {fix}", capture.LargeCaptureWarning)
+    warn_user(f"{label} {takes}{names}. {fix}", capture.LargeCaptureWarning)
 
 
 def _capture_error(

@@ -10,11 +10,12 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from lakeshore.functions.capture import LargeCaptureWarning, warn
+from lakeshore.functions.capture import LargeCaptureWarning
 from lakeshore.shipping.hidden import not_sent
 from lakeshore.shipping.manifest import HIDDEN, JOB_BYTES
 from lakeshore.shipping.shipment import ABSOLUTE, Shipment
 from lakeshore.text import some
+from lakeshore.warning import warn_user
 
 IN_ENVELOPE_BYTES: Final = 10 * 1024 * 1024
 """The limit for the files on a plane that cannot store content, where a job must fit into one request."""
@@ -44,9 +45,9 @@ def carried_files(
             left[file.reason].append(name)
     left.pop(ABSOLUTE, None)  # the worker may well have the same path
     if HIDDEN in left:
-        warn(not_sent(left.pop(HIDDEN), repr(str(folder))), UserWarning)
+        warn_user(not_sent(left.pop(HIDDEN), repr(str(folder))), UserWarning)
     for reason, names in left.items():
-        warn(
+        warn_user(
             f"{some(names)} was not sent with the notebook, because {reason}. If the worker is on another "
             "machine, copy the data to that machine, and pass its location to the notebook as a parameter.",
             LargeCaptureWarning if reason == shipment.too_large else UserWarning,

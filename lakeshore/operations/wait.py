@@ -7,18 +7,15 @@ other than one result, such as a stream or an event loop, uses a `Watch` to repo
 from __future__ import annotations
 
 import math
-import os
 import re
-import sys
 import time
-import warnings
 from collections.abc import Callable, Mapping
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from lakeshore.errors import DispatchError, WaitTimeout
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
+from lakeshore.warning import warn_user
 
 if TYPE_CHECKING:
     from lakeshore.operations.why import Why
@@ -36,7 +33,6 @@ _SHORT_CHAIN: Final = 3
 """A longer chain of dependencies is abbreviated to its first and last links."""
 _STALLED_CAUSES: Final = ("paused", "later", "retry", "no_worker", "lost")
 _DURATIONS: Final = re.compile(r"(\b\d+(\.\d+)? [a-z]+ ?)+")
-_PACKAGE: Final = str(Path(__file__).parents[1]) + os.sep
 
 
 def stalled(plane: Plane, id: str, explain: Explain | None = None) -> str | None:
@@ -97,12 +93,8 @@ class Watch:
 
 def warn(id: str, reason: str | None) -> None:
     """Warn that a job is stalled, unless `reason` is None. The warning points at the user's code."""
-    if reason is None:
-        return
-    frame, level = sys._getframe(1), 2
-    while frame.f_back is not None and frame.f_code.co_filename.startswith(_PACKAGE):
-        frame, level = frame.f_back, level + 1
-    warnings.warn(f"waiting for {id}: {reason}", UserWarning, stacklevel=level)
+    if reason is not None:
+        warn_user(f"waiting for {id}: {reason}")
 
 
 def wait_for(

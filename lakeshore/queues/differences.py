@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 import math
-import sys
 import time
-import warnings
 from collections.abc import Iterable
 from dataclasses import dataclass, field
-from pathlib import Path
 from typing import Final
 from weakref import WeakKeyDictionary
 
@@ -17,13 +14,13 @@ from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.hosted import Destination
 from lakeshore.planes.requirements import Requirements
+from lakeshore.warning import warn_user
 
 LOOK_SECONDS = 2.0
 """How long a process relies on what it has read about the workers of a queue."""
 _QUIET_SECONDS: Final = 30.0
 """A warning is repeated only after this long without a job that it applies to."""
 _MOST_QUEUES: Final = 100
-_PACKAGE: Final = str(Path(__file__).parents[1] / "_")[:-1]
 
 
 class EnvironmentWarning(UserWarning):
@@ -68,7 +65,4 @@ def new_differences(plane: Plane, queue: str, jobs: Iterable[Requirements]) -> l
 def warn_of_differences(plane: Plane, queue: str, jobs: Iterable[Requirements]) -> None:
     """Issue the `new_differences` as warnings that point at the user's code."""
     for text in new_differences(plane, queue, jobs):
-        frame, level = sys._getframe(), 1
-        while frame.f_back is not None and frame.f_code.co_filename.startswith(_PACKAGE):
-            frame, level = frame.f_back, level + 1
-        warnings.warn(text, EnvironmentWarning, stacklevel=level)
+        warn_user(text, EnvironmentWarning)

@@ -9,7 +9,6 @@ from __future__ import annotations
 import contextlib
 import re
 import shlex
-import warnings
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace
@@ -26,6 +25,7 @@ from lakeshore.planes.limits import name_in
 from lakeshore.planes.schedules import NOTICE, NOTICE_PRIORITY
 from lakeshore.states import State
 from lakeshore.text import one_line, plural, precise_duration
+from lakeshore.warning import warn_user
 
 Notify = bool | str | Sequence[str]
 """The notification target: False for none, True for LAKESHORE_NOTIFY, a webhook URL, or a command."""
@@ -152,12 +152,11 @@ def _check_variable(plane: Plane) -> None:
     own = capabilities(plane)
     is_here = own.in_memory or own.path is not None
     if is_here and settings.read().notify is None and active_context() is None:
-        warnings.warn(
+        warn_user(
             "LAKESHORE_NOTIFY is not set in this process. No notification will be sent unless the variable "
             "is set in the worker's environment. Set it to a webhook URL or a command before you start the "
             "worker.",
             NotifyWarning,
-            stacklevel=4,
         )
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import atexit
+import builtins
 import signal
 import sys
 import threading
@@ -99,12 +100,15 @@ def interrupt_inside(*functions: str) -> Iterator[None]:
 def bare_shell() -> Iterator[InteractiveShell]:
     """A shell without the extension."""
     InteractiveShell.clear_instance()
+    builtins_before = set(vars(builtins))
     config = Config()
     config.HistoryManager.enabled = False
     config.InteractiveShell.colors = "nocolor"
     shell = InteractiveShell.instance(config=config)
     yield shell
     InteractiveShell.clear_instance()
+    for name in set(vars(builtins)) - builtins_before:  # such as `display`, which needs a shell
+        delattr(builtins, name)
     # Otherwise each of hundreds of shells runs a full garbage collection at exit, which takes minutes.
     atexit.unregister(shell.atexit_operations)
 
