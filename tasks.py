@@ -249,8 +249,9 @@ def demo(arguments):
 def programs(_):
     """Install the missing programs of the tests if that is possible, and name those that stay missing."""
     missing = [name for name in PROGRAMS if shutil.which(name) is None]
-    if missing and as_root():
-        apt_install(*(package for name in missing for package in PROGRAMS[name]))
+    packages = [package for name in missing for package in PROGRAMS[name]]
+    if packages and as_root() and not apt_install(*packages):
+        return 1
     for name in missing:
         if shutil.which(name) is None:
             say(f"{name} is not on the PATH, so the tests that need it may be skipped")

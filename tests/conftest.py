@@ -39,7 +39,7 @@ _ENVIRONMENT = {
 }
 _UNIT_TESTS = ("tests/unit/", "tests/conformance/", "tests/released/", "tests/repository/")
 """Tests in these directories are quick unless they are marked as slow. Others need the marker ``quick``."""
-_QUICK_TUTORIAL = "notebooks/01_training_stream.ipynb"
+_QUICK_TUTORIAL = "notebooks/00_start.ipynb"
 _TOGETHER = {
     "JupyterLab and Chromium": ("tests/browser/",),
     "a lab machine": tuple(f"tests/integration/connect/test_{name}" for name in ("agent", "files", "recent")),
@@ -99,6 +99,15 @@ def chromium() -> str | None:
     """Return the browser that the browser tests drive: $CHROMIUM, else the first one on the PATH."""
     names = ("chromium", "chromium-browser", "google-chrome", "google-chrome-stable")
     return os.environ.get("CHROMIUM") or next((path for path in map(shutil.which, names) if path), None)
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Under ``-m quick``, skip the import of files that have no such test. Every process would repeat it."""
+    if config.getoption("markexpr") != "quick" or not collection_path.match("test_*.py"):
+        return None
+    if collection_path.relative_to(config.rootpath).as_posix().startswith(_UNIT_TESTS):
+        return None
+    return None if "mark.quick" in collection_path.read_text("utf-8") else True
 
 
 def _path(item: pytest.Item) -> str:

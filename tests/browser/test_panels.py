@@ -81,7 +81,6 @@ def test_a_notebook_saved_in_mid_run_shows_a_record_when_its_kernel_was_killed(f
     assert [box is not None for box in boxes] == [False, True], "an empty box is left"
 
 
-@pytest.mark.quick
 def test_the_buttons_do_what_they_say_and_leave_a_record_alone(front: Front) -> None:
     outputs = [front.cell("id = train(400, hold=30)") for _ in range(4)]
     for output in outputs:

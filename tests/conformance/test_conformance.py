@@ -14,7 +14,7 @@ from lakeshore.planes import notifier
 from lakeshore.planes.contract import Plane
 
 
-@pytest.fixture(params=["memory", "file", "postgres"])
+@pytest.fixture(params=[pytest.param("memory", marks=pytest.mark.slow), "file", "postgres"])
 def make_plane(
     request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> Callable[[], Plane]:

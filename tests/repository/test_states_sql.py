@@ -110,6 +110,7 @@ def test_terminal_states_are_left_by_requeue_alone():
         assert not ended or name == "requeue"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", sorted(ROOT.rglob("*.py")), ids=lambda path: str(path.relative_to(ROOT)))
 def test_no_statement_hides_in_python(path):
     tree = ast.parse(path.read_text("utf-8"))

@@ -258,6 +258,7 @@ def test_python(case):
     same_as_plain(*PYTHON[case])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("library", "case"),
     [

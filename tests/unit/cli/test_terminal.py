@@ -63,6 +63,7 @@ COMMANDS = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", COMMANDS, ids=" ".join)
 @pytest.mark.parametrize("flag", [[], ["--json"]], ids=["text", "json"])
 def test_a_jobs_text_cannot_command_the_terminal(

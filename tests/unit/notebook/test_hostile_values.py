@@ -176,6 +176,7 @@ def test_a_record_has_a_bound_whatever_a_job_yields(plane: Dispatch, text: str) 
     check(feed)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("text", NASTY)
 def test_a_fan_outs_record_has_a_bound(plane: Dispatch, text: str) -> None:
     ids = [followed(plane, *[text] * 20, progress=[{"done": 1, "note": text}]).id for _ in range(25)]
@@ -196,6 +197,7 @@ def filled(unit: str, head: str = "") -> str:
     return (head + unit * (MAX_HTML_BYTES // len(unit) + 1))[:MAX_HTML_BYTES]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "html",
     [

@@ -54,6 +54,7 @@ SEARCHES: list[dict[str, Any]] = [
 ]  # fmt: skip
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("search", SEARCHES, ids=lambda search: "-".join(map(str, search.values())))
 def test_a_search_finds_the_same_as_filtering_all_rows(
     plane: Dispatch, rows: list[Any], search: dict[str, Any]

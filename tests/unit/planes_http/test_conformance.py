@@ -21,6 +21,7 @@ def served(tmp_path_factory):
             yield url
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rule", rules())
 def test_the_rule_holds_over_http(rule, served):
     (outcome,) = check(lambda: HttpDispatch(served, timeout=60), only=[rule])

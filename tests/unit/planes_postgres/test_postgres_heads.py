@@ -31,6 +31,7 @@ def slow(monkeypatch):
     monkeypatch.setattr(queue_heads, "_MOST", 3600.0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rule", RULES)
 def test_rule(slow, dsn, rule):
     (outcome,) = check(lambda: PostgresDispatch(dsn), only=[rule])

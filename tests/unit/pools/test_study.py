@@ -81,6 +81,7 @@ def uses(value: str, n: int) -> Any:
     return cell(f"{IMPORTS}\nVALUE = {value.replace('@', str(n))}\ndef f(): return VALUE is None")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("value", GLOBALS)
 def test_a_changed_global_runs_the_task_again(q: SyncQueue, value: str) -> None:
     for n, jobs in ((1, 1), (2, 2), (1, 2)):

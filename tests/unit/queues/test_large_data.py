@@ -52,6 +52,7 @@ ARRAYS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ARRAYS)
 @pytest.mark.parametrize(
     "wrap", [identity, lambda array: ({"x": [array]},), Model], ids=["bare", "nested", "model"]

@@ -281,6 +281,7 @@ def test_after_a_gap_the_rest_of_a_value_is_skipped():
         assembler.feed(value_frames(BIG)[2])
 
 
+@pytest.mark.slow
 def test_damaged_frames_raise_only_unpack_error():
     dice = random.Random(1)
     frames = [*STREAM, value_frames(BIG)[0], error_frame(1, type="E", message="m", traceback="t")]

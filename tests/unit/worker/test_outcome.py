@@ -108,6 +108,7 @@ def wrong_call():
     return len(1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("isolation", ["inline", "process"])
 @pytest.mark.parametrize(
     ("call", "attempts"),
