@@ -109,8 +109,9 @@ def test_many_writers_of_one_journal_get_every_seq_once(dsn):
 
 
 @pytest.mark.parametrize("kind", ["fifo", "filo"])
-def test_a_lapsed_lease_is_found_without_reading_the_ready_rows(dsn, kind):
-    with PostgresDispatch(dsn, ns=uuid.uuid4().hex) as dp:
+def test_a_lapsed_lease_is_found_without_reading_the_ready_rows(fresh, kind):
+    """The query plan depends on the statistics of the table, so no other test may share the database."""
+    with PostgresDispatch(fresh, ns=uuid.uuid4().hex) as dp:
         dp.submit_many("q", [Submission(envelope=b"", id=f"j{n}") for n in range(1000)])
         lapsed = dp.claim("q", "w", kind=kind, lease=0)
         explain = b"EXPLAIN (ANALYZE) " + statements.load(writing=True)[f"heads_{kind}"]
