@@ -28,6 +28,10 @@ _QUANTITIES: Mapping[str, Callable[[str], float]] = {
     **dict.fromkeys(("--max-size", "--keep"), parse_size),
 }
 """The flags whose value may be two words, such as ``90 min`` and ``10 GB``."""
+_KEEP_HELP = (
+    "A list of names, such as model,losses, stores only those variables. A size, such as 100M, stores the "
+    "smallest variables that together fit in that size. 'none' stores no variables."
+)
 
 
 class HelpWanted(Exception):
@@ -236,6 +240,12 @@ def _run(p: Parser) -> None:
     add("--retries", type=int, default=0, metavar="N", help="retries after an exception (default: 0)")
     add("--timeout", type=_seconds, metavar="SECONDS", help="time limit for each attempt")
     add(
+        "--keep",
+        type=_kept,
+        metavar="NAMES|SIZE|none",
+        help=f"which of the variables that the cell assigns or changes to store (default: all). {_KEEP_HELP}",
+    )
+    add(
         "--env",
         metavar="NAME",
         action="append",
@@ -258,6 +268,10 @@ def _load(p: Parser) -> None:
     _one(p)
     p.add_argument("names", nargs="*", type=_variable, metavar="NAME", help="load only these variables")
     _allow_variables(p)
+
+
+def _release(p: Parser) -> None:
+    p.add_argument("queue", nargs="?", metavar="QUEUE", help="only the workers of this queue (default: all)")
 
 
 def _fetch(p: Parser) -> None:
@@ -338,9 +352,7 @@ def _submit(p: Parser) -> None:
         "--keep",
         type=_kept,
         metavar="NAMES|SIZE|none",
-        help="which variables to store when the whole cell runs as one job (default: all). A list of names, "
-        "such as model,losses, stores only those variables. A size, such as 100M, stores the smallest "
-        "variables that together fit in that size. 'none' stores no variables.",
+        help=f"which variables to store when the whole cell runs as one job (default: all). {_KEEP_HELP}",
     )
     add(
         "--retries",
@@ -655,6 +667,7 @@ COMMANDS: Mapping[str, tuple[Callable[[Parser], None], str]] = {
     "wait": (_wait, "wait for jobs to finish"),
     "result": (_result, "return a job's result"),
     "load": (_load, "load the variables that a submitted cell assigned or changed"),
+    "release": (_release, "free the memory that this notebook's variables use on workers"),
     "fetch": (_fetch, "download the files that a job wrote on a connected machine"),
     "table": (_one, "return the arguments and latest metrics of jobs as a pandas DataFrame"),
     "notebook": (_notebook, "save a job's executed notebook, including partial output"),

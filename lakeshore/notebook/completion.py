@@ -32,7 +32,9 @@ _REFS = frozenset(
     }
 )
 _REF_FLAGS = frozenset({"--after", "--after-any", "--attach"})
-_QUEUES = frozenset({"run", "submit", "ls", "start", "stop", "status", "workers", "pause", "resume", "limit"})
+_QUEUES = frozenset(
+    {"run", "submit", "ls", "start", "stop", "status", "workers", "pause", "resume", "limit", "release"}
+)
 _IDS = 50
 _HAS_CONTEXTS = hasattr(ipython_completer, "context_matcher")  # IPython 8.6 and later; Colab has 7
 

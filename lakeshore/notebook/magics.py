@@ -11,7 +11,7 @@ import math
 import shlex
 import sys
 import traceback
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import asdict, dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -149,7 +149,12 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
             job_refs.outcomes_of(plane, ids, results=False)
         check_trust = partial(require_consent, self.shell, plane, ids[0], is_given=options.allow_pickled)
         lines = load_into(self.shell, plane, ids[0], check_trust, options.names)
-        sys.stdout.write("".join(f"lakeshore: {line}\n" for line in lines))
+        _print(lines)
+
+    def _release(self, options: argparse.Namespace, names: dict[str, Any]) -> None:
+        from lakeshore.notebook.held.commands import release
+
+        _print(release(self.shell, options.queue))
 
     def _fetch(self, options: argparse.Namespace, names: dict[str, Any]) -> None:
         from lakeshore.notebook.fetch import fetch
@@ -157,8 +162,8 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
         plane, ids = self._find_all(options.ref, names)
         with job_refs.interruptible(plane, ids):
             job_refs.outcomes_of(plane, ids, results=False)
-        for line in fetch(plane, ids, options.files, force=options.force) if ids else ():
-            sys.stdout.write(f"lakeshore: {line}\n")
+        if ids:
+            _print(fetch(plane, ids, options.files, force=options.force))
 
     def _without_frames(self, error: SyntaxError, header: str, body: str, number: str) -> SyntaxError:
         if str(error.filename).startswith(("<lakeshore ", "<tokenize>")):
@@ -192,9 +197,16 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
         return _on_any_plane(partial(sweep_refs.resolve, ref=ref, namespace=names, notebook=notebook))
 
     def _recent(self, options: argparse.Namespace, names: dict[str, Any]) -> Record:
-        return _RecentJobs(self._status(options, names), self.shell)
+        return _RecentJobs(self._overview(), self.shell)
 
     def _status(self, options: argparse.Namespace, names: dict[str, Any]) -> Record:
+        from lakeshore.notebook.held.commands import status_lines
+
+        status = self._overview()
+        _print(status_lines(self.shell))
+        return status
+
+    def _overview(self) -> Record:
         from lakeshore.notebook import kernel_workers
 
         plane = impatient(default_plane())
@@ -444,6 +456,9 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
         sys.stdout.write(f"lakeshore: {connection.text}\n")
 
     def _disconnect(self, options: argparse.Namespace, names: dict[str, Any]) -> None:
+        from lakeshore.notebook.held.commands import disconnect_lines
+
+        _print(disconnect_lines(self.shell))
         text = connect.close_connection(options.host, stop=options.stop, remove=options.remove)
         sys.stdout.write(f"lakeshore: {text}\n")
 
@@ -476,6 +491,11 @@ class _Raised:
     """The error of a cell that ran as a job. Unlike lakeshore's own errors, it is raised unshortened."""
 
     error: BaseException
+
+
+def _print(lines: Iterable[str]) -> None:
+    for line in lines:
+        sys.stdout.write(f"lakeshore: {line}\n")
 
 
 def _plane_of(options: argparse.Namespace) -> Plane:
@@ -704,7 +724,7 @@ def unload(ipython: Any) -> None:
     """Stop this kernel's workers and panels, and remove the magics and the completer from the shell."""
     _remove(ipython)
     if (worker := sys.modules.get("lakeshore.notebook.kernel_workers")) is not None:
-        sys.stdout.write("".join(f"lakeshore: {sentence}\n" for sentence in worker.stop_all()))
+        _print(worker.stop_all())
     if (surface := sys.modules.get("lakeshore.notebook.panels.surface")) is not None:
         surface.shutdown()
 

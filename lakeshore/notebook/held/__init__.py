@@ -1,0 +1,1 @@
+"""Variables that stay in the store or with a worker until the notebook uses them."""
