@@ -481,6 +481,8 @@ class Thunk:
         if parent is None and context is not None:
             parent = context.invocation_id
         content = () if split is None else tuple(split.parts)
+        if "holds" in cfg:  # content that is already stored, and that the job opens by name
+            content = tuple(dict.fromkeys([*content, *cfg.pop("holds")]))
         return Envelope(id, described, args, kwargs, prefix, key, cfg, parent, 1, content, WIRE_VERSION)
 
     def _file_options(

@@ -37,7 +37,19 @@ _CELL_CHARACTERS: Final = 80
 """Maximum length of free text in a table cell."""
 _FIELD_CHARACTERS: Final = 1000
 """Maximum length of the arguments and of the options in ``show``."""
-_INTERNAL_OPTIONS: Final = ("params", "shown", "origin", "sweep", "fingerprint", "process", "keep", "files")
+_INTERNAL_OPTIONS: Final = (
+    "params",
+    "shown",
+    "origin",
+    "sweep",
+    "fingerprint",
+    "process",
+    "keep",
+    "files",
+    "kernel",
+    "holder",
+    "lazy_content",
+)
 """Entries of a job's `cfg` that lakeshore sets itself."""
 _LABELS: Final = {"losses": "lost workers"}
 """The labels in ``show`` that differ from the field's name."""

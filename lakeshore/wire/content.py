@@ -33,6 +33,16 @@ Opener = Callable[[str], memoryview | None]
 """Returns the named content as writable bytes, or None to leave the `Stored` placeholder in the value."""
 
 
+class LazyOpener(NamedTuple):
+    """An `Opener` that leaves the placeholder of each large `Buffer` in the value, and opens the rest."""
+
+    open: Opener
+
+    def __call__(self, name: str) -> memoryview | None:
+        """Return the named content."""
+        return self.open(name)
+
+
 def size_of(name: str) -> int:
     """Return the size in bytes that a content name records."""
     return int(name.rpartition("-")[2])

@@ -491,6 +491,8 @@ def _load_stored(stored: Any) -> Any:
     opener = _opener.get()
     if opener is None or type(stored) is not Stored:
         return stored
+    if stored.code == content.VIEW and isinstance(opener, content.LazyOpener):
+        return stored
     views = []
     for name in map(content.check_name, stored.names):
         try:

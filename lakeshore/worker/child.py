@@ -143,6 +143,8 @@ class Reports:
         self.printing = RLock()  # a signal handler may print too
         self._asking = RLock()  # held until the parent replies, even by a thread that outlives the function
         self.closed = self.is_automatic = self._is_finishing = False
+        self.holder = ""
+        self.release: Callable[[], object] | None = None
 
     def send(self, kind: str, *fields: Any) -> None:
         """Send one complete message, shielded from cancellation."""
@@ -195,6 +197,10 @@ class Reports:
             self._line.send("variables", *self._name, frames)
         else:
             self.send("variables", frames)
+
+    def on_release(self, callback: Callable[[], object]) -> None:
+        """Record that this process holds a notebook's objects, and that `callback` drops them."""
+        self.release = callback
 
     def finish(self) -> None:
         """Disable cancellation, and ask the parent for time to store the cell's variables."""
@@ -340,6 +346,7 @@ class ChildMain:
         self._life, self._noticed = life, select.poll()
         self._noticed.register(life, select.POLLIN)
         self._draining = False
+        self._holder = ""
         self._directory, self._state = Path.cwd(), ProcessState(environ=True)
         self._cancel: SignalCancelScope | None = None
         self._rules = Rules(root=self._directory)
@@ -395,7 +402,8 @@ class ChildMain:
         """Return whether the parent has announced a drain. The signal handler may have consumed the byte."""
         return self._draining or bool(self._noticed.poll(0))
 
-    def _take_rules(self, root: str, gates: dict[str, Any], registry: dict[str, Any]) -> None:
+    def _take_rules(self, root: str, gates: dict[str, Any], registry: dict[str, Any], holder: str) -> None:
+        self._holder = holder
         gates["allow_modules"] = tuple(gates["allow_modules"])
         if gates["remote"] is not None:
             from lakeshore.worker.remote import RemoteFiles  # only needed with a control plane
@@ -420,6 +428,7 @@ class ChildMain:
         cancel = self._cancel = SignalCancelScope(self._is_draining)
         reports = Reports(self._line, claimed, cancel, self._reply)
         reports.is_automatic = self._rules.is_automatic
+        reports.holder = self._holder
         try:
             job = wire.Envelope.from_bytes(envelope, copy=False)
             if self._rules.job_folders and (folder := os_process.folder_of(job.cfg)) is not None:

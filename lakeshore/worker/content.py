@@ -79,6 +79,11 @@ class JobContent:
         with self._shield():
             self._put(kind, {name: part.source for name, part in split.take().items()})
 
+    def hold_stored(self, names: Collection[str]) -> list[str]:
+        """Keep content that is already stored while the job exists. Return the names that the store lacks."""
+        with self._shield():
+            return self._hold("job", list(names))
+
     def keep(self, kind: Kind, names: Collection[str]) -> None:
         """Release all content of this `kind` except `names`. If that fails, pruning releases it later."""
         with self._shield(), contextlib.suppress(DispatchError):
@@ -157,6 +162,10 @@ class ChildContent:
         parts = split.take()
         for name in self._ask("hold", kind, list(parts)):
             self._put_file(kind, name, parts[name].source)
+
+    def hold_stored(self, names: Collection[str]) -> list[str]:
+        """Keep content that is already stored while the job exists. Return the names that the store lacks."""
+        return list(self._ask("hold", "job", list(names)))
 
     def _put_file(self, kind: Kind, name: str, source: Source) -> None:
         """Pass content to the worker as a file. Retry if the cached file was evicted or corrupted."""

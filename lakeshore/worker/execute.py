@@ -44,7 +44,7 @@ from lakeshore.planes.contract import RESULT_SUFFIX, Claimed
 from lakeshore.queues.notice import KIND as NOTICE
 from lakeshore.queues.stream import STREAMED
 from lakeshore.wire.codecs import CONTENT_MARK
-from lakeshore.wire.content import Opener, Split
+from lakeshore.wire.content import LazyOpener, Opener, Split
 from lakeshore.wire.large import BYTES, Packed, cut
 from lakeshore.worker import checkpoints, display, os_process, output, patches
 from lakeshore.worker.cancel import CancelScope
@@ -712,6 +712,8 @@ _NO_KWARGS: Final = wire.pack({})
 def _arguments(envelope: wire.Envelope, opener: Opener | None) -> tuple[list[Any], dict[str, Any]]:
     if envelope.args == _NO_ARGS and envelope.kwargs == _NO_KWARGS:
         return [], {}
+    if opener is not None and envelope.cfg.get("lazy_content"):
+        opener = LazyOpener(opener)
     args, kwargs = wire.unpack(envelope.args, opener), wire.unpack(envelope.kwargs, opener)
     if not isinstance(args, list) or not isinstance(kwargs, dict):
         raise UnpackError(

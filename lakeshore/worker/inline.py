@@ -88,7 +88,9 @@ class InlineRunner:
 
         self._stop_carrying()
         if self._child is None:
-            self._child = ChildRunner(self._plane, self._rules, self._flusher, tee=self._tee, once=True)
+            self._child = ChildRunner(
+                self._plane, self._rules, self._flusher, job.worker_id, tee=self._tee, once=True
+            )
         return self._child.run(job, envelope)
 
     def warm_up(self) -> None:
@@ -116,6 +118,14 @@ class _InlineJournals(Journals):
     process: ProcessToken
     figures: Figures | None = None
     is_automatic = False
+
+    @property
+    def holder(self) -> str:
+        """The id of the slot that runs the job."""
+        return self._job.worker_id
+
+    def on_release(self, callback: Callable[[], object]) -> None:
+        """Do nothing, because only a child process holds a notebook's objects."""
 
     def finish(self) -> None:
         """Disable cancellation, so that the cell's variables can be stored."""

@@ -369,7 +369,7 @@ class Worker:
             raise KeyboardInterrupt
         return executed
 
-    def make_runner(self, *, first: bool) -> Runner:
+    def make_runner(self, worker_id: str, *, first: bool) -> Runner:
         """Create the runner for one slot. Each runner class is imported only if it is needed."""
         if self.options.isolation == "process":
             from lakeshore.worker.process import ChildRunner
@@ -378,6 +378,7 @@ class Worker:
                 self.plane,
                 self.rules,
                 self.flusher,
+                worker_id,
                 tee=self.tee,
                 once=self.options.once,
                 most_jobs=self.options.jobs_per_process,

@@ -50,6 +50,11 @@ class Sink(Observer, Protocol):
     is_automatic: bool
 
     @property
+    def holder(self) -> str:
+        """The id of the worker's slot that runs the job."""
+        ...
+
+    @property
     def content(self) -> JobContent | ChildContent:
         """The job's large data."""
         ...
@@ -64,6 +69,13 @@ class Sink(Observer, Protocol):
 
     def variables(self, frames: list[bytes]) -> None:
         """Write frames to the journal of a cell's variables, even if the job has been cancelled."""
+        ...
+
+    def on_release(self, callback: Callable[[], object]) -> None:
+        """Record that this process now holds a notebook's objects, and that `callback` drops them.
+
+        It replaces the callback of an earlier job, and is called at most once, between two jobs.
+        """
         ...
 
     def finish(self) -> None:

@@ -400,6 +400,7 @@ class ChildRunner:
         plane: Plane,
         rules: Rules,
         flusher: Flusher,
+        worker_id: str,
         *,
         tee: Callable[[str], object] | None = None,
         once: bool = False,
@@ -409,6 +410,7 @@ class ChildRunner:
     ) -> None:
         posix.require("running a job in its own process")
         self._plane, self._rules, self._flusher, self._tee = plane, rules, flusher, tee
+        self._worker_id = worker_id
         self._once, self._most_jobs, self._concurrency = once, most_jobs, concurrency
         self._jobs, self._ended_at = 0, 0.0  # the current child's job count, and when its last job finished
         self._child: ChildProcess | None = None
@@ -522,7 +524,8 @@ class ChildRunner:
             "max_payload": rules.max_payload,
             "remote": None if rules.remote is None else rules.remote.to_child(),
         }
-        return ChildProcess(spawned or Spawned(self._concurrency), str(rules.root), gates, self._registry)
+        spawned = spawned or Spawned(self._concurrency)
+        return ChildProcess(spawned, str(rules.root), gates, self._registry, self._worker_id)
 
 
 def _described(registry: Mapping[str, Callable[..., Any]]) -> dict[str, Any]:

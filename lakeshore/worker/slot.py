@@ -156,7 +156,7 @@ class Slot:
     def work(self) -> None:
         """Run jobs until the worker drains. With `once`, run at most one."""
         worker = self.worker
-        self._runner = worker.make_runner(first=self is worker.slots[0])
+        self._runner = worker.make_runner(self.worker_id, first=self is worker.slots[0])
         try:
             while True:
                 if not self._waiting:

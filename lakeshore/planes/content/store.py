@@ -27,6 +27,9 @@ from lakeshore.wire.large import Source
 Kind = Literal["upload", "job", "checkpoint", "schedule"]
 UPLOAD_SECONDS: Final = 86400.0
 """The seconds for which an unreleased upload keeps its content, unless its process is known to be gone."""
+KEPT_PREFIX: Final = "kept:"
+KEPT_SECONDS: Final = 7 * 86400.0
+"""The same for the uses of `KeptContent`, whose owner has this prefix. It outlasts a sleeping laptop."""
 MOST_EVICTIONS: Final = 10
 """The maximum number of times that a job downloads content that other jobs keep evicting from the cache."""
 _LEAST_PIECE: Final = 64 * 1024

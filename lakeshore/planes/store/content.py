@@ -15,6 +15,8 @@ from typing import Any, Final, Protocol, TypeVar
 from lakeshore.errors import ContentError
 from lakeshore.planes.content.folder import PIECE_BYTES, ContentFolder, Progress, mismatch, no_progress, shown
 from lakeshore.planes.content.store import (
+    KEPT_PREFIX,
+    KEPT_SECONDS,
     UPLOAD_SECONDS,
     ContentStore,
     Kind,
@@ -261,7 +263,8 @@ class StoredContent(ContentStore):
         known = {row.name for row in store._read(lambda tx: tx.rows("content_names", params))}
         if known:
             for upload in store._read(lambda tx: tx.rows("uploads", params)):
-                if upload.held_at < now - UPLOAD_SECONDS or has_died(upload.owner):
+                seconds = KEPT_SECONDS if upload.owner.startswith(KEPT_PREFIX) else UPLOAD_SECONDS
+                if upload.held_at < now - seconds or has_died(upload.owner.removeprefix(KEPT_PREFIX)):
                     self.release(Use("upload", upload.owner))
             store._write(lambda tx: tx.rows("drop_dead_uses", params | _KINDS))
         unused = {row.name for row in store._read(lambda tx: tx.rows("unused_content", params))}
