@@ -17,7 +17,7 @@ import threading
 import weakref
 from collections.abc import Callable
 from types import CellType, CodeType, FunctionType, ModuleType
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 from blake3 import blake3
 
@@ -275,11 +275,23 @@ def _is_plain(value: object) -> bool:
     return type(value) in ATOMS or (type(value) is tuple and all(map(_is_plain, value)))
 
 
+class Hasher(Protocol):
+    """The part of the interface of `hashlib` that a `Probe` uses."""
+
+    def update(self, data: Any, /) -> object:
+        """Add bytes."""
+        ...
+
+    def digest(self) -> bytes:
+        """Return the digest."""
+        ...
+
+
 class _Hash:
     """A file that hashes and counts what is written to it."""
 
-    def __init__(self, limit: float) -> None:
-        self.hash = blake3()
+    def __init__(self, limit: float, hasher: Hasher) -> None:
+        self.hash = hasher
         self.size = 0
         self._limit = limit
 
@@ -301,6 +313,8 @@ class Probe(VariablePickler):
     ----------
     limit : float
         Raise `TooLarge` if the value exceeds this number of bytes.
+    hasher : Hasher, optional
+        Used instead of BLAKE3, for a digest that is not stored.
 
     Attributes
     ----------
@@ -312,8 +326,10 @@ class Probe(VariablePickler):
         The numbers of the table's objects that it holds.
     """
 
-    def __init__(self, table: Table, anchors: arrays.Anchors, limit: float = math.inf) -> None:
-        self._hash = _Hash(limit)
+    def __init__(
+        self, table: Table, anchors: arrays.Anchors, limit: float = math.inf, hasher: Hasher | None = None
+    ) -> None:
+        self._hash = _Hash(limit, hasher or blake3())
         super().__init__(self._hash, table, anchors, self._hash.write)
         self.fast = True  # no memo: `persistent_id` detects repeated objects
         self.seen: dict[int, tuple[int, object]] = {}
@@ -324,7 +340,7 @@ class Probe(VariablePickler):
     @property
     def digest(self) -> bytes:
         """The digest of everything that was read."""
-        return self._hash.hash.digest(16)
+        return self._hash.hash.digest()[:16]
 
     @property
     def size(self) -> int:

@@ -1,6 +1,6 @@
 """Update an object in place to match its copy in another process.
 
-`lakeshore.cells.changes` decides which update an object needs.
+`lakeshore.cells.states` decides which update an object needs.
 """
 
 from __future__ import annotations
