@@ -18,6 +18,7 @@ from typing import Final, TypedDict
 
 from lakeshore import posix
 from lakeshore.errors import LakeshoreError
+from lakeshore.worker.patches.gpus import as_requested
 
 Changes = dict[str, str | None]
 """Values by name; None for a variable that was removed."""
@@ -42,9 +43,14 @@ class _HandedOver(TypedDict):
     all: Changes | None
 
 
+def current() -> dict[str, str]:
+    """Return the environment. In a job, it has the notebook's choice of GPUs instead of the worker's."""
+    return as_requested()
+
+
 def changes(before: Mapping[str, str], ignored: Collection[str]) -> Changes:
     """Return how the environment differs from `before`, apart from the `ignored` variables."""
-    now = dict(os.environ)
+    now = current()
     names = sorted(name for name in {*now, *before}.difference(ignored) if not _OF_THE_PROCESS.match(name))
     return {name: now.get(name) for name in names if now.get(name) != before.get(name)}
 

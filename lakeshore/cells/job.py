@@ -148,7 +148,7 @@ class _Before:
         self.settings = read_settings(shell)
         # The shell's printers are functions, which `==` would compare by identity.
         self.shell_digest = digest_of(self.settings.get(SHELL), table.namespace)
-        self.environ = dict(os.environ)
+        self.environ = environment.current()
         self.path = list(sys.path)
         self.folder = str(Path.cwd())
 

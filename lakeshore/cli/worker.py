@@ -22,7 +22,7 @@ from lakeshore.cli.jobs import list_workers
 from lakeshore.cli.options import Json, PlaneOptions, Queue, default_file, read_value, with_any_plane
 from lakeshore.cli.output import FAILED
 from lakeshore.cli.processes import Process, Supervisor, run_once
-from lakeshore.gpus import gpu_environments, visible_gpus
+from lakeshore.gpus import gpu_environments, visible_gpus, with_assignment
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.default import is_postgres
 from lakeshore.planes.workers import is_gone, none_for
@@ -70,7 +70,8 @@ def start(
     arguments = _daemon_arguments(context.args, context.command)
     environments *= workers
     limits = thread_limits(len(environments) * _processes_of_daemon(arguments))
-    raise typer.Exit(Supervisor(arguments, [limits | environment for environment in environments]).run())
+    environments = [with_assignment(os.environ | limits | each) for each in environments]
+    raise typer.Exit(Supervisor(arguments, environments).run())
 
 
 def _processes_of_daemon(arguments: list[str]) -> int:

@@ -6,8 +6,9 @@ import contextlib
 import os
 from collections.abc import Collection
 from functools import cache
-from pathlib import Path
 from typing import Any, NamedTuple
+
+from lakeshore.gpus import has_opened_gpu
 
 
 class GpuUse(NamedTuple):
@@ -49,7 +50,7 @@ def gpu_use(pids: Collection[int]) -> GpuUse | None:
             amounts = [process.usedGpuMemory for process in device.processes if process.pid in pids]
             if amounts:
                 used.append((device.handle, amounts))
-        if not used and any(map(_has_loaded_cuda, pids)):
+        if not used and any(map(has_opened_gpu, pids)):
             # In a container, the driver reports the host's process ids. Use the figures of whole devices.
             used = [(each.handle, [None]) for each in busy if _is_visible(nvml, each.number, each.handle)]
         return _sum(nvml, used) if used else None
@@ -81,13 +82,6 @@ def _sum(nvml: Any, devices: list[tuple[Any, list[int | None]]]) -> GpuUse:
             percents.append(nvml.nvmlDeviceGetUtilizationRates(device).gpu)
     percent = sum(percents) / len(percents) if percents else None
     return GpuUse(percent, int(memory), int(limit))
-
-
-def _has_loaded_cuda(pid: int) -> bool:
-    try:
-        return any(str(file.readlink()) == "/dev/nvidia-uvm" for file in Path(f"/proc/{pid}/fd").iterdir())
-    except OSError:
-        return False
 
 
 def _is_visible(nvml: Any, number: int, device: Any) -> bool:

@@ -4,8 +4,7 @@ import os
 
 import pytest
 
-from lakeshore import gpus
-from lakeshore.gpus import gpu_environments, visible_gpus
+from lakeshore.gpus import devices, gpu_environments, gpu_names, visible_gpus
 
 CUDA, ORDER = "CUDA_VISIBLE_DEVICES", "CUDA_DEVICE_ORDER"
 ROCR, HIP = "ROCR_VISIBLE_DEVICES", "HIP_VISIBLE_DEVICES"
@@ -20,8 +19,8 @@ def machine(tmp_path, monkeypatch):
         if name.startswith(("CUDA_", "ROCR_", "HIP_", "GPU_", "SLURM_")):
             monkeypatch.delenv(name)
     monkeypatch.setenv("PATH", f"{tmp_path}:/bin:/usr/bin")
-    monkeypatch.setattr(gpus, "_AMD_NODES", tmp_path / "nodes")
-    monkeypatch.setattr(gpus, "_RENDERERS", tmp_path)
+    monkeypatch.setattr(devices, "_AMD_NODES", tmp_path / "nodes")
+    monkeypatch.setattr(devices, "_RENDERERS", tmp_path)
 
     def set_up(listing, **variables):
         script = tmp_path / "nvidia-smi"
@@ -118,3 +117,17 @@ def test_a_worker_can_have_several_devices(machine):
         gpu_environments("all", 3)
     machine("", CUDA_VISIBLE_DEVICES="2,3", ROCR_VISIBLE_DEVICES="2,3", HIP_VISIBLE_DEVICES="2,3")
     assert gpu_environments("all", 2) == [{ROCR: "2,3", HIP: "0,1", CUDA: "0,1"}]
+
+
+@pytest.mark.parametrize(
+    ("listing", "variables", "expected"),
+    [
+        (SPLIT, {}, ["NVIDIA H200"] * 3),
+        (TWO.replace("H200", "T4", 1), {CUDA: "GPU-aa"}, ["NVIDIA T4"]),
+        (TWO.replace("H200", "T4", 1), {CUDA: "1"}, ["NVIDIA GPU"]),
+        ("", {CUDA: "0"}, []),
+    ],
+)
+def test_the_product_names_of_the_visible_gpus(machine, listing, variables, expected):
+    machine(listing, **variables)
+    assert gpu_names() == expected

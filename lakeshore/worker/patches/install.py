@@ -11,6 +11,7 @@ from lakeshore.locks import RLock
 from lakeshore.patching import ImportHook, Patches, tolerating
 from lakeshore.worker import os_process
 from lakeshore.worker.patches import (
+    gpus,
     ipython,
     ipywidgets,
     lightgbm,
@@ -31,8 +32,14 @@ _FOR_METRICS: Final[Mapping[str, _Patch]] = {
     **dict.fromkeys(lightning.MODULES, lightning.patch),
 }
 """The patches of libraries whose metrics or progress are not in their output."""
+_FOR_GPUS: Final[Mapping[str, _Patch]] = {
+    **dict.fromkeys(gpus.SHELL_MODULES, gpus.patch_system),
+    gpus.SCRIPT_MODULE: gpus.patch_scripts,
+}
+"""The patches of the functions with which IPython runs shell commands."""
 _FOR_ALL_JOBS: Final[Mapping[str, _Patch]] = {
     **_FOR_METRICS,
+    **_FOR_GPUS,
     "tqdm.notebook": tqdm.patch,
     ipython.OUTPUT_WIDGET_MODULE: ipywidgets.patch,
     "multiprocessing.reduction": multiprocessing.patch,
@@ -83,19 +90,22 @@ def install_for_cells() -> None:
     _patches.restore()
     ipython.disable_display()
     prompts.patch(_patches, None)
+    gpus.patch(_patches)
     _patch_on_import(_FOR_ALL_JOBS)
 
 
 def install_for_kernel() -> None:
-    """Report metrics from the kernel of a notebook job, and leave everything else to that kernel."""
+    """Report metrics from the kernel of a notebook job and keep it on its GPUs. Leave the rest to it."""
     patches = Patches()  # never restored, since the kernel ends with the job
-    by_module = {**_FOR_METRICS, "tqdm.notebook": tqdm.patch_widget}
+    gpus.patch(patches)
+    by_module = {**_FOR_METRICS, **_FOR_GPUS, "tqdm.notebook": tqdm.patch_widget}
     ImportHook({name: functools.partial(patch, patches) for name, patch in by_module.items()}).start()
 
 
 def _install(*, shared: bool) -> None:
     shell = os_process.shell()
     prompts.patch(_patches, getattr(shell, "kernel", None))
+    gpus.patch(_patches)
     by_module = {"matplotlib.pyplot": matplotlib.patch, **_FOR_ALL_JOBS}
     if shell is not None:
         ipython.patch_shell(_patches, shell)

@@ -127,6 +127,6 @@ def test_only_the_job_s_gpus_and_memory_count(gpus):
 @pytest.mark.parametrize("visible", ["1", "GPU-1a"])
 def test_in_a_container_the_visible_gpus_count(gpus, monkeypatch, visible):
     gpus[:] = [(8, 1)], [(9, 1)], []
-    monkeypatch.setattr(nvidia, "_has_loaded_cuda", lambda pid: True)
+    monkeypatch.setattr(nvidia, "has_opened_gpu", lambda pid: True)
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", visible)
     assert nvidia.gpu_use([1]) == (20, 700, 1000)

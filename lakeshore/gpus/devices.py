@@ -12,20 +12,24 @@ import os
 import re
 import subprocess
 import sys
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
 
-_CUDA: Final = "CUDA_VISIBLE_DEVICES"
-_ORDER: Final = "CUDA_DEVICE_ORDER"
-_BY_BUS: Final = "PCI_BUS_ID"
+CUDA: Final = "CUDA_VISIBLE_DEVICES"
+ORDER: Final = "CUDA_DEVICE_ORDER"
+BY_BUS: Final = "PCI_BUS_ID"
 """The order in which nvidia-smi and SLURM number the devices. CUDA's default is the fastest first."""
-_ROCR: Final = "ROCR_VISIBLE_DEVICES"
-_HIP: Final = ("HIP_VISIBLE_DEVICES", _CUDA, "GPU_DEVICE_ORDINAL")
+ROCR: Final = "ROCR_VISIBLE_DEVICES"
+HIP: Final = ("HIP_VISIBLE_DEVICES", CUDA, "GPU_DEVICE_ORDINAL")
 """On AMD, these variables select from the devices that ROCR_VISIBLE_DEVICES exposes."""
 _NAME: Final = re.compile(r"\d+|(GPU|MIG)-[\w/-]+")
-_LISTED: Final = re.compile(r"^(?:GPU (\d+):|\s+MIG )(?:.*\(UUID: ([\w/-]+)\))?", re.MULTILINE)
+_LISTED: Final = re.compile(r"^(?:GPU (\d+):|\s+MIG )(?:(.*)\(UUID: ([\w/-]+)\))?", re.MULTILINE)
+_UNKNOWN: Final = "NVIDIA GPU"
 _AMD_NODES: Final = Path("/sys/class/kfd/kfd/topology/nodes")
 _RENDERERS: Final = Path("/dev/dri")
+_RUNTIME_FILES: Final = ("/dev/nvidia-uvm", "/dev/kfd")
+"""The devices that CUDA and ROCm open when they are initialized."""
 
 
 class _Card(NamedTuple):
@@ -33,18 +37,20 @@ class _Card(NamedTuple):
 
     number: str
     uuid: str
+    product: str
     instances: list[str]
 
 
 class _Nvidia:
     """The NVIDIA devices of this process. `visible` is None if the devices cannot be determined."""
 
-    def __init__(self, cards: list[_Card]) -> None:
-        self._cards, inherited = cards, _inherited(_CUDA)
+    def __init__(self, cards: list[_Card], environment: Mapping[str, str]) -> None:
+        self._cards = cards
+        self._inherited = inherited = _inherited(environment, CUDA)
         # Inherited numbers keep the meaning that they have outside the worker.
-        is_by_bus = inherited is None or "SLURM_JOB_ID" in os.environ
-        self._order = os.environ.get(_ORDER) or (_BY_BUS if is_by_bus else None)
-        self._has_listed_numbers = self._order == _BY_BUS or len(cards) == 1
+        is_by_bus = inherited is None or "SLURM_JOB_ID" in environment
+        self._order = environment.get(ORDER) or (BY_BUS if is_by_bus else None)
+        self._has_listed_numbers = self._order == BY_BUS or len(cards) == 1
         if inherited is None and cards:
             is_split = any(card.instances for card in cards)
             inherited = [c.uuid if is_split and not self._has_listed_numbers else c.number for c in cards]
@@ -61,21 +67,31 @@ class _Nvidia:
             found = [card.uuid for card in self._cards if card.number == name and self._has_listed_numbers]
         else:
             uuids = [uuid for card in self._cards for uuid in (card.uuid, *card.instances)]
-            found = [uuid for uuid in uuids or _inherited(_CUDA) or [] if uuid.startswith(name)]
+            found = [uuid for uuid in uuids or self._inherited or [] if uuid.startswith(name)]
         return found[0] if len(found) == 1 else name
+
+    def products(self) -> list[str]:
+        """Return the product name of each visible device. A MIG instance has that of its GPU."""
+        if not self._cards:
+            return []
+        by_uuid = {uuid: card.product for card in self._cards for uuid in (card.uuid, *card.instances)}
+        kinds = set(by_uuid.values())
+        default = kinds.pop() if len(kinds) == 1 else _UNKNOWN
+        return [by_uuid.get(self.identity(name), default) for name in self.visible or []]
 
     def environment(self, names: list[str]) -> dict[str, str]:
         """Return the environment variables that restrict a process to these devices."""
-        return {_CUDA: ",".join(names)} | ({_ORDER: self._order} if self._order else {})
+        return {CUDA: ",".join(names)} | ({ORDER: self._order} if self._order else {})
 
 
 class _Amd:
     """The AMD devices of this process."""
 
-    def __init__(self, count: int) -> None:
-        outer = _inherited(_ROCR)
-        self._set = [variable for variable in _HIP if variable in os.environ]
-        inner = _inherited(self._set[0]) if self._set else None
+    def __init__(self, count: int, environment: Mapping[str, str]) -> None:
+        self._count = count
+        outer = _inherited(environment, ROCR)
+        self._set = [variable for variable in HIP if variable in environment]
+        inner = _inherited(environment, self._set[0]) if self._set else None
         self._is_outer = inner is None or inner == outer  # SLURM may give all variables the same list
         given = outer if self._is_outer else inner
         self.visible = [str(number) for number in range(count)] if given is None else given
@@ -88,19 +104,30 @@ class _Amd:
         """Return the name itself."""
         return name
 
+    def products(self) -> list[str]:
+        """Return a name for each visible device."""
+        return ["AMD GPU"] * min(self._count, len(self.visible))
+
     def environment(self, names: list[str]) -> dict[str, str]:
         """Return the environment variables that restrict a process to these devices."""
         if self._is_outer:
-            return {_ROCR: ",".join(names)} | dict.fromkeys(self._set, ",".join(map(str, range(len(names)))))
+            return {ROCR: ",".join(names)} | dict.fromkeys(self._set, ",".join(map(str, range(len(names)))))
         return dict.fromkeys(self._set, ",".join(names))
 
 
-def visible_gpus() -> list[str]:
-    """Return the GPUs and MIG instances that this process may use, by number or UUID."""
-    return _devices().visible or []
+def visible_gpus(environment: Mapping[str, str] = os.environ) -> list[str]:
+    """Return the GPUs and MIG instances that a process may use, by number or UUID."""
+    return _devices(environment).visible or []
 
 
-def gpu_environments(text: str, group: int = 1) -> list[dict[str, str]]:
+def gpu_names() -> list[str]:
+    """Return the product name of each GPU that this process may use. It is empty without such hardware."""
+    return _devices(os.environ).products()
+
+
+def gpu_environments(
+    text: str, group: int = 1, environment: Mapping[str, str] = os.environ
+) -> list[dict[str, str]]:
     """Return one set of environment variables for each `group` devices in the value of ``--gpus``.
 
     Raises
@@ -108,7 +135,7 @@ def gpu_environments(text: str, group: int = 1) -> list[dict[str, str]]:
     ValueError
         If the value names no device, a device that is not visible, or not a multiple of `group` devices.
     """
-    devices = _devices()
+    devices = _devices(environment)
     visible = devices.visible
     is_all = text.strip().lower() == "all"
     if visible == [] or (visible is None and is_all):
@@ -118,8 +145,8 @@ def gpu_environments(text: str, group: int = 1) -> list[dict[str, str]]:
                 "GPU automatically, so omit --gpus"
             )
         raise ValueError(
-            f"{text!r}: no GPU is visible. Check the output of nvidia-smi and the value of {_CUDA}. "
-            f"For AMD GPUs, check {_ROCR} and {_HIP[0]}"
+            f"{text!r}: no GPU is visible. Check the output of nvidia-smi and the value of {CUDA}. "
+            f"For AMD GPUs, check {ROCR} and {HIP[0]}"
         )
     names = visible if visible and is_all else [name.strip() for name in text.split(",")]
     if not all(map(_NAME.fullmatch, names)):
@@ -136,38 +163,56 @@ def gpu_environments(text: str, group: int = 1) -> list[dict[str, str]]:
     return [devices.environment(names[start : start + group]) for start in range(0, len(names), group)]
 
 
-def _devices() -> _Nvidia | _Amd:
+def _devices(environment: Mapping[str, str]) -> _Nvidia | _Amd:
     """Detect the GPU vendor and return its devices. SLURM may set the variables of both vendors."""
-    if cards := _nvidia_cards():
-        return _Nvidia(cards)
+    if cards := _nvidia_cards(environment):
+        return _Nvidia(cards, environment)
     count = _amd_count()
-    if count or _HIP[0] in os.environ or (_ROCR in os.environ and _CUDA not in os.environ):
-        return _Amd(count)
-    return _Nvidia([])
+    if count or HIP[0] in environment or (ROCR in environment and CUDA not in environment):
+        return _Amd(count, environment)
+    return _Nvidia([], environment)
 
 
-def _inherited(variable: str) -> list[str] | None:
-    """Return the devices in a variable up to the first invalid entry, such as -1, or None if it is unset."""
-    if variable not in os.environ:
-        return None
-    return list(itertools.takewhile(_NAME.fullmatch, map(str.strip, os.environ[variable].split(","))))
+def _inherited(environment: Mapping[str, str], variable: str) -> list[str] | None:
+    """Return the devices in a variable, or None if it is unset."""
+    return names_in(environment[variable]) if variable in environment else None
 
 
-def _nvidia_cards() -> list[_Card]:
+def names_in(value: str) -> list[str]:
+    """Return the devices in the value of a variable, up to the first invalid entry, such as -1."""
+    return list(itertools.takewhile(_NAME.fullmatch, map(str.strip, value.split(","))))
+
+
+def has_opened_gpu(pid: int) -> bool:
+    """Return whether a process has initialized CUDA or ROCm. This is only known on Linux."""
+    with contextlib.suppress(OSError):
+        for file in Path(f"/proc/{pid}/fd").iterdir():
+            with contextlib.suppress(OSError):  # it was closed meanwhile
+                if str(file.readlink()) in _RUNTIME_FILES:
+                    return True
+    return False
+
+
+def nvidia_smi(environment: Mapping[str, str], *arguments: str) -> str:
+    """Return the output of nvidia-smi, or an empty string if it cannot be run."""
     try:
-        listing = subprocess.run(
-            ["nvidia-smi", "-L"],  # noqa: S607 - its directory differs between systems
+        return subprocess.run(  # noqa: S603 - our own arguments
+            ["nvidia-smi", *arguments],  # noqa: S607 - its directory differs between systems
+            env=environment,
             capture_output=True,
             text=True,
             timeout=20,
             check=False,
         ).stdout
     except (OSError, subprocess.TimeoutExpired):
-        return []
+        return ""
+
+
+def _nvidia_cards(environment: Mapping[str, str]) -> list[_Card]:
     cards: list[_Card] = []
-    for number, uuid in _LISTED.findall(listing):
+    for number, product, uuid in _LISTED.findall(nvidia_smi(environment, "-L")):
         if number:
-            cards.append(_Card(number, uuid or number, []))
+            cards.append(_Card(number, uuid or number, product.strip() or _UNKNOWN, []))
         elif cards and uuid:
             cards[-1].instances.append(uuid)
     return cards
