@@ -50,6 +50,7 @@ class _Site(NamedTuple):
     name: str
     replace: Callable[[Any], Any]
     create: bool
+    on_top: bool
 
 
 class _Mark(NamedTuple):
@@ -73,6 +74,7 @@ class Patches:
         replace: Callable[[Any], Any],
         *,
         create: bool = False,
+        on_top: bool = False,
     ) -> None:
         """Replace an attribute immediately, and again at each `renew`.
 
@@ -84,8 +86,10 @@ class Patches:
             Receives the current value and returns its replacement, or the same value to leave it unchanged.
         create : bool
             Set the attribute only if it does not exist, instead of only if it does.
+        on_top : bool
+            Replace the attribute even if another set has replaced it. Restoring either set restores both.
         """
-        site = _Site(owner, name, replace, create)
+        site = _Site(owner, name, replace, create, on_top)
         self._sites.append(site)
         self._try(site)
 
@@ -104,7 +108,10 @@ class Patches:
         owner = site.owner()
         found = getattr(owner, site.name, _MISSING)
         is_missing = found is _MISSING
-        if owner is None or is_missing != site.create or _mark_of(found) is not None:
+        if owner is None or is_missing != site.create:
+            return
+        may_wrap_ours = site.on_top and (id(owner), site.name) not in self._replaced
+        if _mark_of(found) is not None and not may_wrap_ours:
             return
         replacement = site.replace(found)
         if replacement is found:

@@ -220,3 +220,22 @@ def test_import_hooks_work_beside_each_other(tmp_path, monkeypatch):
     finally:
         sys.modules.pop("shore", None)
     assert set(seen) == {"a", "b"}
+
+
+def test_a_patch_on_top_wraps_that_of_another_set_once():
+    def original():
+        return "original"
+
+    def prefixed(prefix):
+        return lambda inner: lambda: f"{prefix} {inner()}"
+
+    owner = types.SimpleNamespace(call=original)
+    lower = Patches()
+    upper = Patches()
+    lower.add(lambda: owner, "call", prefixed("lower"))
+    upper.add(lambda: owner, "call", prefixed("upper"), on_top=True)
+    upper.renew()
+    assert owner.call() == "upper lower original"
+    upper.restore()
+    lower.restore()
+    assert owner.call is original
