@@ -16,6 +16,7 @@ from lakeshore.cells.parcel import Packer, Parcel, unpack
 from lakeshore.cells.picklers import can_pickle, digest_of
 from lakeshore.cells.stored import write_ending
 from lakeshore.cells.table import MISSING, Table
+from lakeshore.cells.trained.left_behind import left_behind_note
 from lakeshore.cells.updates import Update, target_of
 from lakeshore.operations.stored import Ending
 from lakeshore.text import first_line, size
@@ -23,7 +24,12 @@ from lakeshore.wire.parcel_records import UPDATES, Kind
 from lakeshore.worker.os_process import process_token
 from lakeshore.worker.output import Sink
 
-_NOT_VARIABLES: Final = re.compile(r"__\w+__|get_ipython|exit|quit")
+_OF_TORCH_COMPILE: Final = (
+    r"__(compiled_fn|resume_at|builtins_dict|import|gen_rand_values|comprehension|warnings_warn_wrapper)_\w+"
+    r"|_\w*\d{8}_c\d+"
+)
+"""The globals that `torch.compile` adds beside a function, for generated code that stays in its process."""
+_NOT_VARIABLES: Final = re.compile(rf"__\w+__|get_ipython|exit|quit|{_OF_TORCH_COMPILE}")
 
 
 def variables_in(namespace: Mapping[str, Any]) -> dict[str, Any]:
@@ -65,6 +71,7 @@ def pack_changes(
         deleted=sorted(before.keys() - now.keys()),
         refused={name: why for name, why in packer.refused.items() if name in assigned},
         descriptions=descriptions(now, packer.probes, targets),
+        notes=[left_behind_note(label, "job") for label in packer.left_behind],
     )
     return ending, parcel
 

@@ -187,7 +187,7 @@ def _execute(shell: JobShell, cell: Cell, table: Table, sink: Sink, notes: list[
             f"the cell set {', '.join(private)}, which may contain credentials. These environment variables "
             "were not stored with the job, and were not set in the notebook's kernel"
         )
-    ending["notes"] = notes
+    ending["notes"] += notes
     ending["traceback"] = [_without_surrogates(line) for line in shell.traceback]
     ending["has_value"] = bool(shell.values)
     ending["imported"] = [name for name in cell["own_imports"] if name in sys.modules]

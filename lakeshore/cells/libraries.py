@@ -42,3 +42,8 @@ def is_instance(obj: object, module: str, name: str) -> bool:
     """Return whether `obj` is an instance of a library's class, without asking it for its ``__class__``."""
     kind = loaded_class(module, name)
     return kind is not None and issubclass(type(obj), kind)
+
+
+def is_active_bar(obj: object) -> bool:
+    """Return whether `obj` is a tqdm bar that cannot be loaded. A disabled bar has no stream, and can."""
+    return is_instance(obj, "tqdm.std", "tqdm") and "fp" in vars(obj)

@@ -143,7 +143,7 @@ class Packer:
         A `loose` value adds no objects to the table, and is packed after all others.
         """
         # Pickling a bar fails only with some versions of IPython, but loading it fails with all of them.
-        if _is_bar(value) and "fp" in vars(value):  # a disabled bar has no stream, and can be loaded
+        if libraries.is_active_bar(value):
             self.refused[name] = PROGRESS_BAR
             return None
         if type(value) is dict and not loose and id(value) in self._owners:
@@ -164,6 +164,11 @@ class Packer:
         if loose:
             self._loose.add(name)
         return probe
+
+    @property
+    def left_behind(self) -> list[str]:
+        """The attributes and hooks of PyTorch modules that are omitted because they cannot be pickled."""
+        return sorted({label for probe in self.probes.values() for label in probe.left_behind})
 
     def drop(self, name: str) -> None:
         """Remove a value that was added."""

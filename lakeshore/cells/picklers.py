@@ -7,7 +7,6 @@ of the process that loads it. That process imports the user's modules and restor
 from __future__ import annotations
 
 import _thread
-import copyreg
 import gc
 import io
 import math
@@ -15,6 +14,7 @@ import operator
 import sys
 import threading
 import weakref
+from collections import OrderedDict
 from collections.abc import Callable
 from types import CellType, CodeType, FunctionType, ModuleType
 from typing import Any, Final, Protocol
@@ -24,8 +24,12 @@ from blake3 import blake3
 from lakeshore.analysis.code_objects import function_content
 from lakeshore.analysis.modules import is_own, loaded_class, names_installed_module
 from lakeshore.analysis.primitives import ATOMS, PLAIN_TYPES
-from lakeshore.cells import arrays, rebuild
+from lakeshore.cells import arrays, libraries, rebuild
 from lakeshore.cells.table import LONG_TEXT, Table
+from lakeshore.cells.trained import compiled, modules
+from lakeshore.cells.trained.left_behind import LeftBehind, Unsent
+from lakeshore.cells.trained.reducers import reducer_for
+from lakeshore.cells.trained.reductions import Call
 from lakeshore.functions import capture
 from lakeshore.functions.pickler import Culprit, Pickler
 from lakeshore.functions.reference import reference_of
@@ -85,6 +89,8 @@ class VariablePickler(Pickler):
         The files that it maps into memory.
     by_value : set of int
         The `id` of each function, class and module that is pickled by value rather than by name.
+    left_behind : set of str
+        The labels of the attributes and hooks of PyTorch modules that it omits since they cannot be pickled.
     """
 
     def __init__(
@@ -97,8 +103,9 @@ class VariablePickler(Pickler):
         self.modules: set[str] = set()
         self.files: set[str] = set()
         self.by_value: set[int] = set()
-        self._traveling_file = str  # type: ignore[assignment]
+        self.left_behind: set[str] = set()
         self._root: object = None
+        self._tried: dict[int, tuple[object, bool]] = {}
 
     def dump(self, obj: object) -> None:
         """Pickle a value."""
@@ -112,6 +119,8 @@ class VariablePickler(Pickler):
 
     def reduction(self, obj: Any) -> Any:
         """Return what an object is pickled as, in the form of ``__reduce__``."""
+        if type(obj) is OrderedDict and not vars(obj):
+            return self._reduce_ordered(obj, reserves_ids=True)
         reduced = self.reducer_override(obj)
         if reduced is not NotImplemented:
             return reduced
@@ -123,6 +132,13 @@ class VariablePickler(Pickler):
         kind = type(obj)
         if kind in self.table.ordinary:
             return obj.__reduce_ex__(5)
+        if kind is OrderedDict and not vars(obj):
+            return self._reduce_ordered(obj, reserves_ids=True)
+        if kind is Call:
+            return obj.function, obj.arguments
+        if kind is Unsent:
+            self.left_behind.add(obj.label)
+            return LeftBehind, tuple(obj)
         self.used.add(module_of(obj))
         if kind is Copy:
             reduced = self.reduction(obj.original)
@@ -156,6 +172,28 @@ class VariablePickler(Pickler):
             return arrays.reduce_tensor(obj)
         return self._reduce_instance(obj, kind)
 
+    def _reduce_ordered(self, obj: OrderedDict[Any, Any], *, reserves_ids: bool) -> Any:
+        """Reduce an `OrderedDict` as it would itself, only faster, since each PyTorch module has a dozen."""
+        if not modules.is_hook_table(obj):
+            return OrderedDict, (), None, None, iter(obj.items())
+        items: Any = modules.hook_items(obj, self._can_send)
+        if reserves_ids:
+            items = ((Call(modules.hook_id, (key,)), hook) for key, hook in items)
+        return OrderedDict, (), None, None, items
+
+    def _can_send(self, value: object) -> bool:
+        """Return whether an attribute or a hook of a PyTorch module can be pickled."""
+        key = id(value)
+        if key in self.table.numbers:
+            return True
+        if key not in self._tried:  # all layers of a model may share one configuration
+            self._tried[key] = value, _Trial(self.table).passes(value)
+        _, passes = self._tried[key]
+        return passes
+
+    def _traveling_file(self, file: str) -> str:
+        return file
+
     def _is_local(self, obj: Any) -> bool:
         """Record the user's module that defines a function or class, which is then pickled by name."""
         name = obj.__module__
@@ -168,6 +206,8 @@ class VariablePickler(Pickler):
         if reference_of(function) is not None:
             return super().reducer_override(function)
         self.by_value.add(id(function))
+        if (reduced := compiled.reduce_function(function)) is not None:
+            return reduced
         names: Any = function.__globals__
         if names is self.table.namespace:
             self.codes.add(function.__code__)
@@ -214,12 +254,14 @@ class VariablePickler(Pickler):
             home = sys.modules[kind.__module__]
             if name := self.table.name_in(home, obj):
                 return rebuild.module_global, (home.__name__, name, kind.__name__)
+        if modules.is_module(kind) and kind not in self.dispatch_table:
+            return modules.reduce_module(obj, self._can_send)
+        reduce = reducer_for(kind)
+        if reduce is not None and kind not in self.dispatch_table:
+            return reduce(obj)
         name = self.table.shared_attributes(obj)
         if name is not None:
             return rebuild.sharing_instance, (kind, name), dict(vars(obj))
-        if _is_optimizer(kind):
-            # Its own state leaves out hooks, what a scheduler has added, and the attributes of a subclass.
-            return copyreg.__newobj__, (kind,), dict(vars(obj))  # type: ignore[attr-defined]
         if _is_pandas_table(obj):
             # pandas lets tables share memory until one is written to, and a pickle cannot say so.
             return obj.copy(deep=True).__reduce_ex__(5)
@@ -247,6 +289,38 @@ class VariablePickler(Pickler):
         return reduced
 
 
+class _Discard:
+    """A file that discards what is written to it."""
+
+    def write(self, data: object) -> None:
+        pass
+
+
+class _Trial(VariablePickler):
+    """Finds out whether a value can be pickled, without reading the data of arrays and tensors."""
+
+    def __init__(self, table: Table) -> None:
+        sink = _Discard()
+        super().__init__(sink, table, arrays.Anchors(), sink.write)
+
+    def passes(self, value: object) -> bool:
+        try:
+            self.dump([value])
+        except Exception:  # noqa: BLE001 - a user's object may raise anything
+            return False
+        return True
+
+    def reducer_override(self, obj: Any) -> Any:
+        kind = type(obj)
+        # Modules and tables of hooks try their own parts when they are pickled.
+        has_own_trials = modules.is_module(kind) or (kind is OrderedDict and modules.is_hook_table(obj))
+        if has_own_trials or arrays.is_array(obj) or arrays.is_tensor(obj):
+            return tuple, ()
+        if libraries.is_active_bar(obj):
+            raise Culprit("a progress bar cannot be loaded")
+        return super().reducer_override(obj)
+
+
 def _has_plain_state(kind: type) -> bool:
     """Return whether the ``__dict__`` is all the state of an instance, and all that its pickle contains."""
     own = {name for owner in kind.__mro__[:-1] for name in vars(owner)}
@@ -257,11 +331,6 @@ def _has_plain_state(kind: type) -> bool:
 def _is_pandas_table(obj: object) -> bool:
     tables = (loaded_class("pandas", "DataFrame"), loaded_class("pandas", "Series"))
     return any(table is not None and isinstance(obj, table) for table in tables)
-
-
-def _is_optimizer(kind: type) -> bool:
-    base: Any = loaded_class("torch.optim.optimizer", "Optimizer")
-    return base is not None and issubclass(kind, base) and kind.__getstate__ is base.__getstate__
 
 
 def _is_free(lock: Any) -> bool:
@@ -367,6 +436,8 @@ class Probe(VariablePickler):
 
     def reducer_override(self, obj: Any) -> Any:
         """Return the parts of `obj` that the digest covers."""
+        if type(obj) is OrderedDict and not vars(obj):
+            return self._reduce_ordered(obj, reserves_ids=False)  # stored digests contain the plain ids
         if type(obj) is CodeType:
             return rebuild.cell, function_content(obj)
         if type(obj) not in self.table.ordinary and arrays.is_array(obj):

@@ -40,6 +40,12 @@ def set_attributes(obj: object, attributes: dict[str, Any]) -> None:
         setattr(obj, name, value)
 
 
+def set_dict(obj: object, attributes: dict[str, Any]) -> None:
+    """Replace the attributes of an instance without calling its ``__setstate__``."""
+    vars(obj).clear()
+    vars(obj).update(attributes)
+
+
 def _is_moved(sent: object, own: object) -> bool:
     """Return whether a module has computed the host's counterpart of a path, typically from ``__file__``."""
     move = moved.get()

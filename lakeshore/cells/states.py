@@ -176,7 +176,8 @@ class Differ:
                 return updates.take_over, obj, Copy(obj)
             return None
         if reduced.setter is not None:
-            if kind is FunctionType:  # any other setter may expect a blank object
+            # Any other setter may expect a blank object.
+            if kind is FunctionType or reduced.setter is rebuild.set_dict:
                 return reduced.setter, obj, reduced.state
             return None
         if type(kind).__module__.startswith(_BINDINGS):

@@ -97,7 +97,8 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         self.blocks: dict[tuple[str, int], Block] = {}
         self._source_bytes = 0
         self._cells: dict[int, tuple[CellType, CellType]] = {}
-        self._traveling_file = functools.cache(functools.partial(traveling_file, label=label))
+        self._label = label
+        self._files: dict[str, str] = {}
         self._local_modules = {"__main__": False, "builtins": False, engine.__name__: False}
 
     def reducer_override(self, obj: Any) -> Any:
@@ -162,6 +163,12 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         if sum(view.nbytes for view in finer.buffers if view.nbytes < LARGE) < LARGE:
             return data, self.buffers
         return bundles.bundled(file.getvalue(), finer.buffers)
+
+    def _traveling_file(self, file: str) -> str:
+        """Return the name that a source file has in the pickle."""
+        if file not in self._files:
+            self._files[file] = traveling_file(file, label=self._label)
+        return self._files[file]
 
     def _is_local(self, obj: Any) -> bool:
         """Return whether a function or class belongs to a module that only this process can import."""

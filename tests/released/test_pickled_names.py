@@ -13,7 +13,12 @@ PICKLED = {
     "cells.arrays": "fill_tensor make_array make_mapped make_tensor make_view",
     "cells.job": "run_cell",
     "cells.rebuild": "cell closed_file function lock module module_global set_attributes set_cell "
-    "sharing_instance thread_local weak",
+    "set_dict sharing_instance thread_local weak",
+    "cells.trained.accelerated": "arguments_attribute loader_device process_attribute",
+    "cells.trained.compiled": "decorated make_context make_script",
+    "cells.trained.left_behind": "LeftBehind own_value",
+    "cells.trained.loops": "StoppedWorkers",
+    "cells.trained.modules": "AbsentDevices device_ids hook_id",
     "cells.updates": "set_array set_items set_names set_state set_tensor set_vars take_over",
     "context": "scope",
     "executor": "_call_each",

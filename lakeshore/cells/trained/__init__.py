@@ -1,0 +1,1 @@
+"""Pickle the objects of PyTorch and of training libraries whose own pickles fail or lose something."""

@@ -1,0 +1,31 @@
+"""Which reducer of this package pickles the instances of a library's class and of its subclasses."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+from lakeshore.cells.trained import accelerated, compiled, loops
+from lakeshore.cells.trained.reductions import by_attributes
+
+_BY_CLASS: Final[dict[tuple[str, str], Callable[[Any], Any]]] = {
+    ("accelerate.data_loader", "DataLoaderAdapter"): accelerated.reduce_prepared_loader,
+    ("accelerate.state", "AcceleratorState"): accelerated.reduce_shared_state,
+    ("accelerate.state", "PartialState"): accelerated.reduce_shared_state,
+    # It refuses to be pickled because it wraps a local function, which is no obstacle here.
+    ("accelerate.utils.operations", "ConvertOutputsToFp32"): by_attributes,
+    ("torch._dynamo.eval_frame", "OptimizeContext"): compiled.reduce_context,
+    ("torch.amp.grad_scaler", "GradScaler"): loops.reduce_scaler,
+    ("torch.optim.optimizer", "Optimizer"): loops.reduce_optimizer,
+    ("torch.utils.data.dataloader", "DataLoader"): loops.reduce_loader,
+    ("transformers.training_args", "TrainingArguments"): accelerated.reduce_arguments,
+}
+
+
+def reducer_for(kind: type) -> Callable[[Any], Any] | None:
+    """Return the function that reduces the instances of a class, or None if they need none."""
+    for base in kind.__mro__[:-1]:
+        reduce = _BY_CLASS.get((base.__module__, base.__name__))
+        if reduce is not None:
+            return reduce
+    return None
