@@ -108,6 +108,27 @@ def globals_read(code: CodeType) -> frozenset[str]:
 
 
 @functools.lru_cache(maxsize=1024)
+def dotted_reads(code: CodeType) -> tuple[tuple[str, ...], ...]:
+    """Return each global that `code` itself reads, followed by its attributes, as in ``os.path.join``."""
+    reads: list[list[str]] = []
+    is_in_read = False
+    for step in instructions(code):
+        if step.name in GLOBAL_LOADS:
+            reads.append([step.argument])
+            is_in_read = True
+        elif is_in_read and step.name in ("LOAD_ATTR", "LOAD_METHOD"):
+            reads[-1].append(step.argument)
+        else:
+            is_in_read = False
+    return tuple(dict.fromkeys(map(tuple, reads)))
+
+
+def last_line(code: CodeType) -> int:
+    """Return the highest line number that an instruction of `code` itself has."""
+    return max(line or 0 for _, _, line in code.co_lines())
+
+
+@functools.lru_cache(maxsize=1024)
 def globals_assigned(code: CodeType) -> frozenset[str]:
     """Return the globals that a function, or the code within it, assigns with a `global` declaration."""
     return frozenset(arguments_of(all_codes(code), {"STORE_GLOBAL"}))

@@ -118,7 +118,7 @@ class CellNames:
         self.reads = lines | self.reads
 
     def _add_call(self, call: ast.Call) -> None:
-        magic = _magic_of(call)
+        magic = magic_of(call)
         if magic is None:
             self.reads_any |= _reads_any(call)
             self.mentions.update(_evaluated_names(call))
@@ -142,7 +142,7 @@ def _strings(nodes: list[ast.expr]) -> list[str]:
     return [node.value for node in nodes if isinstance(node, ast.Constant) and isinstance(node.value, str)]
 
 
-def _magic_of(call: ast.Call) -> Magic | None:
+def magic_of(call: ast.Call) -> Magic | None:
     """Return the magic or shell command that IPython has transformed into this call, or None."""
     match call.func:
         case ast.Attribute(value=ast.Call(func=ast.Name(id="get_ipython")), attr=method):

@@ -16,6 +16,7 @@ from typing import Any
 from lakeshore.cells import environment, surroundings
 from lakeshore.cells.changes import Watch
 from lakeshore.cells.ending import pack_changes, variables_in
+from lakeshore.cells.hardware import hardware
 from lakeshore.cells.parcel import Parcel, unpack
 from lakeshore.cells.picklers import digest_of
 from lakeshore.cells.request import FORMAT, Cell, sources_of
@@ -25,7 +26,7 @@ from lakeshore.cells.table import Table, without_collections
 from lakeshore.context import run
 from lakeshore.errors import JobCancelled, NotImportable, TransportError
 from lakeshore.install import install_command
-from lakeshore.operations.stored import Ending, files_frames
+from lakeshore.operations.stored import Ending, files_frames, hardware_frames
 from lakeshore.planes.place import machine_id
 from lakeshore.shipping.job_imports import importing
 from lakeshore.tracking import accesses
@@ -160,6 +161,8 @@ def _execute(shell: JobShell, cell: Cell, table: Table, sink: Sink, notes: list[
         if uses:
             sink.variables(files_frames(machine_id(), uses))
 
+    given = hardware()
+    sink.variables(hardware_frames(given))
     before = _Before(shell, table)
     reads = Reads(write_uses, cell["texts"])
     error: BaseException | None = None
@@ -172,6 +175,10 @@ def _execute(shell: JobShell, cell: Cell, table: Table, sink: Sink, notes: list[
         sink.finish()
         error = stopped
 
+    if not given["accelerators"]:  # the cell may have imported the library that knows of one
+        found = hardware()
+        if found != given:
+            sink.variables(hardware_frames(found))
     others = _changed_settings(shell, before, table.namespace)
     if shell.values:
         others[VALUE] = shell.values[0]

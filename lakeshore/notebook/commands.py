@@ -18,7 +18,7 @@ from lakeshore.operations.usage import extra_argument, missing_arguments
 from lakeshore.states import TERMINAL, State, parse_states
 from lakeshore.text import nearest, nearest_command, parse_age, parse_duration, parse_moment, parse_size
 
-CELL_COMMANDS = ("run", "submit")
+CELL_COMMANDS = ("run", "submit", "local")
 """The subcommands that take the cell body."""
 
 _RESERVED = re.compile(r"__\w+__|get_ipython|In|Out|exit|quit|_+|_i+|_[iod]h|_i?\d+")
@@ -71,6 +71,7 @@ def parse_line(line: str, cell: str | None, evaluate: Callable[[str], Any]) -> t
         check(command, cell)
     options = parse(command, rest)
     options.notebook = notebook
+    options.words = rest
     return command, options
 
 
@@ -93,6 +94,11 @@ def check(command: str, cell: str | None = "") -> None:
         raise UsageError(
             "run requires a cell: write %%lakeshore run as the first line of the cell. To run a whole "
             "notebook as a job, use: %lakeshore submit train.ipynb QUEUE"
+        )
+    if command == "local" and cell is None:
+        raise UsageError(
+            "local requires a cell: write %%lakeshore local as the first line of the cell. To run all "
+            "following cells in the kernel, use: %lakeshore auto off"
         )
     if command not in (*CELL_COMMANDS, "help") and cell is not None and cell.strip():
         raise UsageError(f"{command} does not take a cell body. Use the line magic: %lakeshore {command}")
@@ -220,13 +226,31 @@ def _allow_variables(p: Parser) -> None:
 def _run(p: Parser) -> None:
     add = p.add_argument
     add("queue", nargs="?", metavar="QUEUE", help="queue name (default: LAKESHORE_QUEUE, or 'default')")
-    add("--fresh", action="store_true", help="start a new job, even if an earlier job has the same inputs")
     add(
         "--attach",
         metavar="JOB",
         help="reuse the earlier job JOB instead of starting a new one, even if the cell's inputs have "
         "changed",
     )
+    _job_of_cell(p)
+
+
+def _auto(p: Parser) -> None:
+    p.add_argument(
+        "queue",
+        nargs="?",
+        metavar="QUEUE|off",
+        help="queue for the following cells, or 'off' to run them in the kernel again. Without any "
+        "arguments, show whether auto is on.",
+    )
+    p.set_defaults(attach=None)
+    _job_of_cell(p)
+
+
+def _job_of_cell(p: Parser) -> None:
+    """Add the options that `run` and `auto` share."""
+    add = p.add_argument
+    add("--fresh", action="store_true", help="start a new job, even if an earlier job has the same inputs")
     add("-n", "--name", type=_text, help="job name")
     add(
         "--tag",
@@ -658,6 +682,8 @@ SCHEDULE_ACTIONS: Mapping[str, str] = {
 
 COMMANDS: Mapping[str, tuple[Callable[[Parser], None], str]] = {
     "run": (_run, "run the cell as a job, wait for it, and load its variables"),
+    "auto": (_auto, "run every following cell as if it started with %%lakeshore run"),
+    "local": (_no_arguments, "run the cell in the kernel, even if auto is on"),
     "submit": (_submit, "submit the cell to a queue"),
     "recent": (_no_arguments, "show this notebook's recent jobs, with buttons to open, load and cancel them"),
     "status": (_no_arguments, "show queues, workers and suggested next steps"),
@@ -767,6 +793,7 @@ def summary() -> str:
         "Run cells as durable jobs, and manage jobs, queues and workers.",
         "",
         "    %%lakeshore run [QUEUE] [flags]              run the cell as a job and wait for it",
+        "    %lakeshore auto QUEUE [flags]                run every following cell as a job",
         "    %%lakeshore submit QUEUE [flags]             submit the cell or its calls without waiting",
         "    %lakeshore submit FILE.ipynb QUEUE [flags]   submit a whole notebook",
         "    %lakeshore COMMAND [arguments]               run a command (default: recent)",

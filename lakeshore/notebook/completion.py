@@ -33,7 +33,20 @@ _REFS = frozenset(
 )
 _REF_FLAGS = frozenset({"--after", "--after-any", "--attach"})
 _QUEUES = frozenset(
-    {"run", "submit", "ls", "start", "stop", "status", "workers", "pause", "resume", "limit", "release"}
+    {
+        "run",
+        "auto",
+        "submit",
+        "ls",
+        "start",
+        "stop",
+        "status",
+        "workers",
+        "pause",
+        "resume",
+        "limit",
+        "release",
+    }
 )
 _IDS = 50
 _HAS_CONTEXTS = hasattr(ipython_completer, "context_matcher")  # IPython 8.6 and later; Colab has 7
@@ -105,6 +118,8 @@ def _candidates(words: list[str], word: str, plane: Callable[[], Plane], *, cell
         return list(SCHEDULE_ACTIONS)
     last = words[1] if command == "worker" else command
     try:
+        if words == ["auto"]:
+            return ["off", *sorted(plane().queues())]
         if command == "schedules":
             return [schedule.name for schedule in capabilities(plane()).schedules()]
         if words[-1] == "--queue" or (last in _QUEUES and words[-1] not in _REF_FLAGS):

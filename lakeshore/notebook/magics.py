@@ -22,6 +22,7 @@ from IPython.core.magic import Magics, line_cell_magic, magics_class, needs_loca
 from lakeshore import settings
 from lakeshore.errors import Detached, DispatchError, LakeshoreError, UnknownInvocation
 from lakeshore.notebook import commands, completion, job_refs
+from lakeshore.notebook.auto.mode import Redirect, auto_of
 from lakeshore.notebook.planes import TAB_SECONDS, answers, impatient, named_planes, plane_at, switch_to
 from lakeshore.notebook.run.session import session_of
 from lakeshore.notebook.syntax_errors import restore_syntax_errors, show_syntax_error
@@ -30,7 +31,7 @@ from lakeshore.operations import actions, connect, summary
 from lakeshore.operations.find import queue_not_found, rows_of, unknown_name, unknown_queue
 from lakeshore.operations.status import limits_text
 from lakeshore.planes.base import capabilities
-from lakeshore.planes.contract import Plane
+from lakeshore.planes.contract import Plane, check_name, check_tags
 from lakeshore.planes.default import agent_url, default_plane
 from lakeshore.planes.limits import Limits
 from lakeshore.states import State
@@ -81,6 +82,9 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
         def evaluate(text: str) -> Any:
             return eval(text, self.shell.user_global_ns, local_ns or self.shell.user_ns)  # noqa: S307 - the user's own
 
+        redirect = auto_of(self.shell).redirect
+        if redirect is not None:
+            return self._run_redirected(redirect, cell or "")
         try:
             command, options = commands.parse_line(line, cell, evaluate)
         except commands.HelpWanted as text:
@@ -97,6 +101,8 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
             return self._submit(options, f"%%lakeshore {line}", "pass" if cell is None else cell, written)
         if command == "run":
             return self._run_cell(options, f"%%lakeshore {line}", cell or "")
+        if command == "local":  # only as a call or within another magic; see `auto.local.without_header`
+            return self._run_here(cell or "")
         names = {**self.shell.user_ns, **(local_ns or {})}
         value = getattr(self, f"_{command}")(options, names)
         return None if self._is_silenced() else value
@@ -118,22 +124,62 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
         except SyntaxError as error:
             raise self._without_frames(error, header, body, number) from None
 
-    def _run_cell(self, options: argparse.Namespace, header: str, body: str) -> _Raised | None:
+    def _run_cell(self, options: argparse.Namespace, header: str | None, body: str) -> _Raised | None:
         __tracebackhide__ = True
         from lakeshore.notebook.run.command import Run
 
         if settings.running_notebook() is not None:
             # The whole notebook is already a job, so a submitted cell would wait for its own worker.
-            result = self.shell.run_cell(body)
-            if (error := result.error_before_exec or result.error_in_exec) is not None:
-                vars(error)["_render_traceback_"] = list  # the traceback has already been displayed
-            return None if error is None else _Raised(error)
+            return self._run_here(body)
         number = self._cell_number(body)
         try:
             error = Run(self.shell, options, _plane_of(options)).run(header, body, number)
         except SyntaxError as refused:
             raise self._without_frames(refused, header, body, number) from None
         return None if error is None else _Raised(error)
+
+    def _run_redirected(self, redirect: Redirect, body: str) -> _Raised | None:
+        """Run the code that `auto` has redirected, which has no line with a magic above it."""
+        __tracebackhide__ = True
+        from lakeshore.notebook.run.inputs import KernelVariable
+
+        try:
+            return self._run_cell(redirect.options, None, body)
+        except KernelVariable as variable:
+            redirect.kernel_variable = variable.name
+            return None
+
+    def _run_here(self, body: str) -> _Raised | None:
+        __tracebackhide__ = True
+        result = self.shell.run_cell(body)
+        error = result.error_before_exec or result.error_in_exec
+        if error is None:
+            return None
+        vars(error)["_render_traceback_"] = list  # the traceback has already been displayed
+        return _Raised(error)
+
+    def _auto(self, options: argparse.Namespace, names: dict[str, Any]) -> None:
+        from lakeshore.notebook.variables import require_consent
+
+        auto = auto_of(self.shell)
+        if options.queue == "on" or (options.queue == "off" and len(options.words) > 1):
+            raise UsageError(
+                f"expected a queue with its options, or only 'off', got {options.queue!r}. Use `%lakeshore "
+                "auto QUEUE`, such as `%lakeshore auto gpu`, or `%lakeshore auto off`."
+            )
+        if settings.running_notebook() is not None:
+            _print(["this notebook already runs as a job, so its cells run in that job"])
+            return
+        if options.queue == "off":
+            auto.switch_off()
+        elif options.words:
+            if options.queue is not None:
+                check_name(options.queue, "queue")
+            check_tags(options.tags)
+            require_consent(self.shell, _plane_of(options), is_given=options.allow_pickled)
+            options.allow_pickled = False  # the consent is for this plane, not for one that is chosen later
+            auto.switch_on(options)
+        _print([auto.describe()])
 
     def _load(self, options: argparse.Namespace, names: dict[str, Any]) -> None:
         from lakeshore.notebook.variables import load_into, require_consent
@@ -165,9 +211,10 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
         if ids:
             _print(fetch(plane, ids, options.files, force=options.force))
 
-    def _without_frames(self, error: SyntaxError, header: str, body: str, number: str) -> SyntaxError:
+    def _without_frames(self, error: SyntaxError, header: str | None, body: str, number: str) -> SyntaxError:
         if str(error.filename).startswith(("<lakeshore ", "<tokenize>")):
-            show_syntax_error(self.shell, error, header=header, body=body, number=number)
+            source = body if header is None else f"{header}\n{body}"
+            show_syntax_error(self.shell, error, source=source, number=number)
         return error.with_traceback(None)
 
     def _submit_notebook(self, options: argparse.Namespace, text: str) -> None:
@@ -717,6 +764,7 @@ def load(ipython: Any) -> None:
     ipython.register_magics(magics)
     completion.matchers_of(ipython).append(magics.matcher)
     session_of(ipython).lineage.start()
+    auto_of(ipython).load()
     Detached.command = "%lakeshore cancel"
 
 
@@ -740,5 +788,6 @@ def _remove(ipython: Any) -> None:
     if magics in ipython.configurables:  # `Magics` adds itself, for %config
         ipython.configurables.remove(magics)
     restore_syntax_errors()
+    auto_of(ipython).unload()
     session_of(ipython).lineage.stop()
     Detached.command = "lakeshore cancel"

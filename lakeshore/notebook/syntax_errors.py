@@ -12,13 +12,13 @@ from lakeshore.patching import Patches, tolerating
 _patches = Patches()
 
 
-def show_syntax_error(shell: Any, error: SyntaxError, *, header: str, body: str, number: str) -> None:
+def show_syntax_error(shell: Any, error: SyntaxError, *, source: str, number: str) -> None:
     """Make `shell` display a submitted cell's syntax error with the offending line and no stack frames.
 
     IPython prints every frame above a SyntaxError and has no hook to prevent that, so this function replaces
     `showsyntaxerror` until the error has been displayed.
     """
-    lines = [header, *body.replace("\r\n", "\n").replace("\r", "\n").split("\n")]
+    lines = source.replace("\r\n", "\n").replace("\r", "\n").split("\n")
     if error.lineno is not None and 0 < error.lineno <= len(lines) and not (error.text or "").strip():
         error.text = lines[error.lineno - 1]
     _, *details = traceback.format_exception_only(error)

@@ -7,6 +7,7 @@ key              content
 ===============  ===================================================================================
 ``"files"``      `FilesReport`. Written repeatedly while a cell runs.
 ``"workspace"``  `WorkspaceReport`. Written on the host of an agent.
+``"hardware"``   `Hardware`. Written before a cell runs, and afterwards if it has found an accelerator.
 ``"storing"``    True. A cancelled job has stopped, and is storing its variables.
 ``"output"``     The items of a job's log that came after it was cancelled.
 ``"ending"``     `Ending`. Written when a cell ends.
@@ -111,6 +112,25 @@ class KeysReport(TypedDict):
     output: list[Any]
 
 
+class Hardware(TypedDict):
+    """Where the process of a cell's job runs.
+
+    Attributes
+    ----------
+    machine, host : str
+        The id and the name of the machine.
+    is_node : bool
+        Whether SLURM has allocated the machine.
+    accelerators : list of str
+        The name of each GPU or other accelerator that the process may use.
+    """
+
+    machine: str
+    host: str
+    is_node: bool
+    accelerators: list[str]
+
+
 class Written(NamedTuple):
     """A file that a job wrote.
 
@@ -140,6 +160,11 @@ def files_frames(machine: str, uses: Mapping[str, FileUse]) -> list[bytes]:
     return wire.value_frames(FilesReport(files=files, machine=machine))
 
 
+def hardware_frames(hardware: Hardware) -> list[bytes]:
+    """Return the frames that report where a job runs. Earlier releases see only the empty ``output``."""
+    return wire.value_frames({"hardware": hardware, "output": []})
+
+
 def workspace_frames(report: WorkspaceReport) -> list[bytes]:
     """Return the frames that report facts about a job's directory."""
     return wire.value_frames({"workspace": report})
@@ -155,6 +180,8 @@ class StoredFacts:
         How the job used each file, by path.
     machine : str or None
         The machine that those files are on.
+    hardware : Hardware or None
+        Where a cell's job ran. Old workers do not report it.
     ending : Ending or None
         The summary of the job's changes, or None until the job has finished.
     output : list
@@ -181,6 +208,7 @@ class StoredFacts:
     id: str
     uses: dict[str, FileUse] = field(default_factory=dict)
     machine: str | None = None
+    hardware: Hardware | None = None
     ending: Ending | None = None
     output: list[dict[str, Any]] = field(default_factory=list)
     folder: str | None = None
@@ -214,6 +242,7 @@ class StoredFacts:
 
     def _forget_attempt(self) -> None:
         self.uses = {}
+        self.hardware = None
         self.ending = None
         self._parts = None
         self.written = []
@@ -230,6 +259,8 @@ class StoredFacts:
             self._take_workspace(value["workspace"])
         elif "keys" in value:  # before "output", which this value also has
             self._take_keys(value)
+        elif "hardware" in value:  # likewise
+            self.hardware = value["hardware"]
         elif "output" in value:
             self.output += value["output"]
         elif "storing" in value:

@@ -146,7 +146,7 @@ def test_a_training_survives_its_kernel_and_runs_once(project: Project) -> None:
     lab.run_all()
     project.await_pause()
     training.get_by_text("epoch 2: loss").wait_for()
-    training.locator(STATUS, has_text="running on gpu").wait_for()
+    training.locator(STATUS, has_text="running on this machine").wait_for()
     expect(training.get_by_alt_text("loss by epoch")).to_be_visible()
     job, before = job_in(training), re.findall(r"epoch \d.*", training.inner_text())
 
@@ -160,7 +160,7 @@ def test_a_training_survives_its_kernel_and_runs_once(project: Project) -> None:
     training.get_by_text("epoch 5: loss").wait_for()
     lines = re.findall(r"epoch \d.*", training.inner_text())
     assert lines[:3] == before and [line[:7] for line in lines] == [f"epoch {n}" for n in range(6)]
-    expect(training.locator(STATUS)).to_contain_text("succeeded on gpu")
+    expect(training.locator(STATUS)).to_contain_text("succeeded on this machine")
     assert project.states() == ["succeeded"]
     saved = lab.save()["cells"][3]["outputs"]
     assert [output["output_type"] for output in saved] == ["display_data", "stream"]
@@ -180,7 +180,7 @@ def test_an_interrupt_detaches_and_the_button_cancels(project: Project) -> None:
     assert project.states() == ["running"]
 
     output.get_by_role("button", name="Cancel").click()
-    output.locator(STATUS, has_text="cancelled on gpu").wait_for()
+    output.locator(STATUS, has_text="cancelled on this machine").wait_for()
     output.get_by_role("button").wait_for(state="hidden")
     assert project.states() == ["cancelled"]
 

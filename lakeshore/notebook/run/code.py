@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import functools
 import re
 import tokenize
 from dataclasses import dataclass
@@ -14,9 +15,10 @@ from IPython.core.error import UsageError
 from lakeshore.analysis.cell_names import CellNames, Magic
 from lakeshore.analysis.imports import modules_named_by
 from lakeshore.analysis.parsing import compile_tree
+from lakeshore.notebook.submit.source import FUTURES
 
 _INSTALLERS: Final = frozenset({"pip", "conda", "mamba", "micromamba", "uv"})
-_INSTALLS: Final = re.compile(r"\b(pip[\d.]*|conda|(micro)?mamba)\s+(-\S+\s+)*(un)?install\b")
+INSTALLS: Final = re.compile(r"\b(pip[\d.]*|conda|(micro)?mamba)\s+(-\S+\s+)*(un)?install\b")
 _KERNEL_MAGICS: Final = frozenset({
     "lakeshore", "debug", "pdb", "reset", "reset_selective", "xdel", "store", "load", "recall", "rerun",
     "edit", "autoreload", "aimport", "history", "hist", "save", "macro", "gui",
@@ -73,27 +75,27 @@ class Code:
         return bool(tokens) and tokens[-1].string == ";"
 
 
-def read(shell: Any, body: str, *, filename: str, flags: int) -> Code:
-    """Transform a cell to Python. Raise a `SyntaxError` with the line, or a `UsageError` with the fix."""
+def read(shell: Any, body: str, *, filename: str, flags: int, has_header: bool = True) -> Code:
+    """Transform a cell to Python. Raise a `SyntaxError` with the line, or a `UsageError` with the fix.
+
+    `has_header` tells whether the line of the magic precedes `body` in the user's cell.
+    """
     body = body.replace("\r\n", "\n").replace("\r", "\n")
     if bad := re.search("[\ud800-\udfff]", body):
         raise UsageError(
             f"the cell contains the lone surrogate U+{ord(bad[0]):04X}. Escape it as '\\u{ord(bad[0]):04x}'"
         )
-    n_blank = body[: len(body) - len(body.lstrip())].count("\n")  # IPython drops these lines
-    text = "# %%lakeshore run\n" + "\n" * n_blank + shell.transform_cell(body)
+    text = shell.transform_cell(body)
+    if has_header:
+        n_blank = body[: len(body) - len(body.lstrip())].count("\n")  # IPython drops these lines
+        text = "# %%lakeshore run\n" + "\n" * n_blank + text
     tree = _parse(text, filename, flags)
     compile_tree(tree, flags, filename)  # some syntax errors are only found by the compiler
-
-    def parse_inner(inner: str) -> ast.Module | None:
-        try:
-            return _parse(shell.transform_cell(inner), "<magic>", flags)
-        except (SyntaxError, ValueError):  # the magic reports the error, or treats it as text
-            return None
-
-    names = CellNames(tree, parse_inner, flags)
+    names = names_in(shell, tree)
     for magic in names.magics:
-        _check(magic)
+        refusal = refusal_of(magic)
+        if refusal is not None:
+            raise UsageError(f"line {magic.line}: {refusal}")
     return Code(
         text,
         tree,
@@ -106,26 +108,41 @@ def read(shell: Any, body: str, *, filename: str, flags: int) -> Code:
     )
 
 
+def names_in(shell: Any, tree: ast.Module) -> CellNames:
+    """Return the variables and magics that a transformed cell uses."""
+    return CellNames(tree, functools.partial(parse_inner, shell), shell.compile.flags & FUTURES)
+
+
+def parse_inner(shell: Any, text: str) -> ast.Module | None:
+    """Transform and parse the code within a magic such as ``%%time``. Return None if it is invalid."""
+    try:
+        return _parse(shell.transform_cell(text), "<magic>", shell.compile.flags & FUTURES)
+    except (SyntaxError, ValueError):  # the magic reports the error, or treats it as text
+        return None
+
+
 def _parse(text: str, filename: str, flags: int) -> ast.Module:
     tree: ast.Module = compile(text, filename, "exec", flags | ast.PyCF_ONLY_AST, dont_inherit=True)
     return tree
 
 
-def _check(magic: Magic) -> None:
-    """Reject a magic that cannot work in a job."""
-    name, arguments, _, line = magic
-    if name in _INSTALLERS or (not name and _INSTALLS.search(arguments)):
+def refusal_of(magic: Magic) -> str | None:
+    """Return why a magic cannot work in a job and what to do instead, or None if it can."""
+    name = magic.name
+    arguments = magic.arguments
+    if name in _INSTALLERS or (not name and INSTALLS.search(arguments)):
         written = f"%{name} {arguments}" if name else f"!{arguments}"
-        raise UsageError(
-            f"line {line}: `{written.strip()}` would change the worker's packages while they are in use. "
+        return (
+            f"`{written.strip()}` would change the worker's packages while they are in use. "
             "Move that line to a separate cell without %%lakeshore. If the worker is on another machine, "
             "install the package on that machine."
         )
     loads_kernel_extension = name in ("load_ext", "reload_ext") and arguments.strip() in _KERNEL_EXTENSIONS
     if name in _KERNEL_MAGICS or loads_kernel_extension:
-        raise UsageError(
-            f"line {line}: %{name} acts on the kernel, so it cannot run in a job. Run it in a separate cell "
-            "without %%lakeshore."
+        return (
+            f"%{name} acts on the kernel, so it cannot run in a job. Run it in a separate cell without "
+            "%%lakeshore."
         )
     if name == "matplotlib" and arguments.strip() not in ("", "inline"):
-        raise UsageError(f"line {line}: a job can only show static figures. Use %matplotlib inline.")
+        return "a job can only show static figures. Use %matplotlib inline."
+    return None

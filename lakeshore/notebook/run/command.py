@@ -62,13 +62,15 @@ class Run:
         self._queue = check_name(options.queue or settings.read().queue or "default", "queue")
         self._notes: list[str] = []
 
-    def run(self, header: str, body: str, number: str) -> BaseException | None:
-        """Run the cell. Return the error that it raised, or None."""
+    def run(self, header: str | None, body: str, number: str) -> BaseException | None:
+        """Run the cell. Return the error that it raised, or None. `header` is None under ``auto``."""
         __tracebackhide__ = True
         shell = self._shell
         plane = self._plane
         flags = shell.compile.flags & FUTURES
-        code = cell_code.read(shell, body, filename=f"<lakeshore cell {number}>", flags=flags)
+        is_automatic = header is None
+        filename = f"<lakeshore cell {number}>"
+        code = cell_code.read(shell, body, filename=filename, flags=flags, has_header=not is_automatic)
         if not code.tree.body:
             return None
         require_consent(shell, plane, is_given=self._options.allow_pickled)
@@ -81,6 +83,7 @@ class Run:
             may_retry=self._options.retries > 0,
             is_local=found.path is not None or found.in_memory,
             is_hosted=placement is not None,
+            is_automatic=is_automatic,
         )
         count = int(number.partition(".")[0])
         inputs = collect(shell, self._session.lineage, code, count, options)
@@ -88,7 +91,8 @@ class Run:
 
         earlier = self._earlier(inputs, key)
         if earlier is None:
-            place = origin(shell, number=number, source=recorded(f"{header}\n{body}", 1))
+            source = body if is_automatic else f"{header}\n{body}"
+            place = origin(shell, number=number, source=recorded(source, 1))
             id = self._submit(inputs, key.tag, place)
         else:
             id = earlier.row["id"]
@@ -98,6 +102,7 @@ class Run:
 
         status = Status(shell, id, self._queue)
         status.notes = self._notes
+        status.hides_if_short = is_automatic
         status.is_attached = earlier is not None
         row, stored = self._follow(id, status, earlier)
         self._session.jobs.note_finished(key, stored)
@@ -233,6 +238,7 @@ class Run:
                 plane.cancel(id)
                 row = follower.follow()
             stored.read_all(row)
+            follower.note_place(stored)
             for item in stored.output:
                 follower.show(item)
         except KeyboardInterrupt:

@@ -57,12 +57,23 @@ class JobOptions(NamedTuple):
         Whether all workers are on this machine.
     is_hosted : bool
         Whether the plane is that of an agent, whose jobs get the files that they name.
+    is_automatic : bool
+        Whether ``%lakeshore auto`` has redirected the cell, which can therefore run in the kernel instead.
     """
 
     allowed: list[str]
     may_retry: bool
     is_local: bool
     is_hosted: bool
+    is_automatic: bool = False
+
+
+class KernelVariable(Exception):
+    """Raised under ``%lakeshore auto`` for a cell that needs a variable which cannot leave the kernel."""
+
+    def __init__(self, name: str) -> None:
+        super().__init__(name)
+        self.name = name
 
 
 @dataclass(slots=True)
@@ -128,6 +139,8 @@ def collect(shell: Any, lineage: Lineage, code: Code, count: int, options: JobOp
     parcel = packer.pack(last=packer.probes.keys() - collector.firm)
     left = {name: why for name, why in packer.refused.items() if Kind.VARIABLE.includes(name)}
     required = code.reads.keys() & collector.firm
+    if options.is_automatic and not collector.firm.isdisjoint(left):
+        raise KernelVariable(min(collector.firm.intersection(left)))
     _check_sent(required, left, code)
 
     values = [namespace[name] for name in names]

@@ -9,8 +9,9 @@ from typing import Any, Final
 from lakeshore.errors import PlaneUnavailable, UnknownInvocation, WaitTimeout
 from lakeshore.notebook import detached_workers, job_refs
 from lakeshore.notebook.planes import impatient
-from lakeshore.notebook.run.status import Status
+from lakeshore.notebook.run.status import STARTING, Status, place_text
 from lakeshore.operations.metrics import JobMetrics
+from lakeshore.operations.stored import StoredFacts
 from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.default import agent_url
 from lakeshore.planes.workers import absence
@@ -38,6 +39,8 @@ class Follower:
         self._log = self._open_log()
         self._metrics = JobMetrics(plane, id)
         status.metrics = self._metrics
+        self._facts = StoredFacts(plane, id)
+        self._created_at = time.monotonic()
         self._run: int | None = None
         self._worker_started_at = -_STARTING_SECONDS
 
@@ -80,17 +83,26 @@ class Follower:
             )
         return row
 
+    def note_place(self, facts: StoredFacts) -> None:
+        """Give the status line the hardware that the job has reported."""
+        self._status.place = None
+        if facts.hardware is not None:
+            self._status.place = place_text(facts.hardware, agent_url(self._plane))
+
     def _update_status(self) -> None:
         row = self._row()
+        # A short job is spared this request, since its journal is read when it ends.
+        if row["state"] == State.RUNNING and time.monotonic() - self._created_at >= STATUS_SECONDS:
+            self._facts.read(until_ending=True)
+            self.note_place(self._facts)
         detail = ""
         if row["state"] == State.QUEUED or absence(row, time.time()):
             self.ensure_worker()
             why = job_refs.why(self._plane, row)
             is_starting = time.monotonic() - self._worker_started_at < _STARTING_SECONDS
+            detail = str(why)
             if is_starting and why.cause in ("no_worker", "lost", "turn"):
-                detail = "starting a worker"
-            else:
-                detail = str(why)
+                detail = STARTING
         self._metrics.poll(LOOK_SECONDS)
         self._status.show(row, detail)
 

@@ -6,20 +6,24 @@ import html
 import re
 import sys
 import time
+from collections import Counter
 from collections.abc import Mapping
 from typing import Any, Final
 
 from lakeshore.errors import LakeshoreError
-from lakeshore.notebook.panels.surface import Display, WidgetSurface, surface
+from lakeshore.notebook.panels.surface import Display, WidgetSurface, publish, surface
 from lakeshore.notebook.render.panel import cell_html
 from lakeshore.notebook.render.state import PanelState
 from lakeshore.notebook.render.text import usage_text
 from lakeshore.notebook.run.notes import Remark
 from lakeshore.operations.metrics import JobMetrics
+from lakeshore.operations.stored import Hardware
 from lakeshore.operations.summary import run_time
 from lakeshore.planes.contract import Plane
+from lakeshore.planes.place import machine_id
+from lakeshore.planes.ssh.address import SshAddress
 from lakeshore.states import TERMINAL, State
-from lakeshore.text import duration, timestamp
+from lakeshore.text import duration, timestamp, visible
 
 _LINE: Final = (
     "font:12px/1.5 var(--jp-ui-font-family,system-ui,sans-serif);"
@@ -27,6 +31,34 @@ _LINE: Final = (
 )
 _NOTE: Final = "color:var(--jp-warn-color0,#b45309)"
 _COLOURS: Final = {State.SUCCEEDED: "#2e8b57", State.FAILED: "#d32f2f", State.RUNNING: "#3b74d8"}
+SHORT_SECONDS: Final = 2.0
+"""Under ``%lakeshore auto``, a job that succeeds within this time has no status line."""
+STARTING: Final = "starting a worker"
+
+
+def show_remark(shell: Any, text: str) -> None:
+    """Display one line in the style of a status line."""
+    plain = f"lakeshore: {text}"
+    if getattr(shell, "kernel", None) is None:
+        sys.stdout.write(f"{plain}\n")
+        return
+    line = f'<div class="lakeshore-run" role="status" style="{_LINE}">{_html(Remark(text))}</div>'
+    publish({"text/html": line, "text/plain": plain})
+
+
+def place_text(hardware: Hardware, agent: str | None) -> str:
+    """Return where a job ran, as in "gpubox (NVIDIA A100)". `agent` is the address of a connected host."""
+    address = None if agent is None else SshAddress.read(agent)
+    if address is not None and not address.is_local and not hardware["is_node"]:
+        host = address.host  # the name by which the user knows it
+    elif hardware["machine"] == machine_id():
+        host = "this machine"
+    else:
+        host = hardware["host"]
+    names = []
+    for name, count in Counter(hardware["accelerators"]).items():
+        names.append(name if count == 1 else f"{count} x {name}")
+    return visible(f"{host} ({', '.join(names) or 'CPU'})")
 
 
 def _html(note: str) -> str:
@@ -44,6 +76,10 @@ class Status:
         Sentences below the line.
     metrics : JobMetrics or None
         The source of the job's progress, curves and resource use.
+    place : str or None
+        The host and the hardware of the job, once it has reported them.
+    hides_if_short : bool
+        Whether the line only appears once the job takes long, or has more to report than its success.
     is_attached : bool
         Whether the job was submitted before this run of the cell.
     """
@@ -58,7 +94,10 @@ class Status:
         self._detail = ""
         self.notes: list[str] = []
         self.metrics: JobMetrics | None = None
+        self.place: str | None = None
+        self.hides_if_short = False
         self.is_attached = False
+        self._created_at = time.monotonic()
         self._is_detached = False
 
     def show(self, row: Mapping[str, Any] | None = None, detail: str = "", *, last: bool = False) -> None:
@@ -66,6 +105,8 @@ class Status:
         if row is not None:
             self._row = row
             self._detail = detail
+        if self.hides_if_short and not self._shown and not self._is_worth_showing():
+            return
         bundle = self._bundle()
         if not self._is_live:
             if last or (self._detail and bundle != self._shown):
@@ -76,6 +117,20 @@ class Status:
         elif bundle != self._shown:
             self._display.replace(bundle, last=last)
         self._shown = bundle
+
+    def _is_worth_showing(self) -> bool:
+        state = self._row["state"]
+        if state in TERMINAL and state != State.SUCCEEDED:
+            return True
+        # The output of an earlier job must not pass for that of a new run.
+        if self.is_attached or self._is_detached:
+            return True
+        if not all(isinstance(note, Remark) for note in self.notes):
+            return True
+        if time.monotonic() - self._created_at < SHORT_SECONDS:
+            return False
+        is_held_up = self._detail not in ("", STARTING)
+        return is_held_up or (run_time(self._row, time.time()) or 0) >= SHORT_SECONDS
 
     def note_outage(self, error: Exception) -> None:
         """Show that the cell is waiting for an unavailable plane."""
@@ -88,9 +143,14 @@ class Status:
 
     def _state_text(self) -> str:
         state = self._row["state"]
+        where = ""
+        if state == State.QUEUED:
+            where = f" in {self._queue}"
+        elif self.place is not None:
+            where = f" on {self.place}"
+        text = f"{state}{where}"
         if self._is_detached and state not in TERMINAL:
-            return f"detached on {self._queue}"
-        text = f"{state} on {self._queue}"
+            return f"detached, {text}"
         seconds = run_time(self._row, time.time())
         if seconds is None:
             return text

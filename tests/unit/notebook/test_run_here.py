@@ -10,7 +10,7 @@ def test_the_cell_gets_a_process_of_its_own_and_prints_one_status_line(nb):
     cell = nb.run("%%lakeshore run gpu\nseen.append(os.getpid()); print('hello')")
     assert cell.error is None
     assert cell.out.splitlines()[0] == "hello"
-    assert cell.out.count("lakeshore: succeeded on gpu") == 1
+    assert cell.out.count("lakeshore: succeeded on this machine (") == 1
     assert nb("len(seen), os.getpid() in seen") == (1, False)
 
 

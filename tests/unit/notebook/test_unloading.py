@@ -24,7 +24,11 @@ def snapshot(shell):
         "magics": {kind: set(table) for kind, table in shell.magics_manager.magics.items()},
         "configurables": list(shell.configurables),
         "matchers": list(shell.Completer.custom_matchers),
-        "transformers": [*shell.ast_transformers, *shell.input_transformers_post],
+        "transformers": [
+            *shell.ast_transformers,
+            *shell.input_transformers_cleanup,
+            *shell.input_transformers_post,
+        ],
     }
 
 
@@ -33,6 +37,7 @@ def test_unloading_reverses_everything(nb):
     before = snapshot(nb.shell)
     nb("%load_ext lakeshore")
     nb("x = 1")
+    nb("%lakeshore auto gpu")
     for _ in range(2):  # these errors are never displayed
         with contextlib.suppress(SyntaxError):
             nb.shell.run_cell_magic("lakeshore", "submit gpu", "x = (")

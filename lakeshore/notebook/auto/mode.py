@@ -1,0 +1,226 @@
+"""Switch `%lakeshore auto` on and off, and redirect the statements of the user's cells while it is on.
+
+IPython records, transforms and parses a cell as usual, and passes each statement to the shell's `run_code`.
+The wrapper here replaces consecutive statements by one call of ``%%lakeshore run``. Working by statement also
+reaches the rest of the cell that loads the extension.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import functools
+import shlex
+import signal
+import sys
+import threading
+import traceback
+from collections.abc import Awaitable, Callable, Iterator
+from dataclasses import dataclass
+from types import CodeType
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from IPython.core.extensions import ExtensionManager
+
+from lakeshore.notebook.auto.local import is_exempt, without_header
+from lakeshore.notebook.auto.requests import Requests
+from lakeshore.notebook.recorded_source import recorded
+from lakeshore.patching import Patches
+
+if TYPE_CHECKING:
+    from lakeshore.notebook.auto.parts import CellParts, Part
+
+_RunCode = Callable[..., Awaitable[Any]]
+
+
+class _Setting(NamedTuple):
+    """The options of ``run`` that `auto` was switched on with, and the cells that it applies to."""
+
+    options: argparse.Namespace
+    requests: Requests
+
+
+@dataclass(slots=True)
+class Redirect:
+    """The call of ``%%lakeshore run`` that stands for a part of a cell.
+
+    Attributes
+    ----------
+    options : argparse.Namespace
+        The options of ``run``, which were expanded and parsed when `auto` was switched on.
+    kernel_variable : str or None
+        Set by the magic if it submitted no job, because the code needs this variable of the kernel.
+    """
+
+    options: argparse.Namespace
+    kernel_variable: str | None = None
+
+
+@dataclass(slots=True)
+class _Running:
+    """The cell that is running.
+
+    Attributes
+    ----------
+    result : ExecutionResult
+        IPython's record of this execution, which identifies it.
+    parts : CellParts or None
+        None if all of its statements run in the kernel.
+    last_line : int
+        The end of the latest part.
+    was_job : bool
+        Whether that part ran as a job.
+    """
+
+    result: Any
+    parts: CellParts | None
+    last_line: int = 0
+    was_job: bool = False
+
+    def start_part(self, statement: CodeType) -> Part | None:
+        """Return the part that a statement starts, or None if it continues the latest one."""
+        if self.parts is None:
+            return None
+        part = self.parts.starting_with(statement, after=self.last_line)
+        if part is not None:
+            self.last_line = part.last_line
+            self.was_job = False
+        return part
+
+
+class Auto:
+    """The state of `auto` in one shell.
+
+    Attributes
+    ----------
+    redirect : Redirect or None
+        Set while a part of a cell runs as a job.
+    """
+
+    def __init__(self, shell: Any) -> None:
+        self.redirect: Redirect | None = None
+        self._shell = shell
+        self._setting: _Setting | None = None
+        self._patches = Patches()
+        self._running: _Running | None = None
+        self._is_in_statement = False
+
+    def load(self) -> None:
+        """Prepare the shell when the extension is loaded, after all other wrappers of `run_code`."""
+        self._shell.input_transformers_cleanup.append(without_header)
+        if self._setting is not None:
+            self._wrap()
+
+    def unload(self) -> None:
+        """Restore the shell. `auto` ends, unless the extension is being reloaded."""
+        with contextlib.suppress(ValueError):  # it was not loaded
+            self._shell.input_transformers_cleanup.remove(without_header)
+        self._patches.restore()
+        if not _is_reloading():
+            self.switch_off()
+
+    def switch_on(self, options: argparse.Namespace) -> None:
+        """Redirect the statements that follow. `options` are those of ``run``."""
+        self._setting = _Setting(options, Requests(self._shell))
+        self._wrap()
+
+    def switch_off(self) -> None:
+        """Run the statements that follow in the kernel."""
+        self._setting = None
+        self._running = None
+
+    def describe(self) -> str:
+        """Return the sentence that says where cells run."""
+        if self._setting is None:
+            return "auto is off, so cells run in this kernel"
+        magic = recorded(f"%%lakeshore {_line(self._setting.options)}")
+        return f"auto is on, so cells run as if they started with {magic}"
+
+    def _wrap(self) -> None:
+        self._patches.add(lambda: self._shell, "run_code", self._redirecting, on_top=True)
+
+    def _redirecting(self, run_code: _RunCode) -> _RunCode:
+        @functools.wraps(run_code)
+        async def redirecting(code: CodeType, result: Any = None, **kwargs: Any) -> Any:
+            if self._is_in_statement:  # a magic or a call of `run_cell` runs further statements
+                return await run_code(code, result, **kwargs)
+            self._is_in_statement = True
+            try:
+                return await self._run_statement(run_code, code, result, kwargs)
+            finally:
+                self._is_in_statement = False
+
+        return redirecting
+
+    async def _run_statement(
+        self, run_code: _RunCode, code: CodeType, result: Any, kwargs: dict[str, Any]
+    ) -> Any:
+        """Run, redirect or skip a statement. Like `run_code`, return whether an error ends the cell."""
+        setting = self._setting
+        if setting is None or result is None:
+            return await run_code(code, result, **kwargs)
+        running = self._cell_of(result, setting.requests)
+        part = running.start_part(code)
+        if part is not None and part.body is not None:
+            redirect = Redirect(setting.options)
+            has_failed = await self._run_job(run_code, part, redirect, result)
+            if redirect.kernel_variable is None:
+                running.was_job = True
+                return has_failed
+            part = part.in_kernel(f"uses `{redirect.kernel_variable}`, which cannot be sent to a worker")
+        if running.was_job:  # the job has already run this statement
+            return False
+        if part is not None:
+            part.explain(self._shell)
+        return await run_code(code, result, **kwargs)
+
+    def _cell_of(self, result: Any, requests: Requests) -> _Running:
+        from lakeshore.notebook.auto.parts import CellParts  # this keeps `%load_ext lakeshore` fast
+
+        if self._running is None or self._running.result is not result:
+            cell = result.info.raw_cell
+            parts = None
+            if requests.is_users_cell(result.info) and not is_exempt(cell):
+                parts = CellParts(self._shell, cell)
+            self._running = _Running(result, parts)
+        return self._running
+
+    async def _run_job(self, run_code: _RunCode, part: Part, redirect: Redirect, result: Any) -> Any:
+        call = f"get_ipython().run_cell_magic('lakeshore', {_line(redirect.options)!r}, {part.body!r})"
+        self.redirect = redirect
+        try:
+            with _interruptible():
+                return await run_code(compile(call, "<lakeshore auto>", "exec"), result)
+        finally:
+            self.redirect = None
+
+
+def auto_of(shell: Any) -> Auto:
+    """Return the state of `auto` in a shell. It survives reloading the extension."""
+    if "_lakeshore_auto" not in vars(shell):
+        shell._lakeshore_auto = Auto(shell)
+    auto: Auto = shell._lakeshore_auto
+    return auto
+
+
+def _line(options: argparse.Namespace) -> str:
+    return shlex.join(["run", *options.words])
+
+
+def _is_reloading() -> bool:
+    """Return whether ``%reload_ext`` is running, which calls the same hook as ``%unload_ext``."""
+    frames = traceback.walk_stack(sys._getframe())
+    return any(frame.f_code is ExtensionManager.reload_extension.__code__ for frame, _ in frames)
+
+
+@contextlib.contextmanager
+def _interruptible() -> Iterator[None]:
+    """Let an interrupt raise in the block. In a cell that awaits, ipykernel only notifies its event loop."""
+    if threading.current_thread() is not threading.main_thread():
+        yield
+        return
+    handler = signal.signal(signal.SIGINT, signal.default_int_handler)
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGINT, handler)

@@ -1,0 +1,280 @@
+"""Find out whether Python code needs the kernel, from the objects that its names refer to."""
+
+from __future__ import annotations
+
+import ast
+import builtins
+import functools
+import sys
+import warnings
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import islice
+from types import BuiltinFunctionType, CodeType, FunctionType, MethodType, ModuleType
+from typing import Any, Final, NamedTuple
+
+from lakeshore.analysis import bytecode
+from lakeshore.analysis.imports import all_imports
+from lakeshore.analysis.modules import namespace_of
+from lakeshore.analysis.name_flow import required_names
+from lakeshore.analysis.parsing import compile_tree
+from lakeshore.analysis.primitives import ATOMS
+from lakeshore.analysis.scopes import bindings, name_of_alias
+from lakeshore.notebook.run.code import INSTALLS, names_in
+from lakeshore.notebook.submit.source import FUTURES
+
+_SUBMITS: Final = "uses lakeshore's Python API"
+_USES_SHELL: Final = "uses the kernel's IPython shell"
+_NEEDS: Final = {
+    "asks for input": (
+        "builtins.input", "getpass.getpass", "getpass.unix_getpass", "getpass.win_getpass",
+        "ipykernel.kernelbase.raw_input", "ipykernel.kernelbase.getpass",
+        "huggingface_hub.notebook_login", "huggingface_hub._login.notebook_login",
+        "huggingface_hub.interpreter_login", "huggingface_hub._login.interpreter_login",
+    ),
+    "starts the debugger": ("builtins.breakpoint", "pdb", "ipdb", "IPython.core.debugger"),
+    "uses widgets": ("ipywidgets",),
+    "uses `google.colab`": ("google.colab",),
+    _USES_SHELL: ("IPython.core.autocall", "IPython.core.magic"),
+    _SUBMITS: (
+        "lakeshore.queues", "lakeshore.planes", "lakeshore.executor", "lakeshore.pools",
+        "lakeshore.notebook_jobs", "lakeshore.operations.connect", "lakeshore.functions.thunk",
+        "lakeshore.functions.udf", "lakeshore.worker.thread", "lakeshore.worker.loop",
+    ),
+}  # fmt: skip
+"""For each reason to run in the kernel, the modules and definitions that give it."""
+_CHOOSE_BACKEND: Final = frozenset({"parallel_config", "parallel_backend", "Parallel"})
+_SHELL_OF_A_JOB: Final = frozenset({"system", "getoutput", "run_line_magic", "run_cell_magic", "__class__"})
+"""The attributes of ``get_ipython()`` that code can also use in a job."""
+_LIVE_BACKENDS: Final = ("widget", "ipympl", "notebook", "nbagg", "qt", "tk", "gtk", "wx", "macosx")
+_MOST_ITEMS: Final = 100
+"""How many items of a container are examined. A widget among the others is found when pickling fails."""
+_MOST_OBJECTS: Final = 5000
+
+
+class Imported(NamedTuple):
+    """One item of an import statement: what it imports, the variable that it assigns, and what that holds."""
+
+    full_name: str
+    variable: str
+    target: str
+
+
+def imported_names(statement: ast.Import | ast.ImportFrom) -> Iterator[Imported]:
+    """Yield the items of an import statement."""
+    for alias in statement.names:
+        variable = name_of_alias(alias)
+        if isinstance(statement, ast.ImportFrom):
+            full_name = f"{statement.module}.{alias.name}"
+            yield Imported(full_name, variable, full_name)
+        else:
+            yield Imported(alias.name, variable, alias.name if alias.asname else variable)
+
+
+def need_of_name(full_name: str) -> str | None:
+    """Return why a module or definition, such as ``getpass.getpass``, needs the kernel, or None."""
+    for reason, names in _NEEDS.items():
+        if any(f"{full_name}.".startswith(f"{name}.") for name in names):
+            return reason
+    return None
+
+
+class Names:
+    """The meaning of the names in one cell: its own imports, and otherwise the notebook's variables."""
+
+    def __init__(self, shell: Any, cell: ast.Module) -> None:
+        self._shell = shell
+        self._imports: dict[str, list[str]] = {}
+        for tree in (cell, *names_in(shell, cell).inner):
+            for node in ast.walk(tree):
+                if isinstance(node, (ast.Import, ast.ImportFrom)):
+                    for imported in imported_names(node):
+                        self._imports[imported.variable] = imported.target.split(".")
+
+    def full_name(self, expression: ast.expr) -> str:
+        """Return the full name, such as ``os.chdir``, of a module's member. Return "" for other values."""
+        if isinstance(expression, ast.Attribute):
+            owner = self.full_name(expression.value)
+            return owner and f"{owner}.{expression.attr}"
+        if not isinstance(expression, ast.Name):
+            return ""
+        if expression.id in self._imports:
+            return ".".join(self._imports[expression.id])
+        value = self._shell.user_ns.get(expression.id)
+        if issubclass(type(value), (ModuleType, FunctionType)):
+            return next(_full_names(value))
+        return ""
+
+    def need_of(self, tree: ast.Module) -> str | None:
+        """Return why some statements of the cell need the kernel, as the words after "because it"."""
+        flags = self._shell.compile.flags & FUTURES
+        trees = [tree, *names_in(self._shell, tree).inner]
+        if any(map(_uses_shell, trees)):
+            return _USES_SHELL
+        try:
+            with warnings.catch_warnings(action="ignore"):  # IPython shows them
+                codes = [compile_tree(each, flags) for each in trees]
+        except SyntaxError:  # `%%lakeshore run` reports it before any statement has run
+            return None
+        own: set[str] = set()
+        for each in trees:
+            own |= bindings(each).keys() - required_names(each, flags=flags).keys()
+        search = _Search(self._shell.user_ns)
+        search.add_cell(codes, own, self._imports)
+        return search.first_need()
+
+
+class _Search:
+    """A walk from a cell through the notebook's functions, classes and containers.
+
+    It does not enter modules. Those often contain a prompt or a breakpoint that a normal run never reaches.
+    """
+
+    def __init__(self, namespace: Mapping[str, Any]) -> None:
+        self._namespace = namespace
+        self._full_names: list[str] = []
+        self._values: list[Any] = []
+        self._needs: list[str] = []
+
+    def add_cell(self, codes: list[CodeType], own: set[str], imports: Mapping[str, list[str]]) -> None:
+        """Add what a cell uses. `own` has the variables that it assigns before it reads them."""
+        definitions: dict[str, list[CodeType]] = {}
+        running = list(codes)
+        for code in codes:
+            for inner in bytecode.inner_codes(code):
+                if inner.co_name.isidentifier():  # a function or class only counts once the cell uses it
+                    definitions.setdefault(inner.co_name, []).extend(bytecode.all_codes(inner))
+                else:
+                    running += bytecode.all_codes(inner)
+        for code in running:  # the list grows while this loop runs
+            self._check_backend(code)
+            for variable, *attributes in bytecode.dotted_reads(code):
+                running += definitions.pop(variable, [])
+                if variable in imports:
+                    package, *members = imports[variable]
+                    self._add_member(package, [*members, *attributes])
+                elif variable not in own:
+                    self._add_variable(variable, attributes)
+            if bytecode.is_function(code):  # its imports are local variables, which `dotted_reads` omits
+                self._add_imports(code)
+
+    def first_need(self) -> str | None:
+        """Return the first reason to run in the kernel that the added code gives, or None."""
+        seen = set()
+        for value in islice(self._values, _MOST_OBJECTS):  # the list grows while this loop runs
+            if id(value) not in seen:
+                seen.add(id(value))
+                self._full_names += _full_names(value)
+                self._enter(value)
+        full_names = dict.fromkeys(self._full_names)
+        self._needs += filter(None, map(need_of_name, full_names))
+        if _has_live_figures() and any(name.startswith("matplotlib.") for name in full_names):
+            self._needs.append("draws interactive figures")
+        return next(iter(self._needs), None)
+
+    def _add_variable(self, variable: str, attributes: Sequence[str]) -> None:
+        if variable in self._namespace:
+            self._add_value(self._namespace[variable], attributes)
+        elif variable in vars(builtins):
+            self._full_names.append(f"builtins.{variable}")
+
+    def _add_member(self, module: str, attributes: Sequence[str]) -> None:
+        """Add a member of a module that need not be loaded."""
+        self._full_names.append(".".join([module, *attributes]))
+        loaded = sys.modules.get(module)
+        if loaded is None or not attributes:
+            return
+        name, *rest = attributes
+        members = namespace_of(loaded)
+        if name in members:
+            self._add_value(members[name], rest)
+        elif module == "lakeshore":  # it imports its members on first use
+            self._add_value(getattr(loaded, name, None), rest)
+
+    def _add_value(self, value: Any, attributes: Sequence[str] = ()) -> None:
+        if issubclass(type(value), ModuleType):
+            self._add_member(next(_full_names(value)), attributes)
+        elif type(value) not in ATOMS:
+            self._values.append(value)
+
+    def _add_imports(self, function: CodeType) -> None:
+        for imported in all_imports(function):
+            if not imported.is_optional:
+                for member in imported.members or bytecode.identifiers(function):
+                    self._add_member(imported.module, [member])
+
+    def _check_backend(self, code: CodeType) -> None:
+        """Note if code selects lakeshore as the backend of joblib."""
+        if _CHOOSE_BACKEND & bytecode.identifiers(code) and "lakeshore" in bytecode.string_literals(code):
+            self._needs.append(_SUBMITS)
+
+    def _enter(self, value: Any) -> None:
+        if type(value) is FunctionType and value.__globals__ is self._namespace:
+            self._enter_function(value.__code__)
+        for part in islice(_parts(value), _MOST_ITEMS):
+            if not issubclass(type(part), ModuleType):
+                self._add_value(part)
+
+    def _enter_function(self, function: CodeType) -> None:
+        for code in bytecode.all_codes(function):
+            for variable, *attributes in bytecode.dotted_reads(code):
+                self._add_variable(variable, attributes)
+        self._add_imports(function)
+        self._check_backend(function)
+        has_magics = "get_ipython" in bytecode.globals_read(function)
+        if has_magics and any(map(INSTALLS.search, bytecode.string_literals(function))):
+            self._needs.append("installs packages")
+
+
+def _full_names(value: Any) -> Iterator[str]:
+    """Yield the full name of a module or function, or those of a class and its bases. No code runs."""
+    kind = type(value)
+    if issubclass(kind, ModuleType):
+        yield str(namespace_of(value).get("__name__"))
+    elif kind is FunctionType or kind is BuiltinFunctionType:
+        yield f"{value.__module__}.{value.__name__}"
+    else:
+        for base in (value if issubclass(kind, type) else kind).__mro__:
+            yield f"{base.__module__}.{base.__name__}"
+
+
+def _parts(value: Any) -> list[Any]:
+    """Return what a value contains or calls. Of other objects, only the notebook's own have parts."""
+    kind = type(value)
+    if kind is FunctionType:
+        return [vars(value).get("__wrapped__"), *(value.__defaults__ or ())]
+    if kind is MethodType:
+        return [value.__func__, value.__self__]
+    if kind is staticmethod or kind is classmethod:
+        return [value.__func__]
+    if kind is functools.partial:
+        return [value.func, *value.args]
+    if kind is list or kind is tuple:
+        return list(value[:_MOST_ITEMS])
+    if kind is dict:
+        return list(islice(value.values(), _MOST_ITEMS))
+    if issubclass(kind, type):
+        return [*value.__bases__, *vars(value).values()] if value.__module__ == "__main__" else []
+    if kind.__module__ == "__main__":
+        return [kind]
+    return []
+
+
+def _uses_shell(tree: ast.Module) -> bool:
+    """Return whether code keeps or changes the shell, rather than only looking at its type."""
+    for node in ast.walk(tree):
+        match node:
+            case ast.Attribute(value=ast.Call(func=ast.Name(id="get_ipython")), attr=attribute):
+                if attribute not in _SHELL_OF_A_JOB:
+                    return True
+            case ast.Assign(value=ast.Call(func=ast.Name(id="get_ipython"))):
+                return True
+    return False
+
+
+def _has_live_figures() -> bool:
+    """Return whether a magic such as ``%matplotlib widget`` has chosen figures that a job cannot show."""
+    settings = namespace_of(sys.modules.get("matplotlib")).get("rcParams")
+    if not isinstance(settings, dict):
+        return False
+    backend = dict.get(settings, "backend")  # the usual lookup would select a backend
+    return isinstance(backend, str) and any(name in backend.lower() for name in _LIVE_BACKENDS)
