@@ -84,7 +84,7 @@ def test_the_job_records_the_users_cell(k):
     k.ok("x = 1  # mine")
     job = k.ok(LOCAL + "_lakeshore").strip("'")
     with Dispatch(k.home / "dispatch.sqlite") as plane:
-        assert wire.Envelope.from_bytes(plane.envelope(job)).run_config["origin"]["source"] == "x = 1  # mine"
+        assert wire.Envelope.from_bytes(plane.envelope(job)).cfg["origin"]["source"] == "x = 1  # mine"
 
 
 def test_a_long_cell_shows_where_it_runs(k):
