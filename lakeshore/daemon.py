@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from lakeshore import posix, settings
 from lakeshore.errors import DispatchError, LakeshoreError, NotSupported, PlaneUnavailable
+from lakeshore.gpus import with_assignment
 from lakeshore.planes.contract import check_name
 from lakeshore.planes.default import open_plane, require_own_workers
 from lakeshore.planes.workers import Share
@@ -254,6 +255,9 @@ def main(argv: Sequence[str] | None = None) -> int:
     logging.getLogger("psycopg.pool").setLevel(logging.ERROR)  # it logs several for each connection attempt
     logging.raiseExceptions = False  # a closed stderr must not stop a worker
     settings.forget_token()  # jobs, and processes that they start, inherit the environment
+    if flags.detached is None and not flags.drain_on_eof and not flags.once:
+        # The user started this worker, so its GPUs are a choice. Others inherit the variables of a kernel.
+        os.environ.update(with_assignment(os.environ))
     detached = None
     if flags.detached is not None:
         from lakeshore.worker.detached import Detached

@@ -31,6 +31,9 @@ CLIENT_ENVIRONMENT: Final = "LAKESHORE_CLIENT_ENVIRONMENT"
 """The variable in which an agent tells a worker the id of the client environment that it is a copy of."""
 ALLOCATION: Final = "LAKESHORE_ALLOCATION"
 """The variable in which an agent tells a worker the id of its SLURM allocation."""
+SLOTS: Final = "LAKESHORE_SLOTS"
+"""The variable in which an agent tells a worker how many workers its queue may have on this machine."""
+HOLD: Final = "LAKESHORE_HOLD"
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,6 +54,9 @@ class Settings:
     cache: Path | None = None  # LAKESHORE_CACHE: where a worker keeps downloaded content; absolute
     cache_bytes: int = _CACHE_BYTES  # LAKESHORE_CACHE_SIZE
     token_file: Path | None = None  # --token-file: read again if the server rejects the token
+    hold: float | None = (
+        None  # LAKESHORE_HOLD: the seconds for which a worker keeps an idle notebook's objects
+    )
 
     @property
     def database(self) -> Path:
@@ -160,6 +166,11 @@ def allocation() -> str | None:
     return _text(ALLOCATION)
 
 
+def slots() -> int:
+    """Return the number of workers that an agent may start for this worker's queue on this machine."""
+    return max(1, _parsed(SLOTS, int, 1))
+
+
 def _parse_port(text: str) -> int:
     if not (text.isdecimal() and int(text) < 2**16):
         raise ValueError(f"expected a port number up to 65535, got {text!r}")
@@ -221,6 +232,7 @@ def read() -> Settings:
         root=_text("LAKESHORE_ROOT"),
         runtime_policy=_parsed("LAKESHORE_RUNTIME_POLICY", _parse_policy, "minor"),
         notify=_text(_NOTIFY),
+        hold=_parsed(HOLD, parse_duration, None),
         keep=_parsed("LAKESHORE_KEEP", _parse_keep, None),
         allow_network_fs=_parsed("LAKESHORE_ALLOW_NETWORK_FS", parse_switch, False),
         insecure=_parsed("LAKESHORE_INSECURE", parse_switch, False),

@@ -29,6 +29,7 @@ from lakeshore.notebook.detached_workers import DetachedProcess
 from lakeshore.notebook.panels.surface import UI_THREAD, Display, surface
 from lakeshore.notebook.planes import flag, named_planes
 from lakeshore.notebook.tables import Table
+from lakeshore.operations.holders import holders
 from lakeshore.operations.mismatch import inventories_of, inventory_cells
 from lakeshore.operations.summary import name_of
 from lakeshore.planes.base import capabilities
@@ -524,7 +525,8 @@ def table_of_all(plane: Plane, queue: str | None) -> Table:
             inventory = inventories.get(row.get("worker_id", ""))
             row.update(inventory_cells(inventory))
         columns += inventory_cells(None)
-    columns += [name for name in ("error", "note") if any(row.get(name) for row in rows)]
+    _add_holders(plane, rows)
+    columns += [name for name in ("holds", "error", "note") if any(row.get(name) for row in rows)]
     others = [] if rows or queue is None else table_of_all(plane, None)
     if agent_url(plane):
         advice = "The agent on the host starts workers when jobs need them"
@@ -532,6 +534,21 @@ def table_of_all(plane: Plane, queue: str | None) -> Table:
         advice = "Use %lakeshore worker start QUEUE"
     empty = none_for(queue, others) or f"no active workers. {advice}"
     return Table(rows, columns, empty=empty)
+
+
+def _add_holders(plane: Plane, rows: list[dict[str, Any]]) -> None:
+    """Say in the rows of workers what they keep for a notebook."""
+    try:
+        found = holders(plane) if rows else []
+    except DispatchError:  # the kernel's own workers are listed without the plane
+        return
+    by_id = {row.get("worker_id"): row for row in rows}
+    for holder in found:
+        # The slots of one of this kernel's workers share the row of the first.
+        row = by_id.get(holder.worker_id) or by_id.get(holder.worker_id.rpartition(".")[0])
+        if row is not None and holder.idle_since is not None:
+            what = "objects" if holder.has_objects else "imports"
+            row["holds"] = f"a notebook's {what}, used {age(holder.idle_since)}"
 
 
 def _rows_of_all(plane: Plane, queue: str | None) -> list[dict[str, Any]]:

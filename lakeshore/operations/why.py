@@ -15,12 +15,14 @@ from typing import Any, Literal
 from lakeshore import settings
 from lakeshore.errors import UnknownInvocation
 from lakeshore.operations.find import recent_names
+from lakeshore.operations.holders import holders
 from lakeshore.operations.metrics import status_of
 from lakeshore.operations.mismatch import job_mismatch
 from lakeshore.operations.status import open_needs, origin_of, queue_limits
 from lakeshore.operations.summary import run_time
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
+from lakeshore.planes.holders import Holder, Wish
 from lakeshore.planes.hosted import host_of
 from lakeshore.planes.limits import Limits, name_in
 from lakeshore.planes.workers import PRESENT_SECONDS, absence, has_died, is_gone
@@ -235,10 +237,30 @@ def _of_queued(plane: Plane, row: Mapping[str, Any]) -> Iterator[Why]:
     if note is not None and note.is_delayed:
         yield Why("allocation", note.text)
     yield from _of_limits(plane, row, limits)
+    if (holder := _awaited_holder(plane, row)) is not None:
+        text = (
+            f"the job is waiting for worker {holder.worker_id} on {holder.host}, because it needs objects "
+            "that exist only in that worker's process"
+        )
+        running = plane.invocations(queue, state=State.RUNNING)
+        other = next((each["id"] for each in running if each["worker_id"] == holder.worker_id), None)
+        if other is not None:
+            text += f". That worker is running {other} ({_name_of(plane, other)}{_progress_of(plane, other)})"
+        yield Why("turn", text)
     if plane.count(queue, State.RUNNING):
         yield Why("turn", "the job is waiting for a free worker; the workers are busy with other jobs")
     polled = _since_poll(plane, queue)
     yield Why("turn", f"the job is waiting for a worker; a worker last polled the queue {polled} ago")
+
+
+def _awaited_holder(plane: Plane, row: Mapping[str, Any]) -> Holder | None:
+    """Return the holder that a cell waits for even if other workers are free, or None."""
+    of_queue = [holder for holder in holders(plane) if holder.queue == row["queue"]]
+    wish = Wish.in_envelope(plane.envelope(row["id"])) if of_queue else None
+    if wish is None:
+        return None
+    holder = wish.holder_among(of_queue)
+    return holder if holder is not None and wish.waits_for(holder) else None
 
 
 def _since_poll(plane: Plane, queue: str) -> str:

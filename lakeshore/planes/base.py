@@ -47,6 +47,7 @@ from lakeshore.planes.contract import (
     ids_of,
     linked,
 )
+from lakeshore.planes.holders import Holder
 from lakeshore.planes.limits import Limits, NameLimits, check_changes
 from lakeshore.planes.search import Search
 from lakeshore.states import TERMINAL, State
@@ -395,6 +396,24 @@ class BasePlane(Plane):
             If the plane is a control plane that is too old.
         """
         return []
+
+    def holders(self) -> list[Holder]:
+        """Return the living workers that keep a notebook's process.
+
+        Like the next three methods, this raises `NotSupported` on a control plane that is too old.
+        """
+        return []
+
+    def report_holder(self, holder: Holder) -> bool:
+        """Record that a slot keeps a process, and return whether it was released. The record expires."""
+        return False
+
+    def forget_holder(self, worker_id: str) -> None:
+        """Record that a slot no longer keeps a process."""
+
+    def release_holder(self, queue: str, worker_id: str, process: str) -> bool:
+        """Ask a slot to end a process that it keeps. Return False if it keeps no such process."""
+        return False
 
     def checks(self) -> Iterable[Finding]:
         """Check the resources that this plane depends on, for `lakeshore doctor`."""

@@ -82,9 +82,19 @@ def traceable_id(share: Share | None = None) -> str:
 
 def has_died(worker_id: str) -> bool:
     """Return True if the process of a `traceable_id` has certainly exited, and False if that is unknown."""
+    pid = _local_pid(worker_id)
+    return pid is not None and not exists(pid)
+
+
+def is_traceable(worker_id: str) -> bool:
+    """Return whether `has_died` can see the process of a `traceable_id`, because it is on this machine."""
+    return _local_pid(worker_id) is not None
+
+
+def _local_pid(worker_id: str) -> int | None:
     host = id_prefix(0).removesuffix("0-")
-    match = re.fullmatch(rf"{re.escape(host)}(\d+)-{pid_namespace()}{_ID_END}", worker_id)
-    return match is not None and not exists(int(match[1]))
+    match = re.fullmatch(rf"{re.escape(host)}(\d{{1,9}})-{pid_namespace()}{_ID_END}", worker_id)
+    return None if match is None else int(match[1])
 
 
 def absence(row: Mapping[str, Any], now: float) -> str:

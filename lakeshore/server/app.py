@@ -17,7 +17,7 @@ from lakeshore.errors import DispatchError, LakeshoreError
 from lakeshore.planes import protocol
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.store.jobs import Store
-from lakeshore.server import content, files, producer, worker
+from lakeshore.server import content, files, holders, producer, worker
 from lakeshore.server.context import ADMINS, Call, ServerContext
 from lakeshore.server.http import PROTOCOL, Refusal, in_json, refused
 from lakeshore.server.metrics import MEDIA, PATIENCE, Metrics
@@ -46,6 +46,7 @@ class App:
             *worker.worker_routes(self.context),
             *producer.producer_routes(self.context),
             *content.content_routes(self.context),
+            *holders.holder_routes(self.context),
             *files.file_routes(self.context),
             *page_routes(self.context),
         ]

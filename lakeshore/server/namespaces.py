@@ -34,8 +34,10 @@ from lakeshore.planes.contract import (
     invocation_of,
 )
 from lakeshore.planes.store import checkpoints
+from lakeshore.planes.store.affinity import Affinity
 from lakeshore.planes.store.changes import span
 from lakeshore.planes.store.engine import CLOSED, RESERVED, Row, Transaction
+from lakeshore.planes.store.holders import QueueHolders
 from lakeshore.planes.store.inventories import Inventories
 from lakeshore.planes.store.jobs import Store
 from lakeshore.planes.store.sentinels import BATCHED
@@ -152,6 +154,13 @@ class NamespaceStore(Store):
     @cached_property
     def _inventories(self) -> Inventories:
         return self._engine._inventories
+
+    @cached_property
+    def _queue_holders(self) -> QueueHolders:
+        return self._engine._queue_holders
+
+    def _affinity(self, tx: Transaction, params: dict[str, Any]) -> Affinity | None:
+        return self._engine._affinity(tx, params)
 
     def _is_described(self, worker_id: str) -> bool:
         return super()._is_described(worker_id) if self._presence is None else self._presence.is_described

@@ -126,6 +126,12 @@ class Waiters:
                 waiter.wake()
                 return
 
+    def wake_others(self, waiter: Waiter) -> None:
+        """Wake all other waiters of a topic, because this one has passed over what it was woken for."""
+        for other in self._waiters.get(waiter.topic, ()):
+            if other is not waiter:
+                other.wake()
+
     def _remove(self, topic: str, waiter: Waiter) -> None:
         waiters = self._waiters[topic]
         del waiters[waiter]
@@ -142,11 +148,13 @@ class Waiters:
 
     def _wake(self, topics: list[str]) -> None:
         for topic in topics:
-            for waiter in list(self._waiters.get(topic, ())):
-                if waiter.one:
-                    self.wake_next(topic)
-                    break
-                waiter.wake()
+            has_woken_one = False
+            for waiter in self._waiters.get(topic, ()):
+                if not waiter.one:
+                    waiter.wake()
+                elif not has_woken_one and not waiter.is_woken():
+                    waiter.wake()
+                    has_woken_one = True
 
     def _subscribe(self, topic: str) -> None:
         """Subscribe to commits by other processes, then wake the waiters so that they query once more."""

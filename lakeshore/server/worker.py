@@ -12,6 +12,7 @@ from lakeshore.inventory import Inventory
 from lakeshore.planes import protocol
 from lakeshore.planes.contract import KINDS, Claimed, ClaimSpec
 from lakeshore.planes.protocol import NONCE_BYTES
+from lakeshore.planes.store.jobs import PASSED_SECONDS
 from lakeshore.server.context import WORKERS, Call, ServerContext, revoked
 from lakeshore.server.fields import (
     Field,
@@ -246,6 +247,13 @@ class WorkerRoutes:
                     if commands:
                         context.waiters.wake_next(topic)  # there may be more jobs
                         break
+                    if due <= 0 and plane.may_skip(spec.queue, worker):
+                        due = (
+                            PASSED_SECONDS  # the worker that the job was left for may be busy or gone by then
+                        )
+                        if waiter.one:  # it has begun to skip jobs during this request
+                            waiter.one = False
+                            context.waiters.wake_others(waiter)
                     seconds = end - loop.time()
                     if seconds <= 0:
                         break

@@ -10,6 +10,7 @@ import os
 import re
 import weakref
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
 from lakeshore import text
@@ -33,7 +34,8 @@ Opener = Callable[[str], memoryview | None]
 """Returns the named content as writable bytes, or None to leave the `Stored` placeholder in the value."""
 
 
-class LazyOpener(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class LazyOpener:
     """An `Opener` that leaves the placeholder of each large `Buffer` in the value, and opens the rest."""
 
     open: Opener

@@ -33,7 +33,7 @@ from lakeshore.functions import transport
 from lakeshore.locks import Lock, RLock
 from lakeshore.planes.contract import Claimed
 from lakeshore.wire.codecs import plain_packb
-from lakeshore.worker import display, os_process, output, patches, pipe
+from lakeshore.worker import display, gpu_use, os_process, output, patches, pipe
 from lakeshore.worker.cancel import CancelScope
 from lakeshore.worker.execute import perform
 from lakeshore.worker.options import Rules
@@ -347,6 +347,7 @@ class ChildMain:
         self._noticed.register(life, select.POLLIN)
         self._draining = False
         self._holder = ""
+        self._release: Callable[[], object] | None = None  # drops the notebook's objects
         self._directory, self._state = Path.cwd(), ProcessState(environ=True)
         self._cancel: SignalCancelScope | None = None
         self._rules = Rules(root=self._directory)
@@ -360,8 +361,18 @@ class ChildMain:
                 kind, *fields = self._messages.popleft()
                 if kind == "rules":
                     self._take_rules(*fields)
+                elif kind == "drop":
+                    self._drop_objects()
                 elif self._may_begin():
                     self._job(*fields)
+
+    def _drop_objects(self) -> None:
+        """Drop the notebook's objects. An exception ends the process, which drops them too."""
+        if self._release is not None:
+            self._release()
+            self._release = None
+        gc.collect()
+        self._line.send("dropped", "", 0)
 
     def _may_begin(self) -> bool:
         """Wait for the grant to start the next job. Return False if the parent has taken the job back."""
@@ -443,6 +454,8 @@ class ChildMain:
             os.chdir(self._directory)
         reports.close()
         self._wait_for_reader(reports)
+        if "process" in job.cfg:
+            self._end_cell(reports)
         if isinstance(outcome, Done):
             reports.end("done", outcome.result, outcome.frames)
         elif isinstance(outcome, Failed):
@@ -451,12 +464,26 @@ class ChildMain:
             reports.end("stopped", outcome.reason, outcome.traceback, outcome.frames)
         self._state.put_back()
 
-    def _on_term(self, signum: int, frame: FrameType | None) -> None:
+    def _end_cell(self, reports: Reports) -> None:
+        """Prepare to be kept for the kernel's next cell, and tell the parent what this process holds."""
+        # If the cell has replaced the handler and was stopped, the unread number would pass for a drain.
+        signal.signal(signal.SIGTERM, self._on_term)
+        self._read_life()
+        self._release = reports.release or self._release
+        reports.release = None  # a thread of the cell may keep its sink alive
+        reports.end("holds", self._release is not None, gpu_use.is_used_here())
+
+    def _read_life(self) -> bytes:
+        """Return the numbers of the jobs that the parent wants to stop, and note an announced drain."""
         try:
             numbers = os.read(self._life, 64)
         except BlockingIOError:
             numbers = b""
         self._draining = self._draining or pipe.DRAINS in numbers
+        return numbers
+
+    def _on_term(self, signum: int, frame: FrameType | None) -> None:
+        numbers = self._read_life()
         # A SIGTERM that the parent did not announce was sent to all processes of a service that is stopping.
         # Ignore it: the parent drains, and the job gets its grace period.
         if self._number in numbers and self._cancel is not None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import math
 import os
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
@@ -17,16 +17,16 @@ _CGROUPS: Final = Path("/sys/fs/cgroup")
 _MEMBERSHIP: Final = Path("/proc/self/cgroup")
 
 
-def thread_limits(processes: int) -> dict[str, str]:
+def thread_limits(processes: int, variables: Mapping[str, str] = os.environ) -> dict[str, str]:
     """Return the environment variables that give each of `processes` processes an equal share of the cores.
 
-    Variables that are already set are omitted, and so are variables that would override them.
+    Those that are already set in `variables` are omitted, and so are variables that would override them.
     """
     if processes < 2:
         return {}
-    names = _OTHERS if os.environ.get(_OPENMP) else (_OPENMP, *_FOLLOW_OPENMP, *_OTHERS)
+    names = _OTHERS if variables.get(_OPENMP) else (_OPENMP, *_FOLLOW_OPENMP, *_OTHERS)
     share = str(max(1, usable_cores() // processes))
-    return {name: share for name in names if not os.environ.get(name)}
+    return {name: share for name in names if not variables.get(name)}
 
 
 def usable_cores() -> int:

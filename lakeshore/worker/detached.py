@@ -8,9 +8,11 @@ import os
 import sys
 import threading
 import time
+from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from lakeshore.errors import PlaneUnavailable
+from lakeshore.locks import Lock
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.workers import Share
 from lakeshore.text import duration
@@ -52,10 +54,13 @@ class Detached:
         self._descriptor, self._record, self._starts = descriptor, found, found.starts
         record.write_pid(descriptor, os.getpid())  # in case the process that started this one has died
         self._busy_at = time.monotonic()
+        self._worker: Worker | None = None
+        self._lock = Lock()  # several threads write the record
         self.share = None if found.environment is None else Share(found.environment)
 
     def begin(self, worker: Worker) -> None:
         """Record that the worker has started, and start monitoring it."""
+        self._worker = worker
         self._record.starts = 0
         self._write()
         threading.Thread(target=self._watch, args=(worker,), name="lakeshore-detached", daemon=True).start()
@@ -71,16 +76,27 @@ class Detached:
         self._record.executed += event.kind == "ended"
         if event.kind == "started" or event.id == self._record.current:
             self._record.current = event.id if event.kind == "started" else None
+        self._note_holders()
         self._write()
+
+    def _note_holders(self) -> bool:
+        """Update what the record says about kept processes, and return whether that has changed."""
+        holders = [] if self._worker is None else self._worker.holders
+        before = replace(self._record)
+        # While a cell runs, the time of the previous one stays, so that the record need not be rewritten.
+        times = [holder.idle_since or before.held_since or time.time() for holder in holders]
+        self._record.held_since = max(times, default=None)
+        self._record.holds_gpu = any(holder.uses_gpu for holder in holders)
+        return self._record != before
 
     def give_way(self) -> None:
         """Unlock the record so that another worker can start, because this one takes no more jobs."""
         record.unlock(self._descriptor)
 
     def end_if_idle(self, worker: Worker) -> None:
-        """Drain the worker if it has been idle for long enough. This is called between two claims."""
+        """Drain the worker if it has been idle for long enough, and keeps no notebook's process."""
         idle = self._record.idle
-        if idle is None or time.monotonic() - self._busy_at < idle:
+        if idle is None or worker.holders or time.monotonic() - self._busy_at < idle:
             return
         # A kernel submits a job and then tries the lock. Unlocking before checking for jobs guarantees that
         # either the kernel gets the lock or this worker sees the job.
@@ -95,7 +111,7 @@ class Detached:
             worker.drain()
 
     def _write(self) -> None:
-        with contextlib.suppress(OSError):  # a full disk must not stop the worker
+        with self._lock, contextlib.suppress(OSError):  # a full disk must not stop the worker
             found = record.read(self._descriptor)
             # A different start time means that a successor has taken over the record.
             if found is not None and found.started_at == self._record.started_at:
@@ -105,6 +121,8 @@ class Detached:
         while not capabilities(worker.plane).is_gone:
             with contextlib.suppress(OSError):
                 cut_log(sys.stderr.fileno())
+            if self._note_holders():
+                self._write()
             time.sleep(_LOOK_SECONDS)
         _log.warning("exiting, because the SQLite file of %r was deleted or replaced", worker.plane)
         self.give_way()

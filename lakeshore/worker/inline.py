@@ -14,6 +14,7 @@ from lakeshore.worker.cancel import CancelScope
 from lakeshore.worker.execute import perform
 from lakeshore.worker.heartbeat import RunningJob
 from lakeshore.worker.journals import Flusher, Journals
+from lakeshore.worker.keeper import Keeper
 from lakeshore.worker.options import Rules
 from lakeshore.worker.os_process import ProcessState, ProcessToken, folder_of, owns_the_process, process_token
 from lakeshore.worker.outcome import Done, Outcome
@@ -32,9 +33,16 @@ class InlineRunner:
     """
 
     def __init__(
-        self, plane: Plane, rules: Rules, flusher: Flusher, *, tee: Callable[[str], object] | None = None
+        self,
+        plane: Plane,
+        rules: Rules,
+        flusher: Flusher,
+        keeper: Keeper,
+        *,
+        tee: Callable[[str], object] | None = None,
     ) -> None:
         self._plane, self._rules, self._flusher, self._tee = plane, rules, flusher, tee
+        self._keeper = keeper
         # Restore the working directory after each job, except in a kernel, where it belongs to the user.
         self._directory = str(Path.cwd()) if owns_the_process() else None
         self._state = ProcessState(environ=False)
@@ -89,7 +97,7 @@ class InlineRunner:
         self._stop_carrying()
         if self._child is None:
             self._child = ChildRunner(
-                self._plane, self._rules, self._flusher, job.worker_id, tee=self._tee, once=True
+                self._plane, self._rules, self._flusher, self._keeper, tee=self._tee, once=True
             )
         return self._child.run(job, envelope)
 

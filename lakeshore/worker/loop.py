@@ -23,11 +23,13 @@ from lakeshore.planes.contract import (
     Plane,
 )
 from lakeshore.planes.default import require_own_workers
+from lakeshore.planes.holders import Holder
 from lakeshore.planes.workers import Share, has_died, id_prefix, traceable_id
 from lakeshore.states import State
 from lakeshore.worker import os_process
 from lakeshore.worker.heartbeat import Heartbeat, RunningJob
 from lakeshore.worker.journals import Flusher
+from lakeshore.worker.keeper import Keeper
 from lakeshore.worker.options import Event, Rules, WorkerOptions
 from lakeshore.worker.slot import CLAIM_WAIT, Runner, Slot
 
@@ -249,6 +251,11 @@ class Worker:
         return [job for job in [slot.running for slot in self.slots] if job is not None]
 
     @property
+    def holders(self) -> list[Holder]:
+        """The slots that keep a notebook's process."""
+        return [holder for holder in [slot.keeper.holder for slot in self.slots] if holder is not None]
+
+    @property
     def has_jobs(self) -> bool:
         """Whether a job is running, or has a claim whose completion has not yet reached the plane."""
         return any(slot.has_jobs for slot in self.slots)
@@ -369,7 +376,7 @@ class Worker:
             raise KeyboardInterrupt
         return executed
 
-    def make_runner(self, worker_id: str, *, first: bool) -> Runner:
+    def make_runner(self, keeper: Keeper, *, first: bool) -> Runner:
         """Create the runner for one slot. Each runner class is imported only if it is needed."""
         if self.options.isolation == "process":
             from lakeshore.worker.process import ChildRunner
@@ -378,7 +385,7 @@ class Worker:
                 self.plane,
                 self.rules,
                 self.flusher,
-                worker_id,
+                keeper,
                 tee=self.tee,
                 once=self.options.once,
                 most_jobs=self.options.jobs_per_process,
@@ -387,7 +394,7 @@ class Worker:
             )
         from lakeshore.worker.inline import InlineRunner
 
-        return InlineRunner(self.plane, self.rules, self.flusher, tee=self.tee)
+        return InlineRunner(self.plane, self.rules, self.flusher, keeper, tee=self.tee)
 
     def expire_leases(self) -> None:
         """On a SQLite store, expire the leases of dead processes, so that their jobs rerun immediately."""

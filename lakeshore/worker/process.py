@@ -33,6 +33,7 @@
 
 Each slot has its own thread and its own child, which leads a process group and is reused for later jobs. All
 slots share the flusher and the heartbeat. `lakeshore.worker.pipe` starts the child and frames the messages.
+The cells of a notebook run in a separate child, which `lakeshore.worker.keeper` keeps between them.
 
 The worker holds the claim, renews the lease, writes the journals and completes the job. A crash of the child
 therefore costs one attempt, and never the worker. With a control plane, the child has a client of its own,
@@ -48,28 +49,22 @@ SIGTERM without the number of its current job. If the job does not stop, the wor
 
 from __future__ import annotations
 
-import codecs
 import contextlib
 import math
-import os
-import select
-import signal
-import struct
-import subprocess
 import sys
 import time
-from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from lakeshore import posix, wire
 from lakeshore.errors import ClaimLost, DispatchError
 from lakeshore.locks import Lock
-from lakeshore.metrics.memory import MemoryKills
 from lakeshore.planes.contract import Claimed, Plane
 from lakeshore.worker import pipe
+from lakeshore.worker.child_process import ChildProcess
 from lakeshore.worker.heartbeat import RunningJob
 from lakeshore.worker.journals import Flusher, Journals
+from lakeshore.worker.keeper import Holdings, Keeper
 from lakeshore.worker.options import Rules
 from lakeshore.worker.outcome import (
     FINISH_SECONDS,
@@ -87,266 +82,16 @@ from lakeshore.worker.outcome import (
 )
 from lakeshore.worker.pipe import Spawned
 
-if sys.platform != "win32":
-    import fcntl
-    import termios
-
 if TYPE_CHECKING:
     from lakeshore.wire import Envelope
 
 IDLE_SECONDS: Final = 60.0
 """Seconds of idleness after which a child that has run jobs is replaced."""
-START_WAIT: Final = 60.0
-CLOSE_WAIT: Final = 2.0
-_DYING: Final = 1.0
 _TAIL: Final = 2000
-_AHEAD_WAIT: Final = 20
-"""Milliseconds between two checks of whether jobs that were sent ahead are still waiting."""
 _AHEAD_BYTES: Final = 64 * 1024
 """The maximum total size of the envelopes that are sent ahead, so that they fit into the socket's buffer."""
 _OWN_PROCESS: Final = wire.pack("process")
 """These bytes occur in the envelope of every job that needs its own process, and in few others."""
-_ENDS: Final = ("done", "failed", "stopped")
-"""The kinds of message that report a job's outcome."""
-_READ: Final = 65536
-_INT: Final = struct.Struct("i")
-
-
-class ChildProcess:
-    """One child process, and the socket and pipes that connect to it.
-
-    Attributes
-    ----------
-    memory_kills : MemoryKills
-        Shows whether the kernel killed the child for lack of memory.
-    """
-
-    def __init__(self, spawned: Spawned, *setup: Any) -> None:
-        self._spawned, self._process, self._socket = spawned, spawned.process, spawned.socket
-        self.pid, self.memory_kills = spawned.process.pid, MemoryKills()
-        self._line = self._socket.fileno()
-        self._inbox = pipe.Inbox(self._socket)
-        self._messages: list[list[Any]] = []
-        self._ahead: deque[tuple[str, int, int]] = deque()  # id, fence and number
-        self._lock = Lock()  # guards the jobs that were sent ahead
-        self._sent = 0
-        self._job = 0  # the sequence number of the current job, modulo `pipe.DRAINS`
-        self._outputs: dict[int, str] = {}
-        self._decoders = {
-            name: codecs.getincrementaldecoder("utf-8")("backslashreplace") for name in ("stdout", "stderr")
-        }
-        self._line_poll, self._poll = select.poll(), select.poll()
-        self._line_poll.register(self._line, select.POLLIN)
-        self._poll.register(self._line, select.POLLIN)
-        for name in ("stdout", "stderr"):
-            descriptor = getattr(self._process, name).fileno()
-            os.set_blocking(descriptor, False)
-            self._outputs[descriptor] = name
-            self._poll.register(descriptor, select.POLLIN)
-        self._setup: tuple[Any, ...] | None = setup
-
-    def send(self, *message: Any) -> None:
-        """Send one message. If the child has exited, the next `listen` reports that."""
-        with contextlib.suppress(OSError):
-            pipe.send(self._socket, list(message))
-
-    def send_jobs(self, claims: Iterable[Claimed], *, follow: bool = False) -> None:
-        """Send jobs for the child to run in order. The caller must call `begin` for each of them.
-
-        With `follow`, there must be exactly one job. It becomes the current job without a call to `begin`, so
-        that no other thread can take it back.
-        """
-        messages = []
-        with self._lock, contextlib.suppress(OSError):
-            for claimed in claims:
-                self._sent = (self._sent + 1) % pipe.DRAINS
-                if follow:
-                    self._job = self._sent
-                else:
-                    self._ahead.append((claimed.id, claimed.fence, self._sent))
-                fields = claimed.id, claimed.envelope, claimed.attempt, claimed.queue, claimed.fence
-                messages.append(["job", *fields])
-            pipe.send(self._socket, *messages)
-            os.write(self._spawned.grants[1], pipe.BEGIN * len(messages))
-
-    def begin(self, claimed: Claimed) -> bool:
-        """Make this job the current one. Return False if it was not sent ahead, or was taken back."""
-        with self._lock:
-            if not self._ahead or self._ahead[0][:2] != (claimed.id, claimed.fence):
-                return False
-            _, _, self._job = self._ahead.popleft()
-            return True
-
-    def take_back(self) -> set[tuple[str, int]]:
-        """Take back the jobs sent ahead that have not started, and return (id, fence) of those that have."""
-        with self._lock:
-            if self._ahead:
-                with contextlib.suppress(BlockingIOError):  # all have started
-                    grants = os.read(self._spawned.grants[0], 4096)
-                    # The other grants belong to jobs that were taken back earlier, and to the current job.
-                    n = min(len(self._ahead), grants.count(pipe.BEGIN))
-                    os.write(self._spawned.grants[1], grants[: len(grants) - n] + pipe.SKIP * n)
-                    for _ in range(n):
-                        self._ahead.pop()
-            return {(id, fence) for id, fence, _ in self._ahead}
-
-    def wait_ready(self) -> None:
-        """Wait until the child has started and has received its rules.
-
-        Raises
-        ------
-        CannotRun
-            If the child failed to start. The message includes its last output.
-        """
-        if self._setup is None:
-            return
-        printed: list[str] = []
-        self.send("rules", *self._setup)
-        self._setup = None
-        until = time.monotonic() + START_WAIT
-        messages: list[list[Any]] | None = []
-        while not messages:
-            messages = self.listen(lambda name, text: printed.append(text))
-            if messages is None or time.monotonic() > until:
-                self.kill()
-                code = self.close()
-                lines = "".join(printed).strip().splitlines()[-5:]
-                raise CannotRun(
-                    f"the child process that runs jobs failed to start (it {how_ended(code)}): "
-                    + " | ".join(lines)
-                )
-
-    def listen(self, printed: Callable[[str, str], None]) -> list[list[Any]] | None:
-        """Wait up to a second for messages. Return None once the child has exited and all have been read.
-
-        A message with a job's outcome is always the last in the list. While jobs that were sent ahead may
-        start, printed text is left in the pipes, because it could belong to any of them. The child asks the
-        worker to read it after each job that printed something.
-        """
-        if self._messages:
-            return self._until_an_end([])
-        self.memory_kills.watch()
-        reading = False
-        if self._ahead:
-            reading = bool(self._line_poll.poll(_AHEAD_WAIT))
-        else:
-            for descriptor, _ in self._poll.poll(1000):
-                if descriptor == self._line:
-                    reading = True
-                else:
-                    self._read(descriptor, printed, _READ)
-        if reading:
-            is_open = self._inbox.receive()
-        else:  # processes that the child started may still print, or keep the socket open, after it exits
-            is_open = self.alive()
-            if not is_open:
-                self._inbox.receive_rest()
-        messages = self._inbox.take()
-        if messages or is_open:
-            return self._until_an_end(messages)
-        self._read_all(printed)
-        return None
-
-    def _until_an_end(self, messages: list[list[Any]]) -> list[list[Any]]:
-        """Return the messages up to and including the first outcome, and keep the rest for later."""
-        messages = self._messages + messages
-        n = next((n for n, message in enumerate(messages, 1) if message[0] in _ENDS), len(messages))
-        self._messages = messages[n:]
-        return messages[:n]
-
-    def _read(self, descriptor: int, printed: Callable[[str, str], None], limit: int) -> int:
-        name = self._outputs[descriptor]
-        try:
-            data = os.read(descriptor, limit)
-        except BlockingIOError:
-            return 0
-        if not data:
-            self._poll.unregister(descriptor)
-            del self._outputs[descriptor]
-            return 0
-        text = self._decoders[name].decode(data)
-        if text:
-            printed(name, text)
-        return len(data)
-
-    def drain(self, printed: Callable[[str, str], None], *, is_waiting: bool = False) -> None:
-        """Pass on the text printed so far, unless the child could have gone on to another job."""
-        if is_waiting or not self._ahead:
-            self._read_all(printed)
-
-    def read_printed(self, printed: Callable[[str, str], None], then: Callable[[], object] = bool) -> None:
-        """Pass on the text that a job has printed, call `then`, and let the waiting child continue."""
-        try:
-            self._read_all(printed)
-            then()
-        finally:
-            self.send("reply", None)
-
-    def _read_all(self, printed: Callable[[str, str], None]) -> None:
-        """Read only what is already in the pipes, because a background process may print forever."""
-        for descriptor in tuple(self._outputs):
-            (waiting,) = _INT.unpack(fcntl.ioctl(descriptor, termios.FIONREAD, bytes(_INT.size)))
-            while waiting > 0 and (read := self._read(descriptor, printed, min(waiting, _READ))):
-                waiting -= read
-
-    @property
-    def n_ahead(self) -> int:
-        """The number of jobs that were sent ahead and have not yet been passed to `begin`."""
-        return len(self._ahead)
-
-    def is_idle(self) -> bool:
-        """Return whether the child is ready and has no job. If so, discard any output since its last job."""
-        if self._setup is not None or self._ahead:
-            return False
-        self.drain(lambda name, text: None)
-        return True
-
-    def alive(self) -> bool:
-        """Return whether the process is running."""
-        return self._process.poll() is None
-
-    def lives_on(self) -> bool:
-        """Return whether the process survives the closing of its socket, rather than being about to exit."""
-        try:
-            self._process.wait(_DYING)
-        except subprocess.TimeoutExpired:
-            return True
-        return False
-
-    def announce_drain(self) -> None:
-        """Notify the function that the worker is draining. This avoids signals, which it might handle."""
-        assert self._process.stdin is not None
-        with contextlib.suppress(OSError):
-            os.write(self._process.stdin.fileno(), bytes([pipe.DRAINS]))
-
-    def terminate(self) -> None:
-        """Stop the function. The byte tells the child that the worker sent the signal, and for which job."""
-        assert self._process.stdin is not None
-        with contextlib.suppress(OSError):
-            os.write(self._process.stdin.fileno(), bytes([self._job]))
-            self._process.send_signal(signal.SIGTERM)
-
-    def kill(self) -> None:
-        """Kill the child and the processes that it started."""
-        if self.alive():
-            self._process.kill()  # it may have left its process group
-        with contextlib.suppress(ProcessLookupError, PermissionError):
-            os.killpg(self._process.pid, signal.SIGKILL)
-
-    def close(self, wait: float = CLOSE_WAIT) -> int:
-        """Stop the child, killing it after `wait` seconds. Return its exit code (negative for a signal)."""
-        with self._lock:
-            self._ahead.clear()
-            self._spawned.close_lines()
-        try:
-            code = self._process.wait(wait)
-        except subprocess.TimeoutExpired:
-            self.kill()
-            code = self._process.wait()
-        for stream in (self._process.stdin, self._process.stdout, self._process.stderr):
-            assert stream is not None
-            stream.close()
-        return code
 
 
 class ChildCancelHandle:
@@ -392,6 +137,13 @@ class ChildCancelHandle:
             self._open = False
 
 
+class _Ended(NamedTuple):
+    """The outcome of a job and, if it is a cell whose process may run another, what that process holds."""
+
+    outcome: Outcome
+    holdings: Holdings | None
+
+
 class ChildRunner:
     """Runs the job functions of one slot in a child process, which is reused for later jobs."""
 
@@ -400,7 +152,7 @@ class ChildRunner:
         plane: Plane,
         rules: Rules,
         flusher: Flusher,
-        worker_id: str,
+        keeper: Keeper,
         *,
         tee: Callable[[str], object] | None = None,
         once: bool = False,
@@ -410,10 +162,10 @@ class ChildRunner:
     ) -> None:
         posix.require("running a job in its own process")
         self._plane, self._rules, self._flusher, self._tee = plane, rules, flusher, tee
-        self._worker_id = worker_id
+        self._keeper = keeper
         self._once, self._most_jobs, self._concurrency = once, most_jobs, concurrency
-        self._jobs, self._ended_at = 0, 0.0  # the current child's job count, and when its last job finished
-        self._child: ChildProcess | None = None
+        self._ended_at = 0.0  # when the child's last job finished
+        self._child: ChildProcess | None = None  # for jobs other than cells, whose child the keeper has
         self._is_stale = False  # whether to replace the child once it has no jobs left
         # A job with its own code may need a new child, and only Linux reports a pipe's unread bytes.
         self._takes_ahead = rules.remote is None and most_jobs is None and sys.platform == "linux"
@@ -427,7 +179,10 @@ class ChildRunner:
 
         A child that has run jobs is replaced after a while, because libraries hold on to RAM and GPU memory.
         """
-        if self._jobs and time.monotonic() - self._ended_at >= IDLE_SECONDS:
+        if self._child is None:
+            if self._keeper.holder is None:
+                self._replace()
+        elif self._child.n_jobs and time.monotonic() - self._ended_at >= IDLE_SECONDS:
             self._replace()
         if self._child is not None:
             self._child.wait_ready()
@@ -454,32 +209,68 @@ class ChildRunner:
         return [claimed for claimed in claims if (claimed.id, claimed.fence) not in begun]
 
     def run(self, job: RunningJob, envelope: Envelope) -> Outcome:
-        """Run one job function in the child, and return its outcome."""
+        """Run one job function in a child, and return its outcome."""
+        if "process" in envelope.cfg:
+            return self._run_cell(job, envelope.cfg)
         code = "" if self._rules.remote is None else self._rules.remote.code_of(envelope.cfg)
-        code = str(envelope.cfg.get("process") or code)
         if self._code not in (None, code):
-            self._discard()  # it has loaded another job's code, or has run another kernel's cells
+            self._discard()  # it has loaded another job's code
         child = self._child
         if child is None or not child.begin(job.claimed):
             child = self._ready_child()
             child.send_jobs([job.claimed], follow=True)
         self._code = code
-        cancel = job.cancel = ChildCancelHandle(child)
-        job.deadline = time.monotonic() + job.timeout  # the child's startup does not count
-        journals = Journals(self._plane, job, self._flusher, tee=self._tee, exact="process" in envelope.cfg)
-        journals.measured = child.pid, not self._jobs
-        claimed, keep = job.claimed, False
+        keep = False
         try:
-            outcome = _Conversation(child, cancel, journals, claimed).follow()
-            cancel.close()
-            self._jobs, self._ended_at = self._jobs + 1, time.monotonic()
-            keep = cancel.reason is None and child.alive() and self._jobs != self._most_jobs
-            journals.close(has_result=isinstance(outcome, Done))
+            outcome = self._converse(child, job, is_cell=False).outcome
+            self._ended_at = time.monotonic()
+            keep = job.reason is None and child.alive() and child.n_jobs != self._most_jobs
             return outcome
         finally:
             self._is_stale = self._is_stale or not keep
             if self._is_stale and not (child.take_back() and child.alive()):
                 self._replace()
+
+    def _run_cell(self, job: RunningJob, cfg: Mapping[str, Any]) -> Outcome:
+        """Run a cell in a process that runs the cells of one kernel and nothing else, and keep it."""
+        child = self._cell_child(cfg)
+        holdings = None
+        try:
+            child.send_jobs([job.claimed], follow=True)
+            outcome, holdings = self._converse(child, job, is_cell=True)
+            return outcome
+        finally:
+            if holdings is not None and child.alive() and child.n_jobs != self._most_jobs:
+                self._keeper.rest(holdings)
+            else:
+                self._keeper.end("it cannot run another cell")
+
+    def _cell_child(self, cfg: Mapping[str, Any]) -> ChildProcess:
+        """Return the kernel's kept process or a new one. The child of other jobs gives up its memory."""
+        child = self._keeper.resume(str(cfg["process"]))
+        if child is not None:
+            self._discard()
+            child.discard_output()
+            return child
+        if self._code is not None:
+            self._discard()
+        child = self._ready_child()
+        self._child = None
+        self._keeper.begin(child, cfg)
+        return child
+
+    def _converse(self, child: ChildProcess, job: RunningJob, *, is_cell: bool) -> _Ended:
+        """Follow a job that was sent to a child until it has finished."""
+        cancel = job.cancel = ChildCancelHandle(child)
+        job.deadline = time.monotonic() + job.timeout  # the child's startup does not count
+        journals = Journals(self._plane, job, self._flusher, tee=self._tee, exact=is_cell)
+        journals.measured = child.pid, not child.n_jobs
+        conversation = _Conversation(child, cancel, journals, job.claimed)
+        outcome = conversation.follow()
+        cancel.close()
+        child.n_jobs += 1
+        journals.close(has_result=isinstance(outcome, Done))
+        return _Ended(outcome, conversation.holdings())
 
     def close(self) -> None:
         """Stop the child."""
@@ -496,7 +287,7 @@ class ChildRunner:
             except OSError as exc:
                 raise CannotRun(f"could not start a child process to run jobs: {exc}") from exc
         child.wait_ready()
-        child.drain(lambda name, text: None)  # a thread of an earlier job may have printed since
+        child.discard_output()
         return child
 
     def _replace(self) -> None:
@@ -507,10 +298,10 @@ class ChildRunner:
 
     def _discard(self) -> None:
         child, self._child = self._child, None
-        self._code, self._jobs, self._is_stale = None, 0, False
+        self._code = None
+        self._is_stale = False
         if child is not None:
-            child.kill()
-            child.close()
+            child.end()
 
     def _spawn(self, spawned: Spawned | None = None) -> ChildProcess:
         rules = self._rules
@@ -525,7 +316,7 @@ class ChildRunner:
             "remote": None if rules.remote is None else rules.remote.to_child(),
         }
         spawned = spawned or Spawned(self._concurrency)
-        return ChildProcess(spawned, str(rules.root), gates, self._registry, self._worker_id)
+        return ChildProcess(spawned, str(rules.root), gates, self._registry, self._keeper.worker_id)
 
 
 def _described(registry: Mapping[str, Callable[..., Any]]) -> dict[str, Any]:
@@ -547,6 +338,7 @@ class _Conversation:
         self._tail = ""
         self._frames = 0
         self._is_finishing = False
+        self._holdings: Holdings | None = None
         self._refusal: Failed | None = None  # set if a piece of a large result or a notification is rejected
 
     def follow(self) -> Outcome:
@@ -586,6 +378,15 @@ class _Conversation:
         if lost is not None:
             raise lost
         return outcome
+
+    def holdings(self) -> Holdings | None:
+        """Return what the child holds after a cell, or None if it must not run another one.
+
+        Like a kernel that is interrupted, it survives a cancellation or a timeout if the cell stops cleanly.
+        """
+        reason = self._cancel.reason
+        has_stopped_cleanly = reason in ("cancelled", "timeout") and self._is_finishing
+        return self._holdings if reason is None or has_stopped_cleanly else None
 
     def _message(self, kind: str, *fields: Any) -> Outcome | None:
         journals = self._journals
@@ -634,6 +435,8 @@ class _Conversation:
             journals.observe(fields[0])
         elif kind == "display":
             journals.display(wire.unpack(fields[0]), fields[1])
+        elif kind == "holds":
+            self._holdings = Holdings(*fields)
         elif kind == "printed":
             self._child.read_printed(self._print)
         elif kind == "done":

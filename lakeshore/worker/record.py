@@ -2,15 +2,17 @@
 
 The process that starts the worker locks the record first and passes the file descriptor on, so only one
 worker can start. The operating system releases the lock however the worker exits. The first line of the
-record is the worker's pid, and the second line is JSON.
+record is the worker's pid, and the second line is JSON. So is the third, which has the fields that earlier
+releases would reject.
 """
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import sys
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Final
 
@@ -26,6 +28,7 @@ if sys.platform != "win32":
 PID_BYTES: Final = 11
 """The length of the first line, which is written by the process that forks the worker."""
 _MOST_BYTES: Final = 64 * 1024
+_LATER: Final = ("held_since", "holds_gpu")
 _TAIL_BYTES: Final = 4096
 _TAIL_LINES: Final = 10
 
@@ -44,6 +47,10 @@ class Record:
         The number of consecutive starts that did not produce a working worker. A successful start resets it.
     pid : int
         The process id, or 0 until the process exists.
+    held_since : float or None
+        If the worker keeps a notebook's process, the time at which that process last ran a cell.
+    holds_gpu : bool
+        Whether that process uses a GPU.
     """
 
     queue: str
@@ -56,6 +63,8 @@ class Record:
     executed: int = 0
     current: str | None = None
     pid: int = 0
+    held_since: float | None = None
+    holds_gpu: bool = False
 
     @property
     def is_alive(self) -> bool:
@@ -103,11 +112,15 @@ def unlock(descriptor: int) -> None:
 def read(descriptor: int) -> Record | None:
     """Read an open record. Return None if it is empty or corrupt."""
     data = os.pread(descriptor, _MOST_BYTES, 0)
+    line, _, rest = data[PID_BYTES:].partition(b"\n")
     try:
-        fields = json.loads(data[PID_BYTES:].partition(b"\n")[0])
-        return Record(**fields, pid=int(data[:PID_BYTES].strip(b"\0") or 0))
+        record = Record(**json.loads(line), pid=int(data[:PID_BYTES].strip(b"\0") or 0))
     except (ValueError, TypeError):
         return None
+    with contextlib.suppress(ValueError, TypeError, KeyError):  # an earlier release has written the record
+        later = json.loads(rest.partition(b"\n")[0])
+        record = replace(record, **{name: later[name] for name in _LATER})
+    return record
 
 
 def read_at(path: Path) -> Record | None:
@@ -123,7 +136,8 @@ def write(descriptor: int, record: Record) -> None:
     """Write all fields of a record except the pid."""
     fields = asdict(record)
     del fields["pid"]
-    os.pwrite(descriptor, f"{json.dumps(fields)}\n".encode(), PID_BYTES)
+    later = {name: fields.pop(name) for name in _LATER}
+    os.pwrite(descriptor, f"{json.dumps(fields)}\n{json.dumps(later)}\n".encode(), PID_BYTES)
 
 
 def write_pid(descriptor: int, pid: int) -> None:

@@ -29,6 +29,7 @@ from lakeshore.states import State
 from lakeshore.worker.heartbeat import RunningJob, is_permanent, retry_while_unavailable
 from lakeshore.worker.inventory import InventoryReport
 from lakeshore.worker.journals import write_result
+from lakeshore.worker.keeper import Keeper
 from lakeshore.worker.options import Event
 from lakeshore.worker.outcome import (
     NO_OPTIONS,
@@ -117,6 +118,8 @@ class Slot:
     ----------
     running : RunningJob or None
         The job whose function is running.
+    keeper : Keeper
+        Keeps the process of a notebook's cells between them.
     """
 
     __slots__ = (
@@ -133,6 +136,7 @@ class Slot:
         "_unmarked",
         "_waiting",
         "executed",
+        "keeper",
         "running",
         "worker",
         "worker_id",
@@ -143,6 +147,9 @@ class Slot:
         self.worker, self.worker_id = worker, worker_id
         self.executed = 0
         self._inventory = InventoryReport(worker.plane, worker_id)
+        self.keeper = Keeper(
+            worker.plane, worker.spec.queue, worker_id, is_automatic=worker.rules.is_automatic
+        )
         self.running: RunningJob | None = None
         self._lock = Lock()  # guards the waiting and finished jobs; held while they are sent
         self._waiting: deque[Claimed] = deque()
@@ -156,7 +163,7 @@ class Slot:
     def work(self) -> None:
         """Run jobs until the worker drains. With `once`, run at most one."""
         worker = self.worker
-        self._runner = worker.make_runner(self.worker_id, first=self is worker.slots[0])
+        self._runner = worker.make_runner(self.keeper, first=self is worker.slots[0])
         try:
             while True:
                 if not self._waiting:
@@ -182,6 +189,7 @@ class Slot:
                     claimed.id,
                 )
             self._inventory.close()
+            self.keeper.end("the worker is stopping")
             self._runner.close()
             if worker.remote is not None:
                 worker.remote.hand_back(worker.spec.queue, self.worker_id)
@@ -211,6 +219,7 @@ class Slot:
                 self._together = False
                 self._waiting.append(claimed)
         elif wait:
+            self.keeper.note_idle()
             self._runner.warm_up()
             worker.prune()
             if worker.on_idle is not None:
@@ -285,6 +294,8 @@ class Slot:
                 if outcome is None:
                     if options.on_event is not None:
                         worker.report(Event("started", claimed.id, claimed.queue, claimed.attempt, name))
+                    if "process" not in envelope.cfg:
+                        self.keeper.make_room()
                     self.running = RunningJob(
                         claimed, self.worker_id, options.lease, timeout=job_options.timeout, log=log
                     )

@@ -47,6 +47,7 @@ from lakeshore.planes.contract import (
     check_wait,
     check_whole,
 )
+from lakeshore.planes.holders import Holder
 from lakeshore.planes.hosted import WithoutHost
 from lakeshore.planes.http.access import Address, Secret, origin, stored_token
 from lakeshore.planes.http.client import HttpClient, Reply, RetryableError, state_request
@@ -822,6 +823,30 @@ class HttpDispatch(FileTransfers, HttpRules, WithoutHost):
         except (KeyError, TypeError, ValueError) as exc:
             problem = f"{type(exc).__name__}: {exc}"
         raise self._client.malformed(method, problem)
+
+    def holders(self) -> list[Holder]:
+        """Return the holders that are alive. See `BasePlane.holders`."""
+        response = self._request("holders", protocol.HOLDERS).body
+        try:
+            return list(map(Holder.from_data, self._client.read_field("holders", response, "holders", list)))
+        except ValueError as exc:
+            problem = str(exc)
+        raise self._client.malformed("holders", problem)
+
+    def report_holder(self, holder: Holder) -> bool:
+        """Record or renew a holder. See `BasePlane.report_holder`."""
+        response = self._request("report_holder", protocol.HOLDER_REPORT, holder._asdict()).body
+        return self._client.read_field("report_holder", response, "released", bool)
+
+    def forget_holder(self, worker_id: str) -> None:
+        """Delete the record of a holder. See `BasePlane.forget_holder`."""
+        self._request("forget_holder", protocol.HOLDER_FORGET, {"worker_id": worker_id})
+
+    def release_holder(self, queue: str, worker_id: str, process: str) -> bool:
+        """Ask a holder to end a process. See `BasePlane.release_holder`."""
+        body = {"queue": check_name(queue, "queue"), "worker_id": worker_id, "process": process}
+        response = self._request("release_holder", protocol.HOLDER_RELEASE, body).body
+        return self._client.read_field("release_holder", response, "ok", bool)
 
     def _prune(self, older_than: float, states: list[str], limit: int | None) -> int:
         body = {"older_than": older_than, "states": states, "limit": limit}

@@ -333,10 +333,6 @@ UPDATE invocation SET lease_until = :until, lease_boot = :boot
 WHERE state = 'running' AND abs(lease_until - :spared_at) < 0.00001
 RETURNING lease_until;
 
--- name: has_cell_tag
--- Every job of `%%lakeshore run` has such a tag, so the envelopes of other jobs do not need to be read.
-SELECT EXISTS (SELECT 1 FROM tag WHERE seq = :seq AND name >= 'cell:' AND name < 'cell;') AS has_cell_tag;
-
 -- name: active_queues
 -- Each step seeks the next queue in an index, so the cost does not depend on the number of jobs.
 WITH RECURSIVE ready_queue (ns, queue) AS (

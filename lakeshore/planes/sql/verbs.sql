@@ -213,9 +213,23 @@ SELECT jid, stem, posted_at FROM journal WHERE ns = :ns AND id = :id;
 -- name: renew_note
 UPDATE journal SET stem = :stem, posted_at = :now WHERE ns = :ns AND id = :id;
 
+-- name: swap_note
+UPDATE journal SET stem = :stem, posted_at = :now WHERE jid = :jid AND stem = :old;
+
+-- name: drop_note
+-- Only for a note without frames.
+DELETE FROM journal WHERE jid = :jid;
+
+-- name: notes_between
+SELECT jid, stem, posted_at FROM journal WHERE ns = :ns AND id > :low AND id < :high ORDER BY id;
+
 -- name: old_inventories
 SELECT jid FROM journal WHERE ns = :ns AND id > 'inventory' AND id < 'inventorz' AND posted_at <= :cut
 ORDER BY id LIMIT 100;
+
+-- name: has_cell_tag
+-- Every job of `%%lakeshore run` has such a tag, so the envelopes of other jobs do not need to be read.
+SELECT EXISTS (SELECT 1 FROM tag WHERE seq = :seq AND name >= 'cell:' AND name < 'cell;') AS has_cell_tag;
 
 -- name: parent_and_envelope
 SELECT parent, coalesce(envelope, (SELECT body FROM payload p WHERE p.seq = :seq AND part = 'envelope')) AS envelope

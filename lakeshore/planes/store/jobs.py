@@ -10,7 +10,7 @@ import re
 import socket
 import time
 from collections.abc import Callable, Collection, Iterator, Sequence
-from functools import cached_property
+from functools import cache, cached_property, partial
 from itertools import groupby, islice
 from operator import attrgetter
 from typing import Any, Final, NamedTuple, TypeVar
@@ -38,8 +38,10 @@ from lakeshore.planes.contract import (
     check_name,
 )
 from lakeshore.planes.store import checkpoints, dependencies, limits
+from lakeshore.planes.store.affinity import Affinity, SeenJobs
 from lakeshore.planes.store.changes import ChangeStore
 from lakeshore.planes.store.engine import Row, Transaction
+from lakeshore.planes.store.holders import HolderStore, QueueHolders
 from lakeshore.planes.store.inventories import Inventories
 from lakeshore.planes.store.journals import JournalStore
 from lakeshore.planes.store.lists import ALL, ListStore
@@ -59,7 +61,7 @@ _KEEP_FENCES = 7 * 86400.0
 PRESENCE_SECONDS = 10.0
 """The minimum time between two writes of a worker's presence."""
 _FORGET_WORKERS = 86400.0
-_PASSED_SECONDS = 0.25
+PASSED_SECONDS = 0.25
 """The pause between a worker's claims while the only due jobs are ones that it does not accept."""
 _FIRST_PAGE: Final = 16
 _MOST_LEFT: Final = 1000
@@ -71,7 +73,7 @@ _DUE_DELAYED = 2
 
 
 class Vanished(DispatchError):
-    """A submit conflicted with a job that was then deleted. The PostgreSQL plane retries the submit."""
+    """A concurrent transaction has changed the rows that this one relied on. The PostgreSQL plane retries."""
 
 
 T = TypeVar("T")
@@ -97,7 +99,7 @@ class _EndingStep(NamedTuple):
         return None if fence is None else f"{id}:{fence}:{self.statement}"
 
 
-class Store(JournalStore, ChangeStore, RuleStore, ListStore):
+class Store(JournalStore, ChangeStore, RuleStore, ListStore, HolderStore):
     """A plane that stores its jobs, workers and journals in a SQL database."""
 
     _ns: str
@@ -194,11 +196,23 @@ class Store(JournalStore, ChangeStore, RuleStore, ListStore):
     def _pause(self, queue: str, worker_id: str) -> float:
         """Return the seconds until an idle worker checks the queue again, unless it is notified first."""
         seconds = self._due_in(queue)
-        return _PASSED_SECONDS if seconds <= 0 and self.may_skip(queue, worker_id) else seconds
+        return PASSED_SECONDS if seconds <= 0 and self.may_skip(queue, worker_id) else seconds
 
     def may_skip(self, queue: str, worker_id: str) -> bool:
         """Return whether a worker that has just tried to claim may skip some of the queue's jobs."""
-        return share_of(worker_id) is not None or self._inventories.was_mixed(self._ns, queue)
+        return (
+            share_of(worker_id) is not None
+            or self._inventories.was_mixed(self._ns, queue)
+            or self._queue_holders.had_any(self._ns, queue)
+        )
+
+    @cached_property
+    def _queue_holders(self) -> QueueHolders:
+        return QueueHolders()
+
+    @cached_property
+    def _seen_jobs(self) -> SeenJobs:
+        return SeenJobs()
 
     @cached_property
     def _inventories(self) -> Inventories:
@@ -227,8 +241,7 @@ class Store(JournalStore, ChangeStore, RuleStore, ListStore):
 
     def _compares(self, worker_id: str) -> bool:
         """Return whether a worker leaves jobs for better workers. An automatic worker never does."""
-        share = share_of(worker_id)
-        return self._is_described(worker_id) and (share is None or share.environment is None)
+        return self._is_described(worker_id) and not _is_automatic(worker_id)
 
     def _is_described(self, worker_id: str) -> bool:
         return worker_id in self._described
@@ -242,6 +255,34 @@ class Store(JournalStore, ChangeStore, RuleStore, ListStore):
             return None
         return self._inventories.leaving(tx, params, lambda worker, seq: self._is_in_share(tx, worker, seq))
 
+    def _affinity(self, tx: Transaction, params: dict[str, Any]) -> Affinity | None:
+        """Return how a claim respects the holders of its queue, or None if the queue has none."""
+        holders = self._queue_holders.find(tx, params["ns"], params["queue"], params["now"])
+        if not holders:
+            return None
+
+        @cache
+        def leaving_of(worker_id: str) -> Callable[[int], bool] | None:
+            if worker_id == params["worker"]:
+                return self._leaving(tx, params)
+            return self._leaving(
+                tx, {**params, "worker": worker_id, "compares": not _is_automatic(worker_id)}
+            )
+
+        def is_outdone(worker_id: str, seq: int) -> bool:
+            leaves = leaving_of(worker_id)
+            return leaves is not None and leaves(seq)
+
+        return Affinity(
+            tx=tx,
+            worker_id=params["worker"],
+            holders=holders,
+            jobs=self._seen_jobs,
+            read_workers=partial(self._inventories.present, tx, params),
+            is_in_share=partial(self._is_in_share, tx),
+            is_outdone=is_outdone,
+        )
+
     def _chosen(
         self, tx: Transaction, params: dict[str, Any], seq: int | None, *, lapsed: bool = False
     ) -> int | None:
@@ -250,7 +291,15 @@ class Store(JournalStore, ChangeStore, RuleStore, ListStore):
         The next row is the oldest one with the highest priority, whatever the claim order. With `lapsed`,
         only rows with an expired lease are considered.
         """
-        if seq is None or (leaves := self._leaving(tx, params)) is None or not leaves(seq):
+        affinity = self._affinity(tx, params)
+        leaves = self._leaving(tx, params) if affinity is None else affinity.leaves
+        if leaves is None:
+            return seq
+        if seq is None:
+            # On PostgreSQL, a holder's cell is invisible while a worker that will leave it has it locked.
+            if lapsed or affinity is None or affinity.own is None:
+                return None
+        elif not leaves(seq):
             return seq
 
         def first(statement: str) -> Row | None:
@@ -267,6 +316,24 @@ class Store(JournalStore, ChangeStore, RuleStore, ListStore):
     def _takes_first(self, tx: Transaction, params: dict[str, Any], n: int) -> bool:
         """Return whether the claiming worker accepts all of the first `n` ready rows."""
         return self._leaving(tx, params) is None
+
+    def _claim_ready(
+        self, tx: Transaction, params: dict[str, Any], n: int, *, newest: bool
+    ) -> list[Row] | None:
+        """Claim the first `n` ready rows together, or return None if rows must be chosen one by one."""
+        affinity = self._affinity(tx, params)
+        if affinity is None:
+            return tx.claim_ready(params, n, newest=newest)
+        if n == 1 or newest:
+            return None
+        first = tx.rows("offered_oldest", {**params, "n": n, "skipped": 0})
+        if any(affinity.leaves(row.seq, row.has_cell_tag) for row in first):
+            return None
+        rows = tx.claim_ready(params, n, newest=False)
+        checked = {row.seq for row in first}
+        if any(affinity.leaves(row.seq) for row in rows or () if row.seq not in checked):
+            raise Vanished("claim: other workers keep changing the head of the queue. Try again.")
+        return rows
 
     def _write_claims(self, take: Callable[[Transaction], list[Claimed] | None]) -> list[Claimed]:
         """Repeat `take` while it only holds jobs. Others can write between its transactions."""
@@ -302,7 +369,7 @@ class Store(JournalStore, ChangeStore, RuleStore, ListStore):
         marked = {**params, "after": f"{BATCHED}{after}"} if is_batch else params
         ready = None
         if newest is not None and self._takes_first(tx, params, n):
-            ready = tx.claim_ready(marked, n, newest=newest)
+            ready = self._claim_ready(tx, marked, n, newest=newest)
         if drawn is not None:
             drawn = self._chosen(tx, params, drawn)
         rows = ready or []
@@ -761,6 +828,11 @@ class Store(JournalStore, ChangeStore, RuleStore, ListStore):
             tx.rows("prune_topic_frames", {"jid": topic.jid})
             tx.rows("prune_topic", {"jid": topic.jid})
         return len(silent)
+
+
+def _is_automatic(worker_id: str) -> bool:
+    share = share_of(worker_id)
+    return share is not None and share.environment is not None
 
 
 def offered(tx: Transaction, statement: str, params: dict[str, Any]) -> Iterator[Row]:

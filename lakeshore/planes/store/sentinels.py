@@ -18,7 +18,7 @@
 - ``journal.stem`` empty: a client of a server has posted to this topic, so it is not trusted.
 - ``journal.jid`` (PostgreSQL): negative for a topic. For a job, the bits above the lowest 40 are the day.
 - The namespace U+0001 followed by ``lakeshore`` (`engine.RESERVED`): tokens, notes and files of servers,
-  and the inventories of workers.
+  the inventories of workers, and the holders of notebooks' processes.
 - The schema version 2**31 - 1 (`engine.CLOSED`): the store is being filled by `lakeshore migrate`, or has
   been moved.
 """
