@@ -1,7 +1,8 @@
 """Pickle NumPy arrays and PyTorch tensors so that those that share memory still share it after loading.
 
 An *anchor* is a contiguous array whose bytes are stored in the pickle. Every array or tensor within an
-anchor's memory is pickled as a view of it. Pickling imports neither library unless it is already loaded.
+anchor's memory is pickled as a view of it. For a tensor on a device, that memory is its shadow (see
+`lakeshore.cells.devices.shadows`). Pickling imports neither library unless it is already loaded.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ import bisect
 import functools
 import importlib
 import mmap
+import operator
 import pickle
 import sys
 from collections.abc import Iterable
@@ -17,9 +19,12 @@ from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis.modules import loaded_class
 from lakeshore.cells import libraries
+from lakeshore.cells.devices import backends, passes, records, shadows
 
 _COPIED_BYTES: Final = 1 << 20
 """Arrays below this size are copied out of the buffer, so that they own their data like new arrays."""
+_COMPARED_BYTES: Final = 1 << 20
+"""How much of two arrays is compared at a time."""
 
 
 def is_array(obj: object) -> bool:
@@ -64,10 +69,16 @@ def bounds(array: Any) -> tuple[int, int]:
 
 
 class Span:
-    """A range of memory addresses that keeps the `owner` of the memory alive."""
+    """A range of memory addresses that keeps the `owner` of the memory alive.
 
-    def __init__(self, low: int, high: int, owner: object, *, writable: bool) -> None:
+    `former` is the address from which a change of device may have copied these bytes.
+    """
+
+    def __init__(
+        self, low: int, high: int, owner: object, *, writable: bool, former: int | None = None
+    ) -> None:
         self.owner = owner
+        self.former = former
         self.__array_interface__ = {
             "version": 3,
             "shape": (high - low,),
@@ -151,7 +162,9 @@ def _anchor_of(group: list[_Extent]) -> Any:
         is_whole = array.flags.forc and bounds(array) == (low, high) and type(array.base) is not Span
         if is_whole and array.flags.writeable == writable:
             return array
-    return Span(low, high, members, writable=writable).array()
+    spans = [array.base for array in members if type(array.base) is Span and bounds(array) == (low, high)]
+    former = next((span.former for span in spans if span.former is not None), None)
+    return Span(low, high, members, writable=writable, former=former).array()
 
 
 def raw(array: Any) -> Any:
@@ -168,8 +181,33 @@ def reduce_array(array: Any, anchors: Anchors) -> tuple[Any, ...]:
     if anchor is not None and anchor is not array:
         offset = address_of(array) - address_of(anchor)
         return make_view, (anchor, offset, array.shape, array.strides, array.dtype, writable)
+    original = original_of(array, anchors)
+    if original is not None:  # a change of device alone sends no data
+        return operator.methodcaller("copy"), (original,)
     order = "F" if array.flags.fnc else "C"
     return make_array, (pickle.PickleBuffer(raw(array)), array.shape, order, array.dtype, writable)
+
+
+def note_unchanged(objects: Iterable[object]) -> None:
+    """Record, for the rest of this pass, which numbered objects are equal to their copies."""
+    this_pass = passes.current()
+    if this_pass is not None:
+        this_pass.unchanged = {id(obj): obj for obj in objects if is_array(obj)}
+
+
+def original_of(array: Any, anchors: Anchors) -> Any:
+    """Return the part of an unchanged anchor that a parameter's memory is still a copy of, or None."""
+    span = array.base
+    this_pass = passes.current()
+    if this_pass is None or type(span) is not Span or span.former is None:
+        return None
+    # This memory may have been freed. It is only read if an anchor keeps it alive.
+    original = Span(span.former, span.former + array.nbytes, anchors, writable=False).array()
+    anchor = anchors.around(original)
+    if anchor is array or id(anchor) not in this_pass.unchanged:
+        return None
+    parts = (slice(start, start + _COMPARED_BYTES) for start in range(0, array.nbytes, _COMPARED_BYTES))
+    return original if all((original[part] == array[part]).all() for part in parts) else None
 
 
 def make_array(buffer: Any, shape: tuple[int, ...], order: str, dtype: Any, writable: bool) -> Any:
@@ -250,21 +288,38 @@ def make_mapped(
 
 def reduce_tensor(tensor: Any) -> tuple[Any, ...]:
     """Return how to pickle a tensor: its memory as an array of bytes, its gradient and its attributes."""
-    plain = tensor.detach().resolve_conj().resolve_neg().cpu()
-    data = None
-    if plain.numel():
-        last = sum((length - 1) * stride for length, stride in zip(plain.shape, plain.stride(), strict=True))
-        low = plain.data_ptr()
-        data = Span(low, low + (last + 1) * plain.element_size(), plain, writable=True).array()
-    form = (plain.dtype, tuple(plain.shape), plain.stride(), str(tensor.device))
-    is_parameter = type(tensor) is not type(plain)
+    torch = sys.modules["torch"]
+    devices = records.to_send(tensor)
+    plain = tensor.detach().resolve_conj().resolve_neg()
+    if not shadows.is_needed(str(plain.device)):
+        plain = plain.cpu()
+    is_parameter = type(tensor) is torch.nn.Parameter
+    data = _memory_of(plain)
+    if is_parameter:
+        former = records.note_parameter(tensor, devices, shadows.address_of(plain))
+        if data is not None:
+            data.base.former = former
+    form = (plain.dtype, tuple(plain.shape), plain.stride(), ",".join(devices))
     step = None
     if tensor.grad_fn is not None:
         step = type(tensor.grad_fn).__name__
     grad = tensor.grad if tensor.is_leaf else None  # PyTorch warns about reading that of another tensor
+    if records.can_have(grad) and grad.device == tensor.device:
+        records.put(grad, devices)
     state = (grad, dict(vars(tensor)), hooks_of(tensor))
     arguments = (data, *form, is_parameter, tensor.requires_grad, step)
     return make_tensor, arguments, state, None, None, fill_tensor
+
+
+def _memory_of(tensor: Any) -> Any:
+    """Return the bytes from a tensor's first item to its last, or None if it is empty."""
+    if not tensor.numel():
+        return None
+    owner = tensor if tensor.device.type == backends.CPU else shadows.of(tensor).array
+    low = shadows.address_of(tensor)
+    assert low is not None
+    last = sum((length - 1) * stride for length, stride in zip(tensor.shape, tensor.stride(), strict=True))
+    return Span(low, low + (last + 1) * tensor.element_size(), owner, writable=True).array()
 
 
 def hooks_of(tensor: Any) -> dict[str, Any]:
@@ -285,27 +340,54 @@ def make_tensor(
     requires_grad: bool,
     step: str | None,
 ) -> Any:
-    """Rebuild a tensor. It stays on the CPU if this machine does not have its device."""
+    """Rebuild a tensor. `device` is its record (see `lakeshore.cells.devices.records`), joined by commas."""
     torch = importlib.import_module("torch")
+    devices = tuple(device.split(","))
+    here = backends.choose(devices, dtype)
+    if data is not None and not data.flags.writeable:  # PyTorch has no read-only tensors
+        data = data.copy()
     if data is None:
-        tensor = torch.empty(shape, dtype=dtype, device="cpu")
+        tensor = torch.empty(shape, dtype=dtype, device="cpu").to(here)
+    elif shadows.is_needed(here):
+        storage, offset = _storage_for(data, here, dtype.itemsize)
+        tensor = shadows.view_of(storage, dtype, offset, shape, strides)
     else:
-        if not data.flags.writeable:  # PyTorch has no read-only tensors
-            data = data.copy()
-        tensor = torch.empty(0, dtype=dtype, device="cpu")
-        tensor.set_(torch.from_numpy(data).untyped_storage(), 0, shape, strides)
-    place = torch.device(device)
-    if place.type != "cpu":
-        backend = getattr(torch, place.type)
-        if backend.is_available():
-            has_that_device = (place.index or 0) < backend.device_count()
-            tensor = tensor.to(place if has_that_device else place.type)
+        tensor = shadows.view_of(torch.from_numpy(data).untyped_storage(), dtype, 0, shape, strides)
+        if here != backends.CPU:
+            tensor = tensor.to(here)
+    records.put(tensor, devices)
     if is_parameter:
-        return torch.nn.Parameter(tensor, requires_grad)
+        parameter = torch.nn.Parameter(tensor, requires_grad)
+        records.note_parameter(parameter, devices, shadows.address_of(tensor))
+        return parameter
     if step is None:
         return tensor.requires_grad_(requires_grad)
     with torch.enable_grad():
-        return _lost_graph(step).apply(torch.empty(0, requires_grad=True), [tensor])
+        return _lost_graph(step).apply(torch.empty(0, requires_grad=True, device="cpu"), [tensor])
+
+
+def _storage_for(data: Any, device: str, item_bytes: int) -> tuple[Any, int]:
+    """Return a storage on a device that contains these bytes, and their offset in items.
+
+    The first view of an anchor uploads all of it, and the others share that storage.
+    """
+    address = address_of(data)
+    shadow = shadows.at(address)
+    if shadow is None:
+        anchor = data
+        while _is_exactly(anchor.base, "ndarray") and anchor.base.flags.writeable:
+            anchor = anchor.base
+        low, high = bounds(anchor)
+        storage = shadows.upload(Span(low, high, anchor, writable=True).array(), device)
+    elif shadow.device == device:
+        low = shadow.low
+        storage = shadow.storage()
+    else:  # tensors on two devices cannot share their memory
+        return shadows.upload(data.copy(), device), 0
+    offset, misaligned = divmod(address - low, item_bytes)
+    if misaligned:
+        raise pickle.UnpicklingError("the tensor overlaps another one, and is not aligned in their memory")
+    return storage, offset
 
 
 def fill_tensor(tensor: Any, state: tuple[Any, dict[str, Any], dict[str, Any]]) -> None:
@@ -314,7 +396,7 @@ def fill_tensor(tensor: Any, state: tuple[Any, dict[str, Any], dict[str, Any]]) 
     for name, functions in hooks.items():
         setattr(tensor, name, functions)
     if grad is not None:
-        tensor.grad = grad
+        tensor.grad = grad if grad.device == tensor.device else grad.to(tensor.device)
     vars(tensor).update(attributes)
 
 
