@@ -77,6 +77,8 @@ class Watch:
                 now = self._differ.state(obj)
                 if not is_same(before.content, now.content):
                     self._note(n, now)
+            differing = {*self._changed, *self._lost, *self._outdated}
+            arrays.note_unchanged(table.objects[n] for n in self._before.keys() - differing)
             return self._with_holders()
 
     def resend(self, numbers: Iterable[int], rebuilt: Collection[int]) -> Changes:

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
 from lakeshore.cells import libraries
+from lakeshore.cells.devices import random_states
 from lakeshore.patching import tolerating
 
 _SMALL_SEED: Final = 2**32
@@ -36,22 +37,24 @@ def _get_numpy(random: Any) -> Any:
     return {**state, "state": inner}
 
 
-def _get_torch(torch: Any) -> Any:
-    states = [torch.get_rng_state()]
-    if torch.cuda.is_initialized():  # otherwise reading the states would allocate memory on each GPU
-        states += torch.cuda.get_rng_state_all()
-    return [state.numpy().tobytes() for state in states]
-
-
-def _put_torch(torch: Any, states: list[bytes]) -> None:
-    on_cpu, *on_gpus = (torch.frombuffer(bytearray(state), dtype=torch.uint8) for state in states)
-    torch.set_rng_state(on_cpu)
-    if not torch.cuda.is_available():
-        return
+def _get_torch(torch: Any) -> list[Any]:
+    """Return the CPU's state, each CUDA state, and then a dict for other types of GPU if there are any."""
+    on_gpus = random_states.read()
+    states: list[Any] = [torch.get_rng_state().numpy().tobytes(), *on_gpus.pop("cuda", ())]
     if on_gpus:
-        torch.cuda.set_rng_state_all(on_gpus[: torch.cuda.device_count()])
-    elif not torch.cuda.is_initialized():
-        torch.cuda.manual_seed_all(torch.initial_seed())  # as `torch.manual_seed` does
+        states.append(on_gpus)
+    return states
+
+
+def _put_torch(torch: Any, states: list[Any]) -> None:
+    on_cpu, *on_cuda = states
+    on_gpus: random_states.States = {}
+    if isinstance(states[-1], dict):
+        on_gpus |= on_cuda.pop()
+    if on_cuda:
+        on_gpus["cuda"] = on_cuda
+    torch.set_rng_state(random_states.as_tensor(on_cpu))
+    random_states.write(on_gpus)
 
 
 GENERATORS: Final = {

@@ -15,6 +15,7 @@ from typing import Any
 
 from lakeshore.cells import environment, surroundings
 from lakeshore.cells.changes import Watch
+from lakeshore.cells.devices import idle_gpu
 from lakeshore.cells.ending import pack_changes, variables_in
 from lakeshore.cells.hardware import hardware
 from lakeshore.cells.parcel import Parcel, unpack
@@ -27,6 +28,7 @@ from lakeshore.context import run
 from lakeshore.errors import JobCancelled, NotImportable, TransportError
 from lakeshore.install import install_command
 from lakeshore.operations.stored import Ending, files_frames, hardware_frames
+from lakeshore.patching import tolerating
 from lakeshore.planes.place import machine_id
 from lakeshore.shipping.job_imports import importing
 from lakeshore.tracking import accesses
@@ -163,6 +165,9 @@ def _execute(shell: JobShell, cell: Cell, table: Table, sink: Sink, notes: list[
 
     given = hardware()
     sink.variables(hardware_frames(given))
+    with tolerating("look for the cell's devices"):
+        for text in idle_gpu.warnings_for(table.namespace, cell.get("assigned_here", {})):
+            sys.stderr.write(f"lakeshore: {text}\n")
     before = _Before(shell, table)
     reads = Reads(write_uses, cell["texts"])
     error: BaseException | None = None

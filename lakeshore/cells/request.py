@@ -94,6 +94,9 @@ class Cell(TypedDict):
         The variables without which the cell must not start.
     firm : list of str
         The values that the cell needs, as opposed to those that it only may read.
+    assigned_here : dict
+        The variables among those that plain cells have assigned, and whether each may depend on the presence
+        of a GPU. Earlier releases omit it.
     deletes : list of str
         The variables that it only deletes. They are not sent, but must exist.
     sources : dict
@@ -128,6 +131,7 @@ class Cell(TypedDict):
     records: StoredRecords
     required: list[str]
     firm: list[str]
+    assigned_here: NotRequired[dict[str, bool]]
     deletes: list[str]
     sources: dict[str, list[Any]]
     texts: list[str]

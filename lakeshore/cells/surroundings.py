@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from lakeshore.cells import libraries
+from lakeshore.cells.devices import default_device
 from lakeshore.cells.generators import GENERATORS
 from lakeshore.functions.logs import KERNEL_LOGGERS
 from lakeshore.patching import tolerating
@@ -109,7 +110,7 @@ def _put_numpy(numpy: Any, value: tuple[dict[str, Any], dict[str, str]]) -> None
 def _get_torch(torch: Any) -> dict[str, Any]:
     return {
         "dtype": torch.get_default_dtype(),
-        "device": str(torch.get_default_device()) if hasattr(torch, "get_default_device") else "cpu",
+        "device": default_device.read(torch),
         "grad": torch.is_grad_enabled(),
         "deterministic": torch.are_deterministic_algorithms_enabled(),
         "warn_only": torch.is_deterministic_algorithms_warn_only_enabled(),
@@ -123,9 +124,8 @@ def _put_torch(torch: Any, value: dict[str, Any]) -> None:
     now = _get_torch(torch)
     torch.set_default_dtype(value["dtype"])
     torch.set_grad_enabled(value["grad"])
+    default_device.write(torch, value["device"])
     # These setters have side effects even if the value does not change.
-    if value["device"] != now["device"]:
-        torch.set_default_device(value["device"])
     if (value["deterministic"], value["warn_only"]) != (now["deterministic"], now["warn_only"]):
         torch.use_deterministic_algorithms(value["deterministic"], warn_only=value["warn_only"])
     if value["matmul"] != now["matmul"]:

@@ -19,6 +19,7 @@ from typing import Any, Final
 from lakeshore.analysis.modules import loaded_class
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells import arrays
+from lakeshore.cells.devices import passes, shadows
 
 LONG_TEXT: Final = 64 * 1024
 """Strings and bytes of at least this length are numbered too, so that they are sent only once."""
@@ -35,11 +36,15 @@ _CONSTANT: Final = (
 
 @contextlib.contextmanager
 def without_collections() -> Iterator[None]:
-    """Pause the garbage collector, which would repeatedly scan all objects of large variables."""
+    """Pause the garbage collector, which would repeatedly scan all objects of large variables.
+
+    No cell may run in the block, because the memory of a device is examined only once in it.
+    """
     was_on = gc.isenabled()
     gc.disable()
     try:
-        yield
+        with passes.one_pass():
+            yield
     finally:
         if was_on:
             gc.enable()
@@ -83,9 +88,11 @@ class Table:
         self.numbers = {key: number for key, number in self.numbers.items() if number < length}
 
     def anchors(self) -> arrays.Anchors:
-        """Return the numbered arrays that other arrays may be views of."""
+        """Return the numbered arrays that other arrays may be views of, with the devices' current data."""
         numbered = (self.objects[number] for number in self.numbers.values())
-        return arrays.Anchors(filter(arrays.is_array, numbered))
+        anchors = arrays.Anchors(filter(arrays.is_array, numbered))
+        shadows.refresh(map(arrays.address_of, anchors))
+        return anchors
 
     def is_constant(self, kind: type) -> bool:
         """Return whether instances of a type are immutable, so that nothing depends on their identity."""

@@ -12,9 +12,11 @@ from types import MemberDescriptorType
 from typing import Any
 
 from lakeshore.analysis.primitives import ATOMS
-from lakeshore.cells.arrays import address_of, hooks_of
+from lakeshore.cells.arrays import address_of, bounds, hooks_of
+from lakeshore.cells.devices import records, shadows
 from lakeshore.cells.picklers import can_pickle
 from lakeshore.cells.table import Table
+from lakeshore.cells.trained.modules import sends_all_attributes
 
 Update = tuple[Any, ...]
 """``(function, target, *arguments)``. It is pickled, and earlier releases know no class for it."""
@@ -56,6 +58,9 @@ def set_array(target: Any, new: Any) -> None:
     content = numpy.asarray(new)
     if address_of(plain) != address_of(content):  # a view gets its data from the update of its anchor
         numpy.copyto(plain, content, casting="equiv")
+        shadow = shadows.at(address_of(plain))
+        if shadow is not None:
+            shadow.push(*bounds(plain))
     if not new.flags.writeable:
         target.flags.writeable = False
     if isinstance(target, numpy.ma.MaskedArray):
@@ -71,10 +76,12 @@ def set_tensor(target: Any, new: Any) -> None:
         # PyTorch refuses another shape or dtype for a tensor that has or requires a gradient.
         target.grad = None
         target.requires_grad_(False)
-    if has_same_form and target.device.type != "cpu":
-        target.data.copy_(new.data)  # on the CPU its anchor has an update of its own
-    elif not has_same_form or target.data_ptr() != new.data_ptr():
+    if not has_same_form or target.data_ptr() != new.data_ptr():  # otherwise its anchor has the update
         target.data = new.data
+    devices = records.to_send(new)
+    records.put(target, devices)
+    if type(target) is sys.modules["torch"].nn.Parameter:
+        records.note_parameter(target, devices, shadows.address_of(target))
     if target.is_leaf:
         target.requires_grad_(new.requires_grad)
         target.grad = new.grad if new.is_leaf else None
@@ -131,7 +138,7 @@ def set_state(target: Any, state: Any, items: list[Any] | None, is_blank: bool) 
             set_vars(target, before)
         raise
     chooses_its_state = any("__getstate__" in vars(each) for each in type(target).__mro__[:-1])
-    if restore is not None or chooses_its_state:
+    if (restore is not None or chooses_its_state) and not sends_all_attributes(type(target)):
         for name, value in before.items():
             if vars(target).get(name) is None and type(value) not in ATOMS and _stayed_here(value):
                 vars(target)[name] = value
@@ -139,7 +146,9 @@ def set_state(target: Any, state: Any, items: list[Any] | None, is_blank: bool) 
 
 def _stayed_here(value: object) -> bool:
     """Return whether an attribute is of a kind that classes leave out of their state, such as a lock."""
-    return hasattr(value, "__wrapped__") or not can_pickle(value, Table({})) or hasattr(value, "acquire")
+    return (
+        hasattr(value, "__wrapped__") or not can_pickle(value, Table({})) or hasattr(type(value), "acquire")
+    )
 
 
 def _set_plain_state(target: object, state: Any) -> None:

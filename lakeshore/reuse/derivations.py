@@ -53,6 +53,8 @@ class Entry:
         What calling it may involve: the globals that it reads, and the strings and traits of its code.
     content : bytes or None
         The digest of its value, computed when it is first needed as a source.
+    is_from_job : bool
+        Whether a job assigned it.
     """
 
     origin: bytes
@@ -65,6 +67,7 @@ class Entry:
     texts: frozenset[str] = frozenset()
     traits: frozenset[Trait] = frozenset()
     content: bytes | None = None
+    is_from_job: bool = False
 
     @property
     def history(self) -> bytes:
@@ -101,6 +104,14 @@ class Derivations:
     def entries_of(self, names: Iterable[str]) -> dict[str, Entry | None]:
         """Return the `entry` of each name that is a variable, in alphabetical order."""
         return {name: self.entry(name) for name in sorted(names) if name in self._shell.user_ns}
+
+    def assigned_here(self, names: Iterable[str]) -> dict[str, bool]:
+        """Return the variables that no job assigned, and whether each may depend on the presence of a GPU."""
+        return {
+            name: entry is None or "asks for a GPU" in entry.traits
+            for name, entry in self.entries_of(names).items()
+            if entry is None or not entry.is_from_job
+        }
 
     def clear(self) -> None:
         """Forget all variables."""
@@ -144,6 +155,7 @@ class Derivations:
         *,
         has_drawn: bool,
         is_opaque: bool,
+        is_job: bool = False,
     ) -> None:
         """Record what a statement has assigned, and that it may have changed what it `read`."""
         if statement.only_looks and not statement.stores:
@@ -168,11 +180,15 @@ class Derivations:
                 )
         # An object may call any function that its statement could reach, as an instance calls its methods.
         reads = statement.later.union(*(entry.reads for entry in known.values()))
+        traits = statement.traits.union(*(entry.traits for entry in known.values()))
         for name in statement.stores & values.keys():
-            entry = Entry(origin, id(values[name]), group, draws, is_opaque, sources, reads)
+            entry = Entry(
+                origin, id(values[name]), group, draws, is_opaque, sources, reads, is_from_job=is_job
+            )
             if statement.later and issubclass(type(values[name]), _CODE):
                 entry.texts = statement.texts
                 entry.traits = statement.traits
+            entry.traits |= traits & {"asks for a GPU"}  # it is a trait of everything that is derived
             self._entries[name] = entry
 
     def _without(self, entries: dict[str, Entry], kinds: tuple[type, ...]) -> dict[str, Entry]:

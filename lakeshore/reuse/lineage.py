@@ -162,6 +162,7 @@ class Lineage:
             start.read,
             has_drawn=activity.has_entropy or len(seeded) < len(changed),
             is_opaque=activity.has_unknown_inputs or "reads the clock" in start.reach.traits,
+            is_job=self._job is not None,
         )
 
     def _as_job(self, start: _Start, job: _Job) -> _Start:

@@ -11,13 +11,16 @@ from blake3 import blake3
 from lakeshore.analysis import bytecode, code_objects, effects, imports
 from lakeshore.analysis.parsing import WORD
 
-Trait = Literal["seeds", "reads the clock"]
+Trait = Literal["seeds", "reads the clock", "asks for a GPU"]
 
 _TRAITS: Final[dict[Trait, re.Pattern[str]]] = {
     "seeds": re.compile("seed|set_?state", re.IGNORECASE),
     "reads the clock": re.compile(r"^(time(_ns)?|(utc)?now|today|strftime|localtime|gmtime|ctime|getpid)$"),
+    "asks for a GPU": re.compile(
+        r"is_\w*available|device_count|current_accelerator|(get|try)_\w*(device|gpu)"
+    ),
 }
-"""Effects that raise no audit event, by the names that suggest them. A false match only prevents reuse."""
+"""Effects that raise no audit event, by the names that suggest them. A false match is harmless."""
 
 
 def digest_of_repr(*parts: object) -> bytes:

@@ -11,6 +11,7 @@ import pytest
 
 PICKLED = {
     "cells.arrays": "fill_tensor make_array make_mapped make_tensor make_view",
+    "cells.devices.reducers": "make_device make_generator make_storage",
     "cells.job": "run_cell",
     "cells.rebuild": "cell closed_file function lock module module_global set_attributes set_cell "
     "set_dict sharing_instance thread_local weak",

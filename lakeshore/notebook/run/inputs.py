@@ -159,6 +159,7 @@ def collect(shell: Any, lineage: Lineage, code: Code, count: int, options: JobOp
         records=records_to_stored(parcel.records),
         required=[name for name in names if name in required],
         firm=sorted(packer.probes.keys() if code.reads_any else collector.firm),
+        assigned_here=lineage.variables.assigned_here(collector.firm),
         deletes=sorted(code.deletes & namespace.keys()),
         sources=_sources(shell, {file, *(each.co_filename for each in collector.codes)}),
         texts=sorted({text for text in texts if len(text) < LONGEST_PATH and text.isprintable()}),

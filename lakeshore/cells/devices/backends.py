@@ -1,0 +1,57 @@
+"""The PyTorch devices that this process has. A device is given by its name, such as ``"cuda:1"``."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterable
+from typing import Any, Final
+
+CPU: Final = "cpu"
+_GPU_TYPES: Final = ("cuda", "mps", "xpu")
+_NOT_ON_MPS: Final = ("torch.float64", "torch.complex128")
+
+
+def type_of(device: str) -> str:
+    """Return a device's name without its index."""
+    return device.partition(":")[0]
+
+
+def gpu_types() -> list[str]:
+    """Return the types of GPU that PyTorch knows, including one that an extension has registered."""
+    return [*_GPU_TYPES, sys.modules["torch"]._C._get_privateuse1_backend_name()]
+
+
+def module_of(device: str) -> Any:
+    """Return the module for a device, such as `torch.cuda`, or None."""
+    return getattr(sys.modules["torch"], type_of(device), None)
+
+
+def count(device: str) -> int:
+    """Return how many devices of this type the process has. This creates no CUDA context."""
+    if type_of(device) in (CPU, "meta"):
+        return 1
+    backend = module_of(device)
+    if backend is None or not backend.is_available():
+        return 0
+    return int(backend.device_count())
+
+
+def exists(device: str) -> bool:
+    """Return whether this process has exactly this device."""
+    index = device.partition(":")[2]
+    return int(index or 0) < count(device)
+
+
+def choose(devices: Iterable[str], dtype: object = None) -> str:
+    """Return the first of these devices whose type this process has, or else the CPU.
+
+    The first visible GPU stands in for one with a higher index than this process has.
+    """
+    for device in devices:
+        if type_of(device) == "mps" and str(dtype) in _NOT_ON_MPS:
+            continue
+        if exists(device):
+            return device
+        if count(device):
+            return f"{type_of(device)}:0"
+    return CPU
