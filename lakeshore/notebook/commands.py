@@ -285,7 +285,7 @@ def _job_of_cell(p: Parser) -> None:
         "it (default: detach)",
     )
     _allow_variables(p)
-    add("--plane", metavar="PATH|URL", help="store or control plane to use for this cell only")
+    add("--plane", metavar="PATH|URL", help="store or control plane to use instead of the default")
 
 
 def _load(p: Parser) -> None:

@@ -23,7 +23,7 @@ from lakeshore import settings
 from lakeshore.errors import Detached, DispatchError, LakeshoreError, UnknownInvocation
 from lakeshore.notebook import commands, completion, job_refs
 from lakeshore.notebook.auto.mode import Redirect, auto_of
-from lakeshore.notebook.planes import TAB_SECONDS, answers, impatient, named_planes, plane_at, switch_to
+from lakeshore.notebook.planes import TAB_SECONDS, answers, impatient, named_planes, plane_of, switch_to
 from lakeshore.notebook.run.session import session_of
 from lakeshore.notebook.syntax_errors import restore_syntax_errors, show_syntax_error
 from lakeshore.notebook.tables import Count, Record, Table, Text
@@ -120,7 +120,7 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
 
         number = self._cell_number(body)
         try:
-            submit(self.shell, options, header, body, plane=_plane_of(options), number=number, text=text)
+            submit(self.shell, options, header, body, plane=plane_of(options), number=number, text=text)
         except SyntaxError as error:
             raise self._without_frames(error, header, body, number) from None
 
@@ -133,7 +133,7 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
             return self._run_here(body)
         number = self._cell_number(body)
         try:
-            error = Run(self.shell, options, _plane_of(options)).run(header, body, number)
+            error = Run(self.shell, options, plane_of(options)).run(header, body, number)
         except SyntaxError as refused:
             raise self._without_frames(refused, header, body, number) from None
         return None if error is None else _Raised(error)
@@ -176,7 +176,7 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
             if options.queue is not None:
                 check_name(options.queue, "queue")
             check_tags(options.tags)
-            require_consent(self.shell, _plane_of(options), is_given=options.allow_pickled)
+            require_consent(self.shell, plane_of(options), is_given=options.allow_pickled)
             options.allow_pickled = False  # the consent is for this plane, not for one that is chosen later
             auto.switch_on(options)
         _print([auto.describe()])
@@ -221,7 +221,7 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
         __tracebackhide__ = True
         from lakeshore.notebook.submit.command import submit_notebook
 
-        plane, number = _plane_of(options), self._cell_number(text)
+        plane, number = plane_of(options), self._cell_number(text)
         submit_notebook(self.shell, options, options.notebook, plane=plane, number=number, text=text)
 
     def _cell_number(self, body: str) -> str:
@@ -465,7 +465,7 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
         if options.action == "start":
             names_of_options = ("threads", "process", "detach", "root", "allow_pickled")
             wanted = {name: getattr(options, name) for name in names_of_options}
-            started = kernel_workers.start(_plane_of(options), options.queue, **wanted)
+            started = kernel_workers.start(plane_of(options), options.queue, **wanted)
             if difference := kernel_workers.difference(started, **wanted):
                 sys.stdout.write(f"lakeshore: {difference}\n")
             return started
@@ -543,10 +543,6 @@ class _Raised:
 def _print(lines: Iterable[str]) -> None:
     for line in lines:
         sys.stdout.write(f"lakeshore: {line}\n")
-
-
-def _plane_of(options: argparse.Namespace) -> Plane:
-    return default_plane() if options.plane is None else plane_at(options.plane)
 
 
 class DisplayedPanel:

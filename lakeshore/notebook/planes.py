@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import argparse
 import contextlib
 import shlex
 from dataclasses import replace
@@ -52,6 +53,11 @@ def switch_to(where: str) -> None:
                 "`%lakeshore plane default`."
             )
         raise
+
+
+def plane_of(options: argparse.Namespace) -> Plane:
+    """Return the plane that a magic's ``--plane`` names, or else the default one."""
+    return default_plane() if options.plane is None else plane_at(options.plane)
 
 
 def plane_at(where: str) -> Plane:

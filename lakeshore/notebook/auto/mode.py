@@ -22,10 +22,14 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from IPython.core.extensions import ExtensionManager
 
+from lakeshore.errors import LakeshoreError
 from lakeshore.notebook.auto.local import is_exempt, without_header
 from lakeshore.notebook.auto.requests import Requests
+from lakeshore.notebook.planes import plane_of
 from lakeshore.notebook.recorded_source import recorded
 from lakeshore.patching import Patches
+from lakeshore.planes.hosted import host_of
+from lakeshore.planes.place import working_folder
 
 if TYPE_CHECKING:
     from lakeshore.notebook.auto.parts import CellParts, Part
@@ -172,7 +176,25 @@ class Auto:
             return False
         if part is not None:
             part.explain(self._shell)
-        return await run_code(code, result, **kwargs)
+        folder = working_folder()
+        has_failed = await run_code(code, result, **kwargs)
+        if working_folder() != folder:
+            self._mention_fixed_directory(setting.options)
+        return has_failed
+
+    def _mention_fixed_directory(self, options: argparse.Namespace) -> None:
+        """Tell the user if jobs do not follow the kernel into its new working directory."""
+        from lakeshore.notebook.run.status import show_remark
+
+        placement = None
+        with contextlib.suppress(LakeshoreError):  # the next job reports a plane that cannot be opened
+            placement = host_of(plane_of(options)).placement()
+        if placement is not None and placement["directory"] is not None:
+            show_remark(
+                self._shell,
+                f"the notebook's directory has changed, but jobs still run in {placement['directory']}. To "
+                "move them too, pass their new directory to `%lakeshore connect --cd`",
+            )
 
     def _cell_of(self, result: Any, requests: Requests) -> _Running:
         from lakeshore.notebook.auto.parts import CellParts  # this keeps `%load_ext lakeshore` fast

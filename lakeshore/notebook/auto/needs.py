@@ -21,7 +21,9 @@ from lakeshore.analysis.primitives import ATOMS
 from lakeshore.analysis.scopes import bindings, name_of_alias
 from lakeshore.notebook.run.code import INSTALLS, names_in
 from lakeshore.notebook.submit.source import FUTURES
+from lakeshore.patching import tolerating
 
+INSTALLS_PACKAGES: Final = "installs packages"
 _SUBMITS: Final = "uses lakeshore's Python API"
 _USES_SHELL: Final = "uses the kernel's IPython shell"
 _NEEDS: Final = {
@@ -118,9 +120,11 @@ class Names:
         own: set[str] = set()
         for each in trees:
             own |= bindings(each).keys() - required_names(each, flags=flags).keys()
-        search = _Search(self._shell.user_ns)
-        search.add_cell(codes, own, self._imports)
-        return search.first_need()
+        with tolerating("check whether a cell needs the kernel"):  # a metaclass may raise anything
+            search = _Search(self._shell.user_ns)
+            search.add_cell(codes, own, self._imports)
+            return search.first_need()
+        return None
 
 
 class _Search:
@@ -146,7 +150,7 @@ class _Search:
                 else:
                     running += bytecode.all_codes(inner)
         for code in running:  # the list grows while this loop runs
-            self._check_backend(code)
+            self._check_literals(code)
             for variable, *attributes in bytecode.dotted_reads(code):
                 running += definitions.pop(variable, [])
                 if variable in imports:
@@ -202,10 +206,14 @@ class _Search:
                 for member in imported.members or bytecode.identifiers(function):
                     self._add_member(imported.module, [member])
 
-    def _check_backend(self, code: CodeType) -> None:
-        """Note if code selects lakeshore as the backend of joblib."""
-        if _CHOOSE_BACKEND & bytecode.identifiers(code) and "lakeshore" in bytecode.string_literals(code):
+    def _check_literals(self, code: CodeType) -> None:
+        """Note if code selects lakeshore as the backend of joblib, or starts pip."""
+        identifiers = bytecode.identifiers(code)
+        literals = bytecode.string_literals(code)
+        if _CHOOSE_BACKEND & identifiers and "lakeshore" in literals:
             self._needs.append(_SUBMITS)
+        if "subprocess" in identifiers and {"pip", "install"} <= literals:
+            self._needs.append(INSTALLS_PACKAGES)
 
     def _enter(self, value: Any) -> None:
         if type(value) is FunctionType and value.__globals__ is self._namespace:
@@ -219,10 +227,10 @@ class _Search:
             for variable, *attributes in bytecode.dotted_reads(code):
                 self._add_variable(variable, attributes)
         self._add_imports(function)
-        self._check_backend(function)
+        self._check_literals(function)
         has_magics = "get_ipython" in bytecode.globals_read(function)
         if has_magics and any(map(INSTALLS.search, bytecode.string_literals(function))):
-            self._needs.append("installs packages")
+            self._needs.append(INSTALLS_PACKAGES)
 
 
 def _full_names(value: Any) -> Iterator[str]:

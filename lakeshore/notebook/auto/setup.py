@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from lakeshore.analysis.cell_names import Magic, magic_of
 from lakeshore.analysis.scopes import as_module, own_nodes
-from lakeshore.notebook.auto.needs import Names, imported_names, need_of_name
+from lakeshore.notebook.auto.needs import INSTALLS_PACKAGES, Names, imported_names, need_of_name
 from lakeshore.notebook.run.code import INSTALLS, names_in, parse_inner, refusal_of
 
 _WRAPPERS: Final = frozenset({"time", "capture"})
@@ -115,11 +115,8 @@ class Setup:
         """Return what keeps the statements from running in a job, as the words after "because it"."""
         tree = as_module(*statements)
         for magic in names_in(self._shell, tree).magics:
-            is_script = magic.name in _SCRIPTS
-            if (not magic.name and INSTALLS.search(magic.arguments)) or (
-                is_script and INSTALLS.search(magic.body)
-            ):
-                return "installs packages"
+            if _installs(magic):
+                return INSTALLS_PACKAGES
             if refusal_of(magic) is not None or self._is_added(magic):
                 return f"uses `%{magic.name}`"
         imports = (node for node in own_nodes(tree) if isinstance(node, (ast.Import, ast.ImportFrom)))
@@ -140,6 +137,12 @@ def switches_auto_on(statement: ast.stmt) -> bool:
     """Return whether a statement is ``%lakeshore auto QUEUE``."""
     magic = _magic_in(statement)
     return magic is not None and magic.name == "lakeshore" and bool(_SWITCHES_ON.match(magic.arguments))
+
+
+def _installs(magic: Magic) -> bool:
+    if magic.name in _SCRIPTS:
+        return bool(INSTALLS.search(magic.body))
+    return not magic.name and bool(INSTALLS.search(magic.arguments))
 
 
 def _magic_in(statement: ast.stmt) -> Magic | None:

@@ -75,6 +75,8 @@ def test_ordinary_cells_are_jobs(nb, jobs, before, cell):
         ("from ipywidgets import IntSlider as S\nsliders = [S()]", "sliders[0].value", "widgets"),
         ("", "import lakeshore\nq = lakeshore.SyncQueue('gpu')", "API"),
         ("from lakeshore import SyncQueue\nq = SyncQueue('gpu')", "q.name", "API"),
+        ("import subprocess", "if len(''): subprocess.run(['pip', 'install', 'x'])", "installs"),
+        ("", "%%bash\nfalse && pip install x\ntrue", "installs"),
         ("", "shell = get_ipython()", "shell"),
         ("", "if len(''):\n    !pip install x\n    device = 'cuda'", "installs"),
         ("get_ipython().register_magic_function(len, 'line', 'mine')", "%mine 1", "%mine"),
@@ -124,6 +126,13 @@ def test_the_code_around_the_kernels_lines_is_still_a_job(nb, jobs):
     assert jobs == ["a = 1", "@str\ndef f(): 1\nb = 2; c = 3"]
     assert nb.names["os"].environ["AUTO_TEST_TOKEN"] == "secret"
     assert not {"a", "b", "c", "f"} & nb.names.keys()
+
+
+def test_a_change_of_directory_that_jobs_do_not_follow_is_mentioned(nb, jobs, monkeypatch, tmp_path):
+    (tmp_path / "sub").mkdir()
+    assert "lakeshore:" not in nb.run("%cd sub").out
+    monkeypatch.setattr(type(nb.plane), "placement", lambda self: {"directory": "/data/project"})
+    assert "/data/project" in nb.run("%cd ..").out
 
 
 def test_figures_stay_in_the_kernel_with_an_interactive_backend(nb, jobs, monkeypatch):
