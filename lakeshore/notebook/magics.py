@@ -29,6 +29,7 @@ from lakeshore.notebook.syntax_errors import restore_syntax_errors, show_syntax_
 from lakeshore.notebook.tables import Count, Record, Table, Text
 from lakeshore.operations import actions, connect, summary
 from lakeshore.operations.find import queue_not_found, rows_of, unknown_name, unknown_queue
+from lakeshore.operations.holders import holders
 from lakeshore.operations.status import limits_text
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane, check_name, check_tags
@@ -263,6 +264,7 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
             **_describe(plane),
             queues=queues,
             workers_here=kernel_workers.table(kernel_workers.workers_of(None)),
+            holders=[Record(holder._asdict()) for holder in holders(plane)],
             last=self.shell.user_ns.get("_lakeshore"),
         )
         served = None if agent_url(plane) else {row["queue"] for row in workers}
