@@ -11,12 +11,14 @@ import gc
 import io
 import math
 import operator
+import pickle
 import sys
 import threading
 import weakref
 from collections import OrderedDict
 from collections.abc import Callable
-from types import CellType, CodeType, FunctionType, ModuleType
+from itertools import chain
+from types import BuiltinFunctionType, CellType, CodeType, FunctionType, ModuleType
 from typing import Any, Final, Protocol
 
 from blake3 import blake3
@@ -32,7 +34,7 @@ from lakeshore.cells.trained.reducers import reducer_for
 from lakeshore.cells.trained.reductions import Call
 from lakeshore.functions import capture
 from lakeshore.functions.pickler import Culprit, Pickler
-from lakeshore.functions.reference import reference_of
+from lakeshore.functions.reference import is_installed_global, reference_of
 from lakeshore.functions.source import annotations_of
 from lakeshore.functions.uses import module_of
 
@@ -44,6 +46,7 @@ _DISPLAYS: Final = ("IPython.core.display", "IPython.lib.display", "IPython.util
 """IPython modules whose objects are plain values rather than parts of a kernel."""
 _VIEWS: Final[tuple[type, ...]] = (type({}.keys()), type({}.values()), type({}.items()))
 _LONG_TUPLE: Final = 64
+_LONG_CONTAINER: Final = 1000
 _HEAP_TYPE: Final = 1 << 9
 _STATE_HOOKS: Final = frozenset(
     {"__reduce__", "__reduce_ex__", "__getstate__", "__setstate__", "__slots__", "__new__"}
@@ -140,6 +143,8 @@ class VariablePickler(Pickler):
             self.left_behind.add(obj.label)
             return LeftBehind, tuple(obj)
         self.used.add(module_of(obj))
+        if kind is BuiltinFunctionType:
+            return NotImplemented
         if kind is Copy:
             reduced = self.reduction(obj.original)
             # The pickler would check the class of `obj` against the first argument of ``__newobj__``.
@@ -202,6 +207,8 @@ class VariablePickler(Pickler):
         return False
 
     def _reduce_function(self, function: FunctionType) -> Any:
+        if is_installed_global(function):
+            return NotImplemented
         self._is_local(function)
         if reference_of(function) is not None:
             return super().reducer_override(function)
@@ -344,6 +351,20 @@ def _is_plain(value: object) -> bool:
     return type(value) in ATOMS or (type(value) is tuple and all(map(_is_plain, value)))
 
 
+def _is_flat(container: list[Any] | dict[Any, Any]) -> bool:
+    """Return whether a container holds only short atoms, or short tuples of them, like a vocabulary."""
+    items = container
+    if type(container) is dict:
+        items = [*container, *container.values()]
+    kinds = set(map(type, items))
+    if kinds == {tuple} and max(map(len, items)) <= _LONG_TUPLE:
+        items = list(chain.from_iterable(items))
+        kinds = set(map(type, items))
+    if not kinds <= ATOMS:
+        return False
+    return kinds.isdisjoint((str, bytes)) or max(map(operator.length_hint, items)) < LONG_TEXT
+
+
 class Hasher(Protocol):
     """The part of the interface of `hashlib` that a `Probe` uses."""
 
@@ -383,7 +404,8 @@ class Probe(VariablePickler):
     limit : float
         Raise `TooLarge` if the value exceeds this number of bytes.
     hasher : Hasher, optional
-        Used instead of BLAKE3, for a digest that is not stored.
+        Used instead of BLAKE3, for a digest that is not stored. Such a digest is also computed in a faster
+        way, so it can only be compared with another one that had a `hasher`.
 
     Attributes
     ----------
@@ -405,6 +427,7 @@ class Probe(VariablePickler):
         self.arrays: list[Any] = []
         self.numbered: set[int] = set()
         self._attributes: set[int] = set()
+        self._is_stored = hasher is None
 
     @property
     def digest(self) -> bytes:
@@ -419,7 +442,10 @@ class Probe(VariablePickler):
     def persistent_id(self, obj: Any) -> object:
         """Return a placeholder for an object that is numbered or was seen before."""
         kind = type(obj)
-        if kind in ATOMS and (kind not in (str, bytes) or len(obj) < LONG_TEXT):
+        if kind is str or kind is bytes:
+            if len(obj) < LONG_TEXT:
+                return None
+        elif kind in ATOMS:
             return None
         key = id(obj)
         if (number := self.table.numbers.get(key)) is not None:
@@ -427,12 +453,25 @@ class Probe(VariablePickler):
             return number
         if (seen := self.seen.get(key)) is not None:
             return -seen[0]
-        is_long = kind in ATOMS or (kind is tuple and len(obj) > _LONG_TUPLE)
+        if kind is tuple and len(obj) <= _LONG_TUPLE:
+            return None
+        is_long = kind is tuple or kind in ATOMS
         if (is_long or not self.table.is_constant(kind)) and key not in self._attributes:
             self.seen[key] = len(self.seen) + 1, obj
+        if (kind is list or kind is dict) and len(obj) > _LONG_CONTAINER:
+            return self._read_at_once(obj)
         if (kind is set or kind is frozenset) and all(map(_is_plain, obj)):
             return kind.__name__, *sorted(obj, key=repr)
         return None
+
+    def _read_at_once(self, container: list[Any] | dict[Any, Any]) -> str | None:
+        """Hash a flat container without a Python call for each item, and return a placeholder. Else None."""
+        if self._is_stored or not _is_flat(container):
+            return None
+        pickler = pickle.Pickler(self._hash, 5)
+        pickler.fast = True
+        pickler.dump(container)
+        return "flat"
 
     def reducer_override(self, obj: Any) -> Any:
         """Return the parts of `obj` that the digest covers."""

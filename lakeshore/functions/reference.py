@@ -13,7 +13,7 @@ import time
 import warnings
 from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
-from types import MethodType, ModuleType
+from types import FunctionType, MethodType, ModuleType
 from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakKeyDictionary
 
@@ -22,6 +22,7 @@ from lakeshore.analysis.modules import (
     is_installed,
     is_installed_package,
     names_installed_module,
+    namespace_of,
 )
 from lakeshore.analysis.udf_names import udf_names
 from lakeshore.errors import DispatchError, NotImportable, NotSupported, StaleSource
@@ -47,6 +48,14 @@ def reference_of(fn: object) -> tuple[str, str] | None:
     is_same = value is fn or (isinstance(value, BodyWrapper) and value.fn is fn)
     is_class_method = isinstance(fn, MethodType) and isinstance(fn.__self__, type) and value == fn
     return (module, qualname) if is_same or is_class_method else None
+
+
+def is_installed_global(function: FunctionType) -> bool:
+    """Return whether a function is a global of an installed module. A quick test for a common case."""
+    name = function.__module__
+    if not names_installed_module(name) or goes_by_value(name):
+        return False
+    return namespace_of(sys.modules[name]).get(function.__qualname__) is function
 
 
 def goes_by_value(module: str) -> bool:
