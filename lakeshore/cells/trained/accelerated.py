@@ -87,3 +87,8 @@ def arguments_attribute(name: str, use_cpu: bool) -> Any:
             each.clear()
             each.update(before)
     return _gpus_with(device) if name == "_n_gpu" else device
+
+
+def reduce_progress(callback: Any) -> Any:
+    """Reduce a `ProgressCallback` without the bars that an interrupted training leaves. It makes new ones."""
+    return with_state(callback.__reduce_ex__(5), {"training_bar": None, "prediction_bar": None})

@@ -18,6 +18,7 @@ _BY_CLASS: Final[dict[tuple[str, str], Callable[[Any], Any]]] = {
     ("torch.amp.grad_scaler", "GradScaler"): loops.reduce_scaler,
     ("torch.optim.optimizer", "Optimizer"): loops.reduce_optimizer,
     ("torch.utils.data.dataloader", "DataLoader"): loops.reduce_loader,
+    ("transformers.trainer_callback", "ProgressCallback"): accelerated.reduce_progress,
     ("transformers.training_args", "TrainingArguments"): accelerated.reduce_arguments,
 }
 

@@ -11,7 +11,6 @@ from collections.abc import Collection, Iterator
 from typing import Any
 
 from lakeshore.cells import environment, surroundings
-from lakeshore.cells.changes import names_holding
 from lakeshore.cells.ending import Applied, apply, variables_in
 from lakeshore.cells.parcel import PROGRESS_BAR
 from lakeshore.cells.shell import apply_settings
@@ -19,6 +18,7 @@ from lakeshore.cells.stored import Stored
 from lakeshore.cells.table import Table, without_collections
 from lakeshore.notebook.run.holders import old_holders, parts_of
 from lakeshore.notebook.run.notes import listed
+from lakeshore.notebook.run.stale import stale_note
 from lakeshore.operations.stored import Ending
 
 
@@ -47,10 +47,7 @@ def take(shell: Any, stored: Stored, table: Table, imports: list[str]) -> tuple[
     notes = [*ending["notes"], *apply_settings(shell, applied.others)]
     notes += _missing_notes(applied, names_before)
     if applied.stale:
-        stale = names_holding(applied.stale, _numbered_variables(table), table)
-        notes.append(
-            f"the cell's changes to {listed(stale) or 'an object'} could not be applied in the notebook"
-        )
+        notes.append(stale_note(applied.stale, _numbered_variables(table), table))
     replaced = [table.objects[number] for number in ending["replaced"]]
     changed = [table.objects[number] for number in ending["changed"]]
     replaced += _displaced_variables(applied, table, changed)
