@@ -6,8 +6,9 @@ import time
 from typing import Final
 
 from lakeshore.errors import NotSupported
-from lakeshore.planes.base import BasePlane, capabilities
+from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
+from lakeshore.planes.deadline import call_within
 from lakeshore.planes.holders import Holder
 
 _PLANE_SECONDS: Final = 3.0
@@ -39,21 +40,23 @@ def release(plane: Plane, queue: str, holder: str, process: str, *, wait: float 
     Raises
     ------
     DispatchError
-        If the plane is unavailable. A control plane or host is tried for only three seconds.
+        If the plane is unavailable, or does not respond within three seconds more than `wait`.
     """
-    quick = _impatient(plane)
+    own = capabilities(plane)
+    if own.remote is not None:
+        own = capabilities(own.remote.with_timeout(_PLANE_SECONDS))
+    deadline = time.monotonic() + wait
+
+    def is_ending() -> bool:
+        return any(each.worker_id == holder and each.is_released for each in holders(own, process))
+
+    def ask() -> bool:
+        was_kept = own.release_holder(queue, holder, process)
+        while was_kept and time.monotonic() < deadline and is_ending():
+            time.sleep(_LOOK_SECONDS)
+        return was_kept
+
     try:
-        was_kept = quick.release_holder(queue, holder, process)
+        return call_within(wait + _PLANE_SECONDS, ask)
     except NotSupported:
         return False
-    deadline = time.monotonic() + wait
-    while was_kept and time.monotonic() < deadline:
-        if not any(each.worker_id == holder and each.is_released for each in holders(quick, process)):
-            break
-        time.sleep(_LOOK_SECONDS)
-    return was_kept
-
-
-def _impatient(plane: Plane) -> BasePlane:
-    remote = capabilities(plane).remote
-    return capabilities(plane if remote is None else remote.with_timeout(_PLANE_SECONDS))

@@ -408,7 +408,7 @@ class BasePlane(Plane):
         """Record that a slot keeps a process, and return whether it was released. The record expires."""
         return False
 
-    def forget_holder(self, worker_id: str) -> None:
+    def forget_holder(self, queue: str, worker_id: str) -> None:
         """Record that a slot no longer keeps a process."""
 
     def release_holder(self, queue: str, worker_id: str, process: str) -> bool:

@@ -25,7 +25,7 @@ HOLDER: Final = Fields(
     n_slots=whole("The number of workers that the queue may have on that host.", 1, 2**31 - 1, default=1),
     is_released=flag("Whether the worker has been asked to end the process.", default=False),
 )
-FORGET: Final = Fields(worker_id=_SLOT)
+FORGET: Final = Fields(queue=_QUEUE, worker_id=_SLOT)
 RELEASE: Final = Fields(queue=_QUEUE, worker_id=_SLOT, process=_PROCESS)
 
 
@@ -62,7 +62,7 @@ class HolderRoutes:
 
     async def forget(self, call: Call) -> dict[str, Any]:
         """Record that a worker no longer keeps a notebook's process."""
-        await self._context.write(call.plane.forget_holder, call.body["worker_id"])
+        await self._context.write(call.plane.forget_holder, call.body["queue"], call.body["worker_id"])
         return {"ok": True}
 
     async def release(self, call: Call) -> dict[str, Any]:

@@ -22,10 +22,12 @@ from lakeshore.locks import Lock
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.holders import NOTICED_SECONDS, Holder
+from lakeshore.planes.schedules import NOTICE
 from lakeshore.planes.workers import has_died, is_traceable
 from lakeshore.worker import gpu_use
 
 if TYPE_CHECKING:
+    from lakeshore.wire import Envelope
     from lakeshore.worker.child_process import ChildProcess
 
 HOLD_SECONDS: Final = 600.0
@@ -61,6 +63,8 @@ class _Kept:
         When the slot began to run other jobs without a pause. It is infinite while the slot runs none.
     is_searched : bool
         Whether the processes that it started have been searched for GPUs since the last cell.
+    is_reported : bool
+        Whether the plane accepts reports of holders.
     """
 
     child: ChildProcess
@@ -70,6 +74,7 @@ class _Kept:
     idle_at: float = math.inf
     beside_at: float = math.inf
     is_searched: bool = False
+    is_reported: bool = True
 
     def uses_gpu(self) -> bool:
         if not self.is_searched and not self.holder.uses_gpu:
@@ -96,7 +101,6 @@ class Keeper:
         self._lasts_with_kernel = hold is None and is_automatic and own.path is not None
         self._lock = Lock()  # also held while a process ends, so that the next job finds its memory free
         self._kept: _Kept | None = None
-        self._is_supported = True
 
     @property
     def holder(self) -> Holder | None:
@@ -151,9 +155,9 @@ class Keeper:
             kept.is_searched = False
             self._report(kept)
 
-    def make_room(self) -> None:
-        """Prepare for a job that is not a cell. Nothing tells whether it needs the GPU, so it gets it."""
-        if self._kept is None:
+    def make_room(self, envelope: Envelope) -> None:
+        """Prepare for a job. Nothing tells whether a function needs the GPU, so every function gets it."""
+        if self._kept is None or "process" in envelope.cfg or envelope.fn.get("kind") == NOTICE:
             return
         with self._lock:
             kept = self._kept
@@ -219,19 +223,19 @@ class Keeper:
         if kept.idle_at < math.inf and kept.child.alive():
             self._drop_objects(kept)  # so that files are flushed, and temporary directories are removed
         kept.child.end()
-        if self._is_supported:
+        if kept.is_reported:
             with contextlib.suppress(DispatchError):  # the record expires instead
-                self._plane.forget_holder(self.worker_id)
+                self._plane.forget_holder(self._queue, self.worker_id)
         self._kept = None
 
     def _report(self, kept: _Kept) -> None:
         """Renew the plane's record of the process, and learn whether it has been released."""
-        if not self._is_supported:
+        if not kept.is_reported:
             return
         try:
             if self._plane.report_holder(kept.holder):
                 kept.holder = kept.holder._replace(is_released=True)
         except NotSupported:  # an older control plane, which gives cells to any worker
-            self._is_supported = False
+            kept.is_reported = False
         except DispatchError as exc:
             _log.debug("could not report the kept process, will retry: %s", exc)

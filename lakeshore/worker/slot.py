@@ -294,8 +294,7 @@ class Slot:
                 if outcome is None:
                     if options.on_event is not None:
                         worker.report(Event("started", claimed.id, claimed.queue, claimed.attempt, name))
-                    if "process" not in envelope.cfg:
-                        self.keeper.make_room()
+                    self.keeper.make_room(envelope)
                     self.running = RunningJob(
                         claimed, self.worker_id, options.lease, timeout=job_options.timeout, log=log
                     )

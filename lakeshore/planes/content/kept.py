@@ -5,14 +5,17 @@ from __future__ import annotations
 import contextlib
 import threading
 from collections.abc import Collection
+from functools import partial
 from typing import Final
 
 from lakeshore.errors import DispatchError
 from lakeshore.locks import Lock
 from lakeshore.planes.content.store import KEPT_PREFIX, ContentStore, Use
+from lakeshore.planes.deadline import call_within
 from lakeshore.planes.workers import traceable_id
 
 RENEW_SECONDS: Final = 3600.0
+_CLOSE_SECONDS: Final = 3.0
 
 
 class KeptContent:
@@ -60,7 +63,7 @@ class KeptContent:
         if self._batches:
             self._batches = []
             with contextlib.suppress(DispatchError):
-                self._store.release(self._use)
+                call_within(_CLOSE_SECONDS, partial(self._store.release, self._use))
 
     def _start_renewing(self) -> None:
         if self._renewer is None:

@@ -838,9 +838,9 @@ class HttpDispatch(FileTransfers, HttpRules, WithoutHost):
         response = self._request("report_holder", protocol.HOLDER_REPORT, holder._asdict()).body
         return self._client.read_field("report_holder", response, "released", bool)
 
-    def forget_holder(self, worker_id: str) -> None:
+    def forget_holder(self, queue: str, worker_id: str) -> None:
         """Delete the record of a holder. See `BasePlane.forget_holder`."""
-        self._request("forget_holder", protocol.HOLDER_FORGET, {"worker_id": worker_id})
+        self._request("forget_holder", protocol.HOLDER_FORGET, {"queue": queue, "worker_id": worker_id})
 
     def release_holder(self, queue: str, worker_id: str, process: str) -> bool:
         """Ask a holder to end a process. See `BasePlane.release_holder`."""

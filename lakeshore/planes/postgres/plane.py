@@ -22,6 +22,7 @@ from lakeshore.planes.contract import Claimed, ClaimSpec, Ended, Submission, che
 from lakeshore.planes.hosted import WithoutHost
 from lakeshore.planes.postgres import connection, schema
 from lakeshore.planes.postgres.connection import CONFLICTS, Connection, Database, is_transient, unavailable
+from lakeshore.planes.store import holders
 from lakeshore.planes.store.engine import Row, Transaction
 from lakeshore.planes.store.jobs import INLINE_BYTES, Store, Vanished, _EndingStep
 from lakeshore.planes.store.sentinels import BATCHED
@@ -156,12 +157,14 @@ class PostgresDispatch(Store, WithoutHost):
             and is_plain
             and next.kind in ("fifo", "priority")
             and self._is_present(worker_id, next.queue)
-            and self._queue_holders.has_none(self._ns, next.queue)
+            and not self._queue_holders.had_any(self._ns, next.queue)
             and (not self._compares(worker_id) or self._inventories.is_alike(self._ns, next.queue))
         ):
             ids = [step.params["id"] for step in steps]
             params = self._new_claim(next, worker_id, f"{BATCHED if n > 1 else ''}{steps[-1].claims_after}")
             params |= {"id_each": ids, "result_each": [step.params["result"] for step in steps]}
+            params |= holders.record_range(self._ns, next.queue)
+            params["cut"] = params["now"] - holders.SILENT_SECONDS
             rows = self._execute_autocommit("ack_and_claim_ready", {**params, "fence": fence, "n": n})
             if rows and rows[0].acks:
                 self._notifier.notify([topic for id in ids for topic in self._end_topics(id)])

@@ -129,7 +129,8 @@ ORDER BY priority DESC, seq DESC;
 -- flush. It does both or nothing. It does nothing if other rows are due, if one of these jobs has dependents, or if one
 -- of the next jobs has journals, which would have to start a new attempt. `came_late` is true if a dependent was added
 -- while the statement ran. Rows are looked up one by one (the CASE forces that for the journals), because with outdated
--- statistics a join or a search for all ids may scan whole tables.
+-- statistics a join or a search for all ids may scan whole tables. It also does nothing if the queue has a holder (see
+-- store/holders.py), because jobs must then be chosen.
 -- include: ready_head
 , ended AS (
     UPDATE invocation SET
@@ -139,6 +140,8 @@ ORDER BY priority DESC, seq DESC;
             SELECT (SELECT seq FROM invocation WHERE ns = :ns AND id = its) FROM unnest(:id_each) AS its))
         AND state IN ('running', '') AND worker_id = :worker AND (:fence IS NULL OR fence = :fence)
         AND NOT (SELECT due FROM others)
+        AND (SELECT id FROM journal WHERE ns = :notes AND id > :low AND id < :high AND posted_at > :cut
+            ORDER BY id LIMIT 1) IS NULL
         AND NOT EXISTS (SELECT 1 FROM unnest(:id_each) AS its WHERE (
             SELECT d.open FROM dependency d WHERE d.ns = :ns AND d.needs = its AND d.open = 1 LIMIT 1) = 1)
         AND NOT EXISTS (SELECT 1 FROM head WHERE CASE WHEN fence > 0 THEN EXISTS (

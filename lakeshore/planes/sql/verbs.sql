@@ -221,7 +221,7 @@ UPDATE journal SET stem = :stem, posted_at = :now WHERE jid = :jid AND stem = :o
 DELETE FROM journal WHERE jid = :jid;
 
 -- name: notes_between
-SELECT jid, stem, posted_at FROM journal WHERE ns = :ns AND id > :low AND id < :high ORDER BY id;
+SELECT jid, stem, posted_at FROM journal WHERE ns = :notes AND id > :low AND id < :high ORDER BY id;
 
 -- name: old_inventories
 SELECT jid FROM journal WHERE ns = :ns AND id > 'inventory' AND id < 'inventorz' AND posted_at <= :cut

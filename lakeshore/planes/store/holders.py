@@ -23,13 +23,19 @@ _FORGET_SECONDS: Final = 3600.0
 _MOST_CACHED: Final = 1000
 
 
-def _prefix(ns: str) -> str:
-    return f"holder-of-{len(ns)}-{ns}-"
+def _prefix(ns: str, queue: str | None) -> str:
+    of_namespace = f"holder-of-{len(ns)}-{ns}-"
+    return of_namespace if queue is None else f"{of_namespace}{len(queue)}-{queue}-"
 
 
-def _notes(tx: Transaction, ns: str) -> list[Row]:
-    prefix = _prefix(ns)
-    return tx.rows("notes_between", {"ns": RESERVED, "low": prefix, "high": f"{prefix[:-1]}."})
+def record_range(ns: str, queue: str | None) -> dict[str, str]:
+    """Return the statement parameters that select the records of one queue, or of all queues."""
+    prefix = _prefix(ns, queue)
+    return {"notes": RESERVED, "low": prefix, "high": f"{prefix[:-1]}."}  # "." follows "-"
+
+
+def _notes(tx: Transaction, ns: str, queue: str | None) -> list[Row]:
+    return tx.rows("notes_between", record_range(ns, queue))
 
 
 def _holder_in(note: Row) -> Holder | None:
@@ -38,8 +44,8 @@ def _holder_in(note: Row) -> Holder | None:
     return None
 
 
-def _living(tx: Transaction, ns: str, now: float) -> list[Holder]:
-    holders = [_holder_in(note) for note in _notes(tx, ns) if note.posted_at > now - SILENT_SECONDS]
+def _living(tx: Transaction, ns: str, queue: str | None, now: float) -> list[Holder]:
+    holders = [_holder_in(note) for note in _notes(tx, ns, queue) if note.posted_at > now - SILENT_SECONDS]
     return [holder for holder in holders if holder is not None and not has_died(holder.worker_id)]
 
 
@@ -52,10 +58,10 @@ class QueueHolders:
 
     def find(self, tx: Transaction, ns: str, queue: str, now: float) -> list[Holder]:
         """Return the holders of a queue that have not been released."""
-        if self.has_none(ns, queue):
+        if time.monotonic() < self._none_until.get((ns, queue), 0.0):
             return []
         until = time.monotonic() + NOTICED_SECONDS
-        holders = [each for each in _living(tx, ns, now) if each.queue == queue and not each.is_released]
+        holders = [each for each in _living(tx, ns, queue, now) if not each.is_released]
         if holders:
             self._with_holders.add((ns, queue))
             return holders
@@ -64,10 +70,6 @@ class QueueHolders:
         self._none_until[ns, queue] = until
         self._with_holders.discard((ns, queue))
         return []
-
-    def has_none(self, ns: str, queue: str) -> bool:
-        """Return whether `find` would return nothing, without needing the database."""
-        return time.monotonic() < self._none_until.get((ns, queue), 0.0)
 
     def had_any(self, ns: str, queue: str) -> bool:
         """Return whether the last call of `find` for a queue returned holders."""
@@ -79,11 +81,11 @@ class HolderStore(StoreBase):
 
     def holders(self) -> list[Holder]:
         """Return the holders that are alive. See `BasePlane.holders`."""
-        return self._read(lambda tx: _living(tx, self._ns, self._now()))
+        return self._read(lambda tx: _living(tx, self._ns, None, self._now()))
 
     def report_holder(self, holder: Holder) -> bool:
         """Record or renew a holder. See `BasePlane.report_holder`."""
-        note = self._note_of(holder.worker_id)
+        note = self._note_of(holder.queue, holder.worker_id)
         if note is None:
             self._write(lambda tx: self._add(tx, holder), durable=False)
             return False
@@ -94,35 +96,35 @@ class HolderStore(StoreBase):
             self._swap(note, holder)  # if a release has come between, the next report sees it
         return holder.is_released
 
-    def forget_holder(self, worker_id: str) -> None:
+    def forget_holder(self, queue: str, worker_id: str) -> None:
         """Delete the record of a holder. See `BasePlane.forget_holder`."""
-        note = self._note_of(worker_id)
+        note = self._note_of(queue, worker_id)
         if note is not None:
             self._write(lambda tx: tx.rows("drop_note", {"jid": note.jid}), durable=False)
 
     def release_holder(self, queue: str, worker_id: str, process: str) -> bool:
         """Ask a holder to end a process. See `BasePlane.release_holder`."""
-        check_name(queue, "queue")
-        while (note := self._note_of(worker_id)) is not None:
+        while (note := self._note_of(queue, worker_id)) is not None:
             holder = _holder_in(note)
-            if holder is None or (holder.queue, holder.process) != (queue, process):
+            if holder is None or holder.process != process:
                 break
             if self._swap(note, holder._replace(is_released=True)):
                 return True
         return False
 
-    def _note_of(self, worker_id: str) -> Row | None:
-        params = {"ns": RESERVED, "id": _prefix(self._ns) + check_name(worker_id, "worker_id")}
+    def _note_of(self, queue: str, worker_id: str) -> Row | None:
+        id = _prefix(self._ns, check_name(queue, "queue")) + check_name(worker_id, "worker_id")
+        params = {"ns": RESERVED, "id": id}
         notes = self._read(lambda tx: tx.rows("note", params))
         return notes[0] if notes else None
 
     def _add(self, tx: Transaction, holder: Holder) -> None:
         """Record a new holder, and delete the records that killed workers have left."""
         now = self._now()
-        for note in _notes(tx, self._ns):
+        for note in _notes(tx, self._ns, None):
             if note.posted_at < now - _FORGET_SECONDS:
                 tx.rows("drop_note", {"jid": note.jid})
-        id = _prefix(self._ns) + holder.worker_id
+        id = _prefix(self._ns, holder.queue) + holder.worker_id
         params = {"ns": RESERVED, "id": id, "stem": json.dumps(holder._asdict()), "now": now}
         if not tx.update("renew_note", params):
             tx.insert("open_journal", {**params, "n": 0})

@@ -13,7 +13,7 @@ import pytest
 from waiting import wait_until
 
 from lakeshore import Dispatch, HttpDispatch, SyncQueue, run, thunk
-from lakeshore.errors import JobCancelled
+from lakeshore.errors import JobCancelled, PlaneUnavailable
 from lakeshore.inventory import current_inventory
 from lakeshore.operations.holders import holders, release
 from lakeshore.planes.contract import ClaimSpec, Ending
@@ -108,7 +108,7 @@ def test_any_worker_takes_a_cell_whose_holder(fleet, monkeypatch, how):
     cell = submit_cell(fleet, holder="holder", is_required=True)
     assert claim(fleet, "other") is None
     if how == "forgets":
-        plane.forget_holder("holder")
+        plane.forget_holder("gpu", "holder")
     elif how == "is released":
         assert release(plane, "gpu", "holder", "a")
     elif how == "holds another":
@@ -168,6 +168,24 @@ def test_a_release_applies_to_one_process_only(fleet):
     assert plane.report_holder(holder._replace(idle_since=time.time()))
     assert not plane.report_holder(holder._replace(pid=2))
     assert plane.invocations() == []
+
+
+def test_a_worker_that_finishes_a_job_notices_a_new_holder(any_q, monkeypatch):
+    monkeypatch.setattr(stored_holders, "NOTICED_SECONDS", 0.0)
+    plane = any_q.plane
+    any_q.submit(thunk(int))
+    claimed = plane.claim("gpu", "other")
+    plane.report_holder(Holder("holder", "gpu", "box", "a", 1))
+    submit_cell(any_q, holder="holder")
+    assert plane.ack(claimed.id, "other", fence=claimed.fence, next=ClaimSpec("gpu")) is None
+
+
+def test_a_release_does_not_wait_for_a_plane_that_hangs(q, monkeypatch):
+    monkeypatch.setattr("lakeshore.operations.holders._PLANE_SECONDS", 0.05)
+    q.plane.report_holder(Holder("holder", "gpu", "box", "a", 1))
+    with q.plane._write_lock.mutex, pytest.raises(PlaneUnavailable):
+        release(q.plane, "gpu", "holder", "a")
+    wait_until(lambda: holders(q.plane)[0].is_released)
 
 
 # Processes
