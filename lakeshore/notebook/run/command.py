@@ -230,6 +230,8 @@ class Run:
             try:
                 if earlier is None or earlier.row["state"] not in TERMINAL:
                     follower.ensure_worker()
+                if earlier is not None:
+                    follower.read_place()
                 status.show(None if earlier is None else earlier.row)
                 row = follower.follow()
             except KeyboardInterrupt:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import sys
 import time
 from typing import Any, Final
@@ -83,6 +84,12 @@ class Follower:
             )
         return row
 
+    def read_place(self) -> None:
+        """Read what the job has reported so far, and give the status line its hardware."""
+        with contextlib.suppress(PlaneUnavailable):  # `follow` reports an outage
+            self._facts.read(until_ending=True)
+        self.note_place(self._facts)
+
     def note_place(self, facts: StoredFacts) -> None:
         """Give the status line the hardware that the job has reported."""
         self._status.place = None
@@ -93,8 +100,7 @@ class Follower:
         row = self._row()
         # A short job is spared this request, since its journal is read when it ends.
         if row["state"] == State.RUNNING and time.monotonic() - self._created_at >= STATUS_SECONDS:
-            self._facts.read(until_ending=True)
-            self.note_place(self._facts)
+            self.read_place()
         detail = ""
         if row["state"] == State.QUEUED or absence(row, time.time()):
             self.ensure_worker()
