@@ -291,27 +291,28 @@ def reduce_tensor(tensor: Any) -> tuple[Any, ...]:
     torch = sys.modules["torch"]
     devices = records.to_send(tensor)
     plain = tensor.detach().resolve_conj().resolve_neg()
-    if not shadows.is_needed(str(plain.device)):
+    if plain.device.type != backends.CPU and not shadows.is_needed(str(plain.device)):
         plain = plain.cpu()
     is_parameter = type(tensor) is torch.nn.Parameter
-    data = _memory_of(plain)
+    span = _memory_of(plain)
     if is_parameter:
         former = records.note_parameter(tensor, devices, shadows.address_of(plain))
-        if data is not None:
-            data.base.former = former
+        if span is not None:
+            span.former = former
+    data = None if span is None else span.array()
     form = (plain.dtype, tuple(plain.shape), plain.stride(), ",".join(devices))
     step = None
     if tensor.grad_fn is not None:
         step = type(tensor.grad_fn).__name__
     grad = tensor.grad if tensor.is_leaf else None  # PyTorch warns about reading that of another tensor
-    if records.can_have(grad) and grad.device == tensor.device:
+    if grad is not None and records.can_have(grad) and grad.device == tensor.device:
         records.put(grad, devices)
     state = (grad, dict(vars(tensor)), hooks_of(tensor))
     arguments = (data, *form, is_parameter, tensor.requires_grad, step)
     return make_tensor, arguments, state, None, None, fill_tensor
 
 
-def _memory_of(tensor: Any) -> Any:
+def _memory_of(tensor: Any) -> Span | None:
     """Return the bytes from a tensor's first item to its last, or None if it is empty."""
     if not tensor.numel():
         return None
@@ -319,7 +320,7 @@ def _memory_of(tensor: Any) -> Any:
     low = shadows.address_of(tensor)
     assert low is not None
     last = sum((length - 1) * stride for length, stride in zip(tensor.shape, tensor.stride(), strict=True))
-    return Span(low, low + (last + 1) * tensor.element_size(), owner, writable=True).array()
+    return Span(low, low + (last + 1) * tensor.element_size(), owner, writable=True)
 
 
 def hooks_of(tensor: Any) -> dict[str, Any]:

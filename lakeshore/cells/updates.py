@@ -178,7 +178,7 @@ def take_over(target: Any, new: Any) -> dict[str, Any]:
         if isinstance(target, collections.defaultdict):
             target.default_factory = new.default_factory
     if type(target) is not type(new):
-        target.__class__ = type(new)
+        object.__setattr__(target, "__class__", type(new))  # a compiled module forwards ``__setattr__``
     if hasattr(target, "__dict__"):
         set_vars(target, vars(new))
         if hasattr(type(new), "__del__"):  # it then releases what the old attributes hold

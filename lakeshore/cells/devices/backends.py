@@ -30,6 +30,8 @@ def count(device: str) -> int:
     """Return how many devices of this type the process has. This creates no CUDA context."""
     if type_of(device) in (CPU, "meta"):
         return 1
+    if type_of(device) == "mps":  # `torch.mps.is_available` is newer
+        return int(sys.modules["torch"].backends.mps.is_available())
     backend = module_of(device)
     if backend is None or not backend.is_available():
         return 0

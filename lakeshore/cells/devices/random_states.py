@@ -38,6 +38,8 @@ def _own_states(kind: str) -> list[bytes]:
     backend = backends.module_of(kind)
     if not hasattr(backend, "get_rng_state") or _is_dormant(backend):
         return []
+    if kind == "mps" and backends.count(kind):  # there is only one, and older versions take no index
+        return [backend.get_rng_state().numpy().tobytes()]
     return [backend.get_rng_state(index).numpy().tobytes() for index in range(backends.count(kind))]
 
 
@@ -70,11 +72,14 @@ def _write(backend: Any, seed: int, states: list[bytes]) -> None:
         # `torch.cuda._lazy_init` applies a pending seed after a pending `set_rng_state`, whichever came
         # first. In the place of the seed, the states replace an earlier seed and yield to a later one.
         backend._lazy_call(on_initialization, seed_all=True)
-        return
-    set_seed = getattr(backend, "manual_seed_all", None) or backend.manual_seed  # MPS has only one device
-    set_seed(seed)
-    for index, state in enumerate(states):
-        backend.set_rng_state(as_tensor(state), index)
+    elif backend is backends.module_of("mps"):
+        backend.manual_seed(seed)
+        if states:
+            backend.set_rng_state(as_tensor(states[0]))
+    else:
+        backend.manual_seed_all(seed)
+        for index, state in enumerate(states):
+            backend.set_rng_state(as_tensor(state), index)
 
 
 @functools.cache

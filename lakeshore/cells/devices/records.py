@@ -64,14 +64,14 @@ def known(tensor: Any) -> Devices | None:
 
 
 def _after_move(before: Devices, tensor: Any) -> Devices:
-    """Return the record of a parameter that has a new storage. A move here says nothing of other machines."""
+    """Return the record of a parameter that has a new storage."""
     here = str(tensor.device)
     if backends.choose(before, tensor.dtype) == here:  # it was only converted, as by ``module.half()``
         return before
-    elsewhere = tuple(device for device in before if not backends.count(device))
-    if here == CPU and elsewhere:
-        return elsewhere
-    return here, *elsewhere
+    if here == CPU:
+        return (CPU,)
+    # A move to this machine's GPU says nothing of the kinds of GPU that it lacks.
+    return here, *(device for device in before if not backends.count(device))
 
 
 def put(tensor: Any, devices: Devices) -> None:
@@ -79,7 +79,7 @@ def put(tensor: Any, devices: Devices) -> None:
     _by_storage[tensor.untyped_storage()] = devices
     if devices != (str(tensor.device),):
         if not _elsewhere:
-            _follow_deep_copies()
+            _follow_copies()
         _elsewhere.add(devices)
 
 
@@ -110,12 +110,13 @@ def note_parameter(parameter: Any, devices: Devices, address: int | None) -> int
     return history.former_address
 
 
-def _follow_deep_copies() -> None:
-    """Give the result of `copy.deepcopy` the record of its original, as it would get the device."""
+def _follow_copies() -> None:
+    """Let `copy.deepcopy` and ``Tensor.cpu`` treat a tensor as if it were on the device in its record."""
     torch = sys.modules["torch"]
     patches = Patches()
     patches.add(lambda: torch.Tensor, "__deepcopy__", _copying_record)
     patches.add(lambda: torch.nn.Parameter, "__deepcopy__", _copying_record)
+    patches.add(lambda: torch.Tensor, "cpu", _leaving_device)
 
 
 def _copying_record(deepcopy: Callable[[Any, Any], Any]) -> Callable[[Any, Any], Any]:
@@ -131,9 +132,23 @@ def _copying_record(deepcopy: Callable[[Any, Any], Any]) -> Callable[[Any, Any],
     return with_record
 
 
+def _leaving_device(cpu: Callable[..., Any]) -> Callable[..., Any]:
+    """Make ``cpu`` copy. Otherwise a snapshot such as ``weight.cpu()`` would change in the next job."""
+
+    @functools.wraps(cpu)
+    def as_from_device(tensor: Any, *args: Any, **kwargs: Any) -> Any:
+        result = cpu(tensor, *args, **kwargs)
+        if result is tensor and can_have(tensor) and known(tensor) not in (None, (CPU,)):
+            result = tensor.clone()
+            put(result, (CPU,))
+        return result
+
+    return as_from_device
+
+
 def can_have(obj: Any) -> bool:
     """Return whether an object is a tensor with a storage, unlike a sparse or a lazy one."""
     torch = sys.modules["torch"]
     if not issubclass(type(obj), torch.Tensor) or torch.nn.parameter.is_lazy(obj):
         return False
-    return bool(torch._C._has_storage(obj))
+    return torch._C._has_storage(obj) and not torch._C._functorch.is_functorch_wrapped_tensor(obj)
