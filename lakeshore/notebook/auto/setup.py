@@ -23,11 +23,12 @@ _PATH_CALLS: Final = frozenset({"os.chdir", "sys.path.append", "sys.path.insert"
 """Calls whose effect would not return from a job on another machine."""
 _LOGINS: Final = frozenset({"huggingface_hub.login", "huggingface_hub._login.login"})
 """Calls that prompt for a token unless they are given one."""
+_GPU_LIBRARIES: Final = frozenset({"torch", "jax", "tensorflow", "cupy"})
 _SWITCHES_ON: Final = re.compile(r"\s*auto\s+(?!off\b)[^\s#;]")
 
 
 class Setup:
-    """Classifies statements that are not separated by a line break."""
+    """Classifies a top-level statement of a cell, or several that share a line."""
 
     def __init__(self, shell: Any, names: Names) -> None:
         self._shell = shell
@@ -55,7 +56,7 @@ class Setup:
     def _steps(self, statements: list[ast.stmt]) -> Iterator[ast.stmt]:
         """Yield the statements, or those within them for ``if``, ``try``, ``%%time`` and ``%%capture``."""
         for statement in statements:
-            if isinstance(statement, ast.If):
+            if isinstance(statement, ast.If) and not self._may_ask_for_gpu(statement.test):
                 yield from self._steps([*statement.body, *statement.orelse])
             elif isinstance(statement, ast.Try):
                 handlers = [each for handler in statement.handlers for each in handler.body]
@@ -64,6 +65,11 @@ class Setup:
                 yield from self._steps(wrapped)
             else:
                 yield statement
+
+    def _may_ask_for_gpu(self, condition: ast.expr) -> bool:
+        """Return whether a condition may differ on the worker, like ``torch.cuda.is_available()``."""
+        names = (self._names.full_name(node) for node in ast.walk(condition) if isinstance(node, ast.Name))
+        return any(name.partition(".")[0] in _GPU_LIBRARIES for name in names)
 
     def _wrapped_by(self, statement: ast.stmt) -> list[ast.stmt]:
         magic = _magic_in(statement)

@@ -47,6 +47,7 @@ def jobs(nb, monkeypatch, tmp_path):
         ("", "%%capture\ntrain()"),
         ("", "%%bash\necho 1"),
         ("", "%timeit train()"),
+        ("", "import torch\nif torch.cuda.is_available():\n    use_gpu = True\n    %env A=1"),
         ("", "if has_gpu():\n    os.environ['A'] = '1'"),
     ],
 )
