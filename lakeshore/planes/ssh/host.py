@@ -130,6 +130,11 @@ class Host:
             _STEP + unpack + script, send=lambda pipe: _pack(files, pipe, label), on_line=on_line
         )
 
+    def ask_nvidia_smi(self, field: str) -> str:
+        """Return a field of the first GPU, such as ``driver_version``, or an empty string."""
+        query = f"nvidia-smi --query-gpu={field} --format=csv,noheader 2>/dev/null"
+        return self.run(f'if found=$({query}); then echo "$found"; else echo; fi')[0].strip()
+
     def has(self, path: str) -> bool:
         """Return whether a path exists, relative to the agent's directory."""
         return bool(self.run(f"if [ -e {shlex.quote(path)} ]; then echo yes; fi"))

@@ -18,7 +18,7 @@ from packaging.utils import canonicalize_name
 
 from lakeshore.errors import NotSupported
 from lakeshore.install import NAME, install_command
-from lakeshore.planes.ssh import tools
+from lakeshore.planes.ssh import tools, variants
 from lakeshore.planes.ssh.command import SshFailed
 from lakeshore.planes.ssh.host import Host
 from lakeshore.planes.ssh.packages import (
@@ -45,6 +45,10 @@ _CLUSTER_TORCH: Final = (
     "the login node has no GPU, so lakeshore cannot tell which build of torch the cluster needs. It "
     "installed the default build for NVIDIA GPUs. For another build, prepare an environment on the cluster "
     "and connect with --python PATH"
+)
+_CPU_JAX: Final = (
+    "the package index has no CUDA plugin that fits your version of JAX and your other packages, so JAX will "
+    "only use the CPU. Upgrade JAX, or prepare an environment on the host and connect with --python PATH"
 )
 _SHOWN_CHARACTERS: Final = 4000
 _OF_TORCH: Final = ("torch", "torchvision", "torchaudio")
@@ -75,6 +79,9 @@ def install(host: Host, environment: Environment, python: str | None, report: Re
         _install_packages(host, environment, python, packages, report)
     record = json.loads(host.run(f"touch {packages}; cat {packages}/record.json; echo")[0])
     files, notes = environment.packages[NAME].files()[0], record["notes"]
+    notes += _nearest_notes(
+        host, packages, [environment.packages[name] for name in record.get("nearest", ())]
+    )
     unavailable = [environment.packages[name] for name in record["unavailable"]]
     for package in [*environment.sent(), *unavailable] if python is None else ():
         files |= _portable_files(host, package, notes)
@@ -105,19 +112,42 @@ def _install_packages(
     _Packages(host, environment, interpreter, report, only_own=python is not None).install(target)
 
 
+def _nearest_notes(host: Host, folder: str, packages: list[Package]) -> list[str]:
+    """Name the versions that the host has got instead of those of some conda packages."""
+    if not packages:
+        return []
+    installed = {}
+    for entry in host.run(f"ls {folder}/site-packages"):
+        if entry.endswith(".dist-info"):
+            name, _, version = entry.removesuffix(".dist-info").rpartition("-")
+            installed[str(canonicalize_name(name))] = version
+    return [
+        f"conda's {each.name} {each.version} is not on the package index, so the host has the nearest "
+        f"version, {installed[each.name]}"
+        for each in packages
+        if each.name in installed
+    ]
+
+
+def _why_not_portable(host: Host, package: Package, files: Files) -> str | None:
+    """Return why the files of a package would not work on a host, or None if they would."""
+    if all(name.partition("/")[0].endswith(".dist-info") for name in files):
+        return "its files were not found on this machine"
+    if has_native_code(files) and (
+        package.is_from_conda or not (package.source and host.is_like_this_machine)
+    ):
+        return "its compiled files only work on this machine"
+    return None
+
+
 def _portable_files(host: Host, package: Package, notes: list[str]) -> Files:
     """Return the files of a package if they work on a host. Otherwise add a note, and return none."""
     files, large = package.files()
     reason = (
         "it is not on a package index" if package.source else "the package index has no build for the host"
     )
-    if all(name.partition("/")[0].endswith(".dist-info") for name in files):
-        problem = "its files were not found on this machine"
-    elif has_native_code(files) and (
-        package.is_from_conda or not (package.source and host.is_like_this_machine)
-    ):
-        problem = "its compiled files only work on this machine"
-    else:
+    problem = _why_not_portable(host, package, files)
+    if problem is None:
         if large:
             notes.append(too_large(package, large))
         links = package.hidden_links()
@@ -146,6 +176,8 @@ class _Packages:
         pins = self.environment.pins(self.host.markers)
         self._pins = {name: pin for name, pin in pins.items() if name in self._needed or not self.only_own}
         self._uses_torch_index = True
+        self._nearest: dict[str, list[str]] = {}  # the version ranges that are left to try, by package
+        self._jax_plugins = variants.jax_plugins(self.host, self._pins)
 
     @property
     def _torch_build(self) -> str | None:
@@ -182,7 +214,11 @@ class _Packages:
     def _adapt(self, output: str) -> bool:
         """Change the plan after uv has failed with this output. Return False if nothing would help."""
         culprit = self._culprit(output)
-        if self._torch_build and ("pytorch.org" in output or culprit in _OF_TORCH):
+        if self._jax_plugins and _UNAVAILABLE.search(output) and variants.is_about_jax_plugin(output):
+            del self._jax_plugins[0]
+            if not self._jax_plugins:
+                self.notes.append(_CPU_JAX)
+        elif self._torch_build and ("pytorch.org" in output or culprit in _OF_TORCH):
             self._uses_torch_index = False
         elif _OFFLINE.search(output):
             if self.is_offline or self.host.is_local:
@@ -198,9 +234,23 @@ class _Packages:
             self.notes.append(
                 f"{culprit} {version} is not available for the host, so another version is used there"
             )
-        else:
+        elif not self._widen(culprit):
             del self._pins[culprit]
             self.unavailable.append(culprit)
+        return True
+
+    def _widen(self, name: str) -> bool:
+        """Accept more versions of a conda package whose own files cannot be sent. Return False at the end."""
+        package = self.environment.packages[name]
+        if name in self._nearest:
+            del self._nearest[name][0]
+        elif package.is_from_conda and _why_not_portable(self.host, package, package.files()[0]):
+            self._nearest[name] = variants.ranges_near(self._pins[name])
+        if not self._nearest.get(name):
+            self._nearest.pop(name, None)
+            return False
+        if name in _OF_TORCH:  # its index may have the other versions
+            self._uses_torch_index = True
         return True
 
     def _culprit(self, output: str) -> str | None:
@@ -210,18 +260,24 @@ class _Packages:
         explanation = output[found.end() :]
         named = [
             *re.findall(r"([\w.-]+)\s+was\s+not\s+found", explanation),
+            *(name for name in self._nearest if re.search(rf"(?<![\w.-]){name}[<>=]", explanation)),
             *re.findall(r"([\w.-]+)(?:\[[^]]*\])?==", explanation),
         ]
         return next((name for name in map(canonicalize_name, named) if name in self._pins), None)
 
     def _attempt(self, target: str) -> None:
-        pins = [f"{name}=={version}" for name, version in self._pins.items()]
+        versions = {name: f"=={version}" for name, version in self._pins.items()}
+        versions |= {name: ranges[0] for name, ranges in self._nearest.items()}
+        pins = [f"{name}{version}" for name, version in versions.items()]
         sent = [] if self.only_own else [package.name for package in self.environment.sent()]
         lists = {
             "requirements.txt": [*pins, *map(str, self._own)],
             "overrides.txt": pins,  # the versions on this machine apply even if they contradict each other
             "excludes.txt": [NAME, *sent, *self.unavailable],
         }
+        if self._jax_plugins:
+            lists["requirements.txt"].append(self._jax_plugins[0].requirement)
+            lists["overrides.txt"].append(self._jax_plugins[0].conflict)
         files: Files = {
             name: "".join(f"{line}\n" for line in lines).encode() for name, lines in lists.items()
         }
@@ -234,7 +290,8 @@ class _Packages:
             ),
             *([_DEFAULT_TORCH] if "torch" in self._pins and not self._uses_torch_index else []),
         ]
-        files["record.json"] = json.dumps({"notes": notes, "unavailable": self.unavailable}).encode()
+        record = {"notes": notes, "unavailable": self.unavailable, "nearest": list(self._nearest)}
+        files["record.json"] = json.dumps(record).encode()
         arguments = ["pip", "install", "--target", "site-packages", "--requirements", "requirements.txt"]
         arguments += ["--overrides", "overrides.txt", "--excludes", "excludes.txt"]
         arguments += ["--torch-backend", self._torch_build] if self._torch_build else []
@@ -244,10 +301,8 @@ class _Packages:
             script = f'cd "$work"; UV_HTTP_RETRIES=2 {UV} {shlex.join(arguments)} --python {python} 2>&1'
             self.host.run(f"{script}; {publish}", files, on_line=self._show)
             return
-        version, driver = self.host.run(
-            f"""{python} -c 'import sys; print("%d.%d" % sys.version_info[:2])'
-            echo "$(nvidia-smi --query-gpu=driver_version --format=csv,noheader 2>/dev/null | head -n 1)" """
-        )
+        (version,) = self.host.run(f"""{python} -c 'import sys; print("%d.%d" % sys.version_info[:2])'""")
+        driver = self.host.ask_nvidia_smi("driver_version")
         with tools.staging() as folder:
             for name, content in files.items():
                 assert isinstance(content, bytes)

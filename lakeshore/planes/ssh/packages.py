@@ -47,6 +47,8 @@ _NATIVE: Final = (".so", ".dylib", ".pyd")
 _OF_CUDA_BUILDS: Final = ("nvidia-", "cuda-", "triton")
 """Prefixes of the packages whose versions depend on the CUDA version of a PyTorch build."""
 _NVML: Final = "nvidia-ml-py"
+_RULES: Final = "2"
+"""Increase this when the same packages give a host a better copy, so that existing copies are replaced."""
 
 
 @dataclass(frozen=True)
@@ -232,7 +234,7 @@ class Environment:
         own = sorted(map(str, self.own_requirements()))
         names = sorted(self.packages.keys() if python is None else self.own_packages())
         versions = (f"{name} {self.packages[name].version}" for name in names)
-        return short_id(python or PYTHON, *own, *versions, *(each.name for each in self.sent()))
+        return short_id(_RULES, python or PYTHON, *own, *versions, *(each.name for each in self.sent()))
 
     def digest(self, python: str | None) -> str:
         """Return a digest of the whole environment that a host gets."""

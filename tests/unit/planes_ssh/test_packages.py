@@ -1,13 +1,19 @@
 """What a host gets of this environment, for laptops and hosts that the tests have no machine for."""
 
 import json
+import os
 import sys
+import zipfile
 from importlib import metadata
 
 import pytest
 
 from lakeshore import NotSupported
 from lakeshore.planes.ssh import packages
+from lakeshore.planes.ssh.address import SshAddress
+from lakeshore.planes.ssh.command import Ssh
+from lakeshore.planes.ssh.host import Host
+from lakeshore.planes.ssh.install import install
 from lakeshore.planes.ssh.packages import Environment
 
 LINUX = {"sys_platform": "linux", "platform_system": "Linux", "platform_machine": "x86_64"}
@@ -103,3 +109,64 @@ def test_lakeshore_must_be_installed(monkeypatch):
     monkeypatch.setattr(packages, "package_folders", list)
     with pytest.raises(NotSupported, match="pip install"):
         Environment()
+
+
+def publish(index, name, version, *requires):
+    """Add an empty wheel to a package index that is a directory."""
+    stem = f"{name.replace('-', '_')}-{version}"
+    (index / name).mkdir(parents=True, exist_ok=True)
+    lines = ["Metadata-Version: 2.1", f"Name: {name}", f"Version: {version}", "Provides-Extra: with-cuda"]
+    lines += [f"Requires-Dist: {each}" for each in requires]
+    with zipfile.ZipFile(index / name / f"{stem}-py3-none-any.whl", "w") as wheel:
+        wheel.writestr(f"{stem}.dist-info/METADATA", "\n".join(lines))
+        wheel.writestr(f"{stem}.dist-info/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\n")
+        wheel.writestr(f"{stem}.dist-info/RECORD", "")
+    links = (f'<a href="{path.name}">{path.name}</a>' for path in (index / name).glob("*.whl"))
+    (index / name / "index.html").write_text("".join(links))
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform != "linux", reason="JAX has CUDA plugins only for Linux")
+def test_a_host_gets_the_nearest_versions_of_conda_packages_and_a_plugin_for_jax(add, tmp_path, monkeypatch):
+    index = tmp_path / "index"
+    (tmp_path / "nvidia-smi").write_text('#!/bin/sh\n[ "$1" = -L ] && echo "GPU 0: Test" || echo 550.54\n')
+    (tmp_path / "nvidia-smi").chmod(0o755)
+    for name in [name for name in os.environ if name.startswith("UV_")]:
+        monkeypatch.delenv(name)
+    monkeypatch.setenv("UV_DEFAULT_INDEX", index.as_uri())
+    monkeypatch.setenv("UV_NO_CONFIG", "1")
+    monkeypatch.setenv("UV_PYTHON_DOWNLOADS", "never")
+    monkeypatch.setenv("LAKESHORE_HOME", str(tmp_path / "host"))
+    monkeypatch.setenv("PATH", f"{tmp_path}:{sys.base_prefix}/bin:{os.environ['PATH']}")
+    monkeypatch.setattr(Environment, "own_requirements", lambda self: [])
+    conda = {
+        "opencv-python": ("4.13.0", ["4.12.0.88", "4.13.0.92", "4.14.0.1"]),
+        "older": ("2.5.1", ["1.9", "2.3", "2.4", "2.9", "3.0"]),
+        "distant": ("2.0", ["3.0"]),
+    }
+    for name, (version, published) in conda.items():
+        add(name, version, files={f"{name}.so": ""}, installer="conda")
+        for each in published:
+            publish(index, name, each)
+    add("pure", "1.0", files={"pure.py": ""}, installer="conda")
+    publish(index, "pure", "1.0.1")
+    for name, requires in {"jaxlib": [], "needs-cuda": ["nvidia-cudnn-cu13"]}.items():
+        add(name, "0.9.0")
+        publish(index, name, "0.9.0", *requires)
+    for cuda in (12, 13):
+        publish(index, f"nvidia-cudnn-cu{cuda}", "9.0")
+        publish(index, f"jax-cuda{cuda}-plugin", "0.9.0", f"nvidia-cudnn-cu{cuda}; extra == 'with-cuda'")
+
+    install(Host(Ssh(SshAddress.read("localhost"))), Environment(), None, lambda line: None)
+    agent = tmp_path / "host" / "agent"
+    assert {path.stem for path in agent.glob("packages/*/site-packages/*.dist-info")} == {
+        "opencv_python-4.13.0.92",
+        "older-2.4",
+        "jaxlib-0.9.0",
+        "needs_cuda-0.9.0",
+        "nvidia_cudnn_cu13-9.0",
+        "jax_cuda13_plugin-0.9.0",
+    }
+    assert list(agent.glob("environments/*/lib/*/site-packages/pure.py"))
+    notes = next(agent.glob("environments/*/notes.json")).read_text()
+    assert "4.13.0.92" in notes and "distant 2.0 was not copied" in notes
