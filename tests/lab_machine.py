@@ -136,10 +136,15 @@ class LabMachine:
             [*self.ssh.split(), host, command], check=True, stdout=subprocess.PIPE, text=True, timeout=120
         ).stdout
 
-    def add_gpus(self, count: int) -> None:
-        """Make nvidia-smi list GPUs."""
-        lines = "".join(f"echo 'GPU {n}: Test card (UUID: GPU-{n:08})'\n" for n in range(count))
-        (self.bin / "nvidia-smi").write_text(f'#!/bin/sh\n[ "$1" = -L ] || exit 1\n{lines}')
+    def add_gpus(self, count: int, *, filled: int | None = None) -> None:
+        """Make nvidia-smi list GPUs. It answers no other question, unless somebody has `filled` one."""
+        listing = "".join(f"GPU {n}: Test card (UUID: GPU-{n:08})\n" for n in range(count))
+        answers = {"-L": listing}
+        if filled is not None:
+            lines = (f"{n}, GPU-{n:08}, {15000 if n == filled else 9}, 16000, [N/A]\n" for n in range(count))
+            answers["--query-gpu=index,uuid,memory.used,memory.total,utilization.gpu"] = "".join(lines)
+        cases = "".join(f"{flag}) printf '{text}';;\n" for flag, text in answers.items())
+        (self.bin / "nvidia-smi").write_text(f'#!/bin/sh\ncase "$1" in\n{cases}*) exit 1;;\nesac\n')
         (self.bin / "nvidia-smi").chmod(0o755)
 
     def processes(self, *words: str) -> list[psutil.Process]:

@@ -9,7 +9,7 @@ import shutil
 import subprocess
 import sys
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any, Final
@@ -73,7 +73,7 @@ class Environments:
     def _use(self, registrations: dict[str, Registration]) -> None:
         # The packages of an existing environment can change under a worker that has imported them.
         shares = {
-            id: short_id(id, each.digest, repr(each.choices), repr(each.inventory["packages"]))
+            id: short_id(id, each.digest, repr(each.choices), repr(each.inventory["packages"]), each.login)
             for id, each in registrations.items()
         }
         self._all, self._shares = registrations, shares
@@ -92,20 +92,33 @@ class Environments:
         """Return the share of the workers that run the jobs of a client's environment."""
         return self._shares.get(id)
 
-    def register(self, client: str, digest: str, choices: Choices, *, runs_here: bool) -> None:
-        """Make a copy the current one for a client's environment. With `runs_here`, also choose its GPUs.
+    def choices(self, id: str) -> Choices:
+        """Return the options that a client's environment was connected with."""
+        return self._all[id].choices
+
+    def register(
+        self,
+        client: str,
+        digest: str,
+        choices: Choices,
+        variables: Mapping[str, str] | None,
+        login: str | None,
+    ) -> None:
+        """Make a copy the current one for a client's environment.
+
+        Parameters
+        ----------
+        variables : mapping or None
+            The workers' environment variables, which decide their GPUs. None if they run on other machines.
+        login : str or None
+            The new `Registration.login`, or None to keep it.
 
         Raises
         ------
         ValueError
             If `choices` names a GPU that this machine does not have.
         """
-        group = choices.gpus_per_worker
-        try:
-            uses_gpus = runs_here and (choices.gpus or group > 1 or gpus.visible_gpus())
-            devices = gpus.gpu_environments(choices.gpus or "all", group) if uses_gpus else []
-        except ValueError as error:
-            raise ValueError(f"gpus {error}") from None
+        devices = [] if variables is None else _devices_for(choices, variables)
         folder = self._layout.environment(digest)
         notes, inventory = json.loads((folder / "notes.json").read_bytes()), _inventory_of(folder)
         with self._lock:
@@ -115,7 +128,9 @@ class Environments:
                 current = replace(each, digest=digest, notes=notes, inventory=inventory)
                 if id != own:
                     updated[id] = current if is_same_copy else each
-            updated[own] = Registration(client, digest, choices, devices, notes, inventory)
+            if login is None:
+                login = self._all[own].login if own in self._all else ""
+            updated[own] = Registration(client, digest, choices, devices, notes, inventory, login)
             if list(updated.items()) != list(self._all.items()):
                 save_json(self._layout.registrations, {id: asdict(each) for id, each in updated.items()})
                 self._use(updated)
@@ -128,6 +143,16 @@ class Environments:
         _remove(home / "environments", used)
         _remove(home / "packages", set((home / "environments").glob("*/packages")))
         _remove(home / "tmp", ())
+
+
+def _devices_for(choices: Choices, variables: Mapping[str, str]) -> list[dict[str, str]]:
+    """Return `Registration.devices`. Raise `ValueError` if the chosen GPUs do not exist."""
+    if not (choices.gpus or choices.gpus_per_worker > 1 or gpus.visible_gpus(variables)):
+        return []
+    try:
+        return gpus.gpu_environments(choices.gpus or "all", choices.gpus_per_worker, variables)
+    except ValueError as error:
+        raise ValueError(f"gpus {error}") from None
 
 
 def _inventory_of(folder: Path) -> dict[str, Any]:

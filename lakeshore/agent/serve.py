@@ -18,10 +18,11 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Final
 
-from lakeshore.agent import ownership
+from lakeshore.agent import frameworks, ownership
 from lakeshore.agent.control import GATE_SIGNALS, LOST_RACE, STOP_ALL, kill_workers
 from lakeshore.agent.environments import Environments
 from lakeshore.agent.layout import Layout
+from lakeshore.agent.logins import Logins
 from lakeshore.agent.ownership import Owner
 from lakeshore.agent.slurm import commands
 from lakeshore.agent.slurm.allocations import Allocations
@@ -32,6 +33,7 @@ from lakeshore.locks import Lock
 from lakeshore.planes.contract import check_name
 from lakeshore.planes.sqlite import Dispatch
 from lakeshore.planes.ssh import protocol
+from lakeshore.planes.ssh.login import Login
 from lakeshore.planes.ssh.protocol import Choices, SlurmOptions, Status, known_fields
 from lakeshore.planes.store import engine
 from lakeshore.server import Options, create_app, middleware, run
@@ -75,7 +77,9 @@ class Agent:
         self._layout, self._owner, self._store = layout, owner, store
         self._environments = Environments(layout)
         store.route_environments(self._environments.share)
-        self._workers = Workers(layout, layout.folder("worker-home"), self._expire_leases)
+        self._logins = Logins()
+        self._workers = Workers(layout, layout.folder("worker-home"), self._expire_leases, self._login_of)
+        self._seeing_gpus: set[str] = set()  # the shares whose frameworks have passed their check
         self._allocations = Allocations(layout)
         self._demand: Demand = {}
         self._witness: subprocess.Popen[bytes] | None = None
@@ -88,6 +92,7 @@ class Agent:
         app = create_app(store, options)
         app.routes.append(app.context.route(protocol.STATUS, self._status, answers={}))
         app.routes.append(app.context.route(protocol.REGISTER, self._register, answers={}))
+        app.routes.append(app.context.route(protocol.CHECK, self._check, answers={}))
         app.routes.append(app.context.route(REPORT, self._report, answers={}))
         self._server = run.server_of(app)
         self._stops_workers = False
@@ -145,18 +150,59 @@ class Agent:
         choices = Choices.read(sent["choices"])
         queue = None if sent["queue"] is None else check_name(sent["queue"], "queue")
         slurm = known_fields(SlurmOptions, sent["slurm"]) if sent.get("slurm") else None
-        runs_here = slurm is None and not self._allocations.options
-        if not runs_here and queue is not None:
-            if choices.gpus is not None:
-                raise ValueError(protocol.GPUS_WITH_SLURM)
-            if slurm is not None:
-                self._allocations.check(namespace, queue, slurm)
-            self._open_gate()
-            self._allocations.configure(queue, slurm)
-        self._environments.register(sent["client"], sent["digest"], choices, runs_here=runs_here)
-        if runs_here and queue is not None:
-            id = choices.id_for(sent["client"])
+        login = Login.read(sent["login"]) if sent.get("login") else None
+        client, digest = sent["client"], sent["digest"]
+        if slurm is not None or self._allocations.options:
+            if queue is not None:
+                self._configure_slurm(namespace, queue, choices, slurm, login)
+            self._environments.register(client, digest, choices, None, None)
+            return
+        # Without a queue, a submit is updating the packages.
+        login_digest = None if queue is None else self._take_login(login, choices.setup)
+        variables = self._logins.variables(choices.setup)
+        self._environments.register(client, digest, choices, variables, login_digest)
+        if queue is not None:
+            id = choices.id_for(client)
             self._workers.start(namespace, queue, id, self._environments.specs[id])
+
+    def _configure_slurm(
+        self, namespace: str, queue: str, choices: Choices, slurm: SlurmOptions | None, login: Login | None
+    ) -> None:
+        if choices.gpus is not None:
+            raise ValueError(protocol.GPUS_WITH_SLURM)
+        if choices.setup:
+            raise ValueError(
+                "this host's jobs use SLURM, so --setup belongs to a queue's SLURM options. Pass it together "
+                "with --slurm"
+            )
+        login_digest = self._take_login(login, "")
+        if slurm is not None:
+            self._allocations.check(namespace, queue, slurm)
+        self._open_gate()
+        self._allocations.configure(queue, slurm, login_digest)
+
+    def _take_login(self, login: Login | None, setup: str) -> str:
+        digest = self._logins.take(login, setup)
+        commands.use_login(self._logins.variables())
+        return digest
+
+    def _login_of(self, id: str) -> Mapping[str, str]:
+        return self._logins.variables(self._environments.choices(id).setup)
+
+    async def _check(self, call: Call) -> dict[str, Any]:
+        """Return a note for each framework of a client's environment that does not see the GPUs."""
+        return {"notes": await asyncio.to_thread(self._framework_problems, call.ns, call.sent["id"])}
+
+    def _framework_problems(self, namespace: str, id: str) -> list[str]:
+        spec = self._environments.specs[id]
+        if spec.share in self._seeing_gpus:  # importing them takes seconds
+            return []
+        python = self._layout.python(spec.digest)
+        variables = self._workers.variables(namespace, id, spec, spec.devices[0])
+        notes = frameworks.problems(python, variables, self._environments.choices(id).python)
+        if not notes:
+            self._seeing_gpus.add(spec.share)
+        return notes
 
     async def _report(self, call: Call) -> dict[str, Any]:
         """Record the state of a SLURM allocation, and return what it should do."""

@@ -2,6 +2,8 @@
 
 Each queue has a slot for each GPU, or one slot on a host without GPUs. A slot is a `lakeshore.worker.record`
 file, so a new agent finds the workers of an earlier one. A worker exits by itself when it is idle.
+
+Any idle worker may take the next job, so a job is kept off a crowded GPU by not having a worker there.
 """
 
 from __future__ import annotations
@@ -12,10 +14,10 @@ import signal
 import subprocess
 import time
 from collections import Counter
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 import psutil
 
@@ -23,6 +25,10 @@ from lakeshore import settings
 from lakeshore.agent.control import running_workers
 from lakeshore.agent.environments import WorkerSpec
 from lakeshore.agent.layout import Layout
+from lakeshore.agent.logins import SetupFailed
+from lakeshore.agent.placement import Crowding, Meter, Occupant
+from lakeshore.gpus import Assignment, with_assignment
+from lakeshore.gpus.load import Load
 from lakeshore.locks import Lock
 from lakeshore.planes.place import short_id
 from lakeshore.worker import launch, record
@@ -34,6 +40,9 @@ _RETRY_SECONDS: Final = 60.0
 _STOP_SECONDS: Final = 30.0
 _GRACE: Final = "365d"
 """A worker that is asked to make room for another finishes its job, however long that takes."""
+_FRESH_SECONDS: Final = 1.0
+_WATCH_SECONDS: Final = 3.0
+"""How old the GPUs' load may be when a worker is started, and when an idle one is reconsidered."""
 
 Demand = Mapping[tuple[str, str], Counter[str]]
 """For each namespace and queue with ready jobs, their number by the id of their environment."""
@@ -41,14 +50,31 @@ Demand = Mapping[tuple[str, str], Counter[str]]
 
 @dataclass(frozen=True, slots=True)
 class _Slot:
-    """A place for one worker of a queue, for the environment `id`. `variables` select its GPU."""
+    """A place for one worker of a queue, for the environment `id`. `device` selects its GPUs."""
 
     path: Path
     namespace: str
     queue: str
     id: str
     spec: WorkerSpec
-    variables: dict[str, str]
+    device: dict[str, str]
+
+
+class _Origin(NamedTuple):
+    """What a worker was started for. Its record does not say so, but its environment does."""
+
+    namespace: str
+    id: str
+    gpus: frozenset[str]
+
+    @classmethod
+    def of(cls, variables: Mapping[str, str]) -> _Origin:
+        assignment = Assignment.of(variables)
+        return cls(
+            variables.get("LAKESHORE_NAMESPACE", ""),
+            variables.get(settings.CLIENT_ENVIRONMENT, ""),
+            frozenset(assignment.gpus if assignment else ()),
+        )
 
 
 class Workers:
@@ -60,6 +86,8 @@ class Workers:
         The workers' LAKESHORE_HOME.
     on_exit : callable
         Called when workers may have died, to make their jobs ready before their leases expire.
+    login : callable
+        Returns the variables that the workers of an environment id inherit. It may raise `SetupFailed`.
 
     Attributes
     ----------
@@ -67,10 +95,20 @@ class Workers:
         For each queue whose workers keep failing to start, the reason.
     """
 
-    def __init__(self, layout: Layout, home: Path, on_exit: Callable[[], object]) -> None:
+    def __init__(
+        self,
+        layout: Layout,
+        home: Path,
+        on_exit: Callable[[], object],
+        login: Callable[[str], Mapping[str, str]],
+    ) -> None:
         self._layout = layout
         self._home = home
         self._on_exit = on_exit
+        self._login = login
+        self._meter = Meter()
+        self._origins: dict[int, _Origin] = {}
+        self._waiting: set[str] = set()
         self._lock = Lock()
         self._is_stopped = False
         self._children: list[subprocess.Popen[bytes]] = []
@@ -79,18 +117,24 @@ class Workers:
         self.problems: dict[str, str] = {}
 
     def start(self, namespace: str, queue: str, id: str, spec: WorkerSpec) -> None:
-        """Fill the free slots of a queue with workers for the environment `id`."""
+        """Start a queue's workers on the least crowded GPU, unless it has some for the environment `id`."""
         with self._lock:
             running = self._running()
-            for slot in self._slots(namespace, queue, id, spec):
-                if slot.path not in running:
-                    self._launch(slot)
+            slots = self._slots(namespace, queue, id, spec)
+            taken = [running[slot.path] for slot in slots if slot.path in running]
+            free = [slot for slot in slots if slot.path not in running]
+            if free and not any(found.environment == spec.share for found in taken):
+                best = self._best(free, running)
+                for slot in free:
+                    if slot.device == best.device:
+                        self._launch(slot)
 
     def adjust(self, specs: Mapping[str, WorkerSpec], demand: Demand) -> None:
         """Start workers for the jobs that are ready, and stop the idle workers that are in their way."""
         with self._lock:
             running = self._running()
             self._note_exits(running)
+            self._waiting = {queue for _, queue in demand}
             shares = {spec.share for spec in specs.values()}
             for found in running.values():
                 if found.environment not in shares and found.current is None:
@@ -99,29 +143,110 @@ class Workers:
             for (namespace, queue), waiting in demand.items():
                 known = {id: specs[id] for id in waiting if id in specs}
                 for id, spec in known.items():
-                    slots = list(self._slots(namespace, queue, id, spec))
-                    self._serve(waiting[id], slots, running, {each.share for each in known.values()})
+                    slots = self._slots(namespace, queue, id, spec)
+                    try:
+                        self._serve(waiting[id], slots, running, {each.share for each in known.values()})
+                    except SetupFailed as error:
+                        problems[queue] = str(error)
                     if problem := next(filter(None, map(self._problem, slots)), None):
                         problems[queue] = problem
             self.problems = problems
+            for path, found in running.items():
+                with contextlib.suppress(SetupFailed):  # it is reported when a job needs a new worker
+                    if self._is_idle(found) and self._should_make_way(path, specs, running):
+                        self._retire(found)
 
     def _serve(self, count: int, slots: list[_Slot], running: dict[Path, Record], needed: set[str]) -> None:
         """Provide a worker for each of the `count` ready jobs of one environment, as far as slots allow."""
         idle = [found for slot in slots if (found := running.get(slot.path)) and found.current is None]
-        count -= sum(found.environment == slots[0].spec.share for found in idle)
+        usable = [found for found in idle if found.environment == slots[0].spec.share]
+        holders = [found for found in usable if found.held_since is not None]
+        # A worker that keeps a notebook's objects only takes other jobs if no slot is free.
+        count -= len(usable) - len(holders)
         free = [slot for slot in slots if slot.path not in running]
-        for slot in free[: max(0, count)]:
+        while free and count > 0:
+            slot = self._best(free, running)
+            free.remove(slot)
+            count -= 1
             if (found := self._launch(slot)) is not None:
                 running[slot.path] = found
-        for found in [each for each in idle if each.environment not in needed][: max(0, count - len(free))]:
+        count -= len(holders)
+        others = [found for found in idle if found.environment not in needed]
+        others.sort(key=lambda found: found.held_since or 0.0)
+        for found in others[: max(0, count)]:
             self._retire(found)
 
-    def _slots(self, namespace: str, queue: str, id: str, spec: WorkerSpec) -> Iterator[_Slot]:
-        limits = thread_limits(spec.n_slots)
+    def _slots(self, namespace: str, queue: str, id: str, spec: WorkerSpec) -> list[_Slot]:
+        slots = []
         for n in range(spec.workers):
             for device in spec.devices or [{}]:
                 name = short_id(namespace, queue, repr(sorted(device.items())), str(n))
-                yield _Slot(self._layout.local / f"{name}.lock", namespace, queue, id, spec, limits | device)
+                slots.append(_Slot(self._layout.local / f"{name}.lock", namespace, queue, id, spec, device))
+        return slots
+
+    def _best(self, slots: list[_Slot], running: Mapping[Path, Record]) -> _Slot:
+        """Return the slot with the least crowded GPU."""
+        if all(slot.device == slots[0].device for slot in slots):
+            return slots[0]
+        occupants = [self._occupant(found) for found in running.values()]
+        return min(slots, key=lambda slot: self._crowding(slot, occupants, _FRESH_SECONDS))
+
+    def _crowding(self, slot: _Slot, occupants: list[Occupant], max_age: float) -> Crowding:
+        assignment = Assignment(slot.device)
+        load = self._meter.load(assignment, self._login(slot.id), max_age=max_age)
+        return Crowding.of(assignment.gpus, occupants, load)
+
+    def _origin(self, found: Record) -> _Origin:
+        if found.pid not in self._origins:  # an earlier agent has started it
+            variables: Mapping[str, str] = {}
+            with contextlib.suppress(psutil.Error):  # it has just exited
+                variables = psutil.Process(found.pid).environ()
+            self._origins[found.pid] = _Origin.of(variables)
+        return self._origins[found.pid]
+
+    def _occupant(self, found: Record) -> Occupant:
+        has_job = found.current is not None or found.queue in self._waiting
+        return Occupant(self._origin(found).gpus, is_using=has_job or found.holds_gpu)
+
+    def _is_idle(self, found: Record) -> bool:
+        return found.current is None and found.queue not in self._waiting and found.pid not in self._stopping
+
+    def _should_make_way(
+        self, path: Path, specs: Mapping[str, WorkerSpec], running: Mapping[Path, Record]
+    ) -> bool:
+        """Return whether an idle worker should exit for the sake of its GPU, or of its queue's next job."""
+        found = running[path]
+        origin = self._origin(found)
+        others = [each for each in running.values() if each is not found]
+        if found.held_since is not None:
+            return found.holds_gpu and any(self._competes(each, found) for each in others)
+        spec = specs.get(origin.id)
+        if spec is None or len(spec.devices) < 2:
+            return False
+        slots = {slot.path: slot for slot in self._slots(origin.namespace, found.queue, origin.id, spec)}
+        if path not in slots:
+            return False
+        occupants = [self._occupant(each) for each in others]
+        if found.executed:  # the load may be what its own jobs have left behind
+            own = Crowding.of(origin.gpus, occupants, Load())
+        else:
+            own = self._crowding(slots[path], occupants, _WATCH_SECONDS)
+        return own.n_users > 0 and any(
+            self._crowding(slot, occupants, _WATCH_SECONDS).is_clearly_below(own)
+            for slot in slots.values()
+            if slot.device != slots[path].device and self._is_available(running.get(slot.path))
+        )
+
+    def _is_available(self, found: Record | None) -> bool:
+        """Return whether the slot with this worker, or with none, could take a job now."""
+        return found is None or (self._is_idle(found) and found.held_since is None)
+
+    def _competes(self, other: Record, holder: Record) -> bool:
+        """Return whether a job of another queue runs on the GPU on which a worker keeps objects."""
+        theirs = self._origin(other)
+        ours = self._origin(holder)
+        is_same_queue = (theirs.namespace, other.queue) == (ours.namespace, holder.queue)
+        return other.current is not None and not is_same_queue and not theirs.gpus.isdisjoint(ours.gpus)
 
     def running(self) -> list[Record]:
         """Return the records of the workers that are alive."""
@@ -138,6 +263,7 @@ class Workers:
             self._on_exit()
         self._alive = alive
         self._stopping &= alive
+        self._origins = {pid: origin for pid, origin in self._origins.items() if pid in alive}
 
     def _retire(self, found: Record) -> None:
         if found.pid not in self._stopping:  # a second signal would interrupt a job
@@ -164,7 +290,7 @@ class Workers:
             log=self._log_of(slot),
             wanted=launch.automatic_record(slot.queue, slot.spec.share),
             daemon=launch.Daemon(python=python, allow_pickled=True, grace=_GRACE),
-            variables=self._variables(slot),
+            variables=self.variables(slot.namespace, slot.id, slot.spec, slot.device),
             folder=self._layout.folder("work"),
             retry_seconds=_RETRY_SECONDS,
         )
@@ -179,20 +305,30 @@ class Workers:
         if child is None:  # a starting worker has not recorded its pid yet
             return None
         self._children.append(child)
+        self._origins[child.pid] = _Origin.of(attempt.variables)
         return replace(attempt.wanted, pid=child.pid)
 
-    def _variables(self, slot: _Slot) -> dict[str, str]:
-        prefix = self._layout.environment(slot.spec.digest)
+    def variables(
+        self, namespace: str, id: str, spec: WorkerSpec, device: Mapping[str, str]
+    ) -> dict[str, str]:
+        """Return the environment of a worker on one of `spec.devices`."""
+        login = self._login(id)
+        prefix = self._layout.environment(spec.digest)
         existing = [(prefix / "path").read_text()] if (prefix / "path").exists() else []
         own = {
-            "PATH": os.pathsep.join([str(prefix / "bin"), *existing, os.environ.get("PATH", os.defpath)]),
+            "PATH": os.pathsep.join([str(prefix / "bin"), *existing, login.get("PATH", os.defpath)]),
             "LAKESHORE_HOME": str(self._home),
             "LAKESHORE_URL": f"unix://{self._layout.socket}",
-            "LAKESHORE_NAMESPACE": slot.namespace,
-            settings.CLIENT_ENVIRONMENT: slot.id,
+            "LAKESHORE_NAMESPACE": namespace,
+            settings.CLIENT_ENVIRONMENT: id,
             settings.ALLOCATION: self._layout.allocation or "",
+            settings.SLOTS: str(spec.n_slots),
         }
-        return {**os.environ, **slot.variables, **own}
+        variables = {**login, **thread_limits(spec.n_slots, login), **device, **own}
+        # Lightning takes this variable to mean that srun has started its other processes, and waits for them.
+        # srun itself also reads the number from SLURM_NPROCS, and sets both variables for its tasks.
+        variables.pop("SLURM_NTASKS", None)
+        return with_assignment(variables)
 
     def interpreters(self) -> list[Path]:
         """Return the interpreters of the running workers."""

@@ -32,7 +32,7 @@ HELP: Final = {
     '"--gres=gpu:1 --time=8:00:00"',
     "allocations": "with --slurm: maximum number of allocations for the queue (default: 4)",
     "idle": "with --slurm: end an allocation after it has been idle for this long (default: 5m)",
-    "setup": 'with --slurm: shell commands that each allocation runs first, such as "module load cuda"',
+    "setup": 'shell commands that prepare the environment of the workers, such as "module load cuda"',
     "take_over": "take over the stored jobs from an agent that has stopped working; that agent may be on "
     "this host, or on another host with the same home directory",
     "stop": "also stop the agent, its workers and its allocations; running jobs return to their queues",
@@ -67,7 +67,8 @@ def connect(
 
     This copies the Python environment to the host, starts an agent there that stores the jobs and starts
     workers, and makes the host the default plane of this process. Jobs keep running when this process exits.
-    Calling it again is fast, and restarts or upgrades the agent if necessary.
+    Calling it again is fast. It picks up changes to the host's login environment, and restarts or upgrades
+    the agent if necessary.
 
     Parameters
     ----------
@@ -95,7 +96,8 @@ def connect(
     idle : float, optional
         With `slurm`, the seconds without a job after which an allocation ends, default 300.
     setup : str, optional
-        With `slurm`, bash commands that each allocation runs before its workers start.
+        Bash commands that prepare the workers' environment variables, such as ``"module load cuda"``. With
+        `slurm`, each allocation runs them.
     take_over : bool
         Take the store from an agent that does not respond, or that ran on another machine with the same home
         directory. Use it only if that agent has stopped working.
@@ -154,6 +156,7 @@ def open_connection(
 
     block_local_plane()
     with contextlib.ExitStack() as stack:
+        _check_commands(slurm=slurm, setup=setup)
         options = _slurm_options(slurm, allocations, idle, setup)
         if host is None and options is None:
             raise ValueError(
@@ -175,6 +178,7 @@ def open_connection(
             gpus=gpus if gpus is None or isinstance(gpus, str) else ",".join(map(str, gpus)),
             workers=check_whole(workers, "workers", 1),
             gpus_per_worker=check_whole(gpus_per_worker, "gpus_per_worker", 1),
+            setup=setup if setup and options is None else "",
         )
         plane = SshDispatch(address.url, namespace=settings.read().namespace)
         stack.callback(plane.close)
@@ -184,14 +188,28 @@ def open_connection(
         stack.pop_all()
     default.set_default_plane(plane)
     if queues:
-        text = _slurm_text(queue, options_of(queue, queues))
-        return Connection(plane, f"connected to {address.name}: {text}")
-    n_gpus = len(registration.devices) * gpus_per_worker
-    n_workers = max(1, len(registration.devices)) * workers
-    devices = f"{n_gpus} {plural(n_gpus, 'GPU')}" if n_gpus else "no GPU"
-    return Connection(
-        plane, f"connected to {address.name}: {devices}, {n_workers} {plural(n_workers, 'worker')} per queue"
-    )
+        options = options_of(queue, queues)
+        n_gpus = options.n_gpus
+        text = _slurm_text(queue, options)
+    else:
+        n_gpus = len(registration.devices) * gpus_per_worker
+        n_workers = max(1, len(registration.devices)) * workers
+        devices = f"{n_gpus} {plural(n_gpus, 'GPU')}" if n_gpus else "no GPU"
+        text = f"{devices}, {n_workers} {plural(n_workers, 'worker')} per queue"
+    if n_gpus > 1 and gpus_per_worker == 1:
+        text += f". Each job sees one GPU. For torchrun or DDP, add --gpus-per-worker {n_gpus}"
+    return Connection(plane, f"connected to {address.name}: {text}")
+
+
+def _check_commands(**texts: str | None) -> None:
+    """Validate the options of `connect` that a shell would read."""
+    for name, text in texts.items():
+        if text is not None and not isinstance(text, str):
+            raise ValueError(
+                f"{name}: expected a single string, written as you would type it in a shell, got {text!r}."
+            )
+        if text is not None and "\0" in text:
+            raise ValueError(f"{name}: expected text, got a null character. Remove it.")
 
 
 def _slurm_options(
@@ -205,8 +223,6 @@ def _slurm_options(
         given["allocations"] = check_whole(allocations, "allocations", 1)
     if idle is not None:
         given["idle"] = check_number(idle, "idle", minimum=0)
-    if setup is not None:
-        given["setup"] = setup
     if slurm is None:
         if given:
             raise ValueError(
@@ -214,12 +230,7 @@ def _slurm_options(
                 "options for sbatch."
             )
         return None
-    for name, text in (("slurm", slurm), ("setup", setup or "")):
-        if not isinstance(text, str):
-            raise ValueError(
-                f"{name}: expected a single string, written as you would type it in a shell, got {text!r}."
-            )
-    return SlurmOptions(slurm, **given)
+    return SlurmOptions(slurm, setup or "", **given)
 
 
 def _slurm_text(queue: str, options: SlurmOptions) -> str:

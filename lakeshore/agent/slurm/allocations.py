@@ -62,7 +62,7 @@ _log = logging.getLogger("lakeshore.agent")
 
 @dataclass(slots=True)
 class _Allocation:
-    """An allocation that has not ended. `request` is the `SlurmOptions.digest` that it was requested with."""
+    """An allocation that has not ended. `request` identifies the options and the login that it has."""
 
     namespace: str
     queue: str
@@ -81,11 +81,15 @@ class _Failures:
 
 @dataclass(slots=True)
 class _State:
-    """What the next agent needs to continue. Each dict is by queue, except `live`, which is by SLURM's id."""
+    """What the next agent needs to continue. Each dict is by queue, except `live`, which is by SLURM's id.
+
+    `login` is a digest of the environment variables that new allocations inherit.
+    """
 
     options: dict[str, SlurmOptions] = field(default_factory=dict)
     live: dict[str, _Allocation] = field(default_factory=dict)
     failures: dict[str, _Failures] = field(default_factory=dict)
+    login: str = ""
 
 
 class Allocations:
@@ -125,6 +129,10 @@ class Allocations:
     def _options_of(self, queue: str) -> SlurmOptions:
         return options_of(queue, self.options)
 
+    def _digest(self, options: SlurmOptions) -> str:
+        """Return a value that differs if an allocation has other options, or inherited an older login."""
+        return options.digest + self._state.login
+
     def check(self, namespace: str, queue: str, options: SlurmOptions) -> None:
         """Raise `ValueError` if SLURM rejects new options. Known ones pass even while SLURM is down."""
         known = self.options.get(queue)
@@ -134,17 +142,21 @@ class Allocations:
         except SlurmFailed as error:
             raise ValueError(f"SLURM did not accept --slurm {options.sbatch!r}: {error}") from None
 
-    def configure(self, queue: str, options: SlurmOptions | None) -> None:
+    def configure(self, queue: str, options: SlurmOptions | None, login: str) -> None:
         """Set the options of a queue, unless they are None, and give all queues another try.
 
-        This returns when the allocations with other options take no more jobs.
+        `login` is the digest of the login environment, or empty if that is unknown. This returns when the
+        allocations with other options or another environment take no more jobs.
         """
         with self._lock:
             self._state.options = self.options | ({} if options is None else {queue: options})
+            self._state.login = login or self._state.login
             self._state.failures, self.problems = {}, {}
             self._save()
         self._wait_for(
-            lambda report: report.is_draining or report.request == self._options_of(report.queue).digest
+            lambda report: (
+                report.is_draining or report.request == self._digest(self._options_of(report.queue))
+            )
         )
 
     def _wait_for(self, condition: Callable[[Report], bool]) -> None:
@@ -163,7 +175,7 @@ class Allocations:
         script = _SCRIPT.format(
             setup=shlex.quote(options.setup),
             home=shlex.quote(str(home)),
-            arguments=shlex.join([namespace, queue, options.digest]),
+            arguments=shlex.join([namespace, queue, self._digest(options)]),
         )
         return [f"--job-name=lakeshore-{queue}", *options.words, *ours], script
 
@@ -182,7 +194,7 @@ class Allocations:
             return Orders("stop")
         options, job = self._options_of(report.queue), self._listed.get(report.id)
         return Orders(
-            "work" if report.request == options.digest else "drain",
+            "work" if report.request == self._digest(options) else "drain",
             specs,
             dict(demand.get((namespace, report.queue), {})),
             options.idle,
@@ -273,7 +285,7 @@ class Allocations:
 
     def _fail(self, allocation: _Allocation, text: str) -> None:
         _log.warning("%s", text)
-        if allocation.request == self._options_of(allocation.queue).digest:
+        if allocation.request == self._digest(self._options_of(allocation.queue)):
             before = self._state.failures.get(allocation.queue)
             self._state.failures[allocation.queue] = _Failures(
                 before.count + 1 if before else 1, text, time.time()
@@ -294,8 +306,9 @@ class Allocations:
         self, namespace: str, queue: str, specs: Mapping[str, WorkerSpec], ready: Counter[str]
     ) -> None:
         options, live = self._options_of(queue), self._state.live
+        request = self._digest(options)
         own = [id for id, each in live.items() if (each.namespace, each.queue) == (namespace, queue)]
-        current = [id for id in own if live[id].request == options.digest]
+        current = [id for id in own if live[id].request == request]
         n_ready = sum(count for id, count in ready.items() if id in specs)
 
         # A pending allocation keeps its place in SLURM's queue for as long as any job is ready.
@@ -308,9 +321,7 @@ class Allocations:
             return
 
         n_coming = sum(map(self._is_coming, current))
-        n_each = self._n_slots.get(options.digest) or max(
-            (spec.workers for spec in specs.values()), default=1
-        )
+        n_each = self._n_slots.get(request) or max((spec.workers for spec in specs.values()), default=1)
         n_wanted = min(math.ceil(n_ready / n_each) - n_coming, options.allocations - len(own))
         if (failures := self._state.failures.get(queue)) is not None:
             is_too_early = time.time() < failures.at + _RETRY_SECONDS * failures.count**2
@@ -321,7 +332,7 @@ class Allocations:
             return
         short_since = self._short_since.setdefault((namespace, queue), time.monotonic())
         for _ in range(0 if serving and time.monotonic() < short_since + _SETTLE_SECONDS else n_wanted):
-            allocation = _Allocation(namespace, queue, options.digest)
+            allocation = _Allocation(namespace, queue, request)
             try:
                 id = commands.submit(*self._request(namespace, queue, options))
             except SlurmFailed as error:
@@ -421,6 +432,7 @@ def _read_state(layout: Layout) -> _State:
             {queue: known_fields(SlurmOptions, each) for queue, each in data["options"].items()},
             {id: known_fields(_Allocation, each) for id, each in data["live"].items()},
             {queue: known_fields(_Failures, each) for queue, each in data["failures"].items()},
+            data.get("login", ""),
         )
     except FileNotFoundError:
         return _State()

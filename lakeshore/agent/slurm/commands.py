@@ -72,16 +72,27 @@ class SlurmJob:
         return self.state in _ENDED
 
 
+_login: Mapping[str, str] = os.environ
+
+
+def use_login(variables: Mapping[str, str]) -> None:
+    """Run SLURM's programs with the environment of a newer login. sbatch passes it on to the allocations."""
+    global _login
+    _login = variables
+    _variables.cache_clear()
+
+
 @functools.cache
 def _variables() -> Mapping[str, str]:
     """Return the environment for SLURM's programs. Many sites add them to the PATH only in login shells."""
-    variables = dict(os.environ)
-    if shutil.which("sbatch") is None:
+    variables = dict(_login)
+    if shutil.which("sbatch", path=variables.get("PATH")) is None:
         with contextlib.suppress(OSError, subprocess.TimeoutExpired):
             output = subprocess.run(  # noqa: S603 - a fixed command
                 ["/bin/bash", "-lc", rf"printf '{_MARK[:-1].decode()}\0'; env -0"],
                 stdin=subprocess.DEVNULL,
                 capture_output=True,
+                env=variables,
                 timeout=_PATIENCE_SECONDS,
                 check=False,
             ).stdout

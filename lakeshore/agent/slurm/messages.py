@@ -22,7 +22,7 @@ class Report:
     id : str
         SLURM's job id.
     request : str
-        The `SlurmOptions.digest` with which it was requested.
+        A digest of the options and the login environment with which it was requested.
     n_slots, n_busy : int
         The number of workers that it has room for, and the number that are running a job.
     has_worked : bool

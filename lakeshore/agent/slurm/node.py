@@ -23,7 +23,7 @@ from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from lakeshore import gpus
+from lakeshore import gpus, settings
 from lakeshore.agent import control, ownership
 from lakeshore.agent.bridge import Bridge
 from lakeshore.agent.environments import WorkerSpec
@@ -82,8 +82,7 @@ def run(layout: Layout, namespace: str, queue: str, request: str) -> int:
             f"unix://{layout.socket}", token="", namespace=namespace, timeout=_OUTAGE_SECONDS
         )
         stack.callback(plane.close)
-        workers = Workers(layout, worker_home, on_exit=lambda: expire_leases_of(plane, queue))
-        error = _Node(layout, plane, workers, queue, request).run()
+        error = _Node(layout, plane, worker_home, queue, request).run()
     if error is not None:
         sys.stderr.write(f"lakeshore: {error}\n")
     return int(error is not None)
@@ -101,10 +100,12 @@ class _Node:
     """One thread manages the workers, and another talks to the agent, so that no outage delays a stop."""
 
     def __init__(
-        self, layout: Layout, plane: HttpDispatch, workers: Workers, queue: str, request: str
+        self, layout: Layout, plane: HttpDispatch, worker_home: Path, queue: str, request: str
     ) -> None:
         assert layout.allocation is not None
-        self._layout, self._plane, self._workers = layout, plane, workers
+        self._layout = layout
+        self._plane = plane
+        self._workers = Workers(layout, worker_home, lambda: expire_leases_of(plane, queue), self._login)
         self._report = Report(layout.allocation, queue, request, 0, 0, has_worked=False, is_draining=False)
         self._orders: Orders | None = None
         self._devices: dict[int, list[dict[str, str]]] = {}
@@ -136,6 +137,11 @@ class _Node:
             reporter.join(2 * _OUTAGE_SECONDS)
             self._sign_off()
         return self._error
+
+    def _login(self, id: str) -> dict[str, str]:
+        """Return what workers inherit. They keep a notebook's objects for as long as the allocation waits."""
+        assert self._orders is not None
+        return {settings.HOLD: f"{self._orders.idle}s", **os.environ}
 
     def _on_termination(self, *_: object) -> None:
         self._killed_at = min(self._killed_at, time.monotonic() + _TERM_SECONDS)
@@ -180,7 +186,7 @@ class _Node:
         if now >= self._drain_at:
             return "the time limit is near"
         if orders.action == "drain":
-            return "the queue's SLURM options have changed"
+            return "the queue's SLURM options or the login environment have changed"
         if now > self._needed_at + orders.idle:
             return f"the allocation has been idle for {duration(orders.idle)}"
         return None

@@ -25,6 +25,7 @@ from lakeshore.planes.ssh import protocol
 from lakeshore.planes.ssh.address import SshAddress
 from lakeshore.planes.ssh.command import Ssh, SshFailed
 from lakeshore.planes.ssh.link import Link, agent_script
+from lakeshore.planes.ssh.login import Login
 from lakeshore.planes.ssh.protocol import (
     NOT_INSTALLED,
     NOT_STARTED,
@@ -44,6 +45,9 @@ _PROBLEMS_SECONDS: Final = 2.0
 _WITHOUT_SLURM: Final = (
     "this host has SLURM, but your jobs will run directly on the host, without SLURM. If the host is a "
     "login node, connect with --slurm instead"
+)
+_NEW_LOGIN: Final = (
+    "the host's environment variables have changed, so the next jobs get new workers. Running jobs continue"
 )
 _REMOVE: Final = """\
 cd "$home" 2>/dev/null || exit 0
@@ -192,7 +196,7 @@ class SshDispatch(HttpDispatch):
 
         environment, id = Environment(), choices.id_for(_client())
         digest = environment.digest(choices.python)
-        own = None if status is None else status.environments.get(id)
+        own = before = None if status is None else status.environments.get(id)
         if own is None or own.digest != digest:
             self._install(environment, choices.python, status, needs_slurm=slurm is not None)
             own = None
@@ -205,7 +209,10 @@ class SshDispatch(HttpDispatch):
                 "queue": queue,
             }
             body |= {"directory": self._ssh.address.directory, "slurm": slurm and asdict(slurm)}
-            reply = self._request("connect", protocol.REGISTER, body).body
+            if queue is not None and not self._ssh.address.is_local:
+                body["login"] = Login.on(self._ssh).to_text()
+            seconds = protocol.SETUP_SECONDS if choices.setup else 0.0
+            reply = self._patient(seconds)._request("connect", protocol.REGISTER, body).body
             if "refused" in reply:
                 raise DispatchError(f"on {self.host}: {reply['refused'].removesuffix('.')}.")
             self._known.status = status = Status.read(reply)
@@ -213,7 +220,21 @@ class SshDispatch(HttpDispatch):
             is_on_login_node = reply.get("has_slurm") and not (status.slurm or own.devices)
             for note in (*own.notes, *_comparison(own), *([_WITHOUT_SLURM] if is_on_login_node else [])):
                 self._ssh.report(note)
+            if before is not None and before.login not in ("", own.login):
+                self._ssh.report(_NEW_LOGIN)
+            if queue is not None and own.devices:
+                self._check_frameworks(id)
         self._known.environment, self._known.registration = environment, own
+
+    def _check_frameworks(self, id: str) -> None:
+        """Warn if PyTorch or JAX does not see the GPUs in the host's copy of this environment."""
+        reply = self._patient(protocol.CHECK_SECONDS)._request("connect", protocol.CHECK, {"id": id})
+        for note in reply.body["notes"]:
+            self._ssh.report(note)
+
+    def _patient(self, seconds: float) -> HttpDispatch:
+        """Return this plane for a request on which the agent may work for this long."""
+        return self.with_timeout(self.timeout + seconds)
 
     def _install(
         self, environment: Environment, python: str | None, status: Status | None, *, needs_slurm: bool

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 from collections.abc import Mapping
 from dataclasses import dataclass, field, fields
@@ -21,9 +22,18 @@ STOPPED: Final = 92
 """The exit status of a relay between ``disconnect --stop`` and the next ``connect``."""
 STATUS: Final = Route("GET", "/v1/agent")
 REGISTER: Final = Route("POST", "/v1/agent/environments")
+CHECK: Final = Route("POST", "/v1/agent/frameworks")
+SETUP_SECONDS: Final = 120.0
+CHECK_SECONDS: Final = 240.0
+"""The time that the commands of ``--setup`` get, and the time for checking that the frameworks see a GPU."""
 GPUS_WITH_SLURM: Final = (
     "--gpus cannot be used with SLURM, which chooses the GPUs. Request them with --slurm '--gres=gpu:1'"
 )
+_COUNT: Final = r"(?:[\w.-]+:)?(\d+)(?![\w.:-])"
+"""A number of GPUs, which may follow their type: https://slurm.schedmd.com/sbatch.html#OPT_gpus."""
+_GPUS: Final = re.compile(rf"(?<!\S)(?:--gres[= ](?:\S*,)?gpu:|--gpus(?:-per-node)?[= ]|-G ?){_COUNT}")
+_GPUS_PER_TASK: Final = re.compile(rf"(?<!\S)--gpus-per-task[= ]{_COUNT}")
+_TASKS: Final = re.compile(r"(?<!\S)(?:--ntasks(?:-per-node)?[= ]|-n ?)(\d+)")
 _UNUSABLE: Final = {
     ("--array", "-a"): (
         "lakeshore requests each allocation itself. Set the number of allocations with --allocations"
@@ -54,11 +64,13 @@ class Choices:
     gpus: str | None = None
     workers: int = 1
     gpus_per_worker: int = 1
+    setup: str = field(default="", repr=False)  # it may export a token
 
     def id_for(self, client: str) -> str:
         """Return the id that jobs record. Two notebooks can thus use different GPUs from one environment."""
         group = () if self.gpus_per_worker == 1 else (self.gpus_per_worker,)
-        return short_id(client, repr((self.python, self.gpus, *group)))
+        setup = (self.setup,) if self.setup else ()
+        return short_id(client, repr((self.python, self.gpus, *group, *setup)))
 
     @classmethod
     def read(cls, data: Mapping[str, Any]) -> Choices:
@@ -82,8 +94,6 @@ class SlurmOptions:
     idle: float = 300.0
 
     def __post_init__(self) -> None:
-        if "\0" in self.sbatch + self.setup:
-            raise ValueError("slurm: expected text, got a null character. Remove it.")
         previous = "="
         for word in self.words:
             if not word.startswith("-") and ("=" in previous or not previous.startswith("-")):
@@ -103,6 +113,17 @@ class SlurmOptions:
             return shlex.split(self.sbatch)
         except ValueError as error:
             raise ValueError(f"slurm: cannot split {self.sbatch!r} into options ({error}).") from None
+
+    @property
+    def n_gpus(self) -> int:
+        """The number of GPUs per node that the options ask for, as far as they say so."""
+        text = " ".join(self.words)
+        found = _GPUS.findall(text)
+        per_task = _GPUS_PER_TASK.findall(text)
+        tasks = _TASKS.findall(text) or ["1"]
+        if per_task and not found:
+            return int(per_task[-1]) * int(tasks[-1])
+        return int(found[-1]) if found else 0
 
     @property
     def digest(self) -> str:
@@ -131,6 +152,8 @@ class Registration:
         What could not be copied.
     inventory : dict
         The contents of the copy, as `Inventory.to_data` returns them.
+    login : str
+        A digest of the workers' environment variables at the time of the last `lakeshore.connect`.
     """
 
     client: str
@@ -139,6 +162,7 @@ class Registration:
     devices: list[dict[str, str]]
     notes: list[str]
     inventory: dict[str, Any]
+    login: str = ""
 
     @classmethod
     def read(cls, data: Mapping[str, Any]) -> Registration:

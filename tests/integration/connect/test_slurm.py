@@ -94,6 +94,33 @@ def test_allocations_follow_the_jobs_up_to_the_limit_and_end_when_idle(lab, queu
     assert sorted(q.result(id, timeout=SECONDS)[::2] for id in ids) == [("n1", "0,1"), ("n2", "0,1")]
 
 
+def test_a_new_login_gets_a_new_allocation_whose_tasks_only_srun_starts(lab, queue):
+    def shell(command):
+        return q.result(q.submit(thunk(subprocess.getoutput, command)), timeout=SECONDS).split()
+
+    options = "--gres=gpu:2 --ntasks-per-node=2"
+    assert "--gpus-per-worker 2" in subprocess.check_output(
+        [sys.executable, "-m", "lakeshore.cli", "connect", "cluster", "--python", SYSTEM_PYTHON]
+        + ["--queue=tasks", f"--slurm={options}"],
+        text=True,
+    )
+    q = queue(options, name="tasks", gpus_per_worker=2)
+    first, gpus, tasks = shell("echo $SLURM_JOB_ID $CUDA_VISIBLE_DEVICES ${SLURM_NTASKS-unset}")
+    assert (gpus, tasks) == ("0,1", "unset")
+    assert sorted(shell("srun sh -c 'echo $SLURM_PROCID/$SLURM_NTASKS'")) == ["0/2", "1/2"]
+    q = queue(options, name="tasks", gpus_per_worker=2, host="login2")
+    assert shell("echo $SLURM_JOB_ID") == [first]
+    (lab.home / ".bashrc").write_text("export HUB_TOKEN=abc\n")
+    try:
+        q = queue(options, name="tasks", gpus_per_worker=2)
+        second, token = shell("echo $SLURM_JOB_ID $HUB_TOKEN")
+    finally:
+        (lab.home / ".bashrc").unlink()
+    assert second != first and token == "abc"
+    with pytest.raises(DispatchError, match="--slurm"):
+        queue(None, setup="true")
+
+
 def test_why_shows_the_pending_reason_and_an_unneeded_allocation_is_cancelled(lab, queue):
     q = queue()
     lab.admin("scontrol update PartitionName=gpu State=DOWN")

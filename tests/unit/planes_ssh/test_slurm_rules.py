@@ -24,7 +24,9 @@ from lakeshore.planes.ssh.protocol import SlurmOptions
         ({"slurm": "", "gpus": "0"}, "--gpus"),
         ({"slurm": "", "allocations": 0}, "allocations"),
         ({"slurm": "", "idle": -1}, "idle"),
-        ({"host": "cluster", "setup": "module load cuda"}, "--setup"),
+        ({"host": "cluster", "idle": 5}, "--idle"),
+        ({"host": "gpubox", "setup": ["module load cuda"]}, "setup"),
+        ({"host": "gpubox", "setup": "a\0"}, "setup"),
         ({}, "host"),
     ],
 )
@@ -52,6 +54,23 @@ def test_options_are_split_like_a_shell_but_not_expanded():
 def test_the_magic_takes_a_value_that_looks_like_a_flag(value):
     options = commands.parse("connect", ["--slurm", value, "--idle", "10", "min", "cluster"])
     assert (options.host, options.slurm, options.idle) == ("cluster", value, 600)
+
+
+@pytest.mark.parametrize(
+    ("sbatch", "count"),
+    [
+        ("--time=8 --gres=gpu:2", 2),
+        ("--gres shard:1,gpu:a100_80gb:4", 4),
+        ("--gres=gpu:1080:2", 2),
+        ("--gres=gpu:2080ti", 0),
+        ("-G2", 2),
+        ("--gpus-per-node=v100:8", 8),
+        ("--ntasks-per-node=2 --gpus-per-task=1", 2),
+        ("--ntasks-per-node=2 --mem-per-gpu=4", 0),
+    ],
+)
+def test_the_number_of_gpus_in_the_options(sbatch, count):
+    assert SlurmOptions(sbatch).n_gpus == count
 
 
 def test_the_times_of_squeue():

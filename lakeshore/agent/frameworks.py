@@ -1,0 +1,102 @@
+"""Check that the PyTorch and JAX of an environment see a worker's GPU. Both fall back to the CPU quietly."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from lakeshore.gpus.devices import nvidia_smi
+from lakeshore.planes.ssh.protocol import CHECK_SECONDS
+from lakeshore.text import duration, one_line
+
+_MARK: Final = "lakeshore: "
+_PROGRAM: Final = """\
+import importlib.util, json, warnings
+if importlib.util.find_spec({module!r}):
+    with warnings.catch_warnings(record=True) as caught:
+        import {module}
+        del caught[:]
+        problem = None if {sees_gpu} else {problem}
+    print("\\n{mark}" + json.dumps([{module}.__version__, problem]))
+"""
+_WITHOUT_PREALLOCATION: Final = {"XLA_PYTHON_CLIENT_PREALLOCATE": "false"}
+"""JAX would take 75% of the GPU: https://docs.jax.dev/en/latest/gpu_memory_allocation.html."""
+
+
+class _Framework(NamedTuple):
+    """A library, with Python expressions for whether it sees a GPU and for why it does not."""
+
+    name: str
+    module: str
+    sees_gpu: str
+    problem: str
+
+
+_FRAMEWORKS: Final = (
+    _Framework(
+        "PyTorch",
+        "torch",
+        "torch.cuda.is_available()",  # also for AMD; it warns if the driver is too old
+        "'it is a build for the CPU' if not (torch.version.cuda or torch.version.hip) "
+        "else str(caught[-1].message) if caught else 'torch.cuda.is_available() is False'",
+    ),
+    _Framework("JAX", "jax", "jax.default_backend() != 'cpu'", "'it has no working plugin for this GPU'"),
+)
+
+
+def problems(python: Path, variables: Mapping[str, str], existing: str | None) -> list[str]:
+    """Return a note for each installed framework that does not see a GPU.
+
+    Parameters
+    ----------
+    variables : mapping
+        The environment of a worker.
+    existing : str or None
+        The value of ``--python``.
+    """
+    found = (_problem(each, python, variables) for each in _FRAMEWORKS)
+    return [f"{text}. {_advice(variables, existing)}" for text in found if text is not None]
+
+
+def _problem(framework: _Framework, python: Path, variables: Mapping[str, str]) -> str | None:
+    unknown = f"could not check whether {framework.name} sees the GPU"
+    try:
+        done = subprocess.run(  # noqa: S603 - an interpreter that we installed
+            [python, "-P", "-c", _PROGRAM.format(mark=_MARK, **framework._asdict())],
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            encoding="utf-8",
+            errors="replace",
+            env={**variables, **_WITHOUT_PREALLOCATION},
+            timeout=CHECK_SECONDS / len(_FRAMEWORKS),
+            check=False,
+        )
+    except subprocess.TimeoutExpired as error:
+        return f"{unknown}, because it did not start within {duration(error.timeout)}"
+    answers = [line.removeprefix(_MARK) for line in done.stdout.splitlines() if line.startswith(_MARK)]
+    if answers:
+        version, problem = json.loads(answers[-1])
+        if problem is None:
+            return None
+        reason = one_line(problem, 400).removesuffix(".")
+        return f"{framework.name} {version} does not see the GPU, so it will only use the CPU: {reason}"
+    if done.returncode == 0:  # it is not installed
+        return None
+    last_line = done.stderr.strip().rpartition("\n")[2] or f"status {done.returncode}"
+    return f"{unknown}, because it failed: {one_line(last_line, 400).removesuffix('.')}"
+
+
+def _advice(variables: Mapping[str, str], existing: str | None) -> str:
+    query = nvidia_smi(variables, "--query-gpu=driver_version", "--format=csv,noheader")
+    version = query.partition("\n")[0].strip()
+    driver = f"the host's NVIDIA driver ({version})" if version else "the host's GPU driver"
+    if existing is not None:
+        return f"Install a build for {driver} in {existing}, and connect again"
+    return (
+        f"Install a version on this machine that supports {driver}, or prepare an environment on the host "
+        "and connect with --python PATH. After an update of the driver, run `lakeshore disconnect HOST "
+        "--remove` and connect again"
+    )
