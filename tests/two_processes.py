@@ -52,6 +52,8 @@ def _start(folder):
 
 
 def _restart():
+    for table in _tables:  # if the garbage collector finds a loader, its workers take seconds to stop
+        table.namespace.clear()
     _tables[:] = [Table({"__name__": "__main__"})]
     if "torch" in sys.modules:
         sys.modules["torch"].utils.hooks.RemovableHandle.next_id = 0

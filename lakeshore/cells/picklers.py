@@ -27,6 +27,7 @@ from lakeshore.analysis.code_objects import function_content
 from lakeshore.analysis.modules import is_own, loaded_class, names_installed_module
 from lakeshore.analysis.primitives import ATOMS, PLAIN_TYPES
 from lakeshore.cells import arrays, libraries, rebuild
+from lakeshore.cells.devices import reducers as device_reducers
 from lakeshore.cells.table import LONG_TEXT, Table
 from lakeshore.cells.trained import compiled, modules
 from lakeshore.cells.trained.left_behind import LeftBehind, Unsent
@@ -174,8 +175,13 @@ class VariablePickler(Pickler):
         if kind in _VIEWS:
             return operator.methodcaller(kind.__name__.removeprefix("dict_")), tuple(gc.get_referents(obj))
         if arrays.is_tensor(obj):
-            return arrays.reduce_tensor(obj)
+            return self._reduce_tensor(obj)
         return self._reduce_instance(obj, kind)
+
+    def _reduce_tensor(self, tensor: Any) -> Any:
+        make, arguments, (grad, attributes, hooks), *rest = arrays.reduce_tensor(tensor)
+        attributes |= modules.stand_ins(tensor, attributes, self._can_send)
+        return make, arguments, (grad, attributes, hooks), *rest
 
     def _reduce_ordered(self, obj: OrderedDict[Any, Any], *, reserves_ids: bool) -> Any:
         """Reduce an `OrderedDict` as it would itself, only faster, since each PyTorch module has a dozen."""
@@ -261,6 +267,10 @@ class VariablePickler(Pickler):
             home = sys.modules[kind.__module__]
             if name := self.table.name_in(home, obj):
                 return rebuild.module_global, (home.__name__, name, kind.__name__)
+        # This also prepares the tensors of a module or an optimizer, so it comes before their reducers.
+        on_device = device_reducers.reduce(obj)
+        if on_device is not None:
+            return on_device
         if modules.is_module(kind) and kind not in self.dispatch_table:
             return modules.reduce_module(obj, self._can_send)
         reduce = reducer_for(kind)
@@ -319,7 +329,7 @@ class _Trial(VariablePickler):
 
     def reducer_override(self, obj: Any) -> Any:
         kind = type(obj)
-        # Modules and tables of hooks try their own parts when they are pickled.
+        # Modules, tensors and tables of hooks try their own parts when they are pickled.
         has_own_trials = modules.is_module(kind) or (kind is OrderedDict and modules.is_hook_table(obj))
         if has_own_trials or arrays.is_array(obj) or arrays.is_tensor(obj):
             return tuple, ()

@@ -164,7 +164,10 @@ CASES = {
         BACKEND,
     ),
     "scripted": Case("model = torch.jit.script(nn.Sequential(model.first, model.last))\nopt = adam(model)"),
-    "traced": Case("opt = adam(model)\nmodel = torch.jit.trace(model, x)"),
+    "traced": Case(
+        "opt = adam(model)\nmodel = torch.jit.trace(model, x)\nsine = torch.jit.trace(torch.sin, x)",
+        STEP + "seen.append(sine(x).tolist())",
+    ),
     "data parallel": Case("model = nn.DataParallel(model)\nopt = adam(model)"),
     "persistent workers": Case(
         "loader = torch.utils.data.DataLoader(range(8), 8, True, num_workers=1, persistent_workers=True,"
@@ -295,6 +298,30 @@ def test_the_notebook_keeps_its_own_attribute_until_a_job_replaces_it(book):
         book.run("next(model.rows)")
     book.run("model.rows = None\ndel model.more")
     assert book.value("model.rows, hasattr(model, 'more')") == (None, False)
+
+
+def test_an_attribute_of_a_parameter_does_not_cost_the_weights(book):
+    (note,) = book.run("model.last.bias.rows = (row for row in x)\nmodel.last.bias.data.fill_(3)")
+    assert "`Parameter.rows`" in note
+    assert book.value("model.last.bias.item()") == 3
+
+
+def test_an_interrupted_trainer_returns(book):
+    book.run(
+        TRANSFORMERS
+        + """
+class Stop(transformers.TrainerCallback):
+    def on_step_end(self, *given, **others):
+        raise KeyboardInterrupt
+trainer = make_trainer(model, use_cpu=True)
+trainer.add_callback(Stop)
+try:
+    trainer.train()
+except KeyboardInterrupt:
+    pass
+"""
+    )
+    assert book.value("trainer.state.global_step, trainer.model is model") == (1, True)
 
 
 def test_a_hook_that_cannot_be_pickled_is_never_skipped(book):

@@ -13,6 +13,7 @@ import sys
 from types import FunctionType
 from typing import Any, Final
 
+from lakeshore.analysis import bytecode
 from lakeshore.cells import libraries, rebuild
 from lakeshore.cells.trained.reductions import Call, Reduction, by_attributes
 
@@ -57,7 +58,9 @@ def reduce_function(function: FunctionType) -> Reduction | None:
     home = function.__globals__.get("__name__")
     if home not in (_FRAMES, _UTILITIES):
         return None
-    closure = dict(zip(function.__code__.co_freevars, function.__closure__ or (), strict=True))
+    closure = dict(
+        zip(bytecode.closure_variables(function.__code__), function.__closure__ or (), strict=True)
+    )
     if function.__code__.co_qualname == "wrap_inline.<locals>.inner":
         # Its attributes are an outdated copy of those of the module that it wraps.
         return function.__globals__["wrap_inline"], (closure["fn"].cell_contents,)
@@ -89,18 +92,29 @@ def reduce_optimized(module: Any) -> Reduction:
 
 def reduce_script(module: Any) -> Reduction:
     """Reduce a TorchScript module to its archive and its tensors, which an optimizer may share."""
-    archive = io.BytesIO()
-    sys.modules["torch"].jit.save(module, archive)
     parameters = module.named_parameters(remove_duplicate=False)
     buffers = module.named_buffers(remove_duplicate=False)
-    return make_script, (archive.getvalue(), dict(itertools.chain(parameters, buffers)))
+    return make_script, (_archive_of(module), dict(itertools.chain(parameters, buffers)))
+
+
+def reduce_script_function(function: Any) -> Reduction:
+    """Reduce a TorchScript function. PyTorch loads it as a module, which is called in the same way."""
+    return make_script, (_archive_of(function), {})
+
+
+def _archive_of(script: Any) -> bytes:
+    archive = io.BytesIO()
+    sys.modules["torch"].jit.save(script, archive)
+    return archive.getvalue()
 
 
 def make_script(archive: bytes, tensors: dict[str, Any]) -> Any:
     """Load a TorchScript module, and make it use these tensors instead of its copies of them."""
     torch = importlib.import_module("torch")
-    is_on_cpu = all(tensor.is_cpu for tensor in tensors.values())
-    module = torch.jit.load(io.BytesIO(archive), map_location="cpu" if is_on_cpu else None)
+    try:
+        module = torch.jit.load(io.BytesIO(archive))
+    except RuntimeError:  # this machine lacks the device that it was saved from
+        module = torch.jit.load(io.BytesIO(archive), map_location="cpu")
     owners = dict(module.named_modules(remove_duplicate=False))
     for path, tensor in tensors.items():
         owner, _, name = path.rpartition(".")

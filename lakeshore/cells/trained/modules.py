@@ -60,16 +60,22 @@ def reduce_module(module: Any, can_send: CanSend) -> Any:
         value = attributes.get(name)
         if value is not None and state.get(name) is None and can_send(value):
             changed[name] = value
-    for name, value in state.items():
+    return with_state(reduced, changed | stand_ins(module, state, can_send))
+
+
+def stand_ins(owner: object, attributes: dict[str, Any], can_send: CanSend) -> dict[str, Any]:
+    """Return what to pickle in place of those attributes of a module or a tensor that cannot be sent."""
+    changed: dict[str, Any] = {}
+    for name, value in attributes.items():
         kind = type(value)
         if kind in ATOMS or (kind in _CONTAINERS and not value) or name in _WEIGHTS:
             continue
         if kind is LeftBehind:
-            changed[name] = going_back(value, module, name)
+            changed[name] = going_back(value, owner, name)
         elif not can_send(value):
-            label = f"the attribute `{type(module).__name__}.{name}` (a {type_name(value)})"
-            changed[name] = Unsent(label, module, name)
-    return with_state(reduced, changed)
+            label = f"the attribute `{type(owner).__name__}.{name}` (a {type_name(value)})"
+            changed[name] = Unsent(label, owner, name)
+    return changed
 
 
 def _whole(module: Any) -> Any:

@@ -16,6 +16,7 @@ _BY_CLASS: Final[dict[tuple[str, str], Callable[[Any], Any]]] = {
     ("accelerate.utils.operations", "ConvertOutputsToFp32"): by_attributes,
     ("torch._dynamo.eval_frame", "OptimizeContext"): compiled.reduce_context,
     ("torch.amp.grad_scaler", "GradScaler"): loops.reduce_scaler,
+    ("torch.jit", "ScriptFunction"): compiled.reduce_script_function,
     ("torch.optim.optimizer", "Optimizer"): loops.reduce_optimizer,
     ("torch.utils.data.dataloader", "DataLoader"): loops.reduce_loader,
     ("transformers.trainer_callback", "ProgressCallback"): accelerated.reduce_progress,
