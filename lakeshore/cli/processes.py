@@ -22,6 +22,7 @@ from subprocess import PIPE
 from types import FrameType
 from typing import Final
 
+from lakeshore.gpus import with_assignment
 from lakeshore.locks import Lock
 from lakeshore.planes import workers
 from lakeshore.worker.launch import Daemon, is_stoppable
@@ -227,8 +228,9 @@ def _write(text: str) -> None:
 def run_once(arguments: Sequence[str]) -> int:
     """Run a daemon that takes at most one job, and return its exit code."""
     command = Daemon(once=True, drain_on_eof=True, arguments=arguments).command()
+    variables = with_assignment(os.environ)
     with (
-        subprocess.Popen(command, stdin=PIPE, process_group=0) as process,  # noqa: S603 - our own module
+        subprocess.Popen(command, stdin=PIPE, env=variables, process_group=0) as process,  # noqa: S603 - ours
         _stop_requests(lambda request: _tell(process, request)),
     ):
         return process.wait()
