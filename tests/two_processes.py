@@ -1,5 +1,7 @@
 """Send variables between two processes as `%%lakeshore run` does, always through their pickles."""
 
+import gc
+import importlib
 import multiprocessing
 import os
 import sys
@@ -13,20 +15,20 @@ from lakeshore.cells.parcel import Packer, Parcel, unpack
 from lakeshore.cells.table import Table
 from lakeshore.wire.parcel_records import records_to_stored
 
+_workers = []  # in the notebook's process
 _tables = []  # in each process, the last one is that of its notebook or its job
 
 
 class Processes:
     """A notebook and a worker. Variables whose names end in an underscore are not sent."""
 
-    def __init__(self, folder):
+    def __init__(self, folder, imports):
         context = multiprocessing.get_context("spawn")
-        self._notebook = ProcessPoolExecutor(1, context, _start, (folder,))
-        self._worker = ProcessPoolExecutor(1, context, _start, (folder,))
+        self._notebook = ProcessPoolExecutor(1, context, _start, (folder, imports))
 
     def close(self):
+        self._notebook.submit(_stop).result()
         self._notebook.shutdown()
-        self._worker.shutdown()
 
     def restart(self):
         self._notebook.submit(_restart).result()
@@ -39,16 +41,29 @@ class Processes:
 
     def run(self, code, **environ):
         """Run a cell on a worker that has kept nothing but its imports. Return the notes."""
-        sent = self._notebook.submit(_send).result()
-        ending, changes = self._worker.submit(_run, sent, code, environ).result()
-        self._notebook.submit(_take, ending, changes).result()
-        return ending.get("notes", [])
+        return self._notebook.submit(_round_trip, code, environ).result()
 
 
-def _start(folder):
+def _start(folder, imports):
     os.chdir(folder)
     os.environ.update(HF_HUB_OFFLINE="1", OMP_NUM_THREADS="1")
+    for name in imports:
+        importlib.import_module(name)
     warnings.simplefilter("ignore")
+    gc.freeze()
+    # Importing takes seconds, so the worker is a fork. It starts now, before the notebook has any objects.
+    _workers.append(ProcessPoolExecutor(1, multiprocessing.get_context("fork")))
+    _workers[0].submit(_restart).result()
+
+
+def _stop():
+    _workers[0].shutdown()
+
+
+def _round_trip(code, environ):
+    ending, changes = _workers[0].submit(_run, _send(), code, environ).result()
+    _take(ending, changes)
+    return ending["notes"]
 
 
 def _restart():

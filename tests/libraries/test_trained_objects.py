@@ -197,7 +197,8 @@ CASES = {
 
 @pytest.fixture(scope="module")
 def both(tmp_path_factory):
-    processes = Processes(tmp_path_factory.mktemp("trained"))
+    imports = (*LIBRARIES, "transformers.trainer", "transformers.models.gpt2.modeling_gpt2")
+    processes = Processes(tmp_path_factory.mktemp("trained"), imports)
     yield processes
     processes.close()
 
@@ -261,6 +262,16 @@ def test_each_process_keeps_its_own_device(book):
         book.run(f"{cell}seen = {devices}", ACCELERATE_TORCH_DEVICE="meta")
         assert book.value("seen") == ["meta"] * 4
         assert book.value(devices) == ["cpu"] * 4
+
+
+def test_data_parallel_works_without_its_gpus_and_remembers_them(book):
+    book.run(
+        "parallel = nn.DataParallel(model)\n"
+        "parallel.device_ids = [62, 63]\nparallel.src_device_obj = torch.device('cuda', 62)"
+    )
+    assert book.value("parallel(x).tolist() == model(x).tolist()")
+    book.run("seen = list(parallel.device_ids)")
+    assert book.value("seen") == [62, 63]
 
 
 def test_unchanged_objects_have_the_same_digest_and_pickle(book):
