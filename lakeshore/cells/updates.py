@@ -71,6 +71,10 @@ def set_array(target: Any, new: Any) -> None:
 
 def set_tensor(target: Any, new: Any) -> None:
     """Give a tensor the memory, the gradient and the attributes of another."""
+    torch = sys.modules["torch"]
+    if torch.nn.parameter.is_lazy(target):  # as `materialize` does on a lazy module's first forward pass
+        target.data = new.data
+        target.__class__ = type(new)
     has_same_form = _form_of(target) == _form_of(new)
     if target.is_leaf:
         # PyTorch refuses another shape or dtype for a tensor that has or requires a gradient.
@@ -80,7 +84,7 @@ def set_tensor(target: Any, new: Any) -> None:
         target.data = new.data
     devices = records.to_send(new)
     records.put(target, devices)
-    if type(target) is sys.modules["torch"].nn.Parameter:
+    if type(target) is torch.nn.Parameter:
         records.note_parameter(target, devices, shadows.address_of(target))
     if target.is_leaf:
         target.requires_grad_(new.requires_grad)

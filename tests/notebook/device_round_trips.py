@@ -235,6 +235,13 @@ def test_a_change_before_a_move_is_returned(far):
     assert far.plain("model.weight.sum().item()") == 16
 
 
+def test_a_lazy_module_gets_its_weights_and_its_device(far):
+    far.plain("model = nn.LazyLinear(2)\nweight_ = model.weight")
+    weights = far.run("model(torch.ones(3))\nmodel.to('gpu').weight.tolist()")
+    assert far.plain("model.weight is weight_, weight_.tolist()") == (True, weights)
+    assert far.run(TYPES) == {"gpu"}
+
+
 def test_an_unchanged_tensor_keeps_its_graph(one):
     one.plain("x = torch.ones(2).to('gpu').requires_grad_()\ny = (x * 3).sum()")
     assert one.run("y.item()") == 6
