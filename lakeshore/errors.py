@@ -17,6 +17,8 @@
     │   ├── PickleRefused                     the worker does not accept pickled functions
     │   ├── RuntimeMismatch                   the function was pickled by an incompatible interpreter
     │   ├── StaleSource                       the module's source has changed since submission
+    │   ├── VariableGone                      a variable exists only in a worker's process, or no longer
+    │   ├── VariableTooLarge                  a variable does not fit in the notebook's memory
     │   └── CaptureError                      the function captured an object that cannot be serialized
     │       └── CaptureTooLarge               the captured objects exceed the size limit
     ├── WireError
@@ -63,6 +65,8 @@ __all__ = [
     "TransportError",
     "UnknownInvocation",
     "UnpackError",
+    "VariableGone",
+    "VariableTooLarge",
     "WaitTimeout",
     "WireError",
 ]
@@ -268,6 +272,18 @@ class StaleSource(TransportError):
     """The source of a function that was sent by reference differs from the source at submission."""
 
     code = "stale_source"
+
+
+class VariableGone(TransportError, NameError):
+    """A variable exists only in a worker's process, or existed only in one that has ended."""
+
+    code = "variable_gone"
+
+
+class VariableTooLarge(TransportError, MemoryError):
+    """A variable that has stayed with a worker does not fit in the notebook's memory."""
+
+    code = "variable_too_large"
 
 
 class CaptureError(TransportError):

@@ -18,6 +18,7 @@ T = TypeVar("T")
 MAX_BYTES: Final = 900_000_000
 """The maximum size of an envelope, result or frame, in bytes. It is just below SQLite's limit for a value."""
 _CACHE_BYTES: Final = 20 * 1024**3
+_LARGE_VARIABLE_BYTES: Final = 32 * 1024**2
 RUNTIME_POLICIES: Final = ("strict", "minor", "off")
 _SECRET_BYTES: Final = 4096
 _SURELY_SECONDS: Final = 3600.0
@@ -144,6 +145,11 @@ def _payload_limit(raw: str | None) -> int | None:
 def payload_limit() -> int | None:
     """Return LAKESHORE_MAX_PAYLOAD in bytes, or None if it is unset. Raise `ValueError` if it is invalid."""
     return _payload_limit(os.environ.get("LAKESHORE_MAX_PAYLOAD"))
+
+
+def large_variable_bytes() -> int:
+    """Return LAKESHORE_LARGE_VARIABLE in bytes. Raise `ValueError` if it is invalid."""
+    return _parsed("LAKESHORE_LARGE_VARIABLE", parse_size, _LARGE_VARIABLE_BYTES)
 
 
 def max_payload() -> int:

@@ -7,11 +7,12 @@ import math
 import re
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells.changes import Changes
 from lakeshore.cells.descriptions import descriptions
+from lakeshore.cells.hashers import NoHash
 from lakeshore.cells.parcel import Packer, Parcel, unpack
 from lakeshore.cells.picklers import can_pickle, digest_of
 from lakeshore.cells.stored import write_ending
@@ -32,6 +33,11 @@ _OF_TORCH_COMPILE: Final = (
 _NOT_VARIABLES: Final = re.compile(rf"__\w+__|get_ipython|exit|quit|{_OF_TORCH_COMPILE}")
 
 
+def generated_in(namespace: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the globals that `torch.compile` has added to a namespace."""
+    return {name: value for name, value in namespace.items() if re.fullmatch(_OF_TORCH_COMPILE, str(name))}
+
+
 def variables_in(namespace: Mapping[str, Any]) -> dict[str, Any]:
     """Return the user's variables in a namespace, without the names that Python and IPython add."""
     return {
@@ -41,29 +47,56 @@ def variables_in(namespace: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
+class Outcome(NamedTuple):
+    """What a cell returns.
+
+    Attributes
+    ----------
+    values : mapping
+        The variables to assign.
+    others : mapping
+        Values that are not variables, by their names in the parcel.
+    """
+
+    values: Mapping[str, Any]
+    changes: Changes
+    others: Mapping[str, Any]
+
+
+def assigned_variables(table: Table, before: Mapping[str, Any], changes: Changes) -> dict[str, Any]:
+    """Return the variables to return from a cell that started with the variables `before`."""
+    assigned = {}
+    for name, value in variables_in(table.namespace).items():
+        # A tuple has no number and no update, so it is sent again in case one of its items was replaced.
+        may_hold_replaced = changes.replaced and type(value) not in ATOMS and id(value) not in table.numbers
+        if before.get(name, MISSING) is not value or may_hold_replaced:
+            assigned[name] = value
+    return assigned
+
+
 def pack_changes(
     table: Table, before: Mapping[str, Any], changes: Changes, others: Mapping[str, Any]
 ) -> tuple[Ending, Parcel]:
-    """Return the summary and the parcel of the changes by a cell that started with the variables `before`.
+    """Return the summary and the parcel of all changes by a cell that started with the variables `before`."""
+    return pack_outcome(table, before, Outcome(assigned_variables(table, before, changes), changes, others))
 
-    `others` contains values to include that are not variables, by their names in the parcel.
-    """
+
+def pack_outcome(table: Table, before: Mapping[str, Any], outcome: Outcome) -> tuple[Ending, Parcel]:
+    """Return the summary and the parcel of an outcome."""
     now = variables_in(table.namespace)
-    assigned = {name for name, value in now.items() if before.get(name, MISSING) is not value}
-    packer = Packer(table)
+    changes = outcome.changes
+    packer = Packer(table, hasher=NoHash)
     lost = changes.lost + _add_updates(packer, changes.updates, table)
-    for name, value in now.items():
-        # A tuple has no number and no update, so it is sent again in case one of its items was replaced.
-        may_hold_replaced = changes.replaced and type(value) not in ATOMS and id(value) not in table.numbers
-        if name in assigned or may_hold_replaced:
-            packer.add(name, value)
-    for name, value in others.items():
+    for name, value in outcome.values.items():
+        packer.add(name, value)
+    for name, value in outcome.others.items():
         packer.add(name, value, loose=True)
     parcel = packer.pack(first=(UPDATES,))
     targets = [target_of(update) for update in changes.updates]
     changed = [table.numbers[id(target)] for target in targets]
     if UPDATES in packer.refused:
         lost += changed
+    assigned = {name for name, value in outcome.values.items() if before.get(name, MISSING) is not value}
     ending = Ending(
         changed=changed,
         replaced=changes.replaced,

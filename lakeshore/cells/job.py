@@ -10,17 +10,19 @@ import os
 import sys
 import weakref
 from collections.abc import Iterator
+from itertools import chain
 from pathlib import Path
 from typing import Any
 
 from lakeshore.cells import environment, surroundings
-from lakeshore.cells.changes import Watch
 from lakeshore.cells.devices import idle_gpu
-from lakeshore.cells.ending import pack_changes, variables_in
 from lakeshore.cells.hardware import hardware
 from lakeshore.cells.parcel import Parcel, unpack
 from lakeshore.cells.picklers import digest_of
-from lakeshore.cells.request import FORMAT, Cell, sources_of
+from lakeshore.cells.request import FORMATS, HELD_FORMAT, Cell, sources_of
+from lakeshore.cells.resident import residence
+from lakeshore.cells.resident.request import Residency, without_residency
+from lakeshore.cells.resident.stay import Stay, defining
 from lakeshore.cells.shell import JobShell, apply_settings, job_shell, read_settings, register_sources
 from lakeshore.cells.stored import write_ending
 from lakeshore.cells.table import Table, without_collections
@@ -35,6 +37,7 @@ from lakeshore.tracking import accesses
 from lakeshore.tracking.patches import reporting_looks
 from lakeshore.tracking.reads import Reads
 from lakeshore.tracking.stamps import FileUse
+from lakeshore.wire.content import Split
 from lakeshore.wire.parcel_records import ERROR, SHELL, VALUE, Kind, label_of
 from lakeshore.worker import os_process, output
 from lakeshore.worker.output import Sink
@@ -51,18 +54,24 @@ def run_cell(parts: list[Any], *, cell: Cell) -> None:
         The cell's code, its environment and the parcel's records.
     """
     sink = output.sink()
-    if cell.get("format") != FORMAT or sink is None:
+    if cell.get("format") not in FORMATS or sink is None:
         raise TransportError(
             "the cell was submitted in a format that this worker does not support (format "
             f"{cell.get('format')}). Upgrade lakeshore on the worker: {install_command(upgrade=True)}"
         )
+    request = cell.get("resident") or without_residency()
+    sink.on_release(residence.current.release)
     # The patches also cover loading and storing, since a variable may hold one of the patched functions.
-    with _surroundings(cell, sink) as notes, reporting_looks():
+    with _surroundings(cell, sink) as notes, _own_modules(request), reporting_looks():
         shell = job_shell()
         with shell.fresh_names() as namespace:
             table = Table(namespace, shares_files=_is_beside_kernel(cell))
-            notes += _load(shell, cell, Parcel.read(cell["records"], parts), table)
-            error = _execute(shell, cell, table, sink, notes)
+            stay = Stay(residence.current, request, table, run.invocation_id or "", sink.content.open)
+            notes += _load(shell, cell, Parcel.read(cell["records"], parts), stay, sink)
+            error = _execute(shell, cell, stay, sink, notes)
+    if "resident" not in cell:
+        residence.current.forget_objects()
+        residence.current.groups.clear()
     may_run_again = error is not None and (cell["may_retry"] or isinstance(error, JobCancelled))
     if not may_run_again:
         environment.discard(run.invocation_id or "")
@@ -90,6 +99,7 @@ def _surroundings(cell: Cell, sink: Sink) -> Iterator[list[str]]:
             notes.append(f"the directory {cell['folder']} no longer exists, so the cell ran in {Path.cwd()}")
     if cell["python"] != sys.prefix:  # the kernel's packages may be incompatible with this interpreter
         path = [entry for entry in path if not entry.startswith(tuple(cell["prefixes"]))]
+    environment.apply(residence.current.credentials)
     environment.apply(cell["environment"])
     withheld = [name for name in cell["private"] if name not in os.environ]
     if withheld:
@@ -103,29 +113,48 @@ def _surroundings(cell: Cell, sink: Sink) -> Iterator[list[str]]:
         yield notes
 
 
+@contextlib.contextmanager
+def _own_modules(request: Residency) -> Iterator[None]:
+    """Keep the user's modules from the last cell, unless one has been edited."""
+    home = residence.current
+    if request["reloads"]:
+        home.modules.clear()
+    with home.modules.restored() as is_current:
+        if not is_current:  # the kernel does not know of the edit, so it counts on objects of the old code
+            home.forget_objects()
+        if request["reloads"] or not is_current:
+            home.forget_own_code()
+        yield
+
+
 @without_collections()
-def _load(shell: JobShell, cell: Cell, parcel: Parcel, table: Table) -> list[str]:
+def _load(shell: JobShell, cell: Cell, parcel: Parcel, stay: Stay, sink: Sink) -> list[str]:
     """Repeat the notebook's imports and load its variables and settings. Return a note for each problem."""
+    table = stay.table
     surroundings.import_all(cell["imports"])
     register_sources(shell, sources_of(cell))
     table.namespace.update(dict.fromkeys(cell["deletes"]))
-    needed = parcel.only(lambda record: not Kind.BESIDE.includes(record.name))
+    live = stay.live_inputs() or []
+    is_live = {unpacked.name for unpacked in live}
+    rest = parcel.only(lambda record: record.name not in is_live and not Kind.BESIDE.includes(record.name))
     others: dict[str, Any] = {}
     notes = []
-    for name, value, error in unpack(needed, table):
-        if error is not None and name in cell["required"]:
+    for name, value, error in chain(
+        live, defining(unpack(rest.mapped(sink.content.open), table), table.namespace)
+    ):
+        if error is not None and (name in cell["required"] or Kind.HELD.includes(name)):
             raise _load_error(name, error) from error
         if error is not None:
             notes.append(_not_loaded(name, error))
-        elif Kind.VARIABLE.includes(name):
-            table.namespace[name] = value
-        else:
+        elif not Kind.VARIABLE.includes(name):
             others[name] = value
-    return notes + apply_settings(shell, others)
+    stay.take_groups()
+    return notes + stay.notes + apply_settings(shell, others)
 
 
 def _not_loaded(name: str, error: Exception) -> str:
-    return f"`{label_of(name)}` could not be loaded on the worker ({type(error).__name__}: {error})"
+    what = "an object that a held variable refers to" if Kind.HELD.includes(name) else f"`{label_of(name)}`"
+    return f"{what} could not be loaded on the worker ({type(error).__name__}: {error})"
 
 
 def _load_error(name: str, error: Exception) -> Exception:
@@ -142,12 +171,9 @@ def _load_error(name: str, error: Exception) -> Exception:
 
 
 class _Before:
-    """The state of the variables and of the process just before a cell runs."""
+    """The state of the process just before a cell runs."""
 
     def __init__(self, shell: JobShell, table: Table) -> None:
-        with without_collections():
-            self.variables = variables_in(table.namespace)
-            self.watch = Watch(table)
         self.settings = read_settings(shell)
         # The shell's printers are functions, which `==` would compare by identity.
         self.shell_digest = digest_of(self.settings.get(SHELL), table.namespace)
@@ -156,7 +182,7 @@ class _Before:
         self.folder = str(Path.cwd())
 
 
-def _execute(shell: JobShell, cell: Cell, table: Table, sink: Sink, notes: list[str]) -> BaseException | None:
+def _execute(shell: JobShell, cell: Cell, stay: Stay, sink: Sink, notes: list[str]) -> BaseException | None:
     """Run the cell and store its changes. Return the error that it raised, or None."""
 
     def write_uses(uses: dict[str, FileUse]) -> None:
@@ -165,6 +191,9 @@ def _execute(shell: JobShell, cell: Cell, table: Table, sink: Sink, notes: list[
 
     given = hardware()
     sink.variables(hardware_frames(given))
+    table = stay.table
+    with without_collections():
+        stay.begin()
     with tolerating("look for the cell's devices"):
         for text in idle_gpu.warnings_for(table.namespace, cell.get("assigned_here", {})):
             sys.stderr.write(f"lakeshore: {text}\n")
@@ -189,12 +218,16 @@ def _execute(shell: JobShell, cell: Cell, table: Table, sink: Sink, notes: list[
         others[VALUE] = shell.values[0]
     if error is not None and not isinstance(error, JobCancelled):
         others[ERROR] = error
+    split = Split(sink.content.is_possible)
     with without_collections():
-        ending, parcel = pack_changes(table, before.variables, before.watch.changes(), others)
+        ending, parcel = stay.finish(others, cell["count"], sink.holder, split)
+    has_stored_groups = any(group["index"] is not None for group in ending["resided"]["groups"])
+    ending["format"] = HELD_FORMAT if has_stored_groups else cell["format"]
 
     changed = environment.changes(before.environ, reads.set_by_imports)
     ending["environment"], private = environment.split(changed, cell["environment"])
     if private:
+        residence.current.credentials.update(private)
         notes.append(
             f"the cell set {', '.join(private)}, which may contain credentials. These environment variables "
             "were not stored with the job, and were not set in the notebook's kernel"
@@ -206,7 +239,7 @@ def _execute(shell: JobShell, cell: Cell, table: Table, sink: Sink, notes: list[
     if _is_beside_kernel(cell):
         _add_paths(ending, before)
     write_uses(reads.rest())
-    write_ending(sink, ending, parcel)
+    write_ending(sink, ending, parcel, split)
 
     for obj in table.objects:
         if type(obj) is weakref.finalize:  # the notebook now owns the resource, such as a temporary directory

@@ -5,21 +5,26 @@ from __future__ import annotations
 import contextlib
 import sys
 from collections.abc import Callable, Collection
+from functools import partial
 from typing import Any, NamedTuple
 
 from lakeshore import wire
 from lakeshore.cells import rebuild, surroundings
 from lakeshore.cells.changes import names_holding
 from lakeshore.cells.consent import has_consent
-from lakeshore.cells.ending import apply, variables_in
+from lakeshore.cells.ending import Applied, apply, variables_in
 from lakeshore.cells.parcel import unpack
 from lakeshore.cells.picklers import digest_of
-from lakeshore.cells.request import FORMAT, Cell, cell_of
+from lakeshore.cells.request import FORMATS, Cell, cell_of
+from lakeshore.cells.resident.group_parcels import apply_group, read_parcel, table_of
+from lakeshore.cells.resident.request import is_value_name
 from lakeshore.cells.stored import Stored, parcel_in
 from lakeshore.cells.table import Table
 from lakeshore.errors import DispatchError, PickleRefused, UnknownInvocation, UnpackError
 from lakeshore.functions.transport import check_runtime
 from lakeshore.install import install_command
+from lakeshore.operations.stored import Ending
+from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.states import TERMINAL
 from lakeshore.text import nearest
@@ -102,7 +107,7 @@ def load(
     ending = stored.ending
     assert ending is not None
     check_trust()
-    if ending["format"] != FORMAT:
+    if ending["format"] not in FORMATS:
         raise UnpackError(
             f"the variables of job {id} were stored by a newer version of lakeshore. "
             f"Upgrade: {install_command(upgrade=True)}"
@@ -116,9 +121,13 @@ def load(
         surroundings.import_all(cell["imports"])
         values = variables_in(inputs_of(plane, envelope, cell, table, is_input))
     applied = apply(ending, stored.parcel(), table, values)
+    held = _apply_groups(plane, ending, cell, table, values, applied, names)
     stale = names_holding(applied.stale, values, table)
     missing = applied.missing | dict.fromkeys(stale, "the cell changed a part of it that cannot be pickled")
-    changed = {*applied.assigned, *names_holding(ending.get("changed", ()), values, table)}
+    changed = {
+        *(name for name in applied.assigned if not is_value_name(name)),
+        *names_holding([*ending.get("changed", ()), *held], values, table),
+    }
     for name in names:
         if name not in values or name in missing:
             known = f"Available variables: {', '.join(sorted(changed)) or 'none'}.{nearest(name, changed)}"
@@ -129,6 +138,45 @@ def load(
     chosen = {name: values[name] for name in names or sorted(changed) if name not in missing}
     _use_own_classes(table, namespace, chosen)
     return Loaded(chosen, {} if names else missing)
+
+
+def _apply_groups(
+    plane: Plane,
+    ending: Ending,
+    cell: Cell | None,
+    table: Table,
+    values: dict[str, Any],
+    applied: Applied,
+    names: Collection[str],
+) -> list[int]:
+    """Apply the held groups of a job that `names` may need. Return the numbers of the inputs that it changed."""
+    if cell is None or "resident" not in cell or "resided" not in ending:
+        return []
+    store = capabilities(plane).content_store
+    groups = [
+        (given["group"], table.objects[given["base_number"]])
+        for given in cell["resident"]["groups"]
+        if given["group"]["version"] not in ending["resided"]["superseded"]
+    ]
+    groups += [(group, [table.objects[n] for n in group["base"]]) for group in ending["resided"]["groups"]]
+    changed = []
+    for group, base in groups:
+        is_new = group in ending["resided"]["groups"]
+        applied.stale += [table.numbers[id(base[index])] for index in group["unkept"]]
+        own = [name for name in group["variables"] if not is_value_name(name)]
+        is_wanted = not set(names).isdisjoint(own) if names else is_new
+        if store is None or not (is_wanted or group["outdated"]):
+            continue
+        loaded: dict[str, Any] = {}
+        parcel = read_parcel(group["index"], partial(store.load, label=", ".join(own) or "variables"))
+        result = apply_group(group, parcel, table_of(base, table), loaded)
+        values.update((name, loaded[name]) for name in own if name in loaded)
+        applied.missing |= result.missing
+        applied.stale += [table.numbers[id(base[n - 1])] for n in result.stale]
+        if is_new:
+            applied.assigned += [name for name in own if name in loaded]
+            changed += [table.numbers[id(base[index])] for index in group["outdated"]]
+    return changed
 
 
 def _use_own_classes(table: Table, namespace: dict[str, Any], chosen: dict[str, Any]) -> None:

@@ -12,7 +12,7 @@ import io
 import math
 import pickle
 import warnings
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from types import FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
@@ -21,7 +21,7 @@ from blake3 import blake3
 
 from lakeshore import wire
 from lakeshore.cells import arrays, libraries
-from lakeshore.cells.picklers import Probe, TooLarge, VariablePickler
+from lakeshore.cells.picklers import Hasher, Probe, TooLarge, VariablePickler
 from lakeshore.cells.table import MISSING, Table
 from lakeshore.functions import capture
 from lakeshore.functions.pickler import Culprit, Unpickler
@@ -81,7 +81,8 @@ class Parcel:
         """Return, for each part, what a progress bar calls it."""
         labels = []
         for record in self.records:
-            label = "the cell's variables" if Kind.CELL.includes(record.name) else label_of(record.name)
+            is_internal = Kind.CELL.includes(record.name) or Kind.HELD.includes(record.name)
+            label = "the cell's variables" if is_internal else label_of(record.name)
             labels += [label] * len(record.sizes)
         return labels
 
@@ -92,6 +93,11 @@ class Parcel:
             if type(part) is wire.Stored:
                 part = wire.unpack(linked(plane, wire.pack(part), label))
             parts.append(part)
+        return Parcel(self.records, parts)
+
+    def mapped(self, open_content: Callable[[str], memoryview]) -> Parcel:
+        """Return the parcel with its content opened by a job."""
+        parts = [open_content(part.names[0]) if type(part) is wire.Stored else part for part in self.parts]
         return Parcel(self.records, parts)
 
 
@@ -111,6 +117,11 @@ _BY_NAME: Final = (*_CODE, _Attributes)
 class Packer:
     """Collect values and pack those that can be pickled.
 
+    Parameters
+    ----------
+    hasher : callable
+        Makes the hasher of each probe.
+
     Attributes
     ----------
     probes : dict
@@ -119,8 +130,9 @@ class Packer:
         For each rejected value, the reason.
     """
 
-    def __init__(self, table: Table) -> None:
+    def __init__(self, table: Table, hasher: Callable[[], Hasher] = blake3) -> None:
         self._table = table
+        self._hasher = hasher
         self._anchors = table.anchors()
         self._values: dict[str, Any] = {}
         self._loose: set[str] = set()
@@ -148,7 +160,7 @@ class Packer:
             return None
         if type(value) is dict and not loose and id(value) in self._owners:
             value = _Attributes(self._owners[id(value)])
-        probe = Probe(self._table, self._anchors, limit)
+        probe = Probe(self._table, self._anchors, limit, self._hasher())
         try:
             with warnings.catch_warnings(action="ignore"):
                 probe.dump(value)
@@ -170,16 +182,27 @@ class Packer:
         """The attributes and hooks of PyTorch modules that are omitted because they cannot be pickled."""
         return sorted({label for probe in self.probes.values() for label in probe.left_behind})
 
+    def shared_values(self) -> dict[str, Any]:
+        """Return the values that were added, apart from the loose ones."""
+        return {name: self._values[name] for name in self.probes if name not in self._loose}
+
     def drop(self, name: str) -> None:
         """Remove a value that was added."""
         del self._values[name]
         del self.probes[name]
 
-    def pack(self, first: Collection[str] = (), last: Collection[str] = ()) -> Parcel:
-        """Pickle the values: modules, those named `first`, definitions, others, and those named `last`."""
+    def pack(
+        self, first: Collection[str] = (), last: Collection[str] = (), anchors: Iterable[Any] = ()
+    ) -> Parcel:
+        """Pickle the values: modules, those named `first`, definitions, others, and those named `last`.
+
+        If one of the `anchors` has the same memory as a new anchor would, it is used instead.
+        """
         shared = (probe for name, probe in self.probes.items() if name not in self._loose)
-        anchors = self._anchors.extended(array for probe in shared for array in probe.arrays)
-        carriers = {id(anchor) for anchor in anchors}
+        needed = self._anchors.extended(array for probe in shared for array in probe.arrays)
+        preferred = {arrays.bounds(anchor): anchor for anchor in anchors}
+        chosen = arrays.Anchors(preferred.get(arrays.bounds(anchor), anchor) for anchor in needed)
+        carriers = {id(anchor) for anchor in chosen}
         parcel = Parcel()
 
         def place(name: str) -> tuple[bool | str, ...]:
@@ -188,6 +211,7 @@ class Packer:
             return (
                 name in self._loose,
                 name in last,
+                Kind.HELD.includes(name),
                 not issubclass(kind, ModuleType),
                 name not in first,
                 not issubclass(kind, (type, FunctionType)),
@@ -195,7 +219,7 @@ class Packer:
             )
 
         for name in sorted(self._values, key=place):
-            self._append(parcel, name, anchors, carriers)
+            self._append(parcel, name, chosen, carriers)
         return parcel
 
     def _append(self, parcel: Parcel, name: str, anchors: arrays.Anchors, carriers: set[int]) -> None:

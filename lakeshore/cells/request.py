@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, NotRequired, TypedDict, cast
 
 from lakeshore import wire
+from lakeshore.cells.resident.request import Residency
 from lakeshore.wire.parcel_records import StoredRecords
 
 if TYPE_CHECKING:
@@ -16,6 +17,9 @@ if TYPE_CHECKING:
 
 FORMAT: Final = 2
 """The version of the data format that a kernel and a cell's job exchange."""
+HELD_FORMAT: Final = 3
+"""The version if the data has held groups, so that earlier releases refuse it instead of ignoring them."""
+FORMATS: Final = (FORMAT, HELD_FORMAT)
 
 
 class CellSource(NamedTuple):
@@ -41,12 +45,15 @@ class VariableIdentity(TypedDict):
         Those of `lakeshore.reuse.derivations.Entry`.
     drawn : bool
         Whether it depends on unseeded random numbers, and on nothing else that was not recorded.
+    held : bytes
+        If its value is that of held groups, whether fetched or not, a digest of their versions.
     """
 
     content: bytes
     origin: NotRequired[bytes]
     history: NotRequired[bytes]
     drawn: NotRequired[bool]
+    held: NotRequired[bytes]
 
 
 class CellIdentity(TypedDict):
@@ -125,6 +132,8 @@ class Cell(TypedDict):
         The modules that the cell itself imports.
     may_retry : bool
         Whether another attempt may follow an error, and will need the credentials again.
+    resident : Residency
+        Its held groups and live objects. Old kernels omit it.
     """
 
     format: int
@@ -152,6 +161,7 @@ class Cell(TypedDict):
     is_quiet: bool
     own_imports: list[str]
     may_retry: bool
+    resident: NotRequired[Residency]
 
 
 def cell_of(envelope: wire.Envelope) -> Cell | None:
@@ -159,7 +169,7 @@ def cell_of(envelope: wire.Envelope) -> Cell | None:
     if "process" not in envelope.cfg:
         return None
     cell = wire.unpack(envelope.kwargs).get("cell")
-    if not isinstance(cell, dict) or cell.get("format") != FORMAT:
+    if not isinstance(cell, dict) or cell.get("format") not in FORMATS:
         return None
     return cast("Cell", cell)
 

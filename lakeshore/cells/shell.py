@@ -19,6 +19,7 @@ from IPython.core.interactiveshell import InteractiveShell
 from traitlets.config import Config
 
 from lakeshore.cells import surroundings
+from lakeshore.cells.ending import generated_in, variables_in
 from lakeshore.cells.request import Cell, CellSource, sources_of
 from lakeshore.patching import tolerating
 from lakeshore.wire.parcel_records import SHELL, Kind, label_of
@@ -120,8 +121,10 @@ class JobShell(InteractiveShell):  # type: ignore[misc]
     def fresh_names(self) -> Iterator[dict[str, Any]]:
         """Provide an empty namespace as ``__main__`` for the block, and free its variables afterwards."""
         self._names = self._names or dict(self.user_ns)
+        generated = generated_in(self.user_ns)  # the compiled code of a live object reads them
         self.user_ns.clear()
         self.user_ns.update(self._names)
+        self.user_ns.update(generated)
         main = sys.modules["__main__"]
         sys.modules["__main__"] = self.user_module
         self.values = []
@@ -130,7 +133,7 @@ class JobShell(InteractiveShell):  # type: ignore[misc]
             yield self.user_ns
         finally:
             sys.modules["__main__"] = main
-            for name, value in list(self.user_ns.items()):
+            for name, value in variables_in(self.user_ns).items():
                 # Modules and code stay until the next cell, since the `__del__` of a variable may need them.
                 if name not in self._names and not issubclass(type(value), (ModuleType, type, FunctionType)):
                     del self.user_ns[name]

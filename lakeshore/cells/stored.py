@@ -24,12 +24,12 @@ STOPPING_SECONDS: Final = KILL_AFTER + 2
 _LOOK_SECONDS: Final = 0.05
 
 
-def write_ending(sink: Sink, ending: Ending, parcel: Parcel) -> None:
-    """Write the summary of a cell's changes and the parcel with its variables."""
-    ending["format"] = FORMAT
+def write_ending(sink: Sink, ending: Ending, parcel: Parcel, split: Split | None = None) -> None:
+    """Write the summary of a cell's changes and the parcel with its variables, after the content in `split`."""
+    ending.setdefault("format", FORMAT)
     ending["records"] = records_to_stored(parcel.records)
     frames = wire.value_frames({"ending": ending})
-    split = Split(sink.content.is_possible)
+    split = split or Split(sink.content.is_possible)
     try:
         frames += wire.value_frames({"parts": parcel.packable()}, split=split)
         if split.parts:

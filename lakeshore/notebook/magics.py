@@ -762,6 +762,7 @@ def load(ipython: Any) -> None:
     ipython.register_magics(magics)
     completion.matchers_of(ipython).append(magics.matcher)
     session_of(ipython).lineage.start()
+    session_of(ipython).hook.start()
     auto_of(ipython).load()
     Detached.command = "%lakeshore cancel"
 
@@ -787,5 +788,6 @@ def _remove(ipython: Any) -> None:
         ipython.configurables.remove(magics)
     restore_syntax_errors()
     auto_of(ipython).unload()
+    session_of(ipython).hook.stop()
     session_of(ipython).lineage.stop()
     Detached.command = "lakeshore cancel"

@@ -28,7 +28,30 @@ from lakeshore import wire
 from lakeshore.errors import WaitTimeout
 from lakeshore.planes.contract import VARIABLES_SUFFIX, Plane
 from lakeshore.tracking.stamps import FileUse
+from lakeshore.wire.held_records import HeldGroup
 from lakeshore.wire.parcel_records import Record, StoredRecords, records_from_stored
+
+
+class Resided(TypedDict):
+    """What a cell's job has left in its process and in held groups. See `lakeshore.cells.resident`.
+
+    Attributes
+    ----------
+    holder : str
+        The worker that has the process.
+    was_warm : bool
+        Whether the process still had the objects of the job before.
+    groups, superseded
+        The new groups, and the versions of the job's groups that they replace.
+    gone : list of str
+        The variables of the job's groups that existed only in another process.
+    """
+
+    holder: str
+    was_warm: bool
+    groups: list[HeldGroup]
+    superseded: list[str]
+    gone: list[str]
 
 
 class Ending(TypedDict, total=False):
@@ -63,6 +86,8 @@ class Ending(TypedDict, total=False):
         The entries that it added to `sys.path`. Only written on the notebook's machine.
     folder : str or None
         Its new working directory, if it changed the directory. Only written on the notebook's machine.
+    resided : Resided
+        The results that are not in the parcel. Old workers omit it.
     """
 
     format: int
@@ -81,6 +106,7 @@ class Ending(TypedDict, total=False):
     prepended: list[str]
     appended: list[str]
     folder: str | None
+    resided: Resided
 
 
 class FilesReport(TypedDict):

@@ -20,6 +20,10 @@ Cells under ``%%lakeshore run``
      the same, and the notebook gets the job's value back. The data from which it was drawn must be equal.
    - Any other difference is unsure. So is a difference in which variables share objects.
 
+   A variable of a held group is the same if the group's version and its base are, whether or not a kernel
+   has fetched it. A job of another kernel that left variables only in its process runs again, unless it is
+   unfinished or ran for ten seconds.
+
 4. **The surroundings** have changed if an environment variable that the notebook set or the code names
    differs, or the source of one of the user's modules, or the version of an imported package. A different
    library setting is unsure. So is another state of a seeded generator, unless the job did not use it.

@@ -18,6 +18,7 @@ from lakeshore.cells.request import CellIdentity, GeneratorIdentity, VariableIde
 from lakeshore.planes.place import environment_id
 from lakeshore.reuse.derivations import Entry
 from lakeshore.reuse.lineage import Lineage
+from lakeshore.reuse.statement import digest_of_repr
 from lakeshore.wire.parcel_records import SHELL, Kind
 
 _SOURCE_BYTES: Final = 256 * 1024 * 1024
@@ -72,6 +73,19 @@ def identify_inputs(
         generators=_generators(digests, lineage),
         beside={},
     )
+
+
+def held_digest(name: str, own: bytes | None, bases: Mapping[str, bytes | None]) -> bytes:
+    """Return `VariableIdentity.held`.
+
+    Parameters
+    ----------
+    own : bytes or None
+        The digest of the notebook's outdated value, if there is one.
+    bases : mapping
+        The digest of the base of each group that the variable needs, by version.
+    """
+    return digest_of_repr(name, own, sorted(bases.items()))
 
 
 def _variable(digest: bytes, entry: Entry | None) -> VariableIdentity:

@@ -113,6 +113,12 @@ class Derivations:
             if entry is None or not entry.is_from_job
         }
 
+    def rebind(self, values: Mapping[int, object]) -> None:
+        """Keep the records of variables whose objects were exchanged for `values`, by their former `id`."""
+        for entry in self._entries.values():
+            if entry.value_id in values:
+                entry.value_id = id(values[entry.value_id])
+
     def clear(self) -> None:
         """Forget all variables."""
         self._entries.clear()

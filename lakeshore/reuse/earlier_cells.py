@@ -9,9 +9,10 @@ from typing import Final, Literal
 
 from lakeshore import wire
 from lakeshore.cells import surroundings
+from lakeshore.cells.parcel import PROGRESS_BAR
 from lakeshore.cells.request import Cell, GeneratorIdentity, VariableIdentity, cell_of
 from lakeshore.errors import UnpackError
-from lakeshore.operations.stored import StoredFacts, Written
+from lakeshore.operations.stored import StoredFacts
 from lakeshore.operations.summary import run_time
 from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.place import machine_id
@@ -36,6 +37,8 @@ class Earlier:
     ----------
     redrawn : list of str
         Variables that differ only because of unseeded random numbers.
+    unstored : list of str
+        Variables that existed only in another kernel's process, if running the job again costs little.
     """
 
     plane: Plane
@@ -44,6 +47,7 @@ class Earlier:
     cell: Cell
     differences: Differences = field(default_factory=Differences)
     redrawn: list[str] = field(default_factory=list)
+    unstored: list[str] = field(default_factory=list)
 
     @property
     def has_failed(self) -> bool:
@@ -51,12 +55,14 @@ class Earlier:
         return self.row["state"] in (State.FAILED, State.CANCELLED)
 
     @property
-    def verdict(self) -> Literal["same", "unsure", "failed", "changed"]:
+    def verdict(self) -> Literal["same", "unsure", "failed", "changed", "incomplete"]:
         """Whether the job may be used: if "same", and with the user's agreement if "unsure"."""
         if self.differences.changed:
             return "changed"
         if self.has_failed:
             return "failed"
+        if self.unstored:
+            return "incomplete"
         if self.differences.unsure:
             return "unsure"
         return "same"
@@ -99,7 +105,7 @@ def compare(plane: Plane, row: JobRow, cell: Cell, jobs: KernelJobs) -> Earlier 
     _compare_variables(earlier, cell)
     _compare_surroundings(earlier, cell)
     if not earlier.differences.changed:  # otherwise the job's journal and its files need not be read
-        _compare_journal(earlier, cell, jobs.on_host)
+        _compare_journal(earlier, cell, jobs)
     return earlier
 
 
@@ -130,7 +136,11 @@ def _compare_variables(earlier: Earlier, cell: Cell) -> None:
     if earlier.redrawn or found.unsure:
         sources = [f"`{name}`" for name in _differing(old["sources"], new["sources"])]
         found.unsure += [source for source in sources if source not in found.unsure]
-    elif not found.changed and _shapes(earlier.cell) != _shapes(cell):
+    elif (
+        not found.changed
+        and _groups(earlier.cell) == _groups(cell)
+        and _shapes(earlier.cell) != _shapes(cell)
+    ):
         found.unsure.append("which variables share objects")
 
 
@@ -140,13 +150,22 @@ def _compare_variable(
     if was is None or now is None:
         # One that the cell does not need may be left over from an earlier run of the cell.
         return "changed" if is_firm else "same"
-    if was["content"] == now["content"]:
+    if was["content"] == now["content"] or is_held_alike(was, now):
         return "same"
     if "origin" in was and "origin" in now and was["origin"] != now["origin"]:
         return "changed" if is_firm else "unsure"
     if was.get("drawn") and now.get("drawn") and was["history"] == now["history"]:
         return "redrawn"
     return "unsure"
+
+
+def is_held_alike(was: VariableIdentity, now: VariableIdentity) -> bool:
+    """Return whether a variable has the value of the same held groups, although only one kernel has fetched it."""
+    return "held" in was and was["held"] == now.get("held")
+
+
+def _groups(cell: Cell) -> set[str]:
+    return {record.name for record in records_from_stored(cell["records"]) if Kind.HELD.includes(record.name)}
 
 
 def _shapes(cell: Cell) -> list[tuple[str, bytes]]:
@@ -167,7 +186,7 @@ def _compare_surroundings(earlier: Earlier, cell: Cell) -> None:
     found.unsure += [f"the {name}" for name in _differing(old["settings"], new["settings"])]
 
 
-def _compare_journal(earlier: Earlier, cell: Cell, on_host: Mapping[str, Written]) -> None:
+def _compare_journal(earlier: Earlier, cell: Cell, jobs: KernelJobs) -> None:
     """Compare the inputs for which it matters what the job has recorded: generators and files."""
     old = earlier.cell["identity"]
     new = cell["identity"]
@@ -176,16 +195,31 @@ def _compare_journal(earlier: Earlier, cell: Cell, on_host: Mapping[str, Written
     stored.read(until_ending="shipment" not in old)  # a host lists the written files after the ending
     if earlier.row["state"] == State.SUCCEEDED and stored.ending is None:
         found.changed.append("the job's stored data")
+    if earlier.envelope.cfg.get("process") != jobs.process and not earlier.is_worth_asking:
+        earlier.unstored = _unstored(stored)
     found.unsure += _differing_generators(earlier.cell, cell, stored)
     files: Files
     if "shipment" in old and "shipment" in new:
-        files = HostFiles(old["shipment"], new["shipment"], stored, on_host)
+        files = HostFiles(old["shipment"], new["shipment"], stored, jobs.on_host)
         found.add(files.sent_differences())
     elif stored.machine in (None, machine_id()):
         files = LocalFiles()
     else:
         files = ForeignFiles()
     found.add(stale_files(stored.uses, files, is_finished=stored.ending is not None))
+
+
+def _unstored(stored: StoredFacts) -> list[str]:
+    """Return the variables that a job has left only in its process."""
+    if stored.ending is None or "resided" not in stored.ending:
+        return []
+    names = []
+    for group in stored.ending["resided"]["groups"]:
+        names += group["changed_names"]
+        for name, variable in group["variables"].items():
+            if variable["why_not_stored"] not in (None, PROGRESS_BAR) and not name.startswith("_"):
+                names.append(name)
+    return names
 
 
 def _differing_generators(theirs: Cell, ours: Cell, stored: StoredFacts) -> Iterator[str]:

@@ -25,11 +25,14 @@ class KernelJobs:
 
     Attributes
     ----------
+    process : str
+        Tells a worker which jobs may share a process.
     on_host : dict
         The files that the finished jobs wrote on the host of an agent, by their paths there.
     """
 
     def __init__(self) -> None:
+        self.process = os.urandom(8).hex()
         self.on_host: dict[str, Written] = {}
         self._finished_cells: set[CellKey] = set()
         self._finished: set[str] = set()

@@ -24,6 +24,8 @@ class Kind(enum.Enum):
     """One of the user's modules, with the data in its globals."""
     SETTING = "setting:"
     """A setting of a library. See `lakeshore.cells.surroundings`."""
+    HELD = "held:"
+    """The list of the objects that a held group refers to. See `lakeshore.wire.held_records`."""
     CELL = "cell:"
     """`UPDATES`, `VALUE`, `ERROR` or `SHELL`."""
 

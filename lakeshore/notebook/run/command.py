@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import argparse
+import atexit
 import builtins
+import functools
 import sys
 from typing import Any
 
-from blake3 import blake3
 from IPython.core.error import UsageError
 
 from lakeshore import settings, wire
@@ -16,23 +17,38 @@ from lakeshore.cells.ending import Applied
 from lakeshore.cells.job import run_cell
 from lakeshore.cells.parcel import Parcel
 from lakeshore.cells.request import sources_of
+from lakeshore.cells.resident.mirror import Plan
 from lakeshore.cells.shell import register_sources
 from lakeshore.cells.stored import Stored
-from lakeshore.errors import CaptureTooLarge, Detached, InvocationCancelled, InvocationFailed, LakeshoreError
+from lakeshore.cells.table import without_collections
+from lakeshore.errors import (
+    CaptureTooLarge,
+    Detached,
+    InvocationCancelled,
+    InvocationFailed,
+    LakeshoreError,
+    VariableGone,
+)
 from lakeshore.functions.thunk import thunk
 from lakeshore.functions.uses import packages_of
 from lakeshore.ids import new_id
 from lakeshore.notebook import fetch, job_refs
+from lakeshore.notebook.held import download
+from lakeshore.notebook.held.arrival import Arrival
+from lakeshore.notebook.held.commands import release_at_exit
+from lakeshore.notebook.held.departure import Departure
+from lakeshore.notebook.held.ledger import Ledger
 from lakeshore.notebook.origin import origin
 from lakeshore.notebook.panels.surface import can_ask
 from lakeshore.notebook.recorded_source import recorded
 from lakeshore.notebook.run import code as cell_code
 from lakeshore.notebook.run import results
 from lakeshore.notebook.run.inputs import Inputs, JobOptions, collect
+from lakeshore.notebook.run.interrupts import uninterrupted
 from lakeshore.notebook.run.notes import Remark, listed
 from lakeshore.notebook.run.outputs import Follower
 from lakeshore.notebook.run.restore import restore_inputs
-from lakeshore.notebook.run.session import session_of
+from lakeshore.notebook.run.session import Session, session_of
 from lakeshore.notebook.run.status import Status
 from lakeshore.notebook.submit.source import FUTURES
 from lakeshore.notebook.variables import require_consent
@@ -40,6 +56,7 @@ from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import JobRow, Plane, Submission, check_name, check_tags
 from lakeshore.planes.hosted import host_of
 from lakeshore.planes.requirements import Requirements
+from lakeshore.planes.workers import traceable_id
 from lakeshore.queues.batch import Batch
 from lakeshore.queues.differences import new_differences
 from lakeshore.reuse import earlier_cells
@@ -48,7 +65,8 @@ from lakeshore.reuse.earlier_cells import Earlier
 from lakeshore.reuse.kernel_jobs import CellKey
 from lakeshore.states import TERMINAL, State
 from lakeshore.text import age, size
-from lakeshore.wire.parcel_records import ERROR, VALUE, Kind
+from lakeshore.wire.content import Split
+from lakeshore.wire.parcel_records import ERROR, VALUE, Kind, records_from_stored
 
 
 class Run:
@@ -61,6 +79,8 @@ class Run:
         self._plane = plane
         self._queue = check_name(options.queue or settings.read().queue or "default", "queue")
         self._notes: list[str] = []
+        self._ledger = _ledger_of(self._session, shell)
+        self._plan: Plan | None = None
 
     def run(self, header: str | None, body: str, number: str) -> BaseException | None:
         """Run the cell. Return the error that it raised, or None. `header` is None under ``auto``."""
@@ -86,17 +106,22 @@ class Run:
             is_automatic=is_automatic,
         )
         count = int(number.partition(".")[0])
-        inputs = collect(shell, self._session.lineage, code, count, options)
+        ledger = self._ledger
         key = CellKey(cell_tag(code.tree, is_quiet=code.is_quiet, placement=placement), _cell_id(shell))
 
-        earlier = self._earlier(inputs, key)
-        if earlier is None:
-            source = body if is_automatic else f"{header}\n{body}"
-            place = origin(shell, number=number, source=recorded(source, 1))
-            id = self._submit(inputs, key.tag, place)
-        else:
-            id = earlier.row["id"]
-            self._queue = earlier.row["queue"]  # `--attach` may name a job of another queue
+        ledger.tidy()
+        with ledger.revealed():
+            inputs = self._collect(code, count, options)
+            earlier = self._earlier(inputs, key)
+            if earlier is None:
+                source = body if is_automatic else f"{header}\n{body}"
+                place = origin(shell, number=number, source=recorded(source, 1))
+                id = self._submit(inputs, code, key.tag, place)
+            else:
+                id = earlier.row["id"]
+                self._queue = earlier.row["queue"]  # `--attach` may name a job of another queue
+                inputs = self._as_for(earlier, inputs, code, options)
+        self._notes += inputs.notes
         inputs.parcel.parts.clear()  # the pickles may be large, and the job may run for hours
         shell.user_ns["_lakeshore"] = id
 
@@ -115,8 +140,9 @@ class Run:
         try:
             if stored.is_complete:
                 require_consent(shell, plane, id, is_given=self._options.allow_pickled)
-                with results.uninterrupted():
+                with ledger.revealed():
                     applied = self._take(stored, inputs, earlier)
+                ledger.tidy()
             elif row["started_at"] and row["state"] != State.SUCCEEDED:
                 self._notes.append("the job stored no variables, so the notebook's variables are unchanged")
         finally:
@@ -124,6 +150,34 @@ class Run:
         if row["state"] != State.SUCCEEDED or not stored.is_complete:
             return _error(row, stored, applied, inputs, shell.user_ns)
         return None
+
+    def _collect(self, code: cell_code.Code, count: int, options: JobOptions) -> Inputs:
+        """Return the cell's inputs. Fetch the held groups that a job on this plane cannot get otherwise."""
+        while True:
+            departure = Departure(self._ledger, self._ledger.link(self._plane, self._queue))
+            inputs = collect(self._shell, self._session.lineage, code, count, options, departure)
+            if not departure.to_fetch():
+                return inputs
+            self._ledger.fetch(departure.to_fetch())
+
+    def _as_for(self, earlier: Earlier, inputs: Inputs, code: cell_code.Code, options: JobOptions) -> Inputs:
+        """Return the inputs after fetching the groups that an earlier job got as ordinary variables."""
+        request = earlier.cell.get("resident")
+        given = {each["group"]["version"] for each in request["groups"]} if request else set()
+        names = {record.name for record in records_from_stored(earlier.cell["records"])}
+        claims = [
+            claim for name, claim in inputs.departure.claims.items() if name in names and claim.can_fetch
+        ]
+        groups = [
+            group
+            for claim in claims
+            for group in self._ledger.groups_for(claim)
+            if group.version not in given
+        ]
+        if not groups:
+            return inputs
+        self._ledger.fetch(self._ledger.with_needed(groups))
+        return self._collect(code, inputs.cell["count"], options)
 
     def _earlier(self, inputs: Inputs, key: CellKey) -> Earlier | None:
         """Return the job to attach to, or None. Add a note if an earlier job exists but is not used."""
@@ -175,13 +229,13 @@ class Run:
         )
         return answer.strip().lower() in ("y", "yes")
 
-    def _submit(self, inputs: Inputs, tag: str, place: dict[str, Any]) -> str:
+    def _submit(self, inputs: Inputs, code: cell_code.Code, tag: str, place: dict[str, Any]) -> str:
         options = self._options
         parcel = inputs.parcel
         _check_size(parcel)
         id = new_id()
-        # Libraries read the environment when they are imported, so another environment needs a new process.
-        process = blake3(self._session.token + repr((inputs.cell["environment"], inputs.private)).encode())
+        batch = Batch(self._plane)
+        self._plan_residency(inputs, code, batch.split)
         parts = parcel.packable()
         call = thunk(run_cell, parts, cell=inputs.cell).with_options(
             name=options.name or f"cell-{place['cell']}",
@@ -192,14 +246,20 @@ class Run:
         )
         call = call.with_cfg(
             origin=place,
-            process=process.hexdigest(8),
+            process=self._session.jobs.process,
+            kernel=_kernel_id(),
+            lazy_content=True,
+            holds=[*inputs.departure.contents(), *batch.split.parts],
             shown=[wire.pack([]), wire.pack({})],
             params=[],
             logging=None,
         )
         if inputs.shipment is not None:
             call = call.with_cfg(files=inputs.shipment)
-        with Batch(self._plane) as batch:
+        holder = inputs.departure.holder()
+        if holder is not None:
+            call = call.with_cfg(holder=holder)
+        with batch:
             envelope = call.__envelope__(id=id, plane=self._plane, split=batch.split)
             # Listings show the cell instead of the source of `run_cell`.
             envelope.fn = {**envelope.fn, "source": None, "where": f"cell {place['cell']}"}
@@ -220,6 +280,23 @@ class Run:
                 environment.discard(id)
                 raise
         return id
+
+    @without_collections()
+    def _plan_residency(self, inputs: Inputs, code: cell_code.Code, split: Split) -> None:
+        """Tell the job about its held groups, and how to use the objects that its process may still have."""
+        departure = inputs.departure
+        modules = inputs.cell["identity"]["modules"]
+        self._plan = departure.plan(inputs.table, inputs.values, modules)
+        inputs.cell["resident"] = departure.request(
+            self._plan,
+            inputs.table,
+            inputs.values,
+            split,
+            modules=modules,
+            overwritten={*code.own, *code.deletes},
+            keep=self._options.keep,
+        )
+        self._plan.delta = None  # its pickles may be large, and the job may run for hours
 
     def _follow(self, id: str, status: Status, earlier: Earlier | None) -> tuple[JobRow, Stored]:
         """Show the job until it finishes, and read its variables. An interrupt detaches or cancels it."""
@@ -254,21 +331,41 @@ class Run:
     def _take(self, stored: Stored, inputs: Inputs, earlier: Earlier | None) -> Applied:
         shell = self._shell
         lineage = self._session.lineage
-        cell = inputs.cell
-        if earlier is not None:
-            cell = earlier.cell
-            register_sources(shell, sources_of(cell))
-            self._notes += restore_inputs(earlier, inputs, lineage)
-        applied, notes = results.take(shell, stored, inputs.table, cell["own_imports"])
-        self._notes += notes
+        cell = inputs.cell if earlier is None else earlier.cell
+        link = self._ledger.link(self._plane, self._queue)
+        is_own = earlier is None or earlier.envelope.cfg["process"] == self._session.jobs.process
+        arrival = Arrival(
+            self._ledger, link, stored.id, cell.get("resident"), inputs.table, self._plan, is_own
+        )
+        assert stored.ending is not None
+        with uninterrupted(), without_collections():
+            if earlier is not None:
+                register_sources(shell, sources_of(cell))
+                self._notes += restore_inputs(earlier, inputs, lineage)
+                arrival.restore_groups()
+            applied, notes = results.take(shell, stored, inputs.table, cell["own_imports"])
+            self._notes += notes
+            self._notes += arrival.record(stored.ending, applied)
+        if is_own:
+            link.modules = cell["identity"]["modules"]
         lineage.imports |= dict.fromkeys(name for name in cell["own_imports"] if name in sys.modules)
         lineage.note_job(stored.id, applied.assigned, inputs.names)
-        assert stored.ending is not None
         if stored.ending["has_value"]:
             value = applied.others.get(VALUE, _LeftBehind())
             shell.displayhook.update_user_ns(value)
             shell.displayhook.fill_exec_result(value)
         return applied
+
+
+def _ledger_of(session: Session, shell: Any) -> Ledger:
+    """Return the kernel's record of held variables, which the first job creates."""
+    if session.hook.ledger is None:
+        session.hook.ledger = Ledger(shell, session.lineage.variables, download.fetch)
+        atexit.register(release_at_exit, session)
+    return session.hook.ledger
+
+
+_kernel_id = functools.cache(traceable_id)
 
 
 class _LeftBehind:
@@ -309,6 +406,11 @@ def _why_not_used(earlier: Earlier) -> str:
             f"the cell runs as a new job, because the earlier {_job_text(row)} did not succeed. To get the "
             f"earlier job's variables, run %lakeshore load {row['id']}"
         )
+    if earlier.verdict == "incomplete":
+        return (
+            f"the cell runs as a new job, because {listed(earlier.unstored)} existed only in the process of the "
+            f"earlier {_job_text(row)}"
+        )
     if earlier.verdict == "changed":
         inputs = listed(earlier.differences.changed, "{}")
         note = f"the cell runs as a new job, because {inputs} changed since the earlier {_job_text(row)}"
@@ -345,6 +447,8 @@ def _error(
     error = applied.others.get(ERROR)
     if not isinstance(error, BaseException):  # it could not be pickled, or the cell did not raise it
         error = InvocationFailed.from_row(row)
+        if error.type == VariableGone.__name__:
+            raise VariableGone(error.message)
         if not lines or error.type == "TimeoutError":
             raise error
     if isinstance(error, NameError):

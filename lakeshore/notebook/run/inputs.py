@@ -5,7 +5,6 @@ from __future__ import annotations
 import functools
 import importlib
 import linecache
-import math
 import os
 import site
 import sys
@@ -13,35 +12,36 @@ import warnings
 from collections.abc import Collection
 from dataclasses import dataclass
 from pathlib import Path, PurePath
-from types import CodeType, ModuleType
+from types import ModuleType
 from typing import Any, Final, NamedTuple
 
-from lakeshore.analysis import bytecode, dynamic
-from lakeshore.analysis.modules import is_own, namespace_of
-from lakeshore.analysis.parsing import WORD, compile_tree
+from lakeshore.analysis.modules import namespace_of
+from lakeshore.analysis.parsing import compile_tree
 from lakeshore.cells import environment
 from lakeshore.cells.ending import variables_in
+from lakeshore.cells.hashers import fast_digest
 from lakeshore.cells.parcel import Packer, Parcel
-from lakeshore.cells.request import FORMAT, Cell, CellSource
-from lakeshore.cells.shell import read_settings
+from lakeshore.cells.request import FORMAT, HELD_FORMAT, Cell, CellSource
 from lakeshore.cells.table import Table, without_collections
+from lakeshore.cells.trained.left_behind import left_behind_note
 from lakeshore.errors import CaptureError
 from lakeshore.functions.uses import imports_of
+from lakeshore.notebook.held.departure import Departure, base_name
+from lakeshore.notebook.held.placeholder import Placeholder
 from lakeshore.notebook.run.code import Code
+from lakeshore.notebook.run.collector import Collector
+from lakeshore.notebook.run.notes import listed
 from lakeshore.notebook.submit.source import FUTURES
 from lakeshore.planes.place import machine_id
-from lakeshore.reuse.cell_identity import identify_inputs
+from lakeshore.reuse.cell_identity import held_digest, identify_inputs
 from lakeshore.reuse.lineage import Lineage
 from lakeshore.shipping.module_sources import loaded_sources
 from lakeshore.shipping.shipment import Shipment
 from lakeshore.tracking.accesses import LONGEST_PATH
 from lakeshore.wire.parcel_records import Kind, records_to_stored
 
-GUESSED_BYTES: Final = 32 * 1024 * 1024
-"""The size limit for a variable that is sent although the cell does not name it, for example for `eval`."""
 BESIDE_BYTES: Final = 16 * 1024 * 1024
 """The total size limit for variables that are stored because they share random numbers with the inputs."""
-_OF_IPYTHON: Final = frozenset({"open", "In", "Out", "_ih", "_oh", "_dh"})
 
 
 class JobOptions(NamedTuple):
@@ -84,8 +84,10 @@ class Inputs:
     ----------
     table : Table
         The notebook's objects that are sent, numbered as in the job.
+    values : dict
+        The values of the parcel that have those objects, by their names in the parcel.
     names : list of str
-        The variables that are sent.
+        The variables that the job gets.
     left : dict
         For each variable that the cell may read but that is not sent, the reason.
     cell : Cell
@@ -96,23 +98,30 @@ class Inputs:
         The files and modules for the host of an agent.
     used : set of str
         The modules that the cell imports, or that the variables which it needs refer to.
+    notes : list of str
+        Sentences for the status line.
     """
 
     table: Table
     parcel: Parcel
+    values: dict[str, Any]
     names: list[str]
     left: dict[str, str]
     cell: Cell
     private: environment.Changes
     shipment: Shipment | None
     used: set[str]
+    departure: Departure
+    notes: list[str]
 
 
 @without_collections()
-def collect(shell: Any, lineage: Lineage, code: Code, count: int, options: JobOptions) -> Inputs:
+def collect(
+    shell: Any, lineage: Lineage, code: Code, count: int, options: JobOptions, departure: Departure
+) -> Inputs:
     """Pack a cell's settings and the variables that it reads, directly or through the notebook's functions.
 
-    `count` is the cell's number in the notebook.
+    `count` is the cell's number in the notebook. The held groups that the cell needs are added to `departure`.
 
     Raises
     ------
@@ -122,7 +131,7 @@ def collect(shell: Any, lineage: Lineage, code: Code, count: int, options: JobOp
     file = shell.compile.cache(code.text, count)
     namespace = shell.user_ns
     table = Table(namespace, shares_files=options.is_local)
-    collector = _Collector(shell, table)
+    collector = Collector(shell, table, departure)
     collector.collect(code)
     packer = collector.packer
     names = [name for name in packer.probes if Kind.VARIABLE.includes(name)]
@@ -132,11 +141,19 @@ def collect(shell: Any, lineage: Lineage, code: Code, count: int, options: JobOp
     imports = _imports(shell, lineage)
     digests = {name: probe.digest for name, probe in packer.probes.items()}
     environ = environment.named_in(texts) | stored | private
-    identity = identify_inputs(digests, namespace, lineage, imports=imports, environ=environ)
+    held = _held_digests(departure, digests)
+    unfetched = {name: held[name] for name in departure.claims}
+    identity = identify_inputs(digests | unfetched, namespace, lineage, imports=imports, environ=environ)
+    for name, digest in held.items():
+        identity["variables"][name]["held"] = digest
     identity["beside"] = _add_beside(packer, names, namespace, lineage)
 
     # Variables that a new kernel may lack come last, so that they do not change the numbers of other objects.
-    parcel = packer.pack(last=packer.probes.keys() - collector.firm)
+    bases = set(map(base_name, departure.groups))
+    parcel = packer.pack(
+        last=packer.probes.keys() - collector.firm - bases, anchors=departure.memory_of_bases()
+    )
+    _check_bases(departure, packer.refused)
     left = {name: why for name, why in packer.refused.items() if Kind.VARIABLE.includes(name)}
     required = code.reads.keys() & collector.firm
     if options.is_automatic and not collector.firm.isdisjoint(left):
@@ -145,20 +162,20 @@ def collect(shell: Any, lineage: Lineage, code: Code, count: int, options: JobOp
 
     values = [namespace[name] for name in names]
     texts += [str(value) for value in values if issubclass(type(value), (str, PurePath))]
-    held = [*texts, *collector.codes, *values]
+    mentioned = [*texts, *collector.codes, *values, *collector.held_modules()]
     python = [code.text, *code.inner]
     shipment = None
     modules = {}
     if options.is_hosted:
-        shipment = Shipment(Path.cwd(), held, python)
+        shipment = Shipment(Path.cwd(), mentioned, python)
         identity["shipment"] = shipment.identity()
     elif not options.is_local:
-        modules = loaded_sources(Path.cwd(), held, python)
+        modules = loaded_sources(Path.cwd(), mentioned, python)
     cell = Cell(
-        format=FORMAT,
+        format=HELD_FORMAT if departure.groups else FORMAT,
         records=records_to_stored(parcel.records),
         required=[name for name in names if name in required],
-        firm=sorted(packer.probes.keys() if code.reads_any else collector.firm),
+        firm=sorted((packer.probes.keys() if code.reads_any else collector.firm) - bases),
         assigned_here=lineage.variables.assigned_here(collector.firm),
         deletes=sorted(code.deletes & namespace.keys()),
         sources=_sources(shell, {file, *(each.co_filename for each in collector.codes)}),
@@ -181,9 +198,40 @@ def collect(shell: Any, lineage: Lineage, code: Code, count: int, options: JobOp
         own_imports=code.imports,
         may_retry=options.may_retry,
     )
-    sent = [name for name in names if name not in left]
+    sent = list(dict.fromkeys(name for name in (*names, *departure.claims) if name not in left))
     used = _used_modules(code, collector, shell.compile.flags & FUTURES)
-    return Inputs(table, parcel, sent, left, cell, private, shipment, used)
+    notes = [left_behind_note(label, "notebook") for label in packer.left_behind]
+    left |= collector.unavailable
+    return Inputs(
+        table, parcel, packer.shared_values(), sent, left, cell, private, shipment, used, departure, notes
+    )
+
+
+def _held_digests(departure: Departure, digests: dict[str, bytes]) -> dict[str, bytes]:
+    """Return `VariableIdentity.held` for the variables of a job that have one."""
+    ledger = departure.ledger
+    namespace = ledger.shell.user_ns
+    held = {}
+    for name, claim in departure.claims.items():
+        bases = {group.version: digests.get(base_name(group)) for group in ledger.groups_for(claim)}
+        held[name] = held_digest(claim.name, digests.get(name), bases)
+    for name in (ledger.fetched.keys() & digests.keys()) - held.keys():
+        if ledger.fetched[name].digest == fast_digest(namespace[name], namespace):
+            held[name] = ledger.fetched[name].held
+        else:
+            del ledger.fetched[name]
+    return held
+
+
+def _check_bases(departure: Departure, refused: dict[str, str]) -> None:
+    """Raise if a held group refers to an object of the notebook that can no longer be pickled."""
+    for group in departure.groups:
+        if base_name(group) in refused:
+            names = listed(departure.ledger.names_in(group)) or "a held variable"
+            raise CaptureError(
+                f"{names} cannot be used in a job, because it refers to an object of the notebook that can no "
+                "longer be pickled. Undo that change, or run the cell without %%lakeshore."
+            )
 
 
 def _add_beside(
@@ -193,6 +241,8 @@ def _add_beside(
     origins = {}
     room = BESIDE_BYTES
     for name, entry in lineage.variables.drawn_with(names).items():
+        if type(namespace[name]) is Placeholder:  # the job that stored it is reused too
+            continue
         probe = packer.add(Kind.BESIDE.name_for(name), namespace[name], limit=room, loose=True)
         if probe is not None:
             room -= probe.size
@@ -211,7 +261,7 @@ def _check_sent(required: Collection[str], left: dict[str, str], code: Code) -> 
         )
 
 
-def _used_modules(code: Code, collector: _Collector, flags: int) -> set[str]:
+def _used_modules(code: Code, collector: Collector, flags: int) -> set[str]:
     """Return `Inputs.used`. Library settings and the notebook's other imports are optional on the worker."""
     probes = [
         probe
@@ -222,96 +272,9 @@ def _used_modules(code: Code, collector: _Collector, flags: int) -> set[str]:
         own = compile_tree(code.tree, flags)
     codes = [own, *(each for probe in probes for each in probe.codes)]
     pickled = {name for probe in probes for name in probe.used if name in sys.modules}
+    held = (group.description["code"]["used"] for group in collector.departure.groups)
+    pickled.update(name for used in held for name in used if name in sys.modules)
     return pickled.union(*map(imports_of, codes))
-
-
-class _Collector:
-    """Collect the variables that a cell reads, following calls into the notebook's functions.
-
-    Attributes
-    ----------
-    codes : set of CodeType
-        The code of those functions.
-    texts : set of str
-        Their string literals.
-    firm : set of str
-        The variables that the cell needs. The others are reached only through names that it assigns itself,
-        or that it may evaluate.
-    """
-
-    def __init__(self, shell: Any, table: Table) -> None:
-        self.packer = Packer(table)
-        self.codes: set[CodeType] = set()
-        self.texts: set[str] = set()
-        self._shell = shell
-        self._variables = variables_in(table.namespace)
-        if self._variables.get("open") is shell.user_ns_hidden.get("open"):  # IPython's wrapper
-            self._variables.pop("open", None)
-        self._limits: dict[str, float] = {}
-        self._reads_any = False
-        self._own: set[str] = set()
-        self._postponed: set[str] = set()
-        self.firm: set[str] = set()
-
-    def collect(self, code: Code) -> None:
-        for name, value in read_settings(self._shell).items():
-            self._add(name, value, loose=True)
-        self._own = code.own
-        for name in code.reads:
-            self._want(name)
-        for name in code.imports:
-            self._want_module(name)
-        self.firm = {*self.packer.probes, *self.packer.refused}
-        # What follows is sent in case the cell reads it.
-        self._own = set()
-        for name in sorted(self._postponed):
-            self._want(name)
-        for name in code.mentions:
-            self._want(name, GUESSED_BYTES)
-        if code.reads_any or self._reads_any:
-            self._want_all(code)
-
-    def _want_all(self, code: Code) -> None:
-        """Add the variables that strings mention, at any size, and all other variables that are small."""
-        for name in {word for text in (*code.texts, *self.texts) for word in WORD.findall(text)}:
-            self._want(name)
-        hidden = self._shell.user_ns_hidden
-        for name, value in self._variables.items():
-            is_output = name.startswith("_") and name in hidden and hidden[name] is value
-            if not is_output and name not in _OF_IPYTHON and name != "_lakeshore":
-                self._want(name, GUESSED_BYTES)
-
-    def _want(self, name: str, limit: float = math.inf) -> None:
-        if name in self._own:
-            self._postponed.add(name)
-            return
-        if name not in self._variables or name in self.packer.probes:
-            return
-        if limit > self._limits.get(name, 0):  # a variable that was too large gets another try
-            self._limits[name] = limit
-            self._add(name, self._variables[name], limit=limit)
-
-    def _want_module(self, module_name: str) -> None:
-        name = Kind.MODULE.name_for(module_name)
-        module = sys.modules.get(module_name)
-        if name not in self._limits and is_own(module):
-            self._limits[name] = math.inf
-            self._add(name, module)
-
-    def _add(self, name: str, value: object, *, limit: float = math.inf, loose: bool = False) -> None:
-        probe = self.packer.add(name, value, limit=limit, loose=loose)
-        if probe is None:
-            return
-        self.texts |= probe.files
-        for module in sorted(probe.modules):
-            self._want_module(module)
-        for code in probe.codes - self.codes:
-            self.codes.add(code)
-            self.texts |= bytecode.string_constants(code)
-            if dynamic.reads_any_global(code):
-                self._reads_any = True
-            for each in bytecode.globals_read(code):
-                self._want(each, limit)
 
 
 @functools.cache

@@ -19,7 +19,7 @@ from lakeshore.notebook.run.holders import old_holders
 from lakeshore.notebook.run.inputs import Inputs
 from lakeshore.notebook.run.notes import Remark, listed
 from lakeshore.reuse.derivations import Entry
-from lakeshore.reuse.earlier_cells import Earlier
+from lakeshore.reuse.earlier_cells import Earlier, is_held_alike
 from lakeshore.reuse.lineage import Lineage
 from lakeshore.wire.parcel_records import Kind, Record, label_of, records_from_stored
 
@@ -51,11 +51,12 @@ def restore_inputs(earlier: Earlier, inputs: Inputs, lineage: Lineage) -> list[s
     notes = old_holders(replaced, namespace)
 
     restored = _restore_related(earlier, table, related)
-    if differing:
-        cause = "unseeded random values" if set(differing) <= set(earlier.redrawn) else "different values"
+    different = [name for name in differing if not is_held_alike(old[name], new[name])]
+    if different:
+        cause = "unseeded random values" if set(different) <= set(earlier.redrawn) else "different values"
         remark = Remark(
             f"these variables had {cause} in the notebook, so the job's values were restored: "
-            f"{listed([*differing, *restored])}"
+            f"{listed([*different, *restored])}"
         )
         notes.insert(0, remark)
     rest = [name for name in related if name not in restored]

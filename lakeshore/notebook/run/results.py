@@ -4,35 +4,21 @@ from __future__ import annotations
 
 import contextlib
 import os
-import signal
 import sys
-import threading
 from collections.abc import Collection, Iterator
 from typing import Any
 
 from lakeshore.cells import environment, surroundings
 from lakeshore.cells.ending import Applied, apply, variables_in
 from lakeshore.cells.parcel import PROGRESS_BAR
+from lakeshore.cells.reachable import parts_of
 from lakeshore.cells.shell import apply_settings
 from lakeshore.cells.stored import Stored
 from lakeshore.cells.table import Table, without_collections
-from lakeshore.notebook.run.holders import old_holders, parts_of
+from lakeshore.notebook.run.holders import old_holders
 from lakeshore.notebook.run.notes import listed
 from lakeshore.notebook.run.stale import stale_note
 from lakeshore.operations.stored import Ending
-
-
-@contextlib.contextmanager
-def uninterrupted() -> Iterator[None]:
-    """Ignore interrupts in the block, which would leave the notebook's objects half updated."""
-    if threading.current_thread() is not threading.main_thread():
-        yield
-        return
-    handler = signal.signal(signal.SIGINT, signal.SIG_IGN)
-    try:
-        yield
-    finally:
-        signal.signal(signal.SIGINT, handler)
 
 
 @without_collections()
@@ -44,6 +30,12 @@ def take(shell: Any, stored: Stored, table: Table, imports: list[str]) -> tuple[
     _take_surroundings(ending, imports)  # first, because loading a variable may import a module
     names_before = set(namespace)
     applied = apply(ending, stored.parcel(), table, namespace)
+    for group in ending.get("resided", {"groups": []})[
+        "groups"
+    ]:  # they get placeholders and notes of their own
+        applied.missing = {
+            name: why for name, why in applied.missing.items() if name not in group["variables"]
+        }
     notes = [*ending["notes"], *apply_settings(shell, applied.others)]
     notes += _missing_notes(applied, names_before)
     if applied.stale:
@@ -90,6 +82,8 @@ def _displaced_variables(applied: Applied, table: Table, changed: list[Any]) -> 
     """Return the values of variables that were parts of objects which now have new parts."""
     if not applied.displaced:
         return []
-    former = {id(obj) for obj in parts_of(applied.displaced)} - {id(obj) for obj in parts_of(changed)}
+    former = {id(obj) for obj in parts_of(applied.displaced, table.namespace)} - {
+        id(obj) for obj in parts_of(changed, table.namespace)
+    }
     values = variables_in(table.namespace).values()
     return [value for value in values if id(value) in former and not table.is_constant(type(value))]

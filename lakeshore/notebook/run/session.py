@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import os
 from dataclasses import dataclass, field
 from typing import Any
 
+from lakeshore.notebook.held.hook import StatementHook
 from lakeshore.reuse.kernel_jobs import KernelJobs
 from lakeshore.reuse.lineage import Lineage
 
@@ -16,18 +16,18 @@ class Session:
 
     Attributes
     ----------
-    token : bytes
-        Tells a worker which cells may share a process.
+    hook : StatementHook
+        Has the kernel's record of held variables.
     """
 
     lineage: Lineage
+    hook: StatementHook
     jobs: KernelJobs = field(default_factory=KernelJobs)
-    token: bytes = field(default_factory=lambda: os.urandom(16))
 
 
 def session_of(shell: Any) -> Session:
     """Return the session of a shell."""
     if "_lakeshore_session" not in vars(shell):
-        shell._lakeshore_session = Session(Lineage(shell))
+        shell._lakeshore_session = Session(Lineage(shell), StatementHook(shell))
     session: Session = shell._lakeshore_session
     return session

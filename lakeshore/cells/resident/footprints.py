@@ -1,0 +1,147 @@
+"""Find the objects and the memory that a value consists of, in order to know which values share them."""
+
+from __future__ import annotations
+
+import contextlib
+import warnings
+from collections.abc import Container, Iterable
+from dataclasses import dataclass, field
+from types import CodeType, FunctionType, ModuleType
+from typing import Any
+
+from lakeshore.analysis.modules import is_own, loaded_class
+from lakeshore.cells import arrays
+from lakeshore.cells.hashers import NoHash
+from lakeshore.cells.picklers import Probe
+from lakeshore.cells.reachable import notebook_code, parts_of
+from lakeshore.cells.table import Table
+
+Storage = tuple[str, int]
+"""The device and the address of a tensor's memory."""
+
+
+@dataclass(slots=True)
+class Footprint:
+    """Everything that a value refers to, at any depth.
+
+    Attributes
+    ----------
+    objects : dict
+        The objects whose identity matters, by `id`.
+    arrays : list
+        The arrays among them, and the memory of tensors.
+    storages : set
+        The storages of its tensors.
+    codes, own_modules, used
+        As in `VariablePickler`.
+    """
+
+    objects: dict[int, Any] = field(default_factory=dict)
+    arrays: list[Any] = field(default_factory=list)
+    storages: set[Storage] = field(default_factory=set)
+    codes: set[CodeType] = field(default_factory=set)
+    own_modules: set[str] = field(default_factory=set)
+    used: set[str] = field(default_factory=set)
+
+    def tensors(self) -> list[Any]:
+        """Return the PyTorch tensors among the objects."""
+        return tensors_among(self.objects.values())
+
+
+def tensors_among(objects: Iterable[Any]) -> list[Any]:
+    """Return the objects that are PyTorch tensors."""
+    tensor = loaded_class("torch", "Tensor")
+    if tensor is None:
+        return []
+    return [obj for obj in objects if issubclass(type(obj), tensor)]
+
+
+def storage_of(tensor: Any) -> Storage | None:
+    """Return a tensor's storage, or None if it has no single block of memory."""
+    with contextlib.suppress(RuntimeError):  # such as a sparse tensor
+        address = tensor.untyped_storage().data_ptr()
+        if address:
+            return str(tensor.device), address
+    return None
+
+
+class Surveyor:
+    """Finds the footprints of the values of one namespace."""
+
+    def __init__(self, namespace: dict[str, Any]) -> None:
+        self._table = Table(namespace)
+        self._is_named: dict[type, bool] = {}
+
+    def footprint(self, value: object) -> Footprint:
+        """Return what a pickle of a value has or, if there can be none, what the value refers to."""
+        reader = Probe(self._table, arrays.Anchors(), hasher=NoHash())
+        try:
+            with warnings.catch_warnings(action="ignore"):
+                reader.dump(value)
+        except Exception:  # noqa: BLE001 - a user's object may raise anything when pickled
+            return self.references([value])
+        return self.of_probe(reader)
+
+    def of_probe(self, reader: Probe) -> Footprint:
+        """Return the footprint of what a probe has read, without the objects of its table."""
+        objects = {
+            key: obj
+            for key, (_, obj) in reader.seen.items()
+            if key in reader.by_value or not self._is_pickled_by_name(obj)
+        }
+        found = Footprint(objects, reader.arrays, set(), reader.codes, reader.modules, reader.used)
+        _add_storages(found)
+        return found
+
+    def boundary(self, value: object, table: Table) -> Footprint:
+        """Return what a pickle of a value has, with the objects of `table` that it refers to by number."""
+        reader = Probe(table, table.anchors(), hasher=NoHash())
+        with contextlib.suppress(Exception), warnings.catch_warnings(action="ignore"):  # packing reports it
+            reader.dump(value)
+        found = self.of_probe(reader)
+        found.objects.update((id(table.objects[n]), table.objects[n]) for n in reader.numbered)
+        return found
+
+    def references(self, values: Iterable[object], ends: Container[int] = ()) -> Footprint:
+        """Return what values refer to, as far as the garbage collector knows, up to the ids in `ends`."""
+        namespace = self._table.namespace
+        found = Footprint()
+        for obj in parts_of(values, namespace, ends):
+            kind = type(obj)
+            found.codes.update(notebook_code(obj, namespace))
+            if id(obj) in ends:
+                found.objects[id(obj)] = obj
+            elif issubclass(kind, ModuleType):
+                if is_own(obj):
+                    found.own_modules.add(obj.__name__)
+                    found.objects[id(obj)] = obj
+            elif issubclass(kind, (type, FunctionType)):
+                if getattr(obj, "__module__", None) == "__main__":
+                    found.objects[id(obj)] = obj
+            elif not self._table.is_constant(kind) and not self._is_pickled_by_name(obj):
+                found.objects[id(obj)] = obj
+        found.arrays = list(filter(arrays.is_array, found.objects.values()))
+        _add_storages(found)
+        return found
+
+    def _is_pickled_by_name(self, obj: Any) -> bool:
+        """Return whether each process has its own counterpart of an object, as of ``torch.float32``."""
+        kind = type(obj)
+        if kind not in self._is_named:
+            self._is_named[kind] = issubclass(kind, (type, FunctionType, ModuleType)) or _reduces_to_name(obj)
+        return self._is_named[kind]
+
+
+def _reduces_to_name(obj: Any) -> bool:
+    kind = type(obj)
+    # Such objects are implemented in C and have no state. Reducing any other object may copy much data.
+    if kind.__dictoffset__ or kind.__module__ not in ("torch", "builtins"):
+        return False
+    try:
+        return "__reduce__" in vars(kind) and isinstance(obj.__reduce__(), str)
+    except Exception:  # noqa: BLE001 - it cannot be pickled
+        return False
+
+
+def _add_storages(found: Footprint) -> None:
+    found.storages = set(filter(None, map(storage_of, found.tensors())))

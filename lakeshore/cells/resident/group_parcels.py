@@ -1,0 +1,87 @@
+"""Store the parcel of a held group as content, and read it again.
+
+Each large part is content of its own, so a new version stores only the tensors that have changed. The small
+parts are stored together. An index lists the records and all of that content.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, NamedTuple, TypedDict
+
+from lakeshore import wire
+from lakeshore.cells.ending import Applied, apply
+from lakeshore.cells.parcel import Parcel
+from lakeshore.cells.table import Table
+from lakeshore.operations.stored import Ending
+from lakeshore.wire.content import Split
+from lakeshore.wire.held_records import HeldGroup
+from lakeshore.wire.large import LARGE, Source
+from lakeshore.wire.parcel_records import StoredRecords, records_from_stored, records_to_stored
+
+Opener = Callable[[str], memoryview]
+"""Returns the named content as writable bytes that nothing else uses."""
+
+
+class _Index(TypedDict):
+    records: StoredRecords
+    large: list[str]
+    small: str | None
+
+
+class Contents(NamedTuple):
+    """The name of a parcel's index, and the names of all its content."""
+
+    index_name: str
+    names: list[str]
+
+
+def split_off(parcel: Parcel, split: Split) -> Contents:
+    """Add a parcel to the content that `split` collects."""
+    index = _Index(records=records_to_stored(parcel.records), large=[], small=None)
+    small = []
+    for part in parcel.parts:
+        if part.nbytes >= LARGE:
+            index["large"].append(split.add(Source.of(part), part))
+        else:
+            small.append(part)
+    names = list(index["large"])
+    if small:
+        names.append(split.add(Source.of(b"".join(small)), parcel))
+        index["small"] = names[-1]
+    index_name = split.add(Source.of(wire.pack(index)), parcel)
+    return Contents(index_name, list(dict.fromkeys([index_name, *names])))
+
+
+def read_parcel(index_name: str | None, open_content: Opener) -> Parcel:
+    """Return the parcel with this index, or an empty one for None."""
+    if index_name is None:
+        return Parcel()
+    index: _Index = wire.unpack(bytes(open_content(index_name)))
+    parcel = Parcel(records_from_stored(index["records"]))
+    large = iter(index["large"])
+    small = memoryview(b"")
+    if index["small"] is not None:
+        small = open_content(index["small"])
+    for record in parcel.records:
+        for size in record.sizes:
+            if size >= LARGE:
+                parcel.parts.append(open_content(next(large)))
+            else:
+                parcel.parts.append(bytearray(small[:size]))  # a copy, since tensors need aligned memory
+                small = small[size:]
+    return parcel
+
+
+def table_of(base: list[Any], like: Table) -> Table:
+    """Return the table to which a group's parcel refers."""
+    table = Table(like.namespace, shares_files=like.shares_files)
+    for obj in base:
+        table.add(obj)
+    return table
+
+
+def apply_group(group: HeldGroup, parcel: Parcel, table: Table, into: dict[str, Any]) -> Applied:
+    """Update the base of a group, which is in `table`, and put the group's stored variables `into` a dict."""
+    changed = [index + 1 for index in group["outdated"]]  # number 0 is the namespace
+    return apply(Ending(deleted=[], refused={}, changed=changed), parcel, table, into)

@@ -1,0 +1,174 @@
+"""A held group in a worker's process, and the check of whether a cell has changed it."""
+
+from __future__ import annotations
+
+import bisect
+import warnings
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+
+from lakeshore.cells import arrays
+from lakeshore.cells.hashers import NoHash, fast_hash
+from lakeshore.cells.parcel import Packer, Parcel
+from lakeshore.cells.picklers import Probe
+from lakeshore.cells.resident.footprints import Footprint, Storage, storage_of, tensors_among
+from lakeshore.cells.resident.group_parcels import table_of
+from lakeshore.cells.states import Differ, State, content_of
+from lakeshore.cells.table import Table
+from lakeshore.cells.updates import Update
+from lakeshore.wire.held_records import HeldGroup
+from lakeshore.wire.parcel_records import UPDATES
+
+
+class _Fingerprint(NamedTuple):
+    """The content of a value, and which of its group's objects and storages it has."""
+
+    digest: bytes
+    ids: frozenset[int]
+    storages: frozenset[Storage | None]
+
+
+class Packed(NamedTuple):
+    """The parcel of a group, the table that has its base and its objects, and what it lacks."""
+
+    parcel: Parcel
+    table: Table
+    refused: dict[str, str]
+    left_behind: list[str]
+
+
+def pack_group(base: list[Any], values: Mapping[str, Any], updates: list[Update], like: Table) -> Packed:
+    """Pickle the stored variables and the updates of a group."""
+    table = table_of(base, like)
+    packer = Packer(table, hasher=NoHash)
+    if updates:
+        packer.add(UPDATES, updates)
+    for name, value in values.items():
+        packer.add(name, value)
+    return Packed(packer.pack(first=(UPDATES,)), table, packer.refused, packer.left_behind)
+
+
+def layout_of(parcel: Parcel) -> bytes:
+    """Return a digest of a parcel's pickles without their buffers, which determine the order of its objects."""
+    hasher = fast_hash()
+    position = 0
+    for record in parcel.records:
+        hasher.update(parcel.parts[position])
+        position += len(record.sizes)
+    return hasher.digest()
+
+
+class LiveGroup:
+    """The variables of a held group as they were at the end of the last job.
+
+    It refers to nothing but the variables and the base, so that a cell can free any part of a variable.
+
+    Parameters
+    ----------
+    table : Table
+        The table with which the group's parcel was packed or loaded.
+
+    Attributes
+    ----------
+    stored : set of str
+        The variables that are in the store.
+    layout : bytes
+        The `layout_of` the stored parcel.
+    has_own_code : bool
+        Whether the group refers to one of the user's modules.
+    """
+
+    def __init__(
+        self, group: HeldGroup, base: list[Any], values: dict[str, Any], table: Table, layout: bytes
+    ) -> None:
+        self.values = values
+        self.stored = {name for name in values if group["variables"][name]["why_not_stored"] is None}
+        self.base = base
+        self.layout = layout
+        self.has_own_code = bool(group["code"]["own_modules"])
+        self._outdated = [base[index] for index in group["outdated"]]
+        self._rebuilt = {id(base[index]) for index in group["rebuilt"]}
+        self._value_ids = {name: id(value) for name, value in values.items()}
+
+        objects = table.objects[1 + len(base) :]
+        self._storages = set(filter(None, map(storage_of, tensors_among(objects))))
+        self._memory = sorted(arrays.bounds(obj) for obj in objects if arrays.is_array(obj))
+        self._ids = frozenset(map(id, objects))
+        of_base = table_of(base, table)
+        anchors = of_base.anchors()
+        self._fingerprints = {name: self._fingerprint(values[name], of_base, anchors) for name in self.stored}
+        self._of_outdated = self._fingerprint(list(map(content_of, self._outdated)), of_base, anchors)
+        # The other objects of the table were temporary, so their ids will be reused.
+        known = filter(None, [*self._fingerprints.values(), self._of_outdated])
+        self._ids = frozenset[int]().union(*(fingerprint.ids for fingerprint in known))
+
+    def drop(self, name: str) -> None:
+        """Free a variable that the notebook no longer has."""
+        self.values.pop(name, None)
+        self._value_ids.pop(name, None)
+        self.stored.discard(name)
+
+    def hand_over(self, like: Table) -> list[Any]:
+        """Remove what is stored, because the kernel has fetched it. Return the objects of the parcel, if known.
+
+        Pickling them again yields their order. Keeping a list would prevent cells from freeing them.
+        """
+        values = {name: self.values[name] for name in self.stored}
+        differ = Differ(table_of(self.base, like))
+        updates = []
+        for obj in self._outdated:
+            now = State(b"", differ.form(obj))
+            before = State(b"", object()) if id(obj) in self._rebuilt else now
+            updates.append(differ.update(obj, before, now))
+        packed = pack_group(self.base, values, list(filter(None, updates)), like)
+        for name in values:
+            self.drop(name)
+        self._outdated = []
+        if layout_of(packed.parcel) != self.layout:
+            return []
+        objects = packed.table.objects[1 + len(self.base) :]
+        self.base = [*self.base, *objects]
+        return objects
+
+    def has_base(self, base: list[Any]) -> bool:
+        """Return whether the group refers to exactly these objects."""
+        return list(map(id, base)) == list(map(id, self.base))
+
+    def had(self, name: str, value: object) -> bool:
+        """Return whether a variable still seems to have the same object."""
+        return self._value_ids.get(name) == id(value)
+
+    def is_unchanged(self, values: Mapping[str, Any], like: Table) -> bool:
+        """Return whether the outdated objects, and these values of stored variables, are as they were."""
+        table = table_of(self.base, like)
+        anchors = table.anchors()
+        for name, value in values.items():
+            before = self._fingerprints.get(name)
+            if before is None or before != self._fingerprint(value, table, anchors):
+                return False
+        if not self._outdated:
+            return True
+        now = self._fingerprint(list(map(content_of, self._outdated)), table, anchors)
+        return now is not None and now == self._of_outdated
+
+    def overlaps(self, footprint: Footprint) -> bool:
+        """Return whether a value outside the group has one of its objects, or a part of their memory."""
+        if not self._ids.isdisjoint(footprint.objects) or not self._storages.isdisjoint(footprint.storages):
+            return True
+        return bool(self._memory) and any(map(self._has_memory_of, footprint.arrays))
+
+    def _has_memory_of(self, array: Any) -> bool:
+        low, high = arrays.bounds(array)
+        starting_before = self._memory[: bisect.bisect_left(self._memory, (high,))]
+        return any(end > low for _, end in reversed(starting_before))
+
+    def _fingerprint(self, value: object, table: Table, anchors: arrays.Anchors) -> _Fingerprint | None:
+        reader = Probe(table, anchors, hasher=fast_hash())
+        try:
+            with warnings.catch_warnings(action="ignore"):
+                reader.dump(value)
+        except Exception:  # noqa: BLE001 - a user's object may raise anything when pickled
+            return None
+        ids = self._ids.intersection(reader.seen)
+        tensors = tensors_among(reader.seen[key][1] for key in ids)
+        return _Fingerprint(reader.digest, ids, frozenset(map(storage_of, tensors)))

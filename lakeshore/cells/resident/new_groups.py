@@ -1,0 +1,174 @@
+"""Pack and describe the held groups that a cell leaves."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+from lakeshore.analysis import bytecode, dynamic
+from lakeshore.cells import updates
+from lakeshore.cells.changes import names_holding
+from lakeshore.cells.descriptions import descriptions
+from lakeshore.cells.ending import variables_in
+from lakeshore.cells.reachable import referents
+from lakeshore.cells.resident.division import Piece
+from lakeshore.cells.resident.footprints import Footprint, Surveyor, storage_of, tensors_among
+from lakeshore.cells.resident.group_parcels import split_off
+from lakeshore.cells.resident.live_groups import LiveGroup, layout_of, pack_group
+from lakeshore.cells.table import Table
+from lakeshore.wire.content import Split
+from lakeshore.wire.held_records import HeldCode, HeldGroup, HeldVariable
+from lakeshore.wire.parcel_records import UPDATES
+
+
+class GroupMaker:
+    """Makes the groups of one job, after the objects that return to the notebook were added to its `table`.
+
+    Parameters
+    ----------
+    count : int
+        The number of the job's cell.
+    earlier : list
+        The groups that the new ones replace.
+    split : Split
+        Collects the content to store.
+
+    Attributes
+    ----------
+    left_behind : set of str
+        See `Packer.left_behind`.
+    """
+
+    def __init__(
+        self, table: Table, job: str, count: int, earlier: list[tuple[HeldGroup, LiveGroup]], split: Split
+    ) -> None:
+        self._table = table
+        self._job = job
+        self._count = count
+        self._earlier = earlier
+        self._split = split
+        self._surveyor = Surveyor(table.namespace)
+        self._n_made = 0
+        self.left_behind: set[str] = set()
+
+    def make(self, pieces: list[Piece]) -> tuple[HeldGroup, LiveGroup]:
+        """Return the description of a group, and what the process keeps of it."""
+        footprints = [self._footprint(piece) for piece in pieces]
+        numbers = self._base_numbers(pieces, footprints)
+        base = [self._table.objects[n] for n in numbers]
+        stored = [piece for piece in pieces if piece.why_not_stored is None]
+        stored_values = {piece.name: piece.value for piece in stored if piece.name is not None}
+        packed = pack_group(
+            base, stored_values, [piece.value for piece in stored if piece.is_update], self._table
+        )
+        for piece in stored:  # pickling may fail although the probe has succeeded
+            piece.why_not_stored = packed.refused.get(piece.name or UPDATES)
+
+        self.left_behind.update(packed.left_behind)
+        self._n_made += 1
+        tensors = [tensor for footprint in footprints for tensor in footprint.tensors()]
+        group = HeldGroup(
+            version=f"{self._job}.{self._n_made}",
+            cell=self._count,
+            variables={
+                piece.name: self._variable(piece.name, piece) for piece in pieces if piece.name is not None
+            },
+            base=numbers,
+            outdated=[],
+            rebuilt=[],
+            unkept=[],
+            lost=[],
+            changed_names=self._names_holding(pieces),
+            index=None,
+            contents=[],
+            size_bytes=packed.parcel.size,
+            code=_code_of(footprints),
+            has_graph=any(tensor.grad_fn is not None for tensor in tensors),
+            has_leaves=any(tensor.requires_grad and tensor.is_leaf for tensor in tensors),
+        )
+        _add_changes(group, pieces, base)
+        if packed.parcel.records:
+            group["index"], group["contents"] = split_off(packed.parcel, self._split)
+        values = {piece.name: piece.value for piece in pieces if piece.name is not None}
+        return group, LiveGroup(group, base, values, packed.table, layout_of(packed.parcel))
+
+    def _footprint(self, piece: Piece) -> Footprint:
+        """Return the footprint of a piece up to the objects that the notebook has, which it includes."""
+        if piece.why_not_stored is None:
+            return self._surveyor.boundary(piece.value, self._table)
+        values = [piece.value] if piece.target is None else referents(piece.target)
+        return self._surveyor.references(values, self._table.numbers)
+
+    def _base_numbers(self, pieces: list[Piece], footprints: list[Footprint]) -> list[int]:
+        table = self._table
+        anchors = table.anchors()
+        keys = {id(piece.target) for piece in pieces}
+        storages = set()
+        for piece, footprint in zip(pieces, footprints, strict=True):
+            keys.update(footprint.objects)
+            keys.update(id(anchors.around(array)) for array in footprint.arrays)
+            if piece.why_not_stored is not None:
+                storages |= footprint.storages
+        if storages:  # an object that is not stored may have a view of one of the notebook's tensors
+            keys.update(
+                id(tensor) for tensor in tensors_among(table.objects) if storage_of(tensor) in storages
+            )
+        return sorted({table.numbers[key] for key in keys if key in table.numbers} - {0})
+
+    def _names_holding(self, pieces: list[Piece]) -> list[str]:
+        """Return the variables that have an input whose change is not stored."""
+        keys = {
+            id(piece.target) for piece in pieces if piece.name is None and piece.why_not_stored is not None
+        }
+        if not keys:
+            return []
+        numbers = [self._table.numbers[key] for key in keys]
+        return names_holding(numbers, variables_in(self._table.namespace), self._table)
+
+    def _variable(self, name: str, piece: Piece) -> HeldVariable:
+        cell = self._count
+        for group, live in self._earlier:
+            if live.had(name, piece.value):
+                cell = group["variables"][name]["cell"]
+        description = descriptions({name: piece.value}, [name])[name]
+        return HeldVariable(description=description, cell=cell, why_not_stored=piece.why_not_stored)
+
+
+def _add_changes(group: HeldGroup, pieces: list[Piece], base: list[Any]) -> None:
+    """Record which objects of a group's base have changed."""
+    indexes = {id(obj): index for index, obj in enumerate(base)}
+    for piece in pieces:
+        if piece.name is not None:
+            continue
+        index = indexes[id(piece.target)]
+        if not piece.is_update:
+            group["lost"].append(index)
+            continue
+        if piece.why_not_stored is None:
+            group["outdated"].append(index)
+        else:
+            group["unkept"].append(index)
+        if piece.value[0] is updates.take_over:
+            group["rebuilt"].append(index)
+
+
+def _code_of(footprints: Iterable[Footprint]) -> HeldCode:
+    reads: set[str] = set()
+    texts: set[str] = set()
+    own_modules: set[str] = set()
+    used: set[str] = set()
+    reads_any = False
+    for footprint in footprints:
+        own_modules |= footprint.own_modules
+        used |= footprint.used
+        for code in footprint.codes:
+            reads |= bytecode.globals_read(code)
+            texts |= bytecode.string_constants(code)
+            reads_any |= dynamic.reads_any_global(code)
+    return HeldCode(
+        reads=sorted(reads),
+        texts=sorted(text for text in texts if text.isprintable()),
+        reads_any=reads_any,
+        own_modules=sorted(own_modules),
+        used=sorted(filter(None, used)),
+    )

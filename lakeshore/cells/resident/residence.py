@@ -1,0 +1,84 @@
+"""What a worker's process keeps of a notebook between its cells."""
+
+from __future__ import annotations
+
+import gc
+from collections.abc import Collection
+from dataclasses import dataclass, field
+from typing import Any
+
+from lakeshore.cells.environment import Changes
+from lakeshore.cells.resident.live_groups import LiveGroup
+from lakeshore.cells.resident.own_modules import OwnModules
+from lakeshore.cells.resident.request import Residency, from_runs
+from lakeshore.cells.table import Table
+
+
+@dataclass(slots=True)
+class Residence:
+    """The live objects of one notebook.
+
+    Attributes
+    ----------
+    last_job : str or None
+        The job after which `objects` were the same as the kernel's, or None if that is not known.
+    objects : dict
+        The mirrored objects, by serial.
+    groups : dict
+        The held groups, by version.
+    credentials : dict
+        The environment variables that cells have set, but that are not stored.
+    """
+
+    last_job: str | None = None
+    objects: dict[int, Any] = field(default_factory=dict)
+    groups: dict[str, LiveGroup] = field(default_factory=dict)
+    modules: OwnModules = field(default_factory=OwnModules)
+    credentials: Changes = field(default_factory=dict)
+
+    def release(self) -> None:
+        """Free all objects."""
+        self.forget_objects()
+        self.groups.clear()
+        self.modules.clear()
+        self.credentials.clear()
+        gc.collect()
+
+    def forget_objects(self) -> None:
+        """Free the mirrored objects."""
+        self.last_job = None
+        self.objects.clear()
+
+    def forget_own_code(self) -> None:
+        """Free the groups that refer to the user's modules, if they can be loaded again."""
+        for version, group in list(self.groups.items()):
+            if group.has_own_code and group.stored == group.values.keys():
+                del self.groups[version]
+
+    def follow(self, request: Residency, like: Table) -> None:
+        """Catch up with what the notebook has fetched, assigned and deleted since the last job."""
+        if self.last_job is None or request["after"] != self.last_job:
+            self.forget_objects()
+        for version, first_serial in request["fetched"].items():
+            if version in self.groups:
+                self.objects.update(enumerate(self.groups[version].hand_over(like), first_serial))
+        alive = from_runs(request["alive"])
+        self.objects = {serial: self.objects[serial] for serial in alive if serial in self.objects}
+        if self._drop_variables(request["held"]):
+            gc.collect()  # a model has cycles, and the next one may need its memory
+
+    def _drop_variables(self, held: dict[str, list[str]]) -> bool:
+        """Free the held variables that the notebook no longer has. Return whether there were any."""
+        has_dropped = False
+        for version, group in list(self.groups.items()):
+            names: Collection[str] = held.get(version, ())
+            for name in group.values.keys() - names:
+                has_dropped |= name in group.stored
+                group.drop(name)
+            if version not in held:
+                del self.groups[version]
+        return has_dropped
+
+
+current = Residence()
+"""The residence of this process. A process runs the cells of only one kernel."""

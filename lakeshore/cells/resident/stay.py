@@ -1,0 +1,362 @@
+"""One job's use of a residence: find its inputs among the live objects, and leave its results there."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import Any
+
+from lakeshore.cells.changes import Changes, Watch
+from lakeshore.cells.ending import Outcome, assigned_variables, pack_outcome, variables_in
+from lakeshore.cells.parcel import Parcel, Unpacked, unpack
+from lakeshore.cells.resident.division import Division, Piece, Pieces, divide
+from lakeshore.cells.resident.group_parcels import Opener, apply_group, read_parcel, table_of
+from lakeshore.cells.resident.live_groups import LiveGroup, layout_of
+from lakeshore.cells.resident.mirror import result_serials
+from lakeshore.cells.resident.new_groups import GroupMaker
+from lakeshore.cells.resident.request import GivenGroup, Residency, StoredDelta, from_runs, value_name
+from lakeshore.cells.resident.residence import Residence
+from lakeshore.cells.table import MISSING, Table
+from lakeshore.cells.trained.left_behind import left_behind_note
+from lakeshore.errors import TransportError, VariableGone
+from lakeshore.operations.stored import Ending, Resided
+from lakeshore.wire.content import Split
+from lakeshore.wire.held_records import HeldGroup, gone_message
+from lakeshore.wire.parcel_records import UPDATES, VALUE, Kind
+
+_VALUE_FRACTION = 32
+"""A cell's last value that is smaller than the limit divided by this number returns as a copy."""
+
+
+class _Spare:
+    """Holds a variable that the cell does not read, so that assigning or deleting it frees its memory."""
+
+    def __init__(self, value: object) -> None:
+        self.value = value
+
+
+@dataclass(slots=True)
+class _Guest:
+    """A held group that the job has.
+
+    Attributes
+    ----------
+    gone : list of str
+        The variables of the group that existed only in another process.
+    must_store : bool
+        Whether the group counts as changed, since there is no way to show that it is not.
+    """
+
+    given: GivenGroup
+    live: LiveGroup
+    gone: list[str] = field(default_factory=list)
+    must_store: bool = False
+
+    @property
+    def group(self) -> HeldGroup:
+        return self.given["group"]
+
+
+class Stay:
+    """Loads the inputs of a job, and packs its results. Call the methods in the order of their definition.
+
+    Attributes
+    ----------
+    table : Table
+        The job's objects.
+    notes : list of str
+        Sentences for the status line.
+    """
+
+    def __init__(
+        self, residence: Residence, request: Residency, table: Table, job: str, open_content: Opener
+    ) -> None:
+        self.notes: list[str] = []
+        self._residence = residence
+        self._request = request
+        self.table = table
+        self._job = job
+        self._open = open_content
+        self._is_warm = False
+        self._guests: list[_Guest] = []
+        self._spares: dict[str, LiveGroup] = {}
+        self._before: dict[str, Any] = {}
+        self._watch: Watch | None = None
+
+    def live_inputs(self) -> list[Unpacked] | None:
+        """Fill the table from the live objects, and return the job's values. Return None if they must be loaded."""
+        residence = self._residence
+        residence.follow(self._request, self.table)
+        self._is_warm = residence.last_job is not None
+        delta = self._request["delta"]
+        if delta is None or not self._is_warm:
+            return None
+        values = self._apply(delta)
+        if values is None:
+            self._is_warm = False
+            residence.forget_objects()
+        return values
+
+    def _apply(self, delta: StoredDelta) -> list[Unpacked] | None:
+        objects = self._residence.objects
+        known = from_runs(delta["known"])
+        if not all(serial in objects for serial in known):
+            return None
+        live = table_of([objects[serial] for serial in known], self.table)
+        parcel = Parcel.read(delta["records"], list(map(bytearray, delta["parts"])))
+        if delta["index"] is not None:
+            parcel = read_parcel(delta["index"], self._open)
+        values = []
+        for unpacked in defining(unpack(parcel, live), self.table.namespace):
+            if unpacked.name != UPDATES:
+                values.append(unpacked)
+                continue
+            self._residence.last_job = None  # until the kernel has learned of these updates
+            if unpacked.error is not None or not _update_all(unpacked.value):
+                return None
+        for number in from_runs(delta["numbers"]):
+            self.table.add(live.objects[number])
+        return values
+
+    def take_groups(self) -> None:
+        """Get the job's held groups, from this process or else from the store.
+
+        Raises
+        ------
+        VariableGone
+            If the cell needs something that existed only in another process.
+        """
+        for given in self._request["groups"]:
+            self._guests.append(self._guest(given))
+
+    def _guest(self, given: GivenGroup) -> _Guest:
+        group = given["group"]
+        base = list(self.table.objects[given["base_number"]])
+        stored = {name for name, each in group["variables"].items() if each["why_not_stored"] is None}
+        groups = self._residence.groups
+        live = groups.get(group["version"])
+        is_live = live is not None and live.has_base(base) and stored <= live.values.keys()
+        present = live.values.keys() if live is not None and is_live else stored
+        gone = [name for name in group["variables"] if name not in present]
+        needed = [name for name in gone if name in given["required"]]
+        if needed or (group["unkept"] and not is_live):
+            raise VariableGone(gone_message(group, needed))
+        if live is None or not is_live:
+            groups.pop(group["version"], None)
+            live = None  # free its memory before the new copy needs that
+            if group["lost"]:
+                self.notes.append(gone_message(group, []))
+            live = self._load(given, base, stored)
+            groups[group["version"]] = live
+        reads_unstored = any(name in live.values and name not in live.stored for name in given["wanted"])
+        return _Guest(given, live, gone, must_store=reads_unstored or bool(group["lost"] or group["unkept"]))
+
+    def _load(self, given: GivenGroup, base: list[Any], stored: set[str]) -> LiveGroup:
+        group = given["group"]
+        parcel = read_parcel(group["index"], self._open)
+        layout = layout_of(parcel)
+        table = table_of(base, self.table)
+        loaded: dict[str, Any] = {}
+        applied = apply_group(group, parcel, table, loaded)
+        problems = [f"`{name}` ({why})" for name, why in applied.missing.items() if name in stored]
+        if problems or applied.stale:
+            what = ", ".join(problems) or "its changes to the notebook's objects"
+            raise TransportError(
+                f"the results of cell {group['cell']} could not be loaded on the worker: {what}. Run that "
+                "cell again."
+            )
+        values = {name: value for name, value in loaded.items() if name in stored}
+        return LiveGroup(group, base, values, table, layout)
+
+    def begin(self) -> None:
+        """Record the state before the cell, and give the cell its held variables."""
+        table = self.table
+        namespace = table.namespace
+        self._before = variables_in(namespace)
+        outdated = [n for guest in self._guests for n in self._numbers(guest, "outdated", "unkept")]
+        self._watch = Watch(table, outdated=outdated)
+        self._residence.last_job = None  # until the kernel has the cell's results
+        # Nothing else may refer to these values, so that the cell can free them.
+        for guest in self._guests:
+            del self._residence.groups[guest.group["version"]]
+            for name in guest.live.values.keys() & guest.given["wanted"]:
+                namespace[name] = guest.live.values.pop(name)
+        for live in [*self._residence.groups.values(), *(guest.live for guest in self._guests)]:
+            for name in live.values.keys() & self._request["overwritten"]:
+                namespace[name] = _Spare(live.values.pop(name))
+                self._spares[name] = live
+
+    def _numbers(self, guest: _Guest, *keys: Any) -> list[int]:
+        """Return the numbers in the job's table of some objects of a group's base."""
+        numbers = self.table.numbers
+        group: Any = guest.group
+        objects = [guest.live.base[index] for key in keys for index in group[key]]
+        return [numbers[id(obj)] for obj in objects if id(obj) in numbers]
+
+    def finish(self, others: dict[str, Any], count: int, holder: str, split: Split) -> tuple[Ending, Parcel]:
+        """Return the summary and the parcel of what returns to the notebook. Add the held groups to `split`.
+
+        `others` has the values that are not variables, `count` is the cell's number, and `holder` the worker.
+        """
+        table = self.table
+        namespace = table.namespace
+        assert self._watch is not None
+        self._put_back_spares()
+        changes = self._watch.changes()
+        taken = {guest.group["version"]: self._take_wanted(guest) for guest in self._guests}
+
+        pieces = Pieces(table)
+        pieces.add_variables(assigned_variables(table, self._before, changes))
+        pieces.add_changes(changes.updates, [table.objects[n] for n in changes.lost])
+        self._add_value(pieces, others)
+        changed = [
+            guest
+            for guest in self._guests
+            if self._has_changed(guest, taken[guest.group["version"]], changes, pieces)
+        ]
+        deleted = []
+        for guest in self._guests:
+            values = taken.pop(guest.group["version"])
+            deleted += [name for name, value in values.items() if value is MISSING]
+            guest.live.values.update((name, value) for name, value in values.items() if value is not MISSING)
+        if changed:
+            changes = self._dissolve(changed)
+            pieces = Pieces(table)
+            pieces.add_variables(assigned_variables(table, self._before, changes))
+            pieces.add_changes(changes.updates, [table.objects[n] for n in changes.lost])
+            self._add_value(pieces, others)
+
+        inputs = {
+            name: value for name, value in self._before.items() if namespace.get(name, MISSING) is value
+        }
+        large_bytes = self._request["large_bytes"]
+        may_hold = sum(piece.size_bytes for piece in pieces.all) * _VALUE_FRACTION >= large_bytes
+        if may_hold and not split.is_possible():  # a control plane of an earlier release
+            large_bytes = sys.maxsize
+        division = divide(pieces, table, inputs, large_bytes, self._request["keep"])
+        ending, parcel = self._pack_returned(division, changes, others)
+        ending["deleted"] += deleted
+        maker = GroupMaker(table, self._job, count, [(guest.group, guest.live) for guest in changed], split)
+        made = [maker.make(pieces) for pieces in division.groups]
+        ending["notes"] += [left_behind_note(label, "job") for label in sorted(maker.left_behind)]
+        for group, _ in made:
+            for name, variable in group["variables"].items():
+                ending["descriptions"][name] = variable["description"]
+                if variable["why_not_stored"] is not None:
+                    ending["refused"][name] = variable["why_not_stored"]
+        ending["resided"] = Resided(
+            holder=holder,
+            was_warm=self._is_warm,
+            groups=[group for group, _ in made],
+            superseded=[guest.group["version"] for guest in changed],
+            gone=[name for guest in self._guests for name in guest.gone],
+        )
+        unchanged = [(guest.group, guest.live) for guest in self._guests if guest not in changed]
+        self._settle([*unchanged, *made], ending["resided"]["groups"], changes.replaced)
+        return ending, parcel
+
+    def _put_back_spares(self) -> None:
+        """Return the variables that the cell has neither assigned nor deleted to their groups."""
+        namespace = self.table.namespace
+        for name, live in self._spares.items():
+            if type(namespace.get(name)) is not _Spare:
+                live.drop(name)
+                continue
+            live.values[name] = namespace.pop(name).value
+            if name in self._before:
+                namespace[name] = self._before[name]
+
+    def _take_wanted(self, guest: _Guest) -> dict[str, Any]:
+        """Remove the variables that a group gave the cell from the namespace, and return them."""
+        given = [name for name in guest.given["wanted"] if name not in guest.gone]
+        return {name: self.table.namespace.pop(name, MISSING) for name in given}
+
+    def _add_value(self, pieces: Pieces, others: Mapping[str, Any]) -> None:
+        """Let the cell's last value be held if it is large, as the model is after ``model.eval()``."""
+        if VALUE not in others:
+            return
+        added = pieces.add_variables({value_name(self._job): others[VALUE]})
+        (piece,) = added
+        if (
+            piece.why_not_stored is not None
+            or piece.size_bytes * _VALUE_FRACTION < self._request["large_bytes"]
+        ):
+            pieces.discard(added)
+
+    def _has_changed(self, guest: _Guest, wanted: dict[str, Any], changes: Changes, pieces: Pieces) -> bool:
+        live = guest.live
+        objects = self.table.objects
+        if guest.must_store or any(value is MISSING for value in wanted.values()):
+            return True
+        if not {id(objects[n]) for n in changes.replaced}.isdisjoint(map(id, live.base)):
+            return True
+        if any(live.overlaps(piece.footprint) for piece in pieces.all):
+            return True
+        # The cell cannot have changed what only the other variables of the group refer to.
+        return not live.is_unchanged(wanted, self.table)
+
+    def _dissolve(self, changed: list[_Guest]) -> Changes:
+        """Make the variables and updates of these groups results of the cell. Return all changes."""
+        assert self._watch is not None
+        namespace = self.table.namespace
+        outdated = []
+        rebuilt = set()
+        for guest in changed:
+            for name, value in guest.live.values.items():
+                namespace.setdefault(name, value)
+            outdated += self._numbers(guest, "outdated", "unkept")
+            rebuilt.update(self._numbers(guest, "rebuilt"))
+        return self._watch.resend(outdated, rebuilt)
+
+    def _pack_returned(
+        self, division: Division, changes: Changes, others: dict[str, Any]
+    ) -> tuple[Ending, Parcel]:
+        held = [piece for group in division.groups for piece in group]
+        values = {piece.name: piece.value for piece in division.returned if piece.name is not None}
+        values.pop(value_name(self._job), None)
+        if any(piece.name == value_name(self._job) for piece in held):
+            others = {name: value for name, value in others.items() if name != VALUE}
+        updates = [piece.value for piece in division.returned if piece.is_update]
+        lost = [self.table.numbers[id(piece.value)] for piece in held if _is_lost(piece)]
+        outcome = Outcome(values, Changes(updates, changes.replaced, lost), others)
+        return pack_outcome(self.table, self._before, outcome)
+
+    def _settle(
+        self, groups: list[tuple[HeldGroup, LiveGroup]], new: list[HeldGroup], replaced: Collection[int]
+    ) -> None:
+        """Keep the job's objects for the next one."""
+        residence = self._residence
+        request = self._request
+        objects = self.table.objects
+        serials = dict(zip(from_runs(request["numbers"]), from_runs(request["serials"]), strict=True))
+        serials |= result_serials(serials, len(objects), request["next_serial"], new)
+        for number, serial in serials.items():
+            if objects[number] is MISSING or number in replaced:
+                residence.objects.pop(serial, None)
+            else:
+                residence.objects[serial] = objects[number]
+        residence.groups.update((group["version"], live) for group, live in groups)
+        residence.last_job = self._job
+
+
+def _is_lost(piece: Piece) -> bool:
+    return piece.name is None and not piece.is_update
+
+
+def defining(values: Iterator[Unpacked], namespace: dict[str, Any]) -> Iterator[Unpacked]:
+    """Define each variable as soon as it is loaded, since loading the next one may run code that reads it."""
+    for unpacked in values:
+        if unpacked.error is None and Kind.VARIABLE.includes(unpacked.name):
+            namespace[unpacked.name] = unpacked.value
+        yield unpacked
+
+
+def _update_all(updates: list[Any]) -> bool:
+    """Apply updates. Return whether all have succeeded."""
+    try:
+        for update, *arguments in updates:
+            update(*arguments)
+    except Exception:  # noqa: BLE001 - it runs the `__setstate__` of the user's classes
+        return False
+    return True

@@ -1,0 +1,152 @@
+"""Fetch held groups from the store into the notebook."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any
+
+import psutil
+
+from lakeshore.cells.hashers import fast_digest
+from lakeshore.cells.parcel import Parcel
+from lakeshore.cells.picklers import digest_of
+from lakeshore.cells.resident.group_parcels import apply_group, read_parcel, table_of
+from lakeshore.cells.resident.request import is_value_name
+from lakeshore.cells.table import Table, without_collections
+from lakeshore.errors import ContentError, PlaneUnavailable, TransportError, VariableTooLarge
+from lakeshore.metrics.memory import memory_limit
+from lakeshore.notebook.held.ledger import Claim, Fetched, Group, Ledger
+from lakeshore.notebook.run.interrupts import uninterrupted
+from lakeshore.notebook.run.notes import listed
+from lakeshore.planes.base import capabilities
+from lakeshore.planes.content.progress import Bar
+from lakeshore.planes.content.store import mapped
+from lakeshore.reuse.cell_identity import held_digest
+from lakeshore.text import size
+from lakeshore.wire.content import size_of
+
+
+def fetch(ledger: Ledger, groups: list[Group]) -> None:
+    """Download groups and apply them. After an error or an interrupt, the notebook is unchanged.
+
+    Raises
+    ------
+    VariableTooLarge
+        If they do not fit in memory.
+    """
+    groups = [group for group in groups if group.description["index"] is not None]
+    if not groups:
+        return
+    claims = [claim for claim in ledger.claims() if claim.can_fetch and _is_served(ledger, claim, groups)]
+    label = listed([claim.name for claim in claims if not claim.name.startswith("_")]) or "a cell's value"
+    _check_memory(groups, label)
+    parcels = _download(groups, label)
+    was_in_statement = ledger.is_in_statement
+    try:
+        ledger.is_in_statement = False  # looking at other variables must not fetch them
+        with uninterrupted(), without_collections():
+            _apply_all(ledger, groups, parcels, claims)
+    finally:
+        ledger.is_in_statement = was_in_statement
+    ledger.tidy()
+
+
+def _is_served(ledger: Ledger, claim: Claim, groups: list[Group]) -> bool:
+    return set(ledger.groups_for(claim)) <= set(groups)
+
+
+def _check_memory(groups: list[Group], label: str) -> None:
+    needed = sum(group.description["size_bytes"] for group in groups)
+    free = min(psutil.virtual_memory().available, memory_limit() - psutil.Process().memory_info().rss)
+    if needed > free:
+        raise VariableTooLarge(
+            f"fetching {label} needs {size(needed)} of memory, but this machine has only {size(max(0, free))} "
+            f"available. Start this cell with %%lakeshore run {groups[0].link.queue}, so that it runs where "
+            "the data is, or compute a smaller result in such a cell."
+        )
+
+
+def _download(groups: list[Group], label: str) -> list[Parcel]:
+    """Return the parcels of groups. The content goes through this machine's cache, so a download can resume."""
+    total = sum(size_of(name) for group in groups for name in group.description["contents"])
+    opened: set[str] = set()
+
+    def open_content(group: Group, name: str) -> memoryview:
+        store = capabilities(group.link.plane).content_store
+        assert store is not None
+        if name not in opened:
+            opened.add(name)
+            bar.begin(lambda: label.replace("`", ""), size_of(name))
+        return mapped(
+            name, store.folder, lambda suspect: store.fetch(name, suspect=suspect, progress=bar.advance)
+        )
+
+    try:
+        with Bar("fetching", total) as bar:
+            return [read_parcel(group.description["index"], partial(open_content, group)) for group in groups]
+    except PlaneUnavailable as error:
+        raise PlaneUnavailable(f"cannot fetch {label} from {groups[0].link.plane!r}: {error}") from None
+    except ContentError as error:
+        cell = groups[0].description["cell"]
+        raise ContentError(f"cannot fetch {label}, so cell {cell} must run again: {error}") from None
+
+
+def _apply_all(ledger: Ledger, groups: list[Group], parcels: list[Parcel], claims: list[Claim]) -> None:
+    namespace = ledger.shell.user_ns
+    before = {claim: _held_digest(ledger, claim) for claim in claims if not is_value_name(claim.name)}
+    values: dict[Claim, Any] = {}
+    problems = []
+    for group, parcel in zip(groups, parcels, strict=True):
+        own = [claim for claim in ledger.claims() if claim.group is group and group.is_stored(claim.name)]
+        table = table_of(group.base, Table(namespace, shares_files=group.link.is_local))
+        loaded: dict[str, Any] = {}
+        applied = apply_group(group.description, parcel, table, loaded)
+        failed = {claim.name: applied.missing[claim.name] for claim in own if claim.name in applied.missing}
+        if applied.stale:
+            failed[f"the changes of cell {group.description['cell']}"] = "they could not be applied"
+        if failed:  # the group stays as it is, and jobs can still use it
+            problems += [f"`{name}` ({why})" if name.isidentifier() else name for name, why in failed.items()]
+            continue
+        values.update((claim, loaded[claim.name]) for claim in own)
+        _mark_fetched(group, table)
+    ledger.settle(values)
+    for claim, digest in before.items():
+        if claim.group is None and not claim.needs:
+            ledger.fetched[claim.name] = Fetched(digest, fast_digest(claim.value, namespace))
+    if problems:
+        raise TransportError(
+            f"the notebook cannot load {', '.join(problems)}. Install what is missing, or start this cell "
+            f"with %%lakeshore run {groups[0].link.queue}."
+        )
+
+
+def _held_digest(ledger: Ledger, claim: Claim) -> bytes:
+    namespace = ledger.shell.user_ns
+    bases = {group.version: digest_of(group.base, namespace) for group in ledger.groups_for(claim)}
+    own = None if claim.group is not None else digest_of(claim.value, namespace)
+    return held_digest(claim.name, own, bases)
+
+
+def _mark_fetched(group: Group, table: Table) -> None:
+    """Reduce a group to what was not stored, and tell the mirror that its process has the fetched objects."""
+    description = group.description
+    mirror = group.link.mirror
+    first = 1 + len(group.base)
+    has_remains = bool(description["lost"]) or not all(map(group.is_stored, description["variables"]))
+    if group.epoch is mirror.epoch:
+        serial = mirror.allocate(len(table.objects) - first)
+        group.link.fetched[group.version] = serial
+        new = {n: serial + n - first for n in range(first, len(table.objects))}
+        pinned = set(map(id, table.objects if has_remains else group.base))
+        mirror.record(table, [index + 1 for index in description["outdated"]], new, pinned)
+    group.base = table.objects[1:] if has_remains else []
+    group.description = {
+        **description,
+        "variables": {
+            name: each for name, each in description["variables"].items() if not group.is_stored(name)
+        },
+        "outdated": [],
+        "index": None,
+        "contents": [],
+        "size_bytes": 0,
+    }

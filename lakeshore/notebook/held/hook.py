@@ -1,0 +1,84 @@
+"""Prepare each statement that the shell runs. ``%load_ext lakeshore`` imports this, so it must stay light."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Awaitable, Callable
+from types import CodeType
+from typing import TYPE_CHECKING, Any
+
+from lakeshore.errors import LakeshoreError
+from lakeshore.notebook.auto.requests import Requests
+from lakeshore.patching import Patches
+
+if TYPE_CHECKING:
+    from lakeshore.notebook.held.ledger import Ledger
+
+_RunCode = Callable[..., Awaitable[Any]]
+
+
+class StatementHook:
+    """Fetches the held variables of each statement, from `start` to `stop`.
+
+    Attributes
+    ----------
+    ledger : Ledger or None
+        None until the first cell has run as a job.
+    """
+
+    def __init__(self, shell: Any) -> None:
+        self.ledger: Ledger | None = None
+        self._shell = shell
+        self._patches = Patches()
+        self._requests: Requests | None = None
+        self._is_in_cell = False
+
+    def start(self) -> None:
+        """Prepare each statement from now on."""
+        self._requests = Requests(self._shell)
+        self._patches.add(lambda: self._shell, "run_code", self._prepared, on_top=True)
+        if self.ledger is not None:
+            self.ledger.is_in_statement = False
+
+    def stop(self) -> None:
+        """Restore the shell. Placeholders then fetch their values on every use, since any may be a cell's."""
+        self._requests = None  # our wrapper stays in use if another extension has wrapped it
+        self._patches.restore()
+        if self.ledger is not None:
+            self.ledger.is_in_statement = True
+
+    def _prepared(self, run_code: _RunCode) -> _RunCode:
+        @functools.wraps(run_code)
+        async def prepared(code: CodeType, result: Any = None, **kwargs: Any) -> Any:
+            ledger = self.ledger
+            if ledger is None or not ledger.groups or self._requests is None:
+                return await run_code(code, result, **kwargs)
+            was_in_cell = self._is_in_cell
+            was_in_statement = ledger.is_in_statement
+            try:
+                # A magic such as `%%capture` runs further statements, which belong to its cell.
+                self._is_in_cell = was_in_cell or (
+                    result is not None and self._requests.is_users_cell(result.info)
+                )
+                if not self._prepare(ledger, code, result):
+                    return True  # IPython's value for a statement that has failed
+                return await run_code(code, result, **kwargs)
+            finally:
+                self._is_in_cell = was_in_cell
+                ledger.is_in_statement = was_in_statement or self._requests is None
+
+        return prepared
+
+    def _prepare(self, ledger: Ledger, code: CodeType, result: Any) -> bool:
+        """Fetch what a statement needs. If that fails, show the error as the statement's and return False."""
+        from lakeshore.notebook.held import statements
+
+        try:
+            ledger.is_in_statement = False
+            ledger.is_in_statement = statements.prepare(ledger, code, is_cell=self._is_in_cell)
+        except (LakeshoreError, KeyboardInterrupt) as error:
+            if result is not None:
+                result.error_in_exec = error
+            self._shell.showtraceback((type(error), error, None), exception_only=True)
+            return False
+        return True

@@ -1,0 +1,343 @@
+"""The kernel's record of held groups, and of the placeholders that stand for their variables."""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+import weakref
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+from lakeshore.cells.resident.mirror import Mirror
+from lakeshore.cells.resident.request import is_value_name
+from lakeshore.cells.table import MISSING
+from lakeshore.errors import DispatchError, VariableGone
+from lakeshore.locks import RLock
+from lakeshore.notebook.held.placeholder import Placeholder, claim_of
+from lakeshore.planes.base import capabilities
+from lakeshore.planes.content.kept import KeptContent
+from lakeshore.planes.contract import Plane
+from lakeshore.reuse.derivations import Derivations
+from lakeshore.text import size
+from lakeshore.wire.held_records import HeldGroup, gone_message
+
+
+@dataclass(slots=True, eq=False)
+class Link:
+    """The kernel's connection to the process that runs its cells on one queue.
+
+    Attributes
+    ----------
+    holder : str or None
+        The worker that ran the last job.
+    modules : dict
+        The digests of the user's modules at the time of that job.
+    fetched : dict
+        See `Residency.fetched`.
+    """
+
+    plane: Plane
+    queue: str
+    mirror: Mirror = field(default_factory=Mirror)
+    holder: str | None = None
+    modules: dict[str, bytes] = field(default_factory=dict)
+    fetched: dict[str, int] = field(default_factory=dict)
+
+    @property
+    def is_local(self) -> bool:
+        """Whether the store is on this machine."""
+        found = capabilities(self.plane)
+        return found.path is not None or found.in_memory
+
+
+@dataclass(slots=True, eq=False)
+class Group:
+    """A held group that the kernel has not applied.
+
+    Attributes
+    ----------
+    base : list
+        The kernel's objects that the group refers to.
+    holder : str or None
+        The worker whose process has the group, or None if no process of this kernel has it.
+    epoch : object
+        The `Mirror.epoch` in which that process got it.
+    gone : set of str
+        Its variables that were not stored, and are known not to exist any more.
+    needs : set of int
+        The `id` of each outdated object that its base leads to.
+    """
+
+    description: HeldGroup
+    base: list[Any]
+    link: Link
+    holder: str | None
+    epoch: object
+    gone: set[str] = field(default_factory=set)
+    needs: set[int] = field(default_factory=set)
+
+    @property
+    def version(self) -> str:
+        """The group's unique name."""
+        return self.description["version"]
+
+    def outdated(self) -> list[Any]:
+        """Return the objects of the base that no plain cell may see."""
+        return [self.base[index] for index in self.description["outdated"] + self.description["unkept"]]
+
+    def is_stored(self, name: str) -> bool:
+        """Return whether a variable of the group is in the store."""
+        return self.description["variables"][name]["why_not_stored"] is None
+
+    def is_gone(self, name: str) -> bool:
+        """Return whether a variable is known to exist nowhere."""
+        return not self.is_stored(name) and (self.holder is None or name in self.gone)
+
+
+@dataclass(slots=True, eq=False)
+class Claim:
+    """What a placeholder stands for: a variable of a `group`, or else a `value` that leads to outdated objects.
+
+    Attributes
+    ----------
+    needs : set of int
+        The `id` of each of those objects.
+    """
+
+    ledger: Ledger
+    name: str
+    group: Group | None = None
+    value: Any = MISSING
+    needs: set[int] = field(default_factory=set)
+
+    @property
+    def can_fetch(self) -> bool:
+        """Whether the store has all that the value needs."""
+        if self.group is not None and not self.group.is_stored(self.name):
+            return False
+        return not any(group.description["unkept"] for group in self.ledger.groups_for(self))
+
+    def resolve(self) -> Any:
+        """Return the value, fetching it if necessary."""
+        with self.ledger.lock:
+            if not self.can_fetch:
+                raise VariableGone(self.why_not_fetched())
+            self.ledger.fetch(self.ledger.groups_for(self))
+            if self.value is MISSING:
+                raise VariableGone(
+                    f"this placeholder stood for an earlier value of `{self.name}`, which is gone."
+                )
+            return self.value
+
+    def is_inspected(self) -> bool:
+        """Return whether questions about the value's type must be answered without fetching it."""
+        is_in_cell = self.ledger.is_in_statement or threading.current_thread() is not threading.main_thread()
+        return not (is_in_cell and self.can_fetch)
+
+    def describe(self) -> str:
+        """Return a description for which nothing is fetched."""
+        if self.group is None:
+            what = type(self.value).__name__
+        else:
+            what = self.group.description["variables"][self.name]["description"]
+        if not self.can_fetch:
+            return f"<{what}: {self.why_not_fetched()}>"
+        total = sum(group.description["size_bytes"] for group in self.ledger.groups_for(self))
+        return f"<{what}: stays with the worker until a plain cell uses it ({size(total)})>"
+
+    def why_not_fetched(self) -> str:
+        """Return the explanation for a value that the store does not have."""
+        group = self.group
+        if group is None or group.is_stored(self.name):
+            group = next(each for each in self.ledger.groups_for(self) if each.description["unkept"])
+            if group.holder is None:
+                return gone_message(group.description, [])
+            why = f"--keep excluded the changes that cell {group.description['cell']} made"
+        elif group.is_gone(self.name):
+            return gone_message(group.description, [self.name])
+        else:
+            why = group.description["variables"][self.name]["why_not_stored"] or ""
+        return (
+            f"`{self.name}` exists only in the worker's process, because {why}. Use it in a cell that "
+            f"starts with %%lakeshore run {group.link.queue}."
+        )
+
+
+class Fetched(NamedTuple):
+    """A variable as it was fetched: its `VariableIdentity.held` before, and a fast digest afterwards."""
+
+    held: bytes
+    digest: bytes | None
+
+
+class Ledger:
+    """The held groups of one kernel.
+
+    Parameters
+    ----------
+    fetch : callable
+        Downloads and applies groups of this ledger.
+
+    Attributes
+    ----------
+    groups : dict
+        The groups, by version.
+    fetched : dict
+        The variables that were fetched and may not have changed since, by name.
+    checked : set of int
+        The `id` of each outdated object that is known to be reachable only through placeholders.
+    is_in_statement : bool
+        Whether a statement of a plain cell is running.
+    """
+
+    def __init__(
+        self, shell: Any, derivations: Derivations, fetch: Callable[[Ledger, list[Group]], None]
+    ) -> None:
+        self.shell = shell
+        self.lock = RLock()
+        self.groups: dict[str, Group] = {}
+        self.links: dict[tuple[str, str], Link] = {}
+        self.fetched: dict[str, Fetched] = {}
+        self.checked: set[int] = set()
+        self.is_in_statement = False
+        self._derivations = derivations
+        self._fetch = fetch
+        self._placeholders: weakref.WeakValueDictionary[Claim, Placeholder] = weakref.WeakValueDictionary()
+        self._kept: dict[str, KeptContent] = {}
+
+    def link(self, plane: Plane, queue: str) -> Link:
+        """Return the link to a queue."""
+        link = self.links.setdefault((repr(plane), queue), Link(plane, queue))
+        link.plane = plane  # the user may have connected again
+        return link
+
+    def fetch(self, groups: list[Group]) -> None:
+        """Download groups, and replace their placeholders."""
+        with self.lock:
+            self._fetch(self, groups)
+
+    def places(self) -> list[dict[Any, Any]]:
+        """Return the dicts in which the notebook and IPython keep the values of variables and cells."""
+        shell = self.shell
+        return [shell.user_ns, shell.user_ns_hidden, shell.user_ns.get("_oh", {}), vars(shell.displayhook)]
+
+    def replace(self, pairs: Iterable[tuple[Any, Any]]) -> None:
+        """Put the second object of each pair wherever the notebook has the first."""
+        pairs = list(pairs)
+        new = {id(old): value for old, value in pairs}
+        for place in self.places() if new else ():
+            for key, value in list(place.items()):
+                if id(value) in new:
+                    place[key] = new[id(value)]
+        self._derivations.rebind(new)
+
+    def placeholder(self, name: str, group: Group | None = None, value: Any = MISSING) -> Placeholder:
+        """Return a new placeholder."""
+        claim = Claim(self, name, group, value)
+        placeholder = Placeholder(claim)
+        self._placeholders[claim] = placeholder
+        return placeholder
+
+    def placeholders(self) -> list[Placeholder]:
+        """Return the placeholders that are in use and whose values have not been fetched."""
+        namespace = self.shell.user_ns
+        found = []
+        for claim, placeholder in list(self._placeholders.items()):
+            if claim.group is None or is_value_name(claim.name) or namespace.get(claim.name) is placeholder:
+                found.append(placeholder)
+        return found
+
+    def claims(self) -> list[Claim]:
+        """Return the claims of `placeholders`."""
+        return list(map(claim_of, self.placeholders()))
+
+    def settle(self, values: dict[Claim, Any]) -> None:
+        """Replace placeholders by their values, and also those whose values are no longer outdated."""
+        outdated = self.owners().keys()
+        self.checked &= outdated
+        for group in self.groups.values():
+            group.needs &= outdated
+        for claim in list(self._placeholders):
+            claim.needs &= outdated
+            if claim.group is None and not claim.needs:
+                values[claim] = claim.value
+        pairs = []
+        for claim, value in values.items():
+            claim.group = None
+            claim.value = value
+            placeholder = self._placeholders.pop(claim, None)
+            if placeholder is not None:
+                pairs.append((placeholder, value))
+        self.replace(pairs)
+
+    @contextlib.contextmanager
+    def revealed(self) -> Iterator[None]:
+        """Put the outdated values back in place of their placeholders, for lakeshore's own use."""
+        with self.lock:
+            covers = [each for each in self.placeholders() if claim_of(each).group is None]
+            self.replace((cover, claim_of(cover).value) for cover in covers)
+            try:
+                yield
+            finally:
+                self.replace((claim_of(cover).value, cover) for cover in covers if claim_of(cover).needs)
+
+    def owners(self) -> dict[int, Group]:
+        """Return the group that has changed each outdated object, by the object's `id`."""
+        return {id(obj): group for group in self.groups.values() for obj in group.outdated()}
+
+    def groups_for(self, claim: Claim) -> list[Group]:
+        """Return the groups that must be applied to get the value of a claim."""
+        owners = self.owners()
+        groups = [owners[key] for key in claim.needs if key in owners]
+        if claim.group is not None and self.groups.get(claim.group.version) is claim.group:
+            groups.append(claim.group)
+        return self.with_needed(groups)
+
+    def with_needed(self, groups: Iterable[Group]) -> list[Group]:
+        """Return groups and those that their bases lead to, from the oldest to the newest."""
+        owners = self.owners()
+        found = set(groups)
+        todo = list(found)
+        while todo:
+            new = {owners[key] for key in todo.pop().needs if key in owners} - found
+            found |= new
+            todo += new
+        return [group for group in self.groups.values() if group in found]
+
+    def names_in(self, group: Group) -> list[str]:
+        """Return the variables of a group that the notebook still has."""
+        return [claim.name for claim in self.claims() if claim.group is group]
+
+    def tidy(self) -> None:
+        """Forget the groups that no variable needs, and keep the content of the others from being pruned."""
+        with self.lock:
+            needed = {group for claim in self.claims() for group in self.groups_for(claim)}
+            for group in self.groups.values():
+                description = group.description
+                if description["lost"] and not self.shell.user_ns.keys().isdisjoint(
+                    description["changed_names"]
+                ):
+                    needed.add(group)
+            self.groups = {group.version: group for group in self.with_needed(needed)}
+            self._keep_content()
+
+    def _keep_content(self) -> None:
+        names: dict[str, set[str]] = {key: set() for key in self._kept}
+        for group in self.groups.values():
+            plane = group.link.plane
+            store = capabilities(plane).content_store
+            if group.description["contents"] and store is not None:
+                if repr(plane) not in self._kept:
+                    self._kept[repr(plane)] = KeptContent(store)
+                names.setdefault(repr(plane), set()).update(group.description["contents"])
+        for key, kept in self._kept.items():
+            with contextlib.suppress(
+                DispatchError
+            ):  # the job keeps it meanwhile, and the next cell tries again
+                kept.keep_only(names[key])
+
+    def close(self) -> None:
+        """Stop keeping content, because the kernel is ending."""
+        for kept in self._kept.values():
+            kept.close()

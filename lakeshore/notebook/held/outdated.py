@@ -1,0 +1,141 @@
+"""Hide the notebook's objects that a held group has changed, so that no plain cell sees their old state."""
+
+from __future__ import annotations
+
+import gc
+import math
+import sys
+import threading
+from collections.abc import Iterable, Iterator
+from types import FrameType, ModuleType, TracebackType
+from typing import Any, Final
+
+from lakeshore.analysis.modules import loaded_class, loaded_own_modules, namespace_of
+from lakeshore.analysis.primitives import ATOMS
+from lakeshore.cells import arrays
+from lakeshore.cells.hashers import NoHash
+from lakeshore.cells.picklers import Probe
+from lakeshore.cells.reachable import parts_of
+from lakeshore.cells.resident.footprints import storage_of, tensors_among
+from lakeshore.cells.table import Table
+from lakeshore.notebook.held.ledger import Claim, Group, Ledger
+from lakeshore.notebook.held.placeholder import Placeholder, claim_of
+
+_NOT_ENTERED: Final = frozenset({*ATOMS, FrameType, TracebackType, Placeholder, Claim, Group, Ledger})
+
+
+class _Outdated:
+    """Recognizes the outdated objects, and the arrays and tensors that share memory with them."""
+
+    def __init__(self, ledger: Ledger) -> None:
+        objects = [obj for group in ledger.groups.values() for obj in group.outdated()]
+        self._ids = set(map(id, objects))
+        self._memory = [(*arrays.bounds(obj), id(obj)) for obj in objects if arrays.is_array(obj)]
+        self._storages = {storage_of(tensor): id(tensor) for tensor in tensors_among(objects)}
+        self._storages.pop(None, None)
+
+    def among(self, objects: list[Any]) -> set[int]:
+        """Return the `id` of each outdated object that is one of `objects`, or that has memory of one."""
+        found = self._ids.intersection(map(id, objects))
+        for tensor in tensors_among(objects):
+            if storage_of(tensor) in self._storages:
+                found.add(self._storages[storage_of(tensor)])
+            if tensor.grad_fn is not None:  # its graph may lead to any tensor
+                found.update(self._storages.values())
+        for low, high in _memory_of(objects) if self._memory else ():
+            found.update(key for start, end, key in self._memory if start < high and low < end)
+        return found
+
+
+def _memory_of(objects: list[Any]) -> Iterator[tuple[int, int]]:
+    """Yield the addresses of the arrays among objects, and of the memory that the tensors are pickled from."""
+    ndarray = loaded_class("numpy", "ndarray")
+    assert ndarray is not None
+    yield from (arrays.bounds(obj) for obj in objects if issubclass(type(obj), ndarray) and obj.size)
+    for obj in tensors_among(objects):
+        if arrays.is_tensor(obj):
+            reader = Probe(Table({}), arrays.Anchors(), hasher=NoHash())
+            reader.dump(obj.detach())
+            yield from map(arrays.bounds, reader.arrays)
+
+
+def cover(ledger: Ledger) -> list[Group]:
+    """Replace each variable that leads to an outdated object by a placeholder.
+
+    Call this while the ledger is revealed. Return the groups that must be fetched at once, because a module,
+    a thread or a callback can reach their objects without any variable.
+    """
+    owners = ledger.owners()
+    if not owners:
+        return []
+    outdated = _Outdated(ledger)
+    namespace = ledger.shell.user_ns
+    ends = {id(ledger.shell), *map(id, ledger.places()), *map(id, ledger.placeholders())}
+
+    def reached_from(values: Iterable[Any]) -> set[int]:
+        parts = list(parts_of(values, namespace, ends, most=math.inf))
+        needs = outdated.among(parts)
+        if not needs:  # other values need not search them again
+            ends.update(map(id, parts))
+        return needs
+
+    covers = {
+        id(claim_of(each).value): each for each in ledger.placeholders() if claim_of(each).group is None
+    }
+    new = []
+    for name, value in _values(ledger):
+        needs = reached_from([value])
+        if needs and id(value) not in covers:
+            covers[id(value)] = ledger.placeholder(name, value=value)
+            new.append((value, covers[id(value)]))
+        if id(value) in covers:
+            claim_of(covers[id(value)]).needs = needs
+    for group in ledger.groups.values():
+        group.needs = reached_from(group.base)
+
+    modules = [sys.modules.get(name) for name in loaded_own_modules()]
+    exposed = reached_from(namespace_of(module) for module in modules if module is not None)
+    if not owners.keys() <= ledger.checked:
+        exposed |= outdated.among(_outside_variables(ledger))
+        ledger.checked = set(owners)
+    ledger.replace(new)
+    return ledger.with_needed(owners[key] for key in exposed)
+
+
+def _values(ledger: Ledger) -> list[tuple[str, Any]]:
+    """Return each distinct value of a variable or of a cell, with a name."""
+    namespace = ledger.shell.user_ns
+    outputs = ((f"Out[{count}]", value) for count, value in namespace.get("_oh", {}).items())
+    found: dict[int, tuple[str, Any]] = {}
+    # IPython's own names for a value start with an underscore.
+    for name, value in sorted([*namespace.items(), *outputs], key=lambda item: str(item[0]).startswith("_")):
+        if type(value) not in _NOT_ENTERED and not issubclass(type(value), ModuleType):
+            found.setdefault(id(value), (name, value))
+    return list(found.values())
+
+
+def _outside_variables(ledger: Ledger) -> list[Any]:
+    """Return all objects that modules and other threads can reach, other than through the notebook's variables."""
+    shell = ledger.shell
+    level: list[Any] = [module for module in sys.modules.values() if module is not shell.user_module]
+    level += [shell.events.callbacks, *_of_other_threads()]
+    seen = {id(shell), id(shell.displayhook), *map(id, ledger.places())}
+    found = []
+    while level:  # one call for a whole level is several times as fast as `parts_of`
+        new = {id(obj): obj for obj in level if type(obj) not in _NOT_ENTERED}
+        entered = [new[key] for key in new.keys() - seen]
+        seen.update(new)
+        found += entered
+        level = gc.get_referents(*entered)
+    return found
+
+
+def _of_other_threads() -> list[Any]:
+    values: list[Any] = []
+    for thread, innermost in sys._current_frames().items():
+        frame: FrameType | None = innermost
+        while frame is not None and thread != threading.get_ident():
+            if frame.f_locals is not frame.f_globals:
+                values += frame.f_locals.values()
+            frame = frame.f_back
+    return values
