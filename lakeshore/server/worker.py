@@ -248,9 +248,8 @@ class WorkerRoutes:
                         context.waiters.wake_next(topic)  # there may be more jobs
                         break
                     if due <= 0 and plane.may_skip(spec.queue, worker):
-                        due = (
-                            PASSED_SECONDS  # the worker that the job was left for may be busy or gone by then
-                        )
+                        # The worker that the job was left for may become busy or die, which wakes nobody.
+                        due = PASSED_SECONDS
                         if waiter.one:  # it has begun to skip jobs during this request
                             waiter.one = False
                             context.waiters.wake_others(waiter)
