@@ -168,6 +168,7 @@ CASES = {
         "opt = adam(model)\nmodel = torch.jit.trace(model, x)\nsine = torch.jit.trace(torch.sin, x)",
         STEP + "seen.append(sine(x).tolist())",
     ),
+    "lazy": Case("model = nn.LazyLinear(1)\nopt = adam(model)"),
     "data parallel": Case("model = nn.DataParallel(model)\nopt = adam(model)"),
     "persistent workers": Case(
         "loader = torch.utils.data.DataLoader(range(8), 8, True, num_workers=1, persistent_workers=True,"
@@ -262,6 +263,20 @@ def test_each_process_keeps_its_own_device(book):
         book.run(f"{cell}seen = {devices}", ACCELERATE_TORCH_DEVICE="meta")
         assert book.value("seen") == ["meta"] * 4
         assert book.value(devices) == ["cpu"] * 4
+
+
+def test_a_trainer_that_ran_on_the_cpu_moves_its_model_to_the_workers_device(book):
+    book.plain(TRANSFORMERS + "trainer = make_trainer(model)\ntrainer.evaluate()")
+    cell = """
+        from lakeshore.patching import Patches
+        from lakeshore.worker.patches.transformers import patch
+        patches = Patches()
+        patch(patches, transformers.trainer)
+        seen = trainer._wrap_model(model).device.type  # the meta device cannot train
+        patches.restore()
+    """
+    book.run(cell, ACCELERATE_TORCH_DEVICE="meta")
+    assert book.value("seen") == "meta"
 
 
 def test_data_parallel_works_without_its_gpus_and_remembers_them(book):

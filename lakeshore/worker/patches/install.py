@@ -22,6 +22,7 @@ from lakeshore.worker.patches import (
     rich,
     streams,
     tqdm,
+    transformers,
 )
 
 _Patch = Callable[[Patches, ModuleType], None]
@@ -91,7 +92,7 @@ def install_for_cells() -> None:
     ipython.disable_display()
     prompts.patch(_patches, None)
     gpus.patch(_patches)
-    _patch_on_import(_FOR_ALL_JOBS)
+    _patch_on_import({**_FOR_ALL_JOBS, transformers.MODULE: transformers.patch})
 
 
 def install_for_kernel() -> None:

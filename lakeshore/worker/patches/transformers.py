@@ -1,0 +1,39 @@
+"""Let a `Trainer` that has already run on the notebook's CPU continue on the worker's GPU.
+
+Its arguments and its accelerator use the device of the process that loads them. But a trainer only moves its
+model when it is created and on its first run, so the model would stay on the CPU while its batches do not.
+"""
+
+from __future__ import annotations
+
+import functools
+from types import ModuleType
+from typing import Any, Final
+
+from lakeshore.patching import Patches
+
+MODULE: Final = "transformers.trainer"
+
+
+def patch(patches: Patches, module: ModuleType) -> None:
+    """Wrap the method with which both training and evaluation begin."""
+    patches.add(lambda: module.Trainer, "_wrap_model", _placing_first)
+
+
+def _placing_first(wrap_model: Any) -> Any:
+    @functools.wraps(wrap_model)
+    def _wrap_model(trainer: Any, *args: Any, **kwargs: Any) -> Any:
+        if _is_left_on_cpu(trainer):
+            trainer._move_model_to_device(trainer.model, trainer.args.device)
+            if trainer.optimizer is not None:  # loading a state moves it to the devices of the parameters
+                trainer.optimizer.load_state_dict(trainer.optimizer.state_dict())
+        return wrap_model(trainer, *args, **kwargs)
+
+    return _wrap_model
+
+
+def _is_left_on_cpu(trainer: Any) -> bool:
+    if not trainer.place_model_on_device or trainer.args.device.type == "cpu":
+        return False
+    is_prepared = getattr(trainer.model, "_is_accelerate_prepared", False)
+    return is_prepared and all(parameter.is_cpu for parameter in trainer.model.parameters())
