@@ -50,16 +50,13 @@ class FarPlane:
         )
 
     def kill_job_processes(self):
-        """Kill the processes that hold objects. Their workers start new ones."""
-        children = [child for worker in self.workers for child in psutil.Process(worker.pid).children()]
-        for child in children:
-            child.kill()
-        wait_until(lambda: all(map(_has_ended, children)))
+        """Kill the processes that run jobs. Their workers start new ones."""
+        _kill([job for worker in self.workers for daemon in _children(worker) for job in daemon.children()])
 
     def kill_workers(self):
-        """Kill all workers, and start a new one."""
+        """Kill all workers with their processes, and start a new one."""
         for worker in self.workers:
-            worker.kill()
+            _kill([psutil.Process(worker.pid), *psutil.Process(worker.pid).children(recursive=True)])
             worker.wait()
         self.workers = []
         self.add_worker()
@@ -96,6 +93,17 @@ class FarPlane:
         for process in (*self.workers, self._server):
             process.terminate()
             process.wait()
+
+
+def _children(process):
+    return psutil.Process(process.pid).children()
+
+
+def _kill(processes):
+    for process in processes:
+        with contextlib.suppress(psutil.NoSuchProcess):
+            process.kill()
+    wait_until(lambda: all(map(_has_ended, processes)))
 
 
 def _has_ended(process):

@@ -145,7 +145,7 @@ def _compare(kernels, far, seed, setup, n_cells):
         dice = rng.random()
         if dice < 0.03:
             log.append("KILL")
-            far.kill_job_processes()
+            far.kill_workers()
             was_killed = True
         elif dice < 0.08:
             run(f"g = steps({rng.choice(NAMES)}); next(g);", FAR)
