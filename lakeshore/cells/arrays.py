@@ -68,17 +68,28 @@ def bounds(array: Any) -> tuple[int, int]:
     return low, high + array.itemsize
 
 
+class _Movable(NamedTuple):
+    """A storage of PyTorch and the address that it had. ``resize_`` and ``share_memory_`` free that memory."""
+
+    storage: Any
+    address: int
+
+
 class Span:
     """A range of memory addresses that keeps the `owner` of the memory alive.
 
-    `former` is the address from which a change of device may have copied these bytes.
+    Attributes
+    ----------
+    former : int or None
+        The address from which a change of device may have copied these bytes.
+    movable : _Movable or None
+        The storage that the range is a part of, if it is the memory of a tensor on the CPU.
     """
 
-    def __init__(
-        self, low: int, high: int, owner: object, *, writable: bool, former: int | None = None
-    ) -> None:
+    def __init__(self, low: int, high: int, owner: object, *, writable: bool) -> None:
         self.owner = owner
-        self.former = former
+        self.former: int | None = None
+        self.movable: _Movable | None = None
         self.__array_interface__ = {
             "version": 3,
             "shape": (high - low,),
@@ -89,6 +100,30 @@ class Span:
     def array(self) -> Any:
         """Return the range as an array of bytes."""
         return importlib.import_module("numpy").asarray(self)
+
+
+def _movable_of(array: Any) -> _Movable | None:
+    span = array.base
+    return span.movable if type(span) is Span else None
+
+
+def leave_freed_memory(array: Any) -> None:
+    """If an array stands for memory that a tensor has left, give it a copy of the tensor's present bytes."""
+    movable = _movable_of(array)
+    if movable is None or movable.storage.data_ptr() == movable.address:
+        return
+    start = address_of(array) - movable.address
+    present = shadows.bytes_of(movable.storage)[start : start + array.nbytes].clone().numpy()
+    content = present.tobytes().ljust(array.nbytes, b"\0")  # the storage may have shrunk
+    # Tables refer to this very object, and only unpickling can give an existing array other memory.
+    array.__setstate__((array.shape, array.dtype, False, content))
+
+
+def _pin(anchor: Any) -> None:
+    """Forbid resizing the storage that an anchor stands for, as PyTorch does once NumPy has a view of it."""
+    movable = _movable_of(anchor)
+    if movable is not None:
+        shadows.bytes_of(movable.storage).numpy()
 
 
 class _Extent(NamedTuple):
@@ -163,8 +198,10 @@ def _anchor_of(group: list[_Extent]) -> Any:
         if is_whole and array.flags.writeable == writable:
             return array
     spans = [array.base for array in members if type(array.base) is Span and bounds(array) == (low, high)]
-    former = next((span.former for span in spans if span.former is not None), None)
-    return Span(low, high, members, writable=writable, former=former).array()
+    whole = Span(low, high, members, writable=writable)
+    whole.former = next((span.former for span in spans if span.former is not None), None)
+    whole.movable = next(filter(None, map(_movable_of, members)), None)
+    return whole.array()
 
 
 def raw(array: Any) -> Any:
@@ -223,6 +260,7 @@ def make_view(
     anchor: Any, offset: int, shape: tuple[int, ...], strides: tuple[int, ...], dtype: Any, writable: bool
 ) -> Any:
     """Rebuild a view of an anchor."""
+    _pin(anchor)
     view = importlib.import_module("numpy").ndarray(shape, dtype, raw(anchor), offset, strides)
     if not writable:
         view.flags.writeable = False
@@ -320,7 +358,11 @@ def _memory_of(tensor: Any) -> Span | None:
     low = shadows.address_of(tensor)
     assert low is not None
     last = sum((length - 1) * stride for length, stride in zip(tensor.shape, tensor.stride(), strict=True))
-    return Span(low, low + (last + 1) * tensor.element_size(), owner, writable=True)
+    span = Span(low, low + (last + 1) * tensor.element_size(), owner, writable=True)
+    if owner is tensor:
+        storage = tensor.untyped_storage()
+        span.movable = _Movable(storage, storage.data_ptr())
+    return span
 
 
 def hooks_of(tensor: Any) -> dict[str, Any]:

@@ -90,7 +90,10 @@ class Table:
     def anchors(self) -> arrays.Anchors:
         """Return the numbered arrays that other arrays may be views of, with the devices' current data."""
         numbered = (self.objects[number] for number in self.numbers.values())
-        anchors = arrays.Anchors(filter(arrays.is_array, numbered))
+        found = list(filter(arrays.is_array, numbered))
+        for array in found:
+            arrays.leave_freed_memory(array)
+        anchors = arrays.Anchors(found)
         shadows.refresh(map(arrays.address_of, anchors))
         return anchors
 

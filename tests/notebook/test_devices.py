@@ -117,3 +117,8 @@ def test_cuda_is_remembered_and_not_left_idle(k):
     seen = k.run(RUN + "device, model.weight.device.type")
     assert seen.value == "('cpu', 'cuda')"
     assert "`device`" in seen.text and "(cuda)" in seen.text
+
+
+def test_a_job_can_resize_a_tensor_that_an_earlier_job_made(k):
+    k.ok(RUN + "x = torch.ones(1_000_000)", RUN + "x.resize_(2_000_000).fill_(2);")
+    assert k.ok("x.sum().item()") == k.ok(RUN + "x.sum().item()") == "4000000.0"
