@@ -69,7 +69,7 @@ def bounds(array: Any) -> tuple[int, int]:
 
 
 class _Movable(NamedTuple):
-    """A storage of PyTorch and the address that it had. ``resize_`` and ``share_memory_`` free that memory."""
+    """A storage of PyTorch and its address, which ``resize_`` and ``share_memory_`` change."""
 
     storage: Any
     address: int
@@ -123,7 +123,7 @@ def _pin(anchor: Any) -> None:
     """Forbid resizing the storage that an anchor stands for, as PyTorch does once NumPy has a view of it."""
     movable = _movable_of(anchor)
     if movable is not None:
-        shadows.bytes_of(movable.storage).numpy()
+        shadows.bytes_of(movable.storage)[:0].numpy()
 
 
 class _Extent(NamedTuple):

@@ -192,6 +192,21 @@ def test_a_snapshot_on_the_cpu_does_not_follow_its_tensor(far):
     assert far.plain("torch.func.grad(lambda y: y.cpu().sum())(x).tolist()") == [1, 1]
 
 
+def test_an_array_never_shares_the_memory_of_a_tensor_that_belongs_on_a_gpu(far):
+    far.run("x = torch.zeros(2).to('gpu')")
+    far.plain("direct = x.numpy()\nforced = x.numpy(force=True)")
+    with pytest.raises(ValueError, match="read-only"):
+        far.plain("direct[0] = 1")
+    far.run("x += 1\nforced += 2")
+    assert far.plain("x.tolist(), direct.tolist(), forced.tolist()") == ([1, 1], [0, 0], [2, 2])
+
+
+def test_memory_that_a_job_has_made_a_view_of_cannot_be_freed(one):
+    one.plain("x = torch.zeros(4)")
+    one.run("view = x[:2]")
+    assert one.plain("x.untyped_storage().resizable()") is False
+
+
 def test_sparse_and_wrapped_tensors_keep_the_records_of_their_parts(far):
     far.names["TwoTensor"] = TwoTensor
     far.run("x = torch.ones(2).to('gpu')\nboth = TwoTensor(x, x + 1)")

@@ -111,12 +111,13 @@ def note_parameter(parameter: Any, devices: Devices, address: int | None) -> int
 
 
 def _follow_copies() -> None:
-    """Let `copy.deepcopy` and ``Tensor.cpu`` treat a tensor as if it were on the device in its record."""
+    """Let `copy.deepcopy`, ``cpu`` and ``numpy`` treat a tensor as if it were on the device in its record."""
     torch = sys.modules["torch"]
     patches = Patches()
     patches.add(lambda: torch.Tensor, "__deepcopy__", _copying_record)
     patches.add(lambda: torch.nn.Parameter, "__deepcopy__", _copying_record)
     patches.add(lambda: torch.Tensor, "cpu", _leaving_device)
+    patches.add(lambda: torch.Tensor, "numpy", _never_sharing)
 
 
 def _copying_record(deepcopy: Callable[[Any, Any], Any]) -> Callable[[Any, Any], Any]:
@@ -138,12 +139,32 @@ def _leaving_device(cpu: Callable[..., Any]) -> Callable[..., Any]:
     @functools.wraps(cpu)
     def as_from_device(tensor: Any, *args: Any, **kwargs: Any) -> Any:
         result = cpu(tensor, *args, **kwargs)
-        if result is tensor and can_have(tensor) and known(tensor) not in (None, (CPU,)):
+        if result is tensor and _belongs_on_device(tensor):
             result = tensor.clone()
             put(result, (CPU,))
         return result
 
     return as_from_device
+
+
+def _never_sharing(numpy: Callable[..., Any]) -> Callable[..., Any]:
+    """Make ``numpy`` copy. An array cannot share a GPU's memory, so a job's write to it would be lost."""
+
+    @functools.wraps(numpy)
+    def as_from_device(tensor: Any, *, force: bool = False) -> Any:
+        array = numpy(tensor, force=force)
+        if not (tensor.is_cpu and _belongs_on_device(tensor)):
+            return array
+        copy = array.copy(order="K")
+        # Without `force`, the caller may expect a write to change the tensor.
+        copy.flags.writeable = force
+        return copy
+
+    return as_from_device
+
+
+def _belongs_on_device(tensor: Any) -> bool:
+    return can_have(tensor) and known(tensor) not in (None, (CPU,))
 
 
 def can_have(obj: Any) -> bool:
