@@ -28,12 +28,17 @@ def fast_hash() -> Hasher:
     return xxhash.xxh3_128()
 
 
-def fast_digest(value: object, namespace: dict[str, Any]) -> bytes | None:
-    """Return a digest of a value with `fast_hash`, or None if the value cannot be pickled."""
-    reader = Probe(Table(namespace), Anchors(), hasher=fast_hash())
+def try_to_read(reader: Probe, value: object) -> bool:
+    """Probe a value, and return whether it can be pickled."""
     try:
         with warnings.catch_warnings(action="ignore"):
             reader.dump(value)
     except Exception:  # noqa: BLE001 - a user's object may raise anything
-        return None
-    return reader.digest
+        return False
+    return True
+
+
+def fast_digest(value: object, namespace: dict[str, Any]) -> bytes | None:
+    """Return a digest of a value with `fast_hash`, or None if the value cannot be pickled."""
+    reader = Probe(Table(namespace), Anchors(), hasher=fast_hash())
+    return reader.digest if try_to_read(reader, value) else None

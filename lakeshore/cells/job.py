@@ -99,7 +99,8 @@ def _surroundings(cell: Cell, sink: Sink) -> Iterator[list[str]]:
             notes.append(f"the directory {cell['folder']} no longer exists, so the cell ran in {Path.cwd()}")
     if cell["python"] != sys.prefix:  # the kernel's packages may be incompatible with this interpreter
         path = [entry for entry in path if not entry.startswith(tuple(cell["prefixes"]))]
-    environment.apply(residence.current.credentials)
+    of_earlier_cells = residence.current.credentials
+    environment.apply({name: of_earlier_cells[name] for name in of_earlier_cells.keys() - cell["private"]})
     environment.apply(cell["environment"])
     withheld = [name for name in cell["private"] if name not in os.environ]
     if withheld:
@@ -153,7 +154,11 @@ def _load(shell: JobShell, cell: Cell, parcel: Parcel, stay: Stay, sink: Sink) -
 
 
 def _not_loaded(name: str, error: Exception) -> str:
-    what = "an object that a held variable refers to" if Kind.HELD.includes(name) else f"`{label_of(name)}`"
+    what = (
+        "an object that a result of an earlier job refers to"
+        if Kind.HELD.includes(name)
+        else f"`{label_of(name)}`"
+    )
     return f"{what} could not be loaded on the worker ({type(error).__name__}: {error})"
 
 

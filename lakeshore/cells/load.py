@@ -29,6 +29,7 @@ from lakeshore.planes.contract import Plane
 from lakeshore.states import TERMINAL
 from lakeshore.text import nearest
 from lakeshore.warning import warn_user
+from lakeshore.wire.held_records import HeldGroup
 from lakeshore.wire.parcel_records import Kind, Record, records_from_stored
 
 
@@ -45,6 +46,19 @@ class Loaded(NamedTuple):
 
     values: dict[str, Any]
     missing: dict[str, str]
+
+
+class _Group(NamedTuple):
+    """A held group with copies of its base. It `is_new` if the job has changed it."""
+
+    description: HeldGroup
+    base: list[Any]
+    is_new: bool
+
+    def numbers(self, indexes: list[int], table: Table) -> list[int]:
+        """Return the numbers in the job's table of some objects of the base."""
+        keys = [id(self.base[index]) for index in indexes]
+        return [table.numbers[key] for key in keys if key in table.numbers]
 
 
 def inputs_of(
@@ -121,12 +135,20 @@ def load(
         surroundings.import_all(cell["imports"])
         values = variables_in(inputs_of(plane, envelope, cell, table, is_input))
     applied = apply(ending, stored.parcel(), table, values)
-    held = _apply_groups(plane, ending, cell, table, values, applied, names)
+    updated = list(ending.get("changed", ()))
+    for group in _groups_of(ending, cell, table):
+        description = group.description
+        is_wanted = not description["variables"].keys().isdisjoint(names) if names else group.is_new
+        if is_wanted or description["outdated"]:
+            _apply_group(plane, group, table, values, applied)
+        applied.stale += group.numbers(description["unkept"], table)
+        if group.is_new:
+            updated += group.numbers(description["outdated"], table)
     stale = names_holding(applied.stale, values, table)
-    missing = applied.missing | dict.fromkeys(stale, "the cell changed a part of it that cannot be pickled")
+    missing = applied.missing | dict.fromkeys(stale, "the cell changed a part of it that was not stored")
     changed = {
         *(name for name in applied.assigned if not is_value_name(name)),
-        *names_holding([*ending.get("changed", ()), *held], values, table),
+        *names_holding(updated, values, table),
     }
     for name in names:
         if name not in values or name in missing:
@@ -140,43 +162,37 @@ def load(
     return Loaded(chosen, {} if names else missing)
 
 
-def _apply_groups(
-    plane: Plane,
-    ending: Ending,
-    cell: Cell | None,
-    table: Table,
-    values: dict[str, Any],
-    applied: Applied,
-    names: Collection[str],
-) -> list[int]:
-    """Apply the held groups of a job that `names` may need. Return the numbers of the inputs that it changed."""
+def _groups_of(ending: Ending, cell: Cell | None, table: Table) -> list[_Group]:
+    """Return the held groups that were current when a job had finished."""
     if cell is None or "resident" not in cell or "resided" not in ending:
         return []
-    store = capabilities(plane).content_store
-    groups = [
-        (given["group"], table.objects[given["base_number"]])
+    resided = ending["resided"]
+    unchanged = [
+        _Group(given["group"], table.objects[given["base_number"]], is_new=False)
         for given in cell["resident"]["groups"]
-        if given["group"]["version"] not in ending["resided"]["superseded"]
+        if given["group"]["version"] not in resided["superseded"]
     ]
-    groups += [(group, [table.objects[n] for n in group["base"]]) for group in ending["resided"]["groups"]]
-    changed = []
-    for group, base in groups:
-        is_new = group in ending["resided"]["groups"]
-        applied.stale += [table.numbers[id(base[index])] for index in group["unkept"]]
-        own = [name for name in group["variables"] if not is_value_name(name)]
-        is_wanted = not set(names).isdisjoint(own) if names else is_new
-        if store is None or not (is_wanted or group["outdated"]):
-            continue
-        loaded: dict[str, Any] = {}
-        parcel = read_parcel(group["index"], partial(store.load, label=", ".join(own) or "variables"))
-        result = apply_group(group, parcel, table_of(base, table), loaded)
-        values.update((name, loaded[name]) for name in own if name in loaded)
-        applied.missing |= result.missing
-        applied.stale += [table.numbers[id(base[n - 1])] for n in result.stale]
-        if is_new:
-            applied.assigned += [name for name in own if name in loaded]
-            changed += [table.numbers[id(base[index])] for index in group["outdated"]]
-    return changed
+    new = [
+        _Group(group, [table.objects[n] for n in group["base"]], is_new=True) for group in resided["groups"]
+    ]
+    return unchanged + new
+
+
+def _apply_group(plane: Plane, group: _Group, table: Table, values: dict[str, Any], applied: Applied) -> None:
+    """Apply a held group, and add its variables to `values` and its outcome to `applied`."""
+    store = capabilities(plane).content_store
+    description = group.description
+    if store is None:  # then nothing of it was stored
+        return
+    names = [name for name in description["variables"] if not is_value_name(name)]
+    parcel = read_parcel(description["index"], partial(store.load, label=", ".join(names) or "variables"))
+    loaded: dict[str, Any] = {}
+    result = apply_group(description, parcel, table_of(group.base, table), loaded)
+    values.update((name, loaded[name]) for name in names if name in loaded)
+    applied.missing |= result.missing
+    applied.stale += group.numbers([number - 1 for number in result.stale], table)
+    if group.is_new:
+        applied.assigned += [name for name in names if name in loaded]
 
 
 def _use_own_classes(table: Table, namespace: dict[str, Any], chosen: dict[str, Any]) -> None:

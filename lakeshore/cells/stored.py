@@ -25,7 +25,7 @@ _LOOK_SECONDS: Final = 0.05
 
 
 def write_ending(sink: Sink, ending: Ending, parcel: Parcel, split: Split | None = None) -> None:
-    """Write the summary of a cell's changes and the parcel with its variables, after the content in `split`."""
+    """Write the content in `split`, the summary of a cell's changes, and the parcel with its variables."""
     ending.setdefault("format", FORMAT)
     ending["records"] = records_to_stored(parcel.records)
     frames = wire.value_frames({"ending": ending})

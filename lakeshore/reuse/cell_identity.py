@@ -7,7 +7,7 @@ import contextlib
 import sys
 from collections.abc import Iterable, Mapping
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from blake3 import blake3
 
@@ -35,6 +35,25 @@ def cell_tag(tree: ast.Module, *, is_quiet: bool, placement: Mapping[str, Any] |
     return f"cell:{digest}"
 
 
+class HeldDigests(NamedTuple):
+    """What the held groups of a kernel mean for a cell's identity.
+
+    Attributes
+    ----------
+    unfetched, fetched : dict
+        The `held_digest` of each variable of the cell that has the value of held groups, by name.
+    unstored : set of str
+        Those that exist only in a worker's process, so that nothing is known about their content.
+    absent : set of str
+        All variables of the notebook whose values it lacks.
+    """
+
+    unfetched: dict[str, bytes]
+    fetched: dict[str, bytes]
+    unstored: set[str]
+    absent: set[str]
+
+
 def identify_inputs(
     digests: Mapping[str, bytes],
     namespace: dict[str, Any],
@@ -42,6 +61,7 @@ def identify_inputs(
     *,
     imports: Iterable[str],
     environ: environment.Changes,
+    held: HeldDigests,
 ) -> CellIdentity:
     """Return the identity of a cell's inputs.
 
@@ -56,13 +76,15 @@ def identify_inputs(
     """
     variables = {}
     sources: dict[str, bytes] = {}
-    for name, digest in digests.items():
+    for name, digest in {**digests, **held.unfetched}.items():
         if name == SHELL or Kind.SETTING.includes(name):
             continue
-        entry = lineage.variables.entry(name)
+        entry = None if name in held.unstored else lineage.variables.entry(name)
         variables[name] = _variable(digest, entry)
+        if name in held.unfetched or name in held.fetched:
+            variables[name]["held"] = held.fetched.get(name, digest)
         if entry is not None:
-            sources |= _sources(entry, namespace, lineage)
+            sources |= _sources(entry, namespace, lineage, held.absent)
     return CellIdentity(
         variables=variables,
         sources=sources,
@@ -95,11 +117,11 @@ def _variable(digest: bytes, entry: Entry | None) -> VariableIdentity:
     return VariableIdentity(content=digest, origin=entry.origin, history=entry.history, drawn=is_drawn)
 
 
-def _sources(entry: Entry, namespace: dict[str, Any], lineage: Lineage) -> dict[str, bytes]:
+def _sources(entry: Entry, namespace: dict[str, Any], lineage: Lineage, absent: set[str]) -> dict[str, bytes]:
     """Return the digests of the data from which a random variable was drawn, where they are available."""
     digests = {}
     for name, source in entry.sources.items():
-        if source.content is None:
+        if source.content is None and name not in absent:
             now = lineage.variables.entry(name)
             if now is not None and now.origin == source.origin:  # the name still refers to that data
                 # An empty digest keeps a value that is too large from being read again for the next cell.

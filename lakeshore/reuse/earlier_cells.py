@@ -160,7 +160,7 @@ def _compare_variable(
 
 
 def is_held_alike(was: VariableIdentity, now: VariableIdentity) -> bool:
-    """Return whether a variable has the value of the same held groups, although only one kernel has fetched it."""
+    """Return whether a variable has the value of the same held groups, even if only one kernel fetched it."""
     return "held" in was and was["held"] == now.get("held")
 
 

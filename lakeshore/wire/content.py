@@ -29,6 +29,8 @@ PICKLED: Final = 26
 NAME: Final = re.compile(r"[0-9a-f]{64}-[1-9][0-9]{0,14}")
 _PARALLEL_BYTES: Final = 16 * 1024 * 1024
 _MOST_THREADS: Final = 8
+THREADS: Final = 4
+"""How many parts of a large value are hashed or written at a time."""
 
 Opener = Callable[[str], memoryview | None]
 """Returns the named content as writable bytes, or None to leave the `Stored` placeholder in the value."""

@@ -93,13 +93,13 @@ class HeldGroup(TypedDict):
 
 
 def gone_message(group: HeldGroup, names: list[str]) -> str:
-    """Return the explanation that these variables of a group, or else its changes to its base, no longer exist."""
-    ended = "The worker's process that had it has ended, or has run a job whose results this notebook lacks"
+    """Explain that the first of these variables of a group is gone, or else the changes to its base."""
+    ended = "The worker's process that had it has ended, or no longer matches the notebook's variables"
     if names:
         variable = group["variables"][names[0]]
         return (
-            f"`{names[0]}` no longer exists. It was not stored, because {variable['why_not_stored']}. {ended}. "
-            f"Run cell {variable['cell']} again, which creates it."
+            f"`{names[0]}` no longer exists. It was not stored, because {variable['why_not_stored']}. "
+            f"{ended}. Run cell {variable['cell']} again, which creates it."
         )
     what = " and ".join(f"`{name}`" for name in group["changed_names"]) or "an object"
     why = "--keep excluded it" if group["unkept"] else "it cannot be pickled"

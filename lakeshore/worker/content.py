@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Collection, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager
 from functools import cached_property, partial
 from pathlib import Path
@@ -27,7 +28,7 @@ from lakeshore.planes.content.store import (
     mapped,
 )
 from lakeshore.planes.contract import Plane
-from lakeshore.wire.content import Split
+from lakeshore.wire.content import THREADS, Split
 from lakeshore.wire.large import Source
 from lakeshore.worker.heartbeat import RunningJob, retry_unless_full, retry_while_unavailable
 
@@ -160,8 +161,23 @@ class ChildContent:
     def put(self, kind: Kind, split: Split) -> None:
         """Store the large parts of a value, before the frame or result that refers to them is written."""
         parts = split.take()
-        for name in self._ask("hold", kind, list(parts)):
-            self._put_file(kind, name, parts[name].source)
+        missing = self._ask("hold", kind, list(parts))
+        if len(missing) < THREADS or self._folder.cache_bytes is not None:  # a cache may be too small for all
+            for name in missing:
+                self._put_file(kind, name, parts[name].source)
+            return
+
+        def write(name: str) -> str:
+            with contextlib.suppress(OSError, ContentError):  # `_put_file` tries again, and reports the error
+                self._folder.fill(name, partial(parts[name].source.pieces, most=PIECE_BYTES))
+            return name
+
+        pool = ThreadPoolExecutor(THREADS)  # hashing, writing and waiting for the disk then overlap
+        try:
+            for name in pool.map(write, missing):
+                self._put_file(kind, name, parts[name].source)
+        finally:
+            pool.shutdown(cancel_futures=True)
 
     def hold_stored(self, names: Collection[str]) -> list[str]:
         """Keep content that is already stored while the job exists. Return the names that the store lacks."""

@@ -8,14 +8,13 @@ result, such as one layer of a model. Held results that share any object or memo
 from __future__ import annotations
 
 import math
-import warnings
 from collections.abc import Collection, Hashable, Iterable, Mapping
 from dataclasses import dataclass, field
 from types import FunctionType, ModuleType
 from typing import Any, Final
 
 from lakeshore.cells import arrays
-from lakeshore.cells.hashers import NoHash
+from lakeshore.cells.hashers import NoHash, try_to_read
 from lakeshore.cells.parcel import Packer
 from lakeshore.cells.picklers import Probe
 from lakeshore.cells.reachable import referents
@@ -93,43 +92,38 @@ class Pieces:
         self.surveyor = Surveyor(table.namespace)
         self._table = table
 
-    def add_variables(self, values: Mapping[str, Any]) -> list[Piece]:
-        """Add variables, and return their pieces."""
+    def add_variables(self, values: Mapping[str, Any]) -> None:
+        """Add variables."""
         packer = Packer(self._table, hasher=NoHash)
-        added = []
         for name, value in values.items():
             probe = packer.add(name, value)
             if probe is None:
                 footprint = self.surveyor.references([value], self._table.numbers)
-                added.append(Piece(name, value, footprint, why_not_stored=packer.refused[name]))
+                self.all.append(Piece(name, value, footprint, why_not_stored=packer.refused[name]))
             else:
-                added.append(Piece(name, value, self.surveyor.of_probe(probe), probe.size))
-        self.all += added
-        return added
+                self.all.append(Piece(name, value, self.surveyor.of_probe(probe), probe.size))
 
-    def add_changes(self, updates: Iterable[Update], lost: Iterable[Any]) -> list[Piece]:
-        """Add the updates of inputs, and the inputs that cannot be pickled. Return their pieces."""
+    def add_changes(self, updates: Iterable[Update], lost: Iterable[Any]) -> None:
+        """Add the updates of inputs, and the inputs that can no longer be pickled."""
         anchors = self._table.anchors()
         lost = list(lost)
-        added = []
         for update in updates:
             reader = Probe(self._table, anchors, hasher=NoHash())
-            try:
-                with warnings.catch_warnings(action="ignore"):
-                    reader.dump(update)
-            except Exception:  # noqa: BLE001 - a user's object may raise anything when pickled
-                lost.append(target_of(update))
+            if try_to_read(reader, update):
+                self.all.append(
+                    Piece(None, update, self.surveyor.of_probe(reader), reader.size, is_update=True)
+                )
             else:
-                added.append(Piece(None, update, self.surveyor.of_probe(reader), reader.size, is_update=True))
+                lost.append(target_of(update))
         for obj in lost:
             footprint = self.surveyor.references(referents(obj), self._table.numbers)
-            added.append(Piece(None, obj, footprint, why_not_stored="it can no longer be pickled"))
-        self.all += added
-        return added
+            self.all.append(Piece(None, obj, footprint, why_not_stored="it can no longer be pickled"))
 
-    def discard(self, pieces: Collection[Piece]) -> None:
-        """Remove pieces."""
-        self.all = [piece for piece in self.all if piece not in pieces]
+    def add_if_large(self, name: str, value: object, least_bytes: int) -> None:
+        """Add a variable if it can be pickled, and if its pickle has at least this size."""
+        probe = Packer(self._table, hasher=NoHash).add(name, value)
+        if probe is not None and probe.size >= least_bytes:
+            self.all.append(Piece(name, value, self.surveyor.of_probe(probe), probe.size))
 
 
 @dataclass(slots=True)
@@ -200,7 +194,7 @@ def _results(pieces: Pieces, table: Table, inputs: Mapping[str, Any], large_byte
 
 
 def _kept(results: list[_Result], keep: Collection[str] | int) -> list[_Result]:
-    """Return the results that ``--keep`` allows, and mark the pieces of the others. They are ordered by size."""
+    """Return those of the ordered results that ``--keep`` allows, and mark the pieces of the others."""
     room = keep if isinstance(keep, int) else math.inf
     kept = []
     for result in results:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import warnings
 from collections.abc import Container, Iterable
 from dataclasses import dataclass, field
 from types import CodeType, FunctionType, ModuleType
@@ -11,7 +10,7 @@ from typing import Any
 
 from lakeshore.analysis.modules import is_own, loaded_class
 from lakeshore.cells import arrays
-from lakeshore.cells.hashers import NoHash
+from lakeshore.cells.hashers import NoHash, try_to_read
 from lakeshore.cells.picklers import Probe
 from lakeshore.cells.reachable import notebook_code, parts_of
 from lakeshore.cells.table import Table
@@ -75,12 +74,9 @@ class Surveyor:
     def footprint(self, value: object) -> Footprint:
         """Return what a pickle of a value has or, if there can be none, what the value refers to."""
         reader = Probe(self._table, arrays.Anchors(), hasher=NoHash())
-        try:
-            with warnings.catch_warnings(action="ignore"):
-                reader.dump(value)
-        except Exception:  # noqa: BLE001 - a user's object may raise anything when pickled
-            return self.references([value])
-        return self.of_probe(reader)
+        if try_to_read(reader, value):
+            return self.of_probe(reader)
+        return self.references([value])
 
     def of_probe(self, reader: Probe) -> Footprint:
         """Return the footprint of what a probe has read, without the objects of its table."""
@@ -96,8 +92,7 @@ class Surveyor:
     def boundary(self, value: object, table: Table) -> Footprint:
         """Return what a pickle of a value has, with the objects of `table` that it refers to by number."""
         reader = Probe(table, table.anchors(), hasher=NoHash())
-        with contextlib.suppress(Exception), warnings.catch_warnings(action="ignore"):  # packing reports it
-            reader.dump(value)
+        try_to_read(reader, value)  # packing reports a failure
         found = self.of_probe(reader)
         found.objects.update((id(table.objects[n]), table.objects[n]) for n in reader.numbered)
         return found

@@ -7,6 +7,7 @@ parts are stored together. An index lists the records and all of that content.
 from __future__ import annotations
 
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any, NamedTuple, TypedDict
 
 from lakeshore import wire
@@ -14,7 +15,7 @@ from lakeshore.cells.ending import Applied, apply
 from lakeshore.cells.parcel import Parcel
 from lakeshore.cells.table import Table
 from lakeshore.operations.stored import Ending
-from lakeshore.wire.content import Split
+from lakeshore.wire.content import THREADS, Split
 from lakeshore.wire.held_records import HeldGroup
 from lakeshore.wire.large import LARGE, Source
 from lakeshore.wire.parcel_records import StoredRecords, records_from_stored, records_to_stored
@@ -39,12 +40,10 @@ class Contents(NamedTuple):
 def split_off(parcel: Parcel, split: Split) -> Contents:
     """Add a parcel to the content that `split` collects."""
     index = _Index(records=records_to_stored(parcel.records), large=[], small=None)
-    small = []
-    for part in parcel.parts:
-        if part.nbytes >= LARGE:
-            index["large"].append(split.add(Source.of(part), part))
-        else:
-            small.append(part)
+    large = [part for part in parcel.parts if part.nbytes >= LARGE]
+    small = [part for part in parcel.parts if part.nbytes < LARGE]
+    with ThreadPoolExecutor(THREADS) as pool:  # hashing releases the GIL
+        index["large"] += pool.map(lambda part: split.add(Source.of(part), part), large)
     names = list(index["large"])
     if small:
         names.append(split.add(Source.of(b"".join(small)), parcel))

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import bisect
-import warnings
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
 from lakeshore.cells import arrays
-from lakeshore.cells.hashers import NoHash, fast_hash
+from lakeshore.cells.hashers import NoHash, fast_hash, try_to_read
 from lakeshore.cells.parcel import Packer, Parcel
 from lakeshore.cells.picklers import Probe
 from lakeshore.cells.resident.footprints import Footprint, Storage, storage_of, tensors_among
@@ -49,7 +48,7 @@ def pack_group(base: list[Any], values: Mapping[str, Any], updates: list[Update]
 
 
 def layout_of(parcel: Parcel) -> bytes:
-    """Return a digest of a parcel's pickles without their buffers, which determine the order of its objects."""
+    """Return a digest of a parcel without its buffers. It determines the order of the parcel's objects."""
     hasher = fast_hash()
     position = 0
     for record in parcel.records:
@@ -109,7 +108,7 @@ class LiveGroup:
         self.stored.discard(name)
 
     def hand_over(self, like: Table) -> list[Any]:
-        """Remove what is stored, because the kernel has fetched it. Return the objects of the parcel, if known.
+        """Remove what is stored, which the kernel has fetched. Return the objects of the parcel, if known.
 
         Pickling them again yields their order. Keeping a list would prevent cells from freeing them.
         """
@@ -138,13 +137,13 @@ class LiveGroup:
         """Return whether a variable still seems to have the same object."""
         return self._value_ids.get(name) == id(value)
 
-    def is_unchanged(self, values: Mapping[str, Any], like: Table) -> bool:
-        """Return whether the outdated objects, and these values of stored variables, are as they were."""
+    def is_unchanged(self, names: Iterable[str], like: Table) -> bool:
+        """Return whether the outdated objects, and these stored variables, are as they were."""
         table = table_of(self.base, like)
         anchors = table.anchors()
-        for name, value in values.items():
+        for name in names:
             before = self._fingerprints.get(name)
-            if before is None or before != self._fingerprint(value, table, anchors):
+            if before is None or before != self._fingerprint(self.values[name], table, anchors):
                 return False
         if not self._outdated:
             return True
@@ -164,10 +163,7 @@ class LiveGroup:
 
     def _fingerprint(self, value: object, table: Table, anchors: arrays.Anchors) -> _Fingerprint | None:
         reader = Probe(table, anchors, hasher=fast_hash())
-        try:
-            with warnings.catch_warnings(action="ignore"):
-                reader.dump(value)
-        except Exception:  # noqa: BLE001 - a user's object may raise anything when pickled
+        if not try_to_read(reader, value):
             return None
         ids = self._ids.intersection(reader.seen)
         tensors = tensors_among(reader.seen[key][1] for key in ids)

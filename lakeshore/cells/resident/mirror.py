@@ -30,7 +30,7 @@ from lakeshore.wire.held_records import HeldGroup
 from lakeshore.wire.parcel_records import UPDATES
 
 MOST_OBJECTS: Final = 50_000
-"""Of a job with more objects, only those that held groups refer to are mirrored. Loading the rest is faster."""
+"""Of a job with more objects, only the bases of groups are mirrored, because loading the rest is faster."""
 _RESERVED: Final = 1 << 32
 _PLAIN_CONTAINERS: Final = (list, dict, set, bytearray)
 
@@ -262,7 +262,7 @@ class Mirror:
         return plan
 
     def commit(self, entries: Mapping[Hashable, _Entry], job: str, *, was_warm: bool) -> None:
-        """Record the `Plan.entries` of a finished job. It `was_warm` if its process had the earlier objects."""
+        """Record the `Plan.entries` of a job, which `was_warm` if its process had the earlier objects."""
         if not was_warm:
             self.reset()
         self._entries.update(entries)
@@ -387,20 +387,23 @@ class _Comparison:
     ) -> None:
         """Update objects or else replace them, which in turn changes their holders."""
         while todo:
-            n = todo.pop()
-            if n not in self.known or self.known[n].is_outdated:
-                continue
-            update = self._update(n, is_forced=is_forced)
-            if update is not None:
-                self.updates[n] = update
-                continue
-            del self.known[n]
-            self.updates.pop(n, None)
-            self.serials[n] = self._mirror.allocate(1)
-            self._shapes.renumber(self._objects[n], self.serials[n])
-            for holder in holders.get(n, ()):
+            # A holder is read once for all of its replaced parts, since a list may have thousands.
+            affected: set[int] = set()
+            for n in todo:
+                if n not in self.known or self.known[n].is_outdated:
+                    continue
+                update = self._update(n, is_forced=is_forced)
+                if update is not None:
+                    self.updates[n] = update
+                    continue
+                del self.known[n]
+                self.updates.pop(n, None)
+                self.serials[n] = self._mirror.allocate(1)
+                self._shapes.renumber(self._objects[n], self.serials[n])
+                affected.update(holders.get(n, ()))
+            todo = sorted(affected)
+            for holder in todo:
                 self._now[holder] = self._shapes.of(self._objects[holder])
-                todo.append(holder)
 
     def _update(self, n: int, *, is_forced: bool) -> Update | None:
         obj = self._objects[n]

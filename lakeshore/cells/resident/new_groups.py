@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+import io
 from collections.abc import Iterable
 from typing import Any
 
@@ -54,6 +56,9 @@ class GroupMaker:
     def make(self, pieces: list[Piece]) -> tuple[HeldGroup, LiveGroup]:
         """Return the description of a group, and what the process keeps of it."""
         footprints = [self._footprint(piece) for piece in pieces]
+        for piece, footprint in zip(pieces, footprints, strict=True):
+            if piece.why_not_stored is not None:
+                _flush_files(footprint)
         numbers = self._base_numbers(pieces, footprints)
         base = [self._table.objects[n] for n in numbers]
         stored = [piece for piece in pieces if piece.why_not_stored is None]
@@ -132,6 +137,14 @@ class GroupMaker:
                 cell = group["variables"][name]["cell"]
         description = descriptions({name: piece.value}, [name])[name]
         return HeldVariable(description=description, cell=cell, why_not_stored=piece.why_not_stored)
+
+
+def _flush_files(footprint: Footprint) -> None:
+    """Flush the files that stay open, because the notebook may read them and the process may be killed."""
+    for obj in footprint.objects.values():
+        if issubclass(type(obj), io.IOBase):
+            with contextlib.suppress(Exception):  # it is closed, or of a user's class
+                obj.flush()
 
 
 def _add_changes(group: HeldGroup, pieces: list[Piece], base: list[Any]) -> None:

@@ -103,6 +103,11 @@ def from_runs(runs: Runs) -> list[int]:
     return [number for first, count in runs for number in range(first, first + count)]
 
 
+def serials_of(request: Residency) -> dict[int, int]:
+    """Return the serial of each mirrored input of a job, by its number."""
+    return dict(zip(from_runs(request["numbers"]), from_runs(request["serials"]), strict=True))
+
+
 def value_name(job: str) -> str:
     """Return the name under which the last value of a job's cell is held, as if it were a variable."""
     return _VALUE_PREFIX + job

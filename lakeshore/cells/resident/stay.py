@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Final
 
 from lakeshore.cells.changes import Changes, Watch
 from lakeshore.cells.ending import Outcome, assigned_variables, pack_outcome, variables_in
@@ -15,7 +15,15 @@ from lakeshore.cells.resident.group_parcels import Opener, apply_group, read_par
 from lakeshore.cells.resident.live_groups import LiveGroup, layout_of
 from lakeshore.cells.resident.mirror import result_serials
 from lakeshore.cells.resident.new_groups import GroupMaker
-from lakeshore.cells.resident.request import GivenGroup, Residency, StoredDelta, from_runs, value_name
+from lakeshore.cells.resident.request import (
+    GivenGroup,
+    Residency,
+    StoredDelta,
+    from_runs,
+    is_value_name,
+    serials_of,
+    value_name,
+)
 from lakeshore.cells.resident.residence import Residence
 from lakeshore.cells.table import MISSING, Table
 from lakeshore.cells.trained.left_behind import left_behind_note
@@ -25,7 +33,7 @@ from lakeshore.wire.content import Split
 from lakeshore.wire.held_records import HeldGroup, gone_message
 from lakeshore.wire.parcel_records import UPDATES, VALUE, Kind
 
-_VALUE_FRACTION = 32
+_VALUE_FRACTION: Final = 32
 """A cell's last value that is smaller than the limit divided by this number returns as a copy."""
 
 
@@ -57,6 +65,16 @@ class _Guest:
     def group(self) -> HeldGroup:
         return self.given["group"]
 
+    @property
+    def wanted(self) -> list[str]:
+        """The variables that the cell gets."""
+        return [name for name in self.given["wanted"] if name not in self.gone]
+
+    @property
+    def outdated(self) -> list[int]:
+        """The indexes of the objects of the base whose copies in the notebook are outdated."""
+        return self.group["outdated"] + self.group["unkept"]
+
 
 class Stay:
     """Loads the inputs of a job, and packs its results. Call the methods in the order of their definition.
@@ -85,7 +103,7 @@ class Stay:
         self._watch: Watch | None = None
 
     def live_inputs(self) -> list[Unpacked] | None:
-        """Fill the table from the live objects, and return the job's values. Return None if they must be loaded."""
+        """Fill the table from the live objects, and return the job's values, or None if they are not live."""
         residence = self._residence
         residence.follow(self._request, self.table)
         self._is_warm = residence.last_job is not None
@@ -174,86 +192,64 @@ class Stay:
         table = self.table
         namespace = table.namespace
         self._before = variables_in(namespace)
-        outdated = [n for guest in self._guests for n in self._numbers(guest, "outdated", "unkept")]
+        outdated = [n for guest in self._guests for n in self._numbers(guest, guest.outdated)]
         self._watch = Watch(table, outdated=outdated)
         self._residence.last_job = None  # until the kernel has the cell's results
         # Nothing else may refer to these values, so that the cell can free them.
         for guest in self._guests:
             del self._residence.groups[guest.group["version"]]
-            for name in guest.live.values.keys() & guest.given["wanted"]:
+            for name in guest.wanted:
                 namespace[name] = guest.live.values.pop(name)
         for live in [*self._residence.groups.values(), *(guest.live for guest in self._guests)]:
             for name in live.values.keys() & self._request["overwritten"]:
                 namespace[name] = _Spare(live.values.pop(name))
                 self._spares[name] = live
 
-    def _numbers(self, guest: _Guest, *keys: Any) -> list[int]:
+    def _numbers(self, guest: _Guest, indexes: list[int]) -> list[int]:
         """Return the numbers in the job's table of some objects of a group's base."""
         numbers = self.table.numbers
-        group: Any = guest.group
-        objects = [guest.live.base[index] for key in keys for index in group[key]]
-        return [numbers[id(obj)] for obj in objects if id(obj) in numbers]
+        keys = [id(guest.live.base[index]) for index in indexes]
+        return [numbers[key] for key in keys if key in numbers]
 
     def finish(self, others: dict[str, Any], count: int, holder: str, split: Split) -> tuple[Ending, Parcel]:
-        """Return the summary and the parcel of what returns to the notebook. Add the held groups to `split`.
+        """Return the summary and the parcel of what returns to the notebook.
 
-        `others` has the values that are not variables, `count` is the cell's number, and `holder` the worker.
+        Parameters
+        ----------
+        others : dict
+            The values that are not variables.
+        count, holder
+            The number of the cell, and the worker that runs it.
+        split : Split
+            Collects the content of the new groups.
         """
-        table = self.table
-        namespace = table.namespace
         assert self._watch is not None
         self._put_back_spares()
+        deleted = self._put_back_wanted()
         changes = self._watch.changes()
-        taken = {guest.group["version"]: self._take_wanted(guest) for guest in self._guests}
-
-        pieces = Pieces(table)
-        pieces.add_variables(assigned_variables(table, self._before, changes))
-        pieces.add_changes(changes.updates, [table.objects[n] for n in changes.lost])
-        self._add_value(pieces, others)
-        changed = [
-            guest
-            for guest in self._guests
-            if self._has_changed(guest, taken[guest.group["version"]], changes, pieces)
-        ]
-        deleted = []
-        for guest in self._guests:
-            values = taken.pop(guest.group["version"])
-            deleted += [name for name, value in values.items() if value is MISSING]
-            guest.live.values.update((name, value) for name, value in values.items() if value is not MISSING)
+        pieces = self._pieces(changes, others)
+        changed = [guest for guest in self._guests if self._has_changed(guest, changes, pieces)]
         if changed:
             changes = self._dissolve(changed)
-            pieces = Pieces(table)
-            pieces.add_variables(assigned_variables(table, self._before, changes))
-            pieces.add_changes(changes.updates, [table.objects[n] for n in changes.lost])
-            self._add_value(pieces, others)
+            pieces = self._pieces(changes, others)
 
-        inputs = {
-            name: value for name, value in self._before.items() if namespace.get(name, MISSING) is value
-        }
-        large_bytes = self._request["large_bytes"]
-        may_hold = sum(piece.size_bytes for piece in pieces.all) * _VALUE_FRACTION >= large_bytes
-        if may_hold and not split.is_possible():  # a control plane of an earlier release
-            large_bytes = sys.maxsize
-        division = divide(pieces, table, inputs, large_bytes, self._request["keep"])
+        division = self._divide(pieces, split)
         ending, parcel = self._pack_returned(division, changes, others)
         ending["deleted"] += deleted
-        maker = GroupMaker(table, self._job, count, [(guest.group, guest.live) for guest in changed], split)
-        made = [maker.make(pieces) for pieces in division.groups]
+        maker = GroupMaker(self.table, self._job, count, [(each.group, each.live) for each in changed], split)
+        made = [maker.make(group) for group in division.groups]
+        groups = [group for group, _ in made]
+        _describe(ending, groups)
         ending["notes"] += [left_behind_note(label, "job") for label in sorted(maker.left_behind)]
-        for group, _ in made:
-            for name, variable in group["variables"].items():
-                ending["descriptions"][name] = variable["description"]
-                if variable["why_not_stored"] is not None:
-                    ending["refused"][name] = variable["why_not_stored"]
         ending["resided"] = Resided(
             holder=holder,
             was_warm=self._is_warm,
-            groups=[group for group, _ in made],
+            groups=groups,
             superseded=[guest.group["version"] for guest in changed],
             gone=[name for guest in self._guests for name in guest.gone],
         )
         unchanged = [(guest.group, guest.live) for guest in self._guests if guest not in changed]
-        self._settle([*unchanged, *made], ending["resided"]["groups"], changes.replaced)
+        self._settle([*unchanged, *made], groups, changes.replaced)
         return ending, parcel
 
     def _put_back_spares(self) -> None:
@@ -267,34 +263,49 @@ class Stay:
             if name in self._before:
                 namespace[name] = self._before[name]
 
-    def _take_wanted(self, guest: _Guest) -> dict[str, Any]:
-        """Remove the variables that a group gave the cell from the namespace, and return them."""
-        given = [name for name in guest.given["wanted"] if name not in guest.gone]
-        return {name: self.table.namespace.pop(name, MISSING) for name in given}
+    def _put_back_wanted(self) -> list[str]:
+        """Return the variables that the cell got to their groups. Return those that it has deleted."""
+        namespace = self.table.namespace
+        deleted = []
+        for guest in self._guests:
+            for name in guest.wanted:
+                if name in namespace:
+                    guest.live.values[name] = namespace.pop(name)
+                else:
+                    deleted.append(name)
+                    guest.must_store = True
+        return deleted
 
-    def _add_value(self, pieces: Pieces, others: Mapping[str, Any]) -> None:
-        """Let the cell's last value be held if it is large, as the model is after ``model.eval()``."""
-        if VALUE not in others:
-            return
-        added = pieces.add_variables({value_name(self._job): others[VALUE]})
-        (piece,) = added
-        if (
-            piece.why_not_stored is not None
-            or piece.size_bytes * _VALUE_FRACTION < self._request["large_bytes"]
-        ):
-            pieces.discard(added)
+    def _pieces(self, changes: Changes, others: Mapping[str, Any]) -> Pieces:
+        table = self.table
+        pieces = Pieces(table)
+        pieces.add_variables(assigned_variables(table, self._before, changes))
+        pieces.add_changes(changes.updates, [table.objects[n] for n in changes.lost])
+        if VALUE in others:  # it is held if it is large, as the model is after `model.eval()`
+            least_bytes = self._request["large_bytes"] // _VALUE_FRACTION
+            pieces.add_if_large(value_name(self._job), others[VALUE], least_bytes)
+        return pieces
 
-    def _has_changed(self, guest: _Guest, wanted: dict[str, Any], changes: Changes, pieces: Pieces) -> bool:
+    def _has_changed(self, guest: _Guest, changes: Changes, pieces: Pieces) -> bool:
         live = guest.live
-        objects = self.table.objects
-        if guest.must_store or any(value is MISSING for value in wanted.values()):
-            return True
-        if not {id(objects[n]) for n in changes.replaced}.isdisjoint(map(id, live.base)):
+        replaced = {id(self.table.objects[n]) for n in changes.replaced}
+        if guest.must_store or not replaced.isdisjoint(map(id, live.base)):
             return True
         if any(live.overlaps(piece.footprint) for piece in pieces.all):
             return True
         # The cell cannot have changed what only the other variables of the group refer to.
-        return not live.is_unchanged(wanted, self.table)
+        return not live.is_unchanged(guest.wanted, self.table)
+
+    def _divide(self, pieces: Pieces, split: Split) -> Division:
+        namespace = self.table.namespace
+        inputs = {
+            name: value for name, value in self._before.items() if namespace.get(name, MISSING) is value
+        }
+        large_bytes = self._request["large_bytes"]
+        may_hold = sum(piece.size_bytes for piece in pieces.all) * _VALUE_FRACTION >= large_bytes
+        if may_hold and not split.is_possible():  # a control plane of an earlier release
+            large_bytes = sys.maxsize
+        return divide(pieces, self.table, inputs, large_bytes, self._request["keep"])
 
     def _dissolve(self, changed: list[_Guest]) -> Changes:
         """Make the variables and updates of these groups results of the cell. Return all changes."""
@@ -305,8 +316,8 @@ class Stay:
         for guest in changed:
             for name, value in guest.live.values.items():
                 namespace.setdefault(name, value)
-            outdated += self._numbers(guest, "outdated", "unkept")
-            rebuilt.update(self._numbers(guest, "rebuilt"))
+            outdated += self._numbers(guest, guest.outdated)
+            rebuilt.update(self._numbers(guest, guest.group["rebuilt"]))
         return self._watch.resend(outdated, rebuilt)
 
     def _pack_returned(
@@ -329,7 +340,7 @@ class Stay:
         residence = self._residence
         request = self._request
         objects = self.table.objects
-        serials = dict(zip(from_runs(request["numbers"]), from_runs(request["serials"]), strict=True))
+        serials = serials_of(request)
         serials |= result_serials(serials, len(objects), request["next_serial"], new)
         for number, serial in serials.items():
             if objects[number] is MISSING or number in replaced:
@@ -338,6 +349,18 @@ class Stay:
                 residence.objects[serial] = objects[number]
         residence.groups.update((group["version"], live) for group, live in groups)
         residence.last_job = self._job
+
+
+def _describe(ending: Ending, groups: list[HeldGroup]) -> None:
+    """List the variables of groups where readers that know nothing of groups look for them."""
+    for group in groups:
+        for name, variable in group["variables"].items():
+            if is_value_name(name):
+                continue
+            if variable["why_not_stored"] is None:
+                ending["descriptions"][name] = variable["description"]
+            else:
+                ending["refused"][name] = variable["why_not_stored"]
 
 
 def _is_lost(piece: Piece) -> bool:

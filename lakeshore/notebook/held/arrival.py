@@ -2,21 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+import contextlib
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any
 
 from lakeshore.cells.ending import Applied
 from lakeshore.cells.parcel import PROGRESS_BAR
+from lakeshore.cells.request import Cell
 from lakeshore.cells.resident.mirror import Plan, result_serials
-from lakeshore.cells.resident.request import Residency, from_runs, is_value_name, value_name
+from lakeshore.cells.resident.request import Residency, is_value_name, serials_of
 from lakeshore.cells.table import Table
 from lakeshore.errors import LakeshoreError
 from lakeshore.notebook.held import outdated
 from lakeshore.notebook.held.ledger import Claim, Group, Ledger, Link
 from lakeshore.notebook.held.placeholder import Placeholder
 from lakeshore.notebook.run.notes import Remark, listed
-from lakeshore.operations.stored import Ending
+from lakeshore.operations.stored import Ending, Resided
 from lakeshore.text import size
 from lakeshore.wire.held_records import HeldGroup
 from lakeshore.wire.parcel_records import VALUE
@@ -28,6 +30,8 @@ class Arrival:
 
     Attributes
     ----------
+    cell : Cell
+        The cell as the job got it.
     table : Table
         The job's objects, numbered as in the job.
     plan : Plan or None
@@ -39,101 +43,80 @@ class Arrival:
     ledger: Ledger
     link: Link
     job: str
-    request: Residency | None
+    cell: Cell
     table: Table
     plan: Plan | None
     is_own: bool
 
     def restore_groups(self) -> None:
-        """Give the notebook the groups that an earlier job was given, as its other inputs were restored."""
-        for given in [] if self.request is None else self.request["groups"]:
+        """Give the notebook the groups that the job got, if it has fetched them since or never had them."""
+        if "resident" not in self.cell:
+            return
+        for given in self.cell["resident"]["groups"]:
+            description = given["group"]
             base = list(self.table.objects[given["base_number"]])
-            group = self.ledger.groups.get(given["group"]["version"])
-            if group is not None and group.description["index"] == given["group"]["index"]:
+            group = self.ledger.groups.get(description["version"])
+            if group is not None and group.description["index"] == description["index"]:
                 group.base = base
                 continue
-            # The notebook has fetched the group, or has never had it.
-            names = [
-                name
-                for name in given["group"]["variables"]
-                if name in given["wanted"] or name in self.ledger.fetched
-            ]
-            self._hold(Group(given["group"], base, self.link, holder=None, epoch=None), names)
+            self.link.fetched.pop(description["version"], None)
+            names = description["variables"].keys() & {*given["wanted"], *self.ledger.fetched}
+            self._hold(Group(description, base, self.link, holder=None, epoch=None), names)
 
     def record(self, ending: Ending, applied: Applied) -> list[str]:
         """Update the ledger after the returned results were `applied`. Return notes for the user."""
-        resided = ending.get("resided")
-        if resided is None or self.request is None:  # a worker or a kernel of an earlier release
-            self.link.mirror.reset()
+        if "resided" not in ending or "resident" not in self.cell:  # of an earlier release
             return self._cover([])
-        self._start_mirror(self.request, was_warm=resided["was_warm"])
-        holder = resided["holder"] if self.is_own else None
-        for given in self.request["groups"]:
-            self._update_given(self.ledger.groups[given["group"]["version"]], resided["gone"], holder)
-        for version in resided["superseded"]:
-            self._retire(self.ledger.groups[version])
-
-        new = []
-        for description in resided["groups"]:
-            base = [self.table.objects[number] for number in description["base"]]
-            new.append(
-                Group(description, base, self.link, holder, self.link.mirror.epoch if self.is_own else None)
-            )
-            placeholders = self._hold(new[-1], description["variables"])
-            applied.assigned += [name for name in description["variables"] if not is_value_name(name)]
-            if value_name(self.job) in placeholders:
-                applied.others[VALUE] = placeholders[value_name(self.job)]
+        request = self.cell["resident"]
+        resided = ending["resided"]
         if self.is_own:
-            self.link.holder = holder
-            self._finish_mirror(self.request, ending, applied, resided["groups"])
+            self._note_process(request, resided)
+        for version in resided["superseded"]:
+            # A placeholder that still refers to it is of a variable that is gone.
+            retired = self.ledger.groups.pop(version)
+            retired.base = []
+            retired.holder = None
+
+        new = [self._add_group(description, applied) for description in resided["groups"]]
+        if self.is_own:
+            self._note_results(request, ending, applied)
         self.ledger.settle(self._returned_values(applied))
         return self._cover(new)
 
-    def _start_mirror(self, request: Residency, *, was_warm: bool) -> None:
-        mirror = self.link.mirror
-        if not self.is_own:
-            return
+    def _note_process(self, request: Residency, resided: Resided) -> None:
+        """Record that the job's process has the objects and groups that the job got."""
+        link = self.link
+        mirror = link.mirror
         if self.plan is not None:
-            mirror.commit(self.plan.entries, self.job, was_warm=was_warm)
+            mirror.commit(self.plan.entries, self.job, was_warm=resided["was_warm"])
         else:
-            mirror.commit({}, self.job, was_warm=was_warm and request["after"] == mirror.last_job)
+            mirror.commit({}, self.job, was_warm=resided["was_warm"] and request["after"] == mirror.last_job)
         for version in request["fetched"]:
-            self.link.fetched.pop(version, None)
+            link.fetched.pop(version, None)
+        link.modules = self.cell["identity"]["modules"]
+        link.holder = resided["holder"]
+        link.workers.add(resided["holder"])
+        for given in request["groups"]:
+            group = self.ledger.groups[given["group"]["version"]]
+            group.gone.update(group.description["variables"].keys() & resided["gone"])
+            group.link = link
+            group.holder = link.holder
+            group.epoch = mirror.epoch
 
-    def _finish_mirror(
-        self, request: Residency, ending: Ending, applied: Applied, made: list[HeldGroup]
-    ) -> None:
-        mirror = self.link.mirror
-        objects = self.table.objects
-        sent = dict(zip(from_runs(request["numbers"]), from_runs(request["serials"]), strict=True))
-        new = result_serials(sent, len(objects), request["next_serial"], made)
-        if self.plan is None:  # the notebook's objects were restored after that job was planned
-            new |= sent
-        groups = self.ledger.groups.values()
-        pinned = {id(obj) for group in groups for obj in group.base}
-        mirror.record(self.table, ending["changed"], new, pinned)
-        mirror.mark_outdated(
-            obj for group in groups if group.epoch is mirror.epoch for obj in group.outdated()
-        )
-        unapplied = set(applied.stale).difference(ending["lost"])
-        mirror.forget(objects[number] for number in (*ending["replaced"], *unapplied))
-
-    def _update_given(self, group: Group, gone: Collection[str], holder: str | None) -> None:
-        """Record that the job's process now has a group, apart from the variables that it reported `gone`."""
+    def _add_group(self, description: HeldGroup, applied: Applied) -> Group:
+        base = [self.table.objects[number] for number in description["base"]]
+        group = Group(description, base, self.link, holder=None, epoch=None)
         if self.is_own:
-            group.gone.update(group.description["variables"].keys() & gone)
-            group.link = self.link
-            group.holder = holder
+            group.holder = self.link.holder
             group.epoch = self.link.mirror.epoch
+        for name, placeholder in self._hold(group, description["variables"]).items():
+            if is_value_name(name):
+                applied.others[VALUE] = placeholder
+            else:
+                applied.assigned.append(name)
+        return group
 
-    def _retire(self, group: Group) -> None:
-        """Remove a group that the job has replaced. Placeholders that remain say that their values are gone."""
-        group.base = []
-        group.needs = set()
-        group.holder = None
-        del self.ledger.groups[group.version]
-
-    def _hold(self, group: Group, names: Collection[str]) -> dict[str, Placeholder]:
+    def _hold(self, group: Group, names: Iterable[str]) -> dict[str, Placeholder]:
         """Add a group, and put placeholders in place of these variables. Return the new ones."""
         ledger = self.ledger
         ledger.groups[group.version] = group
@@ -149,6 +132,23 @@ class Arrival:
                 ledger.shell.user_ns[name] = placeholders[name]
         return placeholders
 
+    def _note_results(self, request: Residency, ending: Ending, applied: Applied) -> None:
+        """Record that the job's process has the objects that the job has returned or changed."""
+        mirror = self.link.mirror
+        objects = self.table.objects
+        sent = serials_of(request)
+        new = result_serials(sent, len(objects), request["next_serial"], ending["resided"]["groups"])
+        if self.plan is None:  # the notebook's objects were restored after that job was planned
+            new |= sent
+        groups = self.ledger.groups.values()
+        pinned = {id(obj) for group in groups for obj in group.base}
+        mirror.record(self.table, ending["changed"], new, pinned)
+        for group in groups:
+            if group.epoch is mirror.epoch:
+                mirror.mark_outdated(group.outdated())
+        unapplied = set(applied.stale).difference(ending["lost"])
+        mirror.forget(objects[number] for number in (*ending["replaced"], *unapplied))
+
     def _returned_values(self, applied: Applied) -> dict[Claim, Any]:
         """Return the values of earlier cells that were held, and that the job has now returned."""
         namespace = self.ledger.shell.user_ns
@@ -159,14 +159,12 @@ class Arrival:
         """Hide the outdated objects, or fetch their groups if that is cheap or they cannot be hidden."""
         ledger = self.ledger
         notes: list[str] = []
-        try:
-            if self.link.is_local:
-                ledger.fetch(_fetchable(ledger, [group for group in new if group.outdated()]))
-        except LakeshoreError:  # a plain cell that needs the group reports the error
-            pass
+        if self.link.is_local:
+            with contextlib.suppress(LakeshoreError):  # a plain cell that needs the group reports the error
+                ledger.fetch(ledger.fetchable(group for group in new if group.outdated()))
         exposed = outdated.cover(ledger)
         try:
-            ledger.fetch(_fetchable(ledger, exposed))
+            ledger.fetch(ledger.fetchable(exposed))
         except LakeshoreError as error:
             notes.append(str(error))
         if any(group.outdated() for group in exposed):
@@ -174,50 +172,39 @@ class Arrival:
                 "a module, a thread or a callback in the notebook refers to an object that the cell has "
                 "changed, and still sees its old state"
             )
-        return notes + [note for group in new for note in _notes_about(ledger, group)]
+        for group in new:
+            notes += _size_notes(ledger, group)
+            notes += _unstored_notes(group)
+        return notes
 
 
-def _fetchable(ledger: Ledger, groups: list[Group]) -> list[Group]:
-    wanted = [
-        group
-        for group in groups
-        if not any(each.description["unkept"] for each in ledger.with_needed([group]))
-    ]
-    return ledger.with_needed(wanted)
-
-
-def _notes_about(ledger: Ledger, group: Group) -> Iterator[str]:
-    """Yield what the user should know about a new group."""
-    description = group.description
-    variables = description["variables"]
-    claims = [
-        claim
-        for claim in ledger.claims()
-        if group in ledger.groups_for(claim) and not claim.name.startswith(("_", "Out["))
-    ]
-    stored = [claim.name for claim in claims if claim.can_fetch]
-    if stored and not group.link.is_local:
-        verb = "stays" if len(stored) == 1 else "stay"
+def _size_notes(ledger: Ledger, group: Group) -> Iterator[str]:
+    """Yield how much a new group has added to the store."""
+    names = ledger.waiting_for(group)
+    stored = size(group.description["size_bytes"])
+    if names and group.link.is_local:
+        yield Remark(f"stored {listed(names)} ({stored})")
+    elif names:
+        verb = "stays" if len(names) == 1 else "stay"
         yield Remark(
-            f"{listed(stored)} {verb} with the worker until a plain cell needs the data ({size(description['size_bytes'])} stored)"
+            f"{listed(names)} {verb} with the worker until a plain cell needs the data ({stored} stored)"
         )
-    elif stored:
-        yield Remark(f"stored {listed(stored)} ({size(description['size_bytes'])})")
-    for why in dict.fromkeys(each["why_not_stored"] for each in variables.values()):
-        if why is None or why == PROGRESS_BAR:  # nobody uses a bar after its loop
-            continue
-        names = [
-            name
-            for name, each in variables.items()
-            if each["why_not_stored"] == why and not is_value_name(name)
-        ]
+
+
+def _unstored_notes(group: Group) -> Iterator[str]:
+    """Yield what of a new group is not in the store."""
+    by_reason: dict[str, list[str]] = {}
+    for name, variable in group.description["variables"].items():
+        why = variable["why_not_stored"]
+        # Nobody uses a bar after its loop.
+        if why is not None and why != PROGRESS_BAR and not is_value_name(name):
+            by_reason.setdefault(why, []).append(name)
+    for why, names in by_reason.items():
+        problem = f"{listed(names)} could not be returned from the job: {why}"
         if group.holder is None:
-            yield f"{listed(names)} could not be returned from the job: {why}. To use it, run the cell again"
-        elif names:
-            yield Remark(
-                f"{listed(names)} could not be returned from the job, so only the next jobs can use it: {why}"
-            )
-    if description["unkept"]:
-        yield Remark(
-            f"the changes to {listed(description['changed_names']) or 'an object'} were not stored, so only the next jobs can use them"
-        )
+            yield f"{problem}. If a later cell needs the value, run this cell again"
+        else:
+            yield Remark(f"{problem}. The next jobs can use the value for as long as the worker keeps it")
+    if group.description["unkept"]:
+        changed = listed(group.description["changed_names"]) or "an object"
+        yield Remark(f"the changes to {changed} were not stored, so only the next jobs can use them")

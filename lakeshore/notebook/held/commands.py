@@ -4,54 +4,51 @@ from __future__ import annotations
 
 import contextlib
 import time
-from typing import Any
+from typing import Any, Final
 
 from lakeshore.errors import DispatchError
 from lakeshore.notebook.held.ledger import Group, Ledger, Link
 from lakeshore.notebook.run.notes import listed
 from lakeshore.notebook.run.session import Session, session_of
-from lakeshore.operations import holders
-from lakeshore.planes.hosted import host_of
+from lakeshore.operations.holders import holders
+from lakeshore.operations.holders import release as release_holder
+from lakeshore.planes.default import agent_url
+from lakeshore.planes.holders import Holder
 from lakeshore.text import duration, size
 
-_RELEASE_SECONDS = 10.0
+_RELEASE_SECONDS: Final = 10.0
 
 
 def status_lines(shell: Any) -> list[str]:
-    """Return sentences about the workers that hold this notebook's objects, and the variables that it lacks."""
+    """Return sentences about the workers with this notebook's objects, and the variables that it lacks."""
     session = session_of(shell)
-    if session.hook.ledger is None:
+    ledger = session.hook.ledger
+    if ledger is None:
         return []
     lines = []
-    for link in session.hook.ledger.links.values():
+    for link in ledger.links.values():
         with contextlib.suppress(DispatchError):  # the user has disconnected from that plane
-            for holder in holders.holders(link.plane, session.jobs.process):
-                if holder.queue == link.queue and holder.has_objects:
-                    idle = (
-                        ""
-                        if holder.idle_since is None
-                        else f" (idle for {duration(int(time.time() - holder.idle_since))})"
-                    )
-                    lines.append(
-                        f"a worker of the queue {link.queue} on {holder.host} holds this notebook's objects{idle}. "
-                        "To free its memory, run %lakeshore release"
-                    )
-    return lines + _group_lines(session.hook.ledger, list(session.hook.ledger.groups.values()))
+            lines += [_holder_line(holder) for holder in _holders(session, link) if holder.has_objects]
+    return lines + _group_lines(ledger, list(ledger.groups.values()))
+
+
+def _holders(session: Session, link: Link) -> list[Holder]:
+    return [holder for holder in holders(link.plane, session.jobs.process) if holder.queue == link.queue]
+
+
+def _holder_line(holder: Holder) -> str:
+    line = f"a worker of the queue {holder.queue} on {holder.host} holds this notebook's objects"
+    if holder.idle_since is not None:
+        line += f" (idle for {duration(int(time.time() - holder.idle_since))})"
+    return f"{line}. To free its memory, run %lakeshore release"
 
 
 def _group_lines(ledger: Ledger, groups: list[Group]) -> list[str]:
     lines = []
     for group in groups:
-        claims = [
-            claim
-            for claim in ledger.claims()
-            if group in ledger.groups_for(claim) and not claim.name.startswith("_")
-        ]
-        stored = [claim.name for claim in claims if claim.can_fetch]
+        stored = ledger.waiting_for(group)
         if stored:
-            lines.append(
-                f"not fetched yet: {listed(stored)} ({size(group.description['size_bytes'])} in {group.link.plane!r})"
-            )
+            lines.append(f"not fetched yet: {listed(stored)} ({size(group.description['size_bytes'])})")
         live = _only_live(ledger, group)
         if live:
             lines.append(f"only in the process of a worker of the queue {group.link.queue}: {listed(live)}")
@@ -71,44 +68,42 @@ def disconnect_lines(shell: Any) -> list[str]:
     ledger = session_of(shell).hook.ledger
     if ledger is None:
         return []
-    on_host = [group for group in ledger.groups.values() if host_of(group.link.plane).placement() is not None]
+    on_host = [group for group in ledger.groups.values() if agent_url(group.link.plane) is not None]
     lines = _group_lines(ledger, on_host)
     if lines:
-        lines.append("these variables are still on the host. A plain cell that uses one needs the connection")
+        lines.append("these variables are still on the host. To use one of them, connect again")
     return lines
 
 
 def release(shell: Any, queue: str | None) -> list[str]:
-    """End the processes that hold this notebook's objects, on one queue or on all. Return what happened."""
+    """End the processes that have this notebook's objects, on one queue or on all. Return what happened."""
     session = session_of(shell)
     ledger = session.hook.ledger
-    links = [] if ledger is None else [link for link in ledger.links.values() if queue in (None, link.queue)]
     lines = []
-    for link in links:
-        assert ledger is not None
-        groups = [group for group in ledger.groups.values() if group.link is link]
-        lost = [name for group in groups for name in _only_live(ledger, group)]
-        if _release(session, link, groups, _RELEASE_SECONDS):
-            lines.append(f"released this notebook's objects on the queue {link.queue}")
-            if lost:
-                lines.append(
-                    f"{listed(lost)} existed only there. Run the cells that create them to use them again"
-                )
-        link.mirror.reset()
-        link.holder = None
-        for group in groups:
-            group.holder = None
-    return lines or ["no worker holds objects of this notebook" + (f" on the queue {queue}" if queue else "")]
+    if ledger is not None:
+        for link in ledger.links.values():
+            if queue in (None, link.queue):
+                lines += _release_link(session, ledger, link)
+    where = "" if queue is None else f" on the queue {queue}"
+    return lines or [f"no worker holds objects of this notebook{where}"]
 
 
-def _release(session: Session, link: Link, groups: list[Group], wait: float) -> bool:
-    workers = {link.holder, *(group.holder for group in groups)}
-    done = [
-        holders.release(link.plane, link.queue, worker, session.jobs.process, wait=wait)
-        for worker in workers
-        if worker
-    ]
-    return any(done)
+def _release_link(session: Session, ledger: Ledger, link: Link) -> list[str]:
+    groups = [group for group in ledger.groups.values() if group.link is link]
+    lost = [name for group in groups for name in _only_live(ledger, group)]
+    found = _holders(session, link)
+    for holder in found:
+        release_holder(link.plane, link.queue, holder.worker_id, session.jobs.process, wait=_RELEASE_SECONDS)
+    link.mirror.reset()
+    link.holder = None
+    for group in groups:
+        group.holder = None
+    lines = []
+    if found:
+        lines.append(f"released this notebook's objects on the queue {link.queue}")
+    if found and lost:
+        lines.append(f"{listed(lost)} existed only there, and must be created again before any use")
+    return lines
 
 
 def release_at_exit(session: Session) -> None:
@@ -116,7 +111,7 @@ def release_at_exit(session: Session) -> None:
     ledger = session.hook.ledger
     assert ledger is not None
     for link in ledger.links.values():
-        groups = [group for group in ledger.groups.values() if group.link is link]
-        with contextlib.suppress(DispatchError):  # the worker releases them after its idle time
-            _release(session, link, groups, 0.0)
+        with contextlib.suppress(DispatchError):  # the workers release the objects after their hold time
+            for worker in link.workers:
+                release_holder(link.plane, link.queue, worker, session.jobs.process)
     ledger.close()

@@ -8,21 +8,25 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from lakeshore import settings
-from lakeshore.analysis.modules import loaded_own_modules
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells import arrays
+from lakeshore.cells.hashers import fast_digest
 from lakeshore.cells.reachable import parts_of
+from lakeshore.cells.request import Cell
+from lakeshore.cells.resident.division import Keep
 from lakeshore.cells.resident.footprints import tensors_among
 from lakeshore.cells.resident.group_parcels import split_off
 from lakeshore.cells.resident.mirror import Delta, Plan
 from lakeshore.cells.resident.request import GivenGroup, Residency, StoredDelta, to_runs
-from lakeshore.cells.table import Table
-from lakeshore.errors import VariableGone
+from lakeshore.cells.table import Table, without_collections
+from lakeshore.errors import CaptureError, VariableGone
 from lakeshore.notebook.held.ledger import Claim, Group, Ledger, Link
 from lakeshore.notebook.held.placeholder import Placeholder, claim_of
+from lakeshore.notebook.run.notes import listed
+from lakeshore.reuse.cell_identity import HeldDigests, held_digest
 from lakeshore.wire.content import Split
 from lakeshore.wire.held_records import gone_message
-from lakeshore.wire.parcel_records import Kind, records_to_stored
+from lakeshore.wire.parcel_records import Kind, records_from_stored, records_to_stored
 
 _INLINE_BYTES: Final = 256 * 1024
 """A delta up to this size is a part of the job's envelope."""
@@ -39,43 +43,49 @@ class _Use:
 class Departure:
     """The held groups of one job. Use it while the ledger is revealed.
 
+    Parameters
+    ----------
+    overwritten : collection of str
+        The variables that the cell assigns or deletes.
+
     Attributes
     ----------
     groups : dict
         The groups that the job gets, each with how the cell uses it.
     claims : dict
         The claim of each variable that the cell may read and whose value the notebook lacks, by name.
+    plan : Plan or None
+        How the job uses live objects. None until `request` is called.
     """
 
-    def __init__(self, ledger: Ledger, link: Link) -> None:
-        self.ledger = ledger
+    def __init__(self, ledger: Ledger, link: Link, *, overwritten: Collection[str]) -> None:
         self.link = link
         self.groups: dict[Group, _Use] = {}
         self.claims: dict[str, Claim] = {}
+        self.plan: Plan | None = None
+        self._ledger = ledger
+        self._overwritten = overwritten
+        self._problems: list[str] = []
         self._covered = {id(claim.value): claim for claim in ledger.claims() if claim.group is None}
         self._owners = ledger.owners()
         for group in ledger.groups.values():
             self._owners.update((id(group.base[index]), group) for index in group.description["lost"])
 
     def want_held(self, name: str, placeholder: Placeholder, *, is_required: bool) -> str | None:
-        """Give the job a held variable. Return the reason if it cannot have it.
-
-        Raises
-        ------
-        VariableGone
-            Instead of returning the reason, if the variable `is_required`.
-        """
+        """Give the job a variable of a held group. Return the reason if a new job could not get it."""
         claim: Claim = claim_of(placeholder)
         group = claim.group
         assert group is not None
+        is_known = group.version in self._ledger.groups
         problem = None
-        if group.is_gone(claim.name) or group.version not in self.ledger.groups:
+        if group.is_gone(claim.name) or not is_known:
             problem = gone_message(group.description, [claim.name])
         elif group.link is not self.link and not group.is_stored(claim.name):
             problem = claim.why_not_fetched()
         if problem is not None and is_required:
-            raise VariableGone(problem)
-        if problem is None:
+            self._problems.append(problem)
+        # An earlier job may have run while the variable still existed, so it counts as an input.
+        if is_known and (problem is None or is_required):
             self.claims[name] = claim
             self._add([group])
             self.groups[group].wanted.append(claim.name)
@@ -85,42 +95,87 @@ class Departure:
 
     def want_owners(self, name: str, value: object, ids: Iterable[int]) -> None:
         """Give the job the groups that have changed a value that it gets, whose objects have these `ids`."""
-        if id(value) in self._covered:
-            self.claims[name] = self._covered[id(value)]
-            self._add(self.ledger.groups_for(self._covered[id(value)]))
+        claim = self._covered.get(id(value))
+        if claim is not None:
+            self.claims[name] = claim
+            self._add(self._ledger.groups_for(claim))
         if self._owners:
             self._add(self._owners[key] for key in self._owners.keys() & ids)
 
     def _add(self, groups: Iterable[Group]) -> None:
-        for group in self.ledger.with_needed(groups):
+        for group in self._ledger.with_needed(groups):
             self.groups.setdefault(group, _Use())
 
-    def names_with_leaves(self, variables: Mapping[str, Any]) -> list[str]:
-        """Return the variables with tensors to which an autograd graph in the worker's process may lead."""
-        names = []
-        for name, value in variables.items():
-            if type(value) is Placeholder:
-                has_leaves = claim_of(value).group.description["has_leaves"] and claim_of(value).name == name
-            else:
-                tensors = tensors_among(parts_of([value], self.ledger.shell.user_ns, {id(self.ledger.shell)}))
-                has_leaves = any(
-                    each.requires_grad and each.is_leaf and self.link.mirror.has(each) for each in tensors
-                )
-            if has_leaves and not name.startswith("_"):
-                names.append(name)
-        return names
-
-    def to_fetch(self) -> list[Group]:
-        """Return the groups that the notebook must fetch, because the job cannot get them from the store."""
-        elsewhere = [group for group in self.groups if repr(group.link.plane) != repr(self.link.plane)]
-        renamed = [claim.group for name, claim in self.claims.items() if claim.group and claim.name != name]
-        return self.ledger.with_needed(
-            group for group in (*elsewhere, *renamed) if group.description["index"]
-        )
+    def has_leaves(self, name: str, value: object) -> bool:
+        """Return whether a variable has tensors to which an autograd graph in the process may lead."""
+        shell = self._ledger.shell
+        if type(value) is Placeholder:
+            claim = claim_of(value)
+            return bool(claim.name == name and claim.group.description["has_leaves"])
+        tensors = tensors_among(parts_of([value], shell.user_ns, {id(shell)}))
+        return any(each.requires_grad and each.is_leaf and self.link.mirror.has(each) for each in tensors)
 
     def memory_of_bases(self) -> list[Any]:
         """Return the arrays that the groups refer to. A tensor in their memory must be a view of them."""
         return [obj for group in self.groups for obj in group.base if arrays.is_array(obj)]
+
+    def check_bases(self, refused: Collection[str]) -> None:
+        """Raise `CaptureError` if the base of a group is among the values that could not be pickled."""
+        for group in self.groups:
+            if base_name(group) in refused:
+                names = listed(self._ledger.names_in(group)) or "a result of an earlier job"
+                raise CaptureError(
+                    f"{names} cannot be used in a job, because it refers to an object of the notebook that "
+                    "can no longer be pickled. Undo that change, or run the cell without %%lakeshore."
+                )
+
+    def held_digests(self, digests: Mapping[str, bytes]) -> HeldDigests:
+        """Return what identifies the job's held variables, given the digests of the values that are sent."""
+        ledger = self._ledger
+        namespace = ledger.shell.user_ns
+        absent = {name for name, value in namespace.items() if type(value) is Placeholder}
+        held = HeldDigests(unfetched={}, fetched={}, unstored=set(), absent=absent)
+        for name, claim in self.claims.items():
+            bases = {group.version: digests.get(base_name(group)) for group in ledger.groups_for(claim)}
+            held.unfetched[name] = held_digest(claim.name, digests.get(name), bases)
+            if not claim.can_fetch:
+                held.unstored.add(name)
+        for name in (ledger.fetched.keys() & digests.keys()) - self.claims.keys():
+            fetched = ledger.fetched[name]
+            if fetched.digest == fast_digest(namespace[name], namespace):
+                held.fetched[name] = fetched.held
+            else:
+                del ledger.fetched[name]
+        return held
+
+    def fetch_unreachable(self) -> bool:
+        """Fetch the groups that the job cannot get from its store. Return whether there were any."""
+        groups = [group for group in self.groups if repr(group.link.plane) != repr(self.link.plane)]
+        for name, claim in self.claims.items():
+            if claim.group is not None and claim.name != name:  # such as `_`, which the worker does not know
+                groups.append(claim.group)
+        return self._fetch(groups)
+
+    def fetch_as_for(self, earlier: Cell) -> bool:
+        """Fetch the variables that an earlier job got from its notebook. Return whether there were any."""
+        sent = {record.name for record in records_from_stored(earlier["records"])}
+        groups = []
+        for name in sent & self.claims.keys():
+            groups += self._ledger.groups_for(self.claims[name])
+        return self._fetch([group for group in groups if base_name(group) not in sent])
+
+    def _fetch(self, groups: list[Group]) -> bool:
+        stored = [group for group in self._ledger.fetchable(groups) if group.description["index"] is not None]
+        self._ledger.fetch(stored)
+        return bool(stored)
+
+    def check(self) -> None:
+        """Raise `VariableGone` if the cell needs something that a new job cannot get."""
+        for group in self.groups:
+            if group.description["unkept"] and (group.holder is None or group.link is not self.link):
+                self._problems.append(gone_message(group.description, []))
+        if self._problems:
+            raise VariableGone(self._problems[0])
 
     def contents(self) -> list[str]:
         """Return the names of the content that the job's groups consist of."""
@@ -129,84 +184,79 @@ class Departure:
     def holder(self) -> dict[str, Any] | None:
         """Return the worker that should run the job, and whether no other one can."""
         for group, use in self.groups.items():
-            description = group.description
-            needs_process = (
-                description["unkept"] or description["lost"] or not all(map(group.is_stored, use.wanted))
-            )
+            has_unstored_changes = group.description["unkept"] or group.description["lost"]
+            needs_process = has_unstored_changes or not all(map(group.is_stored, use.wanted))
             if needs_process and group.holder is not None and group.link is self.link:
                 return {"id": group.holder, "is_required": True}
         if self.link.holder is None:
             return None
         return {"id": self.link.holder, "is_required": False}
 
-    def plan(self, table: Table, values: Mapping[str, Any], modules: dict[str, bytes]) -> Plan:
-        """Plan the use of live objects by a job that gets `values`, whose objects are in `table`."""
-        link = self.link
-        mirror = link.mirror
-        if self._reloads(modules):
-            mirror.forget_own_code()
-        pinned = [obj for group in self.ledger.groups.values() for obj in group.base]
-        mirror.sweep([*table.objects, *pinned, *self._roots()])
-        ahead = {id(obj) for group in self.groups if group.epoch is mirror.epoch for obj in group.outdated()}
-        return mirror.plan(table, values, set(map(id, pinned)), ahead)
-
-    def _reloads(self, modules: dict[str, bytes]) -> bool:
-        before = self.link.modules
-        return any(before[name] != modules[name] for name in before.keys() & modules.keys())
-
-    def _roots(self) -> list[Any]:
-        roots = [*self.ledger.shell.user_ns.values(), *map(sys.modules.get, loaded_own_modules())]
-        for value in roots:  # a tuple has no serial
-            if type(value) is tuple:
-                roots += [item for item in value if type(item) not in ATOMS]
-        return roots
-
+    @without_collections()
     def request(
-        self,
-        plan: Plan,
-        table: Table,
-        values: Mapping[str, Any],
-        split: Split,
-        *,
-        modules: dict[str, bytes],
-        overwritten: Collection[str],
-        keep: Collection[str] | int | None,
+        self, table: Table, values: Mapping[str, Any], modules: dict[str, bytes], keep: Keep, split: Split
     ) -> Residency:
-        """Return what the job is told. A large delta is added to `split`."""
-        ledger = self.ledger
-        held = {version: ledger.names_in(group) for version, group in ledger.groups.items()}
-        given = []
-        for group in ledger.with_needed(self.groups):
-            variables = {name: group.description["variables"][name] for name in held[group.version]}
-            use = self.groups[group]
-            given.append(
-                GivenGroup(
-                    group={**group.description, "variables": variables, "base": []},
-                    base_number=table.numbers[id(values[base_name(group)])],
-                    wanted=use.wanted,
-                    required=use.required,
-                )
-            )
-        delta = None if plan.delta is None else _stored(plan.delta, split)
+        """Plan a job, and return what it is told.
+
+        Parameters
+        ----------
+        values : mapping
+            The values that are sent, whose objects are in `table`.
+        modules : dict
+            The digests of the user's modules.
+        split : Split
+            Collects the content of a large delta.
+        """
+        link = self.link
+        reloads = any(link.modules.get(name, digest) != digest for name, digest in modules.items())
+        if reloads:
+            link.mirror.forget_own_code()
+        plan = self._plan(table, values, modules)
+        after = plan.after
+        delta = None
+        if plan.delta is not None:
+            delta = _stored(plan.delta, split)
+            plan.delta = None  # its pickles may be large, and the job may run for hours
+            if delta is None:
+                after = None
+        self.plan = plan
+
+        held = {version: self._ledger.names_in(group) for version, group in self._ledger.groups.items()}
+        unread = {name for names in held.values() for name in names} - self.claims.keys()
         return Residency(
-            groups=given,
-            after=plan.after if delta is not None or plan.delta is None else None,
+            groups=[self._given(group, table, values) for group in self._ledger.with_needed(self.groups)],
+            after=after,
             numbers=to_runs(plan.serials),
             serials=to_runs(plan.serials.values()),
             next_serial=plan.next_serial,
             delta=delta,
             alive=to_runs(plan.alive),
             held=held,
-            fetched=dict(self.link.fetched),
-            overwritten=sorted(
-                name
-                for names in held.values()
-                for name in names
-                if name in overwritten and name not in self.claims
-            ),
-            reloads=self._reloads(modules),
+            fetched=dict(link.fetched),
+            overwritten=sorted(unread.intersection(self._overwritten)),
+            reloads=reloads,
             large_bytes=settings.large_variable_bytes(),
             keep=keep if keep is None or isinstance(keep, int) else list(keep),
+        )
+
+    def _plan(self, table: Table, values: Mapping[str, Any], modules: Iterable[str]) -> Plan:
+        mirror = self.link.mirror
+        pinned = [obj for group in self._ledger.groups.values() for obj in group.base]
+        variables = [*self._ledger.shell.user_ns.values(), *map(sys.modules.get, modules)]
+        for value in variables:  # a tuple has no serial, so its items are appended
+            if type(value) is tuple:
+                variables += [item for item in value if type(item) not in ATOMS]
+        mirror.sweep([*table.objects, *pinned, *variables])
+        ahead = {id(obj) for group in self.groups if group.epoch is mirror.epoch for obj in group.outdated()}
+        return mirror.plan(table, values, set(map(id, pinned)), ahead)
+
+    def _given(self, group: Group, table: Table, values: Mapping[str, Any]) -> GivenGroup:
+        variables = {name: group.description["variables"][name] for name in self._ledger.names_in(group)}
+        return GivenGroup(
+            group={**group.description, "variables": variables, "base": []},
+            base_number=table.numbers[id(values[base_name(group)])],
+            wanted=self.groups[group].wanted,
+            required=self.groups[group].required,
         )
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from functools import partial
 from typing import Any
 
@@ -38,7 +39,7 @@ def fetch(ledger: Ledger, groups: list[Group]) -> None:
     if not groups:
         return
     claims = [claim for claim in ledger.claims() if claim.can_fetch and _is_served(ledger, claim, groups)]
-    label = listed([claim.name for claim in claims if not claim.name.startswith("_")]) or "a cell's value"
+    label = listed(sorted(claim.name for claim in claims if claim.is_named)) or "a cell's value"
     _check_memory(groups, label)
     parcels = _download(groups, label)
     was_in_statement = ledger.is_in_statement
@@ -57,17 +58,31 @@ def _is_served(ledger: Ledger, claim: Claim, groups: list[Group]) -> bool:
 
 def _check_memory(groups: list[Group], label: str) -> None:
     needed = sum(group.description["size_bytes"] for group in groups)
-    free = min(psutil.virtual_memory().available, memory_limit() - psutil.Process().memory_info().rss)
+    free = max(0, _free_memory())
     if needed > free:
         raise VariableTooLarge(
-            f"fetching {label} needs {size(needed)} of memory, but this machine has only {size(max(0, free))} "
-            f"available. Start this cell with %%lakeshore run {groups[0].link.queue}, so that it runs where "
-            "the data is, or compute a smaller result in such a cell."
+            f"fetching {label} needs {size(needed)} of memory, but only {size(free)} is available. Start "
+            f"this cell with %%lakeshore run {groups[0].link.queue}, so that it runs where the data is, or "
+            "compute a smaller result in such a cell."
         )
 
 
+def _free_memory() -> int:
+    """Return how many more bytes this process can get."""
+    process = psutil.Process()
+    used = process.memory_info()
+    limits = [memory_limit() - used.rss]
+    if sys.platform != "darwin":  # macOS compresses memory and adds swap space on demand
+        limits.append(psutil.virtual_memory().available + psutil.swap_memory().free)
+    if sys.platform == "linux":
+        address_space, _ = process.rlimit(psutil.RLIMIT_AS)
+        if address_space != psutil.RLIM_INFINITY:
+            limits.append(address_space - used.vms)
+    return int(min(limits))
+
+
 def _download(groups: list[Group], label: str) -> list[Parcel]:
-    """Return the parcels of groups. The content goes through this machine's cache, so a download can resume."""
+    """Return the parcels of groups. They go through this machine's cache, so that a download can resume."""
     total = sum(size_of(name) for group in groups for name in group.description["contents"])
     opened: set[str] = set()
 
@@ -101,11 +116,13 @@ def _apply_all(ledger: Ledger, groups: list[Group], parcels: list[Parcel], claim
         table = table_of(group.base, Table(namespace, shares_files=group.link.is_local))
         loaded: dict[str, Any] = {}
         applied = apply_group(group.description, parcel, table, loaded)
-        failed = {claim.name: applied.missing[claim.name] for claim in own if claim.name in applied.missing}
+        failed = [
+            f"`{each.name}` ({applied.missing[each.name]})" for each in own if each.name in applied.missing
+        ]
         if applied.stale:
-            failed[f"the changes of cell {group.description['cell']}"] = "they could not be applied"
+            failed.append(f"the changes that cell {group.description['cell']} made")
         if failed:  # the group stays as it is, and jobs can still use it
-            problems += [f"`{name}` ({why})" if name.isidentifier() else name for name, why in failed.items()]
+            problems += failed
             continue
         values.update((claim, loaded[claim.name]) for claim in own)
         _mark_fetched(group, table)

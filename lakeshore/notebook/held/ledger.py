@@ -31,6 +31,8 @@ class Link:
     ----------
     holder : str or None
         The worker that ran the last job.
+    workers : set of str
+        All workers that have run one.
     modules : dict
         The digests of the user's modules at the time of that job.
     fetched : dict
@@ -41,6 +43,7 @@ class Link:
     queue: str
     mirror: Mirror = field(default_factory=Mirror)
     holder: str | None = None
+    workers: set[str] = field(default_factory=set)
     modules: dict[str, bytes] = field(default_factory=dict)
     fetched: dict[str, int] = field(default_factory=dict)
 
@@ -97,7 +100,7 @@ class Group:
 
 @dataclass(slots=True, eq=False)
 class Claim:
-    """What a placeholder stands for: a variable of a `group`, or else a `value` that leads to outdated objects.
+    """What a placeholder stands for: a variable of a `group`, or a `value` that leads to outdated objects.
 
     Attributes
     ----------
@@ -117,6 +120,11 @@ class Claim:
         if self.group is not None and not self.group.is_stored(self.name):
             return False
         return not any(group.description["unkept"] for group in self.ledger.groups_for(self))
+
+    @property
+    def is_named(self) -> bool:
+        """Whether the user has named the value, rather than IPython."""
+        return self.name.isidentifier() and not self.name.startswith("_")
 
     def resolve(self) -> Any:
         """Return the value, fetching it if necessary."""
@@ -304,6 +312,19 @@ class Ledger:
             found |= new
             todo += new
         return [group for group in self.groups.values() if group in found]
+
+    def fetchable(self, groups: Iterable[Group]) -> list[Group]:
+        """Return `with_needed` for those of the groups whose changes are all in the store."""
+
+        def is_complete(group: Group) -> bool:
+            return not any(each.description["unkept"] for each in self.with_needed([group]))
+
+        return self.with_needed(filter(is_complete, groups))
+
+    def waiting_for(self, group: Group) -> list[str]:
+        """Return the user's names for the variables that fetching a group would provide."""
+        claims = [claim for claim in self.claims() if claim.can_fetch and group in self.groups_for(claim)]
+        return sorted(claim.name for claim in claims if claim.is_named)
 
     def names_in(self, group: Group) -> list[str]:
         """Return the variables of a group that the notebook still has."""

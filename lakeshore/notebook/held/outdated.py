@@ -48,7 +48,7 @@ class _Outdated:
 
 
 def _memory_of(objects: list[Any]) -> Iterator[tuple[int, int]]:
-    """Yield the addresses of the arrays among objects, and of the memory that the tensors are pickled from."""
+    """Yield the addresses of the arrays among objects, and of the memory that tensors are pickled from."""
     ndarray = loaded_class("numpy", "ndarray")
     assert ndarray is not None
     yield from (arrays.bounds(obj) for obj in objects if issubclass(type(obj), ndarray) and obj.size)
@@ -115,7 +115,7 @@ def _values(ledger: Ledger) -> list[tuple[str, Any]]:
 
 
 def _outside_variables(ledger: Ledger) -> list[Any]:
-    """Return all objects that modules and other threads can reach, other than through the notebook's variables."""
+    """Return all objects that modules and other threads can reach without the notebook's variables."""
     shell = ledger.shell
     level: list[Any] = [module for module in sys.modules.values() if module is not shell.user_module]
     level += [shell.events.callbacks, *_of_other_threads()]

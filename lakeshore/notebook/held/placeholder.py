@@ -38,11 +38,10 @@ class Placeholder:
 
     def __getattribute__(self, name: str) -> Any:
         claim = claim_of(self)
-        is_special = name.startswith(("__", "_repr_", "_ipython_"))
-        if is_special and claim.is_inspected() and not name.startswith("__reduce"):
-            return object.__getattribute__(self, name)
         if name.startswith("__reduce"):  # the value's own result would not match the type of this object
             return lambda *_: (operator.getitem, ((claim.resolve(),), 0))
+        if name.startswith(("__", "_repr_", "_ipython_")) and claim.is_inspected():
+            return object.__getattribute__(self, name)
         return getattr(claim.resolve(), name)
 
     def __repr__(self) -> str:
@@ -90,7 +89,8 @@ def _reflected(operation: Callable[[Any, Any], Any]) -> Callable[[Any, Any], Any
 
 
 _BINARY: Final = (
-    "add", "sub", "mul", "matmul", "truediv", "floordiv", "mod", "pow", "lshift", "rshift", "and", "or", "xor",
+    "add", "sub", "mul", "matmul", "truediv", "floordiv", "mod", "pow",
+    "lshift", "rshift", "and", "or", "xor",
 )  # fmt: skip
 _OF_OPERATOR: Final = (
     "lt", "le", "eq", "ne", "gt", "ge", "neg", "pos", "abs", "invert", "index", "call",

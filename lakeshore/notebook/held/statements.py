@@ -6,6 +6,7 @@ that gets the value itself can rely on its `type` and its identity.
 
 from __future__ import annotations
 
+import contextlib
 from types import CodeType
 from typing import Final
 
@@ -13,9 +14,10 @@ from lakeshore.analysis import bytecode, dynamic, effects
 from lakeshore.analysis.parsing import WORD
 from lakeshore.cells.reachable import notebook_code, parts_of
 from lakeshore.errors import LakeshoreError
-from lakeshore.notebook.held.ledger import Claim, Ledger
+from lakeshore.notebook.held.ledger import Ledger
 from lakeshore.notebook.held.placeholder import Placeholder, claim_of
 
+_MAGIC_CALLS: Final = frozenset({"run_line_magic", "run_cell_magic", "system", "getoutput"})
 _TIMERS: Final = frozenset({"time", "timeit", "prun"})
 _LOOKING_MAGICS: Final = frozenset({"lakeshore", "who", "whos", "who_ls", "reset", "reset_selective", "xdel"})
 """Magics that look at all variables, but use none of them."""
@@ -31,23 +33,24 @@ def prepare(ledger: Ledger, code: CodeType, *, is_cell: bool) -> bool:
     is_cell : bool
         Whether the statement is of a cell, rather than of a request by a tool such as a variable inspector.
     """
+    claims = [claim for claim in ledger.claims() if claim.can_fetch]
+    if not claims:
+        return is_cell
     names, is_using = _names_of(code)
-    direct = _claims(ledger, names)
-    for claim in direct:
-        claim.resolve()
+    for name in sorted(names):
+        value = ledger.shell.user_ns.get(name)
+        if type(value) is Placeholder and claim_of(value).can_fetch:
+            claim_of(value).resolve()
     if not (is_cell and is_using):
         return False
     reached, reads_any = _through_functions(ledger, names)
-    # A local file holds nothing back, since loading it is cheap.
-    is_local = {
-        claim for claim in ledger.claims() if all(each.link.is_local for each in ledger.groups_for(claim))
-    }
-    for claim in ledger.claims():
-        if claim.can_fetch and (reads_any or claim.name in reached or (names and claim in is_local)):
-            try:
+    for claim in claims:
+        # Loading from a local file is cheap, so no statement that reads anything meets a placeholder.
+        is_local = bool(names) and all(group.link.is_local for group in ledger.groups_for(claim))
+        if reads_any or is_local or claim.name in reached:
+            # The placeholder raises the error again if the statement really needs the value.
+            with contextlib.suppress(LakeshoreError):
                 claim.resolve()
-            except LakeshoreError:  # the placeholder raises it again if the statement really needs the value
-                continue
     return True
 
 
@@ -58,9 +61,8 @@ def _names_of(code: CodeType) -> tuple[set[str], bool]:
     is_definition = any(inner.co_name in found.stores for inner in bytecode.inner_codes(code))
     if not is_definition:
         names |= found.later
-    if "get_ipython" not in names or bytecode.identifiers(code).isdisjoint(
-        {"run_line_magic", "run_cell_magic", "system", "getoutput"}
-    ):
+    is_magic = "get_ipython" in names and not _MAGIC_CALLS.isdisjoint(bytecode.identifiers(code))
+    if not is_magic:
         return names, True
     names.discard("get_ipython")
     texts = bytecode.string_constants(code)
@@ -68,12 +70,6 @@ def _names_of(code: CodeType) -> tuple[set[str], bool]:
     if is_submit or not _TIMERS.isdisjoint(texts):
         return names.union(*map(WORD.findall, texts)), True
     return names, _LOOKING_MAGICS.isdisjoint(texts)
-
-
-def _claims(ledger: Ledger, names: set[str]) -> list[Claim]:
-    """Return the claims of these variables that can be fetched."""
-    values = map(ledger.shell.user_ns.get, sorted(names))
-    return [claim_of(value) for value in values if type(value) is Placeholder and claim_of(value).can_fetch]
 
 
 def _through_functions(ledger: Ledger, names: set[str]) -> tuple[set[str], bool]:

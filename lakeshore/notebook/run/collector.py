@@ -84,8 +84,12 @@ class Collector:
             self._want_all(code)
         if self._has_graph and self.departure.link.mirror.last_job is not None:
             # `loss.backward()` changes parameters that the cell does not name, if the worker has the graph.
-            for name in self.departure.names_with_leaves(self._variables):
-                self._want(name)
+            for name, value in self._variables.items():
+                is_wanted = name in self.packer.probes or name in self.departure.claims
+                if not (
+                    is_wanted or name.startswith("_") or name in _OF_IPYTHON
+                ) and self.departure.has_leaves(name, value):
+                    self._want(name)
 
     def held_modules(self) -> list[Any]:
         """Return the user's modules that the held groups refer to."""

@@ -19,7 +19,6 @@ from lakeshore.analysis.modules import namespace_of
 from lakeshore.analysis.parsing import compile_tree
 from lakeshore.cells import environment
 from lakeshore.cells.ending import variables_in
-from lakeshore.cells.hashers import fast_digest
 from lakeshore.cells.parcel import Packer, Parcel
 from lakeshore.cells.request import FORMAT, HELD_FORMAT, Cell, CellSource
 from lakeshore.cells.table import Table, without_collections
@@ -30,10 +29,9 @@ from lakeshore.notebook.held.departure import Departure, base_name
 from lakeshore.notebook.held.placeholder import Placeholder
 from lakeshore.notebook.run.code import Code
 from lakeshore.notebook.run.collector import Collector
-from lakeshore.notebook.run.notes import listed
 from lakeshore.notebook.submit.source import FUTURES
 from lakeshore.planes.place import machine_id
-from lakeshore.reuse.cell_identity import held_digest, identify_inputs
+from lakeshore.reuse.cell_identity import identify_inputs
 from lakeshore.reuse.lineage import Lineage
 from lakeshore.shipping.module_sources import loaded_sources
 from lakeshore.shipping.shipment import Shipment
@@ -121,7 +119,7 @@ def collect(
 ) -> Inputs:
     """Pack a cell's settings and the variables that it reads, directly or through the notebook's functions.
 
-    `count` is the cell's number in the notebook. The held groups that the cell needs are added to `departure`.
+    `count` is the cell's number in the notebook. The held groups that it needs are added to `departure`.
 
     Raises
     ------
@@ -141,19 +139,15 @@ def collect(
     imports = _imports(shell, lineage)
     digests = {name: probe.digest for name, probe in packer.probes.items()}
     environ = environment.named_in(texts) | stored | private
-    held = _held_digests(departure, digests)
-    unfetched = {name: held[name] for name in departure.claims}
-    identity = identify_inputs(digests | unfetched, namespace, lineage, imports=imports, environ=environ)
-    for name, digest in held.items():
-        identity["variables"][name]["held"] = digest
+    held = departure.held_digests(digests)
+    identity = identify_inputs(digests, namespace, lineage, imports=imports, environ=environ, held=held)
     identity["beside"] = _add_beside(packer, names, namespace, lineage)
 
     # Variables that a new kernel may lack come last, so that they do not change the numbers of other objects.
     bases = set(map(base_name, departure.groups))
-    parcel = packer.pack(
-        last=packer.probes.keys() - collector.firm - bases, anchors=departure.memory_of_bases()
-    )
-    _check_bases(departure, packer.refused)
+    optional = packer.probes.keys() - collector.firm - bases
+    parcel = packer.pack(last=optional, anchors=departure.memory_of_bases())
+    departure.check_bases(packer.refused)
     left = {name: why for name, why in packer.refused.items() if Kind.VARIABLE.includes(name)}
     required = code.reads.keys() & collector.firm
     if options.is_automatic and not collector.firm.isdisjoint(left):
@@ -199,39 +193,19 @@ def collect(
         may_retry=options.may_retry,
     )
     sent = list(dict.fromkeys(name for name in (*names, *departure.claims) if name not in left))
-    used = _used_modules(code, collector, shell.compile.flags & FUTURES)
-    notes = [left_behind_note(label, "notebook") for label in packer.left_behind]
-    left |= collector.unavailable
     return Inputs(
-        table, parcel, packer.shared_values(), sent, left, cell, private, shipment, used, departure, notes
+        table=table,
+        parcel=parcel,
+        values=packer.shared_values(),
+        names=sent,
+        left=left | collector.unavailable,
+        cell=cell,
+        private=private,
+        shipment=shipment,
+        used=_used_modules(code, collector, shell.compile.flags & FUTURES),
+        departure=departure,
+        notes=[left_behind_note(label, "notebook") for label in packer.left_behind],
     )
-
-
-def _held_digests(departure: Departure, digests: dict[str, bytes]) -> dict[str, bytes]:
-    """Return `VariableIdentity.held` for the variables of a job that have one."""
-    ledger = departure.ledger
-    namespace = ledger.shell.user_ns
-    held = {}
-    for name, claim in departure.claims.items():
-        bases = {group.version: digests.get(base_name(group)) for group in ledger.groups_for(claim)}
-        held[name] = held_digest(claim.name, digests.get(name), bases)
-    for name in (ledger.fetched.keys() & digests.keys()) - held.keys():
-        if ledger.fetched[name].digest == fast_digest(namespace[name], namespace):
-            held[name] = ledger.fetched[name].held
-        else:
-            del ledger.fetched[name]
-    return held
-
-
-def _check_bases(departure: Departure, refused: dict[str, str]) -> None:
-    """Raise if a held group refers to an object of the notebook that can no longer be pickled."""
-    for group in departure.groups:
-        if base_name(group) in refused:
-            names = listed(departure.ledger.names_in(group)) or "a held variable"
-            raise CaptureError(
-                f"{names} cannot be used in a job, because it refers to an object of the notebook that can no "
-                "longer be pickled. Undo that change, or run the cell without %%lakeshore."
-            )
 
 
 def _add_beside(

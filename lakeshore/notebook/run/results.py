@@ -30,12 +30,8 @@ def take(shell: Any, stored: Stored, table: Table, imports: list[str]) -> tuple[
     _take_surroundings(ending, imports)  # first, because loading a variable may import a module
     names_before = set(namespace)
     applied = apply(ending, stored.parcel(), table, namespace)
-    for group in ending.get("resided", {"groups": []})[
-        "groups"
-    ]:  # they get placeholders and notes of their own
-        applied.missing = {
-            name: why for name, why in applied.missing.items() if name not in group["variables"]
-        }
+    for name in _held_names(ending):  # they get placeholders, and notes of their own
+        applied.missing.pop(name, None)
     notes = [*ending["notes"], *apply_settings(shell, applied.others)]
     notes += _missing_notes(applied, names_before)
     if applied.stale:
@@ -45,6 +41,12 @@ def take(shell: Any, stored: Stored, table: Table, imports: list[str]) -> tuple[
     replaced += _displaced_variables(applied, table, changed)
     notes += old_holders(replaced, namespace)
     return applied, notes
+
+
+def _held_names(ending: Ending) -> list[str]:
+    if "resided" not in ending:
+        return []
+    return [name for group in ending["resided"]["groups"] for name in group["variables"]]
 
 
 def _take_surroundings(ending: Ending, imports: list[str]) -> None:
