@@ -148,7 +148,7 @@ def _compare(kernels, far, seed, setup, n_cells):
             far.kill_workers()
             was_killed = True
         elif dice < 0.08:
-            run(f"g = steps({rng.choice(NAMES)}); next(g);", FAR)
+            run("{x} = Box({x}); g = steps({x}); next(g);".format(x=rng.choice(NAMES)), FAR)
             has_generator, was_killed = True, False
         elif dice < 0.2 and has_generator:
             has_generator = run("print(next(g))", FAR, may_be_gone=was_killed)

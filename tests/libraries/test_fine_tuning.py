@@ -1,0 +1,58 @@
+"""An unchanged fine-tuning notebook under `auto`, with the stand-in GPU on a remote worker."""
+
+import shutil
+from pathlib import Path
+
+import pytest
+import running
+from far_plane import FarPlane
+
+IMPORTS = """
+import torch, standin
+from transformers import GPT2Config, GPT2LMHeadModel, Trainer, TrainingArguments, set_seed
+"""
+CELLS = [
+    "set_seed(0)\ndevice = 'gpu' if torch.accelerator.is_available() else 'cpu'",
+    "model = GPT2LMHeadModel(GPT2Config(n_layer=1, n_embd=32, n_head=2))\nmodel.to(device)",
+    "rows = [{'input_ids': [n, n + 1, n + 2], 'labels': [n, n + 1, n + 2]} for n in range(4)]",
+    """args = TrainingArguments(
+        'out', bf16=True, max_steps=2, per_device_train_batch_size=2, save_strategy='no', report_to=[],
+        dataloader_pin_memory=False, optim='adamw_torch', learning_rate=0.01,
+    )""",
+    "trainer = Trainer(model, args, train_dataset=rows, eval_dataset=rows)",
+    "before = trainer.evaluate()['eval_loss']",
+    "trainer.train()",
+    "after = trainer.evaluate()['eval_loss']",
+]
+GENERATE = """
+prompt = torch.tensor([[1, 2]]).to(device)
+model.generate(prompt, max_new_tokens=3, do_sample=False, pad_token_id=0).tolist(), model.device.type
+"""
+WEIGHT_BYTES = 50257 * 32 * 4
+
+
+def test_the_weights_cross_the_link_only_for_a_local_cell(tmp_path):
+    pytest.importorskip("transformers")
+    pytest.importorskip("accelerate")
+    far = FarPlane(tmp_path / "far")
+    try:
+        with running.project(tmp_path) as start:
+            shutil.copy(Path(running.__file__).with_name("standin.py"), tmp_path / "project")
+            kernel = start(LAKESHORE_URL=far.url, LAKESHORE_LARGE_VARIABLE="2M", HF_HUB_OFFLINE="1")
+            kernel.ok("%lakeshore auto q --allow-pickled", IMPORTS, *CELLS)
+            generated = kernel.ok(GENERATE)
+            assert generated.endswith("'gpu')")
+            assert kernel.ok("%%lakeshore local\nafter < before, device") == "(True, 'gpu')"
+
+            far.kill_workers()
+            assert kernel.ok(GENERATE) == generated
+            assert kernel.ok("trainer.evaluate()['eval_loss'] == after") == "True"
+            assert far.n_bytes < WEIGHT_BYTES / 2
+
+            assert (
+                kernel.ok("%%lakeshore local\nmodel.device.type, trainer.model is model") == "('cpu', True)"
+            )
+            assert far.n_bytes > WEIGHT_BYTES
+            assert kernel.ok(GENERATE) == generated
+    finally:
+        far.close()

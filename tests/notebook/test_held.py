@@ -1,0 +1,351 @@
+"""Variables stay with the worker: live objects, placeholders, and what remains when a worker dies."""
+
+import psutil
+import pytest
+import running
+from far_plane import FAR, FarPlane
+from running import COUNT, HOLD, RUN
+from waiting import wait_until
+
+LARGE = 4_000_000
+"""The size of the array that `BIG` makes, in bytes."""
+BIG = "np.random.default_rng(0).random(500_000)"
+DATABASE = "import sqlite3\ndb = sqlite3.connect(':memory:')\ndb.execute('create table t (a)');"
+
+THREAD = """
+import queue, threading
+asked, told = queue.Queue(), queue.Queue()
+def serve(x):
+    asked.get()
+    told.put(x[0])
+threading.Thread(target=serve, args=(big,)).start()
+"""
+
+
+@pytest.fixture(scope="module")
+def far(tmp_path_factory):
+    plane = FarPlane(tmp_path_factory.mktemp("far"))
+    yield plane
+    plane.close()
+
+
+@pytest.fixture(scope="module")
+def start(far, tmp_path_factory):
+    with running.project(tmp_path_factory.mktemp("held")) as start:
+
+        def with_numpy(**env):
+            kernel = start(**{"LAKESHORE_URL": far.url, "LAKESHORE_LARGE_VARIABLE": "1M", **env})
+            kernel.ok("import numpy as np")
+            return kernel
+
+        yield with_numpy
+
+
+@pytest.fixture(scope="module")
+def shared_kernel(start):
+    return start()
+
+
+@pytest.fixture
+def k(shared_kernel, far):
+    shared_kernel.ok("%reset -f", "import numpy as np", "!rm -rf runs go ../home/cache")
+    far.n_bytes = 0
+    return shared_kernel
+
+
+def runs(kernel):
+    return len((kernel.folder / "runs").read_text())
+
+
+@pytest.mark.quick
+def test_a_large_variable_crosses_the_link_only_when_a_plain_cell_uses_it(k, far):
+    seen = k.run(FAR + f"big = {BIG}\nrow = big[:3]\nmean = round(big.mean(), 2)")
+    assert "`big`, `row` stay with the worker" in seen.text
+    assert k.ok("float(mean)") == "0.5"
+    assert k.ok(FAR + "big += 1\nfloat(round(big.mean(), 2))") == "1.5"
+    k.ok("print('big is done')", "%whos", "def later():\n    return big", FAR + "big", "!echo big")
+    assert "not fetched yet: `big`, `row`" in k.run("%lakeshore status").text
+    assert far.n_bytes < LARGE / 4
+    assert (
+        k.ok("type(big) is np.ndarray, np.shares_memory(big, row), float(round(big.mean(), 2))")
+        == "(True, True, 1.5)"
+    )
+    assert k.ok("any(value is big for value in Out.values())") == "True"
+    assert LARGE < far.n_bytes < 1.5 * LARGE
+
+
+def test_every_way_to_a_large_variable_sees_its_new_value(k, far):
+    k.ok(
+        f"import sys, pandas as pd\nbig = {BIG}\n"
+        "held = {'w': big}\nview = big[:2]\n"
+        "frame = pd.DataFrame(big, copy=False)\nboxed = np.array([None, None]); boxed[0] = big\n"
+        "def first():\n    return big[0]\n"
+        "class Model:\n    weights = big\n    def read(self): return big[0]\n"
+        "def default(x=big): return x[0]\ndef frames(): return sys._getframe(1).f_globals['big'][0]"
+    )
+    ways = [
+        "held['w'][0]",
+        "first()",
+        "globals()['b' + 'ig'][0]",
+        "view[0]",
+        "frame.iloc[0, 0]",
+        "boxed[0][0]",
+    ]
+    ways += ["Model.weights[0]", "Model().read()", "default()", "frames()", "sys.modules['__main__'].big[0]"]
+    for n, way in enumerate(ways):
+        k.ok(FAR + f"big[0] = {n}")
+        before = far.n_bytes
+        assert k.ok(f"int({way})") == str(n), way
+        assert far.n_bytes - before > LARGE, way
+    assert k.ok("big[0] = 70", FAR + "int(held['w'][0])") == "70"
+
+
+@pytest.mark.parametrize(
+    ("setup", "read"),
+    [
+        ("import json; json.kept = big", "import json; first = json.kept[0]; del json.kept"),
+        (
+            THREAD,
+            "asked.put(0); first = told.get()",
+        ),
+    ],
+    ids=["module", "thread"],
+)
+def test_an_object_that_is_reachable_without_a_variable_is_fetched_at_once(k, setup, read):
+    k.ok(f"big = {BIG}", setup, FAR + "big[0] = 3")
+    assert k.ok(read, "int(first)") == "3"
+
+
+def test_small_objects_that_a_held_variable_has_are_the_notebooks_own(k, far):
+    k.ok("config = {'lr': 1}\nclass Model:\n    def __init__(self, config): self.config = config")
+    k.ok(FAR + f"model = Model(config)\nmodel.weights = {BIG}\nmodel.losses = losses = [1]")
+    assert (
+        k.ok(
+            "config['lr'] = 2\nlosses.append(2)",
+            FAR + "model.losses.append(model.config['lr'] + 1)",
+            "losses",
+        )
+        == "[1, 2, 3]"
+    )
+    far.kill_workers()
+    assert k.ok("config['lr'] = 4", FAR + "model.config['lr'], model.losses is losses") == "(4, True)"
+    assert far.n_bytes < LARGE / 4
+    assert (
+        k.ok("model.config is config, model.losses is losses, type(model) is Model") == "(True, True, True)"
+    )
+
+
+def test_assigning_or_deleting_a_name_needs_no_download_and_frees_the_worker(k, far):
+    k.ok(
+        "import weakref, json",
+        FAR + f"a = {BIG}\nb = a + 1\nc = a + 2\njson.refs = [weakref.ref(x) for x in (a, b, c)]",
+    )
+    k.ok("a = 1\ndel b")
+    assert k.ok(FAR + "c = None\n[ref() is None for ref in vars(json).pop('refs')]") == "[True, True, True]"
+    assert far.n_bytes < LARGE / 4
+
+
+def test_tools_look_at_a_placeholder_without_fetching_it(k, far):
+    k.ok(FAR + f"big = {BIG}")
+    k.client.complete("bi", reply=True, timeout=60)
+    k.client.complete("big.s", reply=True, timeout=60)
+    inspector = (
+        "shown = [repr(value) for name, value in globals().items() "
+        "if name == 'big' and not isinstance(value, type)]"
+    )
+    k.client.execute(inspector, store_history=False, reply=True, timeout=60)
+    assert "ndarray, shape (500000,): stays with the worker" in k.ok("shown")
+    assert far.n_bytes < LARGE / 4
+
+
+def test_a_download_that_does_not_fit_in_memory_is_refused(k, far):
+    k.ok(FAR + f"big = {BIG}", "import psutil\nfree = psutil.virtual_memory")
+    k.ok("psutil.virtual_memory = lambda: free()._replace(available=1000)")
+    seen = k.run("big.sum()")
+    k.ok("psutil.virtual_memory = free")
+    assert (seen.error, "%%lakeshore run q" in seen.text) == ("VariableTooLarge", True)
+    assert k.ok("len(big)") == "500000"
+
+
+def test_a_prune_keeps_what_the_notebook_has_not_fetched(k, far):
+    k.ok(FAR + f"big = {BIG} * 3")
+    far.kill_workers()
+    far.command("prune", "--older-than", "0s")
+    assert k.ok(FAR + "len(big)", "float(round(big.mean(), 1))") == "1.5"
+
+
+def test_an_object_that_cannot_be_pickled_is_there_for_the_next_job(k, far):
+    count = k.ok(FAR + DATABASE, "get_ipython().execution_count - 2")
+    k.ok("rows = [(1,), (2,)]", FAR + "db.executemany('insert into t values (?)', rows);")
+    k.ok("import os; os.environ['ANY_SETTING'] = '1'")
+    assert k.ok(FAR + "db.execute('select sum(a) from t').fetchone()") == "(3,)"
+    assert "only in the worker's process" in k.ok("del os.environ['ANY_SETTING']", "db")
+    assert k.run("db.commit()").error == "VariableGone"
+
+    far.kill_workers()
+    seen = k.run(FAR + COUNT + "db.commit()")
+    assert (seen.error, "`db`" in seen.text, f"Run cell {count} again" in seen.text) == (
+        "VariableGone",
+        True,
+        True,
+    )
+    assert not (k.folder / "runs").exists()
+    assert k.ok(FAR + DATABASE, FAR + "db.execute('select count(*) from t').fetchone()") == "(0,)"
+
+
+def test_a_live_object_sees_what_a_plain_cell_changes_in_its_parts(k):
+    k.ok(
+        "settings = {'step': 1}",
+        FAR + f"big = {BIG}\nsteps = ((s['step'], int(x[0])) for s, x in [(settings, big)] * 9)",
+    )
+    assert k.ok("settings['step'] = 2", FAR + "next(steps)") == "(2, 0)"
+    assert k.ok("big[0] = 5", FAR + "next(steps)") == "(2, 5)"
+
+
+def test_a_change_that_cannot_be_pickled_lasts_as_long_as_the_process(k, far):
+    k.ok("state = {}", FAR + "state['steps'] = (n for n in range(9))")
+    assert k.ok(FAR + "next(state['steps']), next(state['steps'])") == "(0, 1)"
+    far.kill_workers()
+    seen = k.run(FAR + "len(state)")
+    assert (seen.value, "made to `state` no longer exists" in seen.text) == ("0", True)
+
+
+def test_what_a_cell_writes_to_an_open_file_is_there_afterwards(k):
+    assert (
+        k.ok(
+            FAR + "log = open('log.txt', 'w')\nlog.write('a');",
+            FAR + "log.write('b');",
+            "open('log.txt').read()",
+        )
+        == "'ab'"
+    )
+
+
+def test_a_cancelled_cell_keeps_the_live_objects(k):
+    k.ok(FAR + DATABASE)
+    seen = k.run(
+        FAR.replace("\n", " --on-interrupt cancel\n") + "db.execute('insert into t values (1)')\n" + HOLD,
+        then=k.manager.interrupt_kernel,
+    )
+    assert seen.error == "InvocationCancelled"
+    assert k.ok(FAR + "db.execute('select count(*) from t').fetchone()") == "(1,)"
+
+
+def test_attaching_again_keeps_the_live_objects(k):
+    k.ok("rows = [1]", FAR + f"steps = iter(len(r) for r in [rows] * 9)\nbig = {BIG}")
+    cell = FAR + "big += next(steps)\n" + HOLD
+    assert k.run(cell, then=k.manager.interrupt_kernel).error == "Detached"
+    (k.folder / "go").touch()
+    assert k.ok(cell, "rows.append(2)", FAR + "next(steps), int(big[0])") == "(2, 1)"
+    assert runs(k) == 1
+
+
+def test_keep_limits_what_is_stored(k, far):
+    k.ok("history = []")
+    k.ok(FAR.replace("\n", " --keep score\n") + f"big = {BIG} * 5\nhistory.append(1)\nscore = 3")
+    assert (k.ok("score"), k.run("big.sum()").error, k.run("len(history)").error) == (
+        "3",
+        "VariableGone",
+        "VariableGone",
+    )
+    assert (
+        k.ok(FAR.replace("\n", " --keep 1K\n") + "small = [len(big), len(history)]", "small, history")
+        == "([500000, 1], [1])"
+    )
+    assert k.run("big.sum()").error == "VariableGone"
+    assert k.ok(FAR + "big += 1", "len(big)") == "500000"
+
+
+def test_release_frees_the_worker_and_names_what_is_lost(k):
+    pid = k.ok(FAR + DATABASE + f"\nbig = {BIG}\nimport os\nos.getpid()")
+    assert "holds this notebook's objects" in k.run("%lakeshore status").text
+    assert "`db` existed only there" in k.run("%lakeshore release").text
+    assert k.ok("import psutil", f"psutil.pid_exists({pid})") == "False"
+    assert (k.run(FAR + "db").error, k.ok(FAR + "len(big)")) == ("VariableGone", "500000")
+
+
+def test_the_variables_of_a_job_can_be_loaded_later(k):
+    k.ok(
+        f"given = {BIG}",
+        FAR + "given += 1\nmade = given * 2",
+        FAR + "made += 1\nscore = 1\n",
+        "job = _lakeshore",
+    )
+    k.ok("del made, score", "%lakeshore load {job}")
+    assert k.ok("float(round(made.mean())), score") == "(4.0, 1)"
+
+
+def test_an_edited_module_is_imported_again_and_other_live_objects_remain(k):
+    module = k.folder / "held_tools.py"
+    module.write_text("class Scale:\n    def factor(self): return 2\n")
+    k.ok(
+        "import held_tools, importlib",
+        FAR + DATABASE + f"\nscale = held_tools.Scale()\nscale.weights = {BIG}",
+    )
+    assert k.ok(FAR + "isinstance(scale, held_tools.Scale), scale.factor()") == "(True, 2)"
+    module.write_text("class Scale:\n    def factor(self): return 30\n")
+    k.ok("importlib.reload(held_tools)")
+    assert k.ok(FAR + "db.commit(), held_tools.Scale().factor(), scale.factor()") == "(None, 30, 30)"
+
+
+def test_a_graph_lasts_from_one_cell_to_the_next(k):
+    pytest.importorskip("torch")
+    k.ok(
+        "import torch",
+        FAR + "w = torch.ones(2, requires_grad=True)\nwide = torch.ones(400_000, requires_grad=True)",
+    )
+    k.ok(FAR + "loss = (3 * w).sum() + wide.sum()", "float(loss.detach())", FAR + "loss.backward()")
+    assert k.ok("w.grad.tolist(), int(wide.grad.sum())") == "([3.0, 3.0], 400000)"
+
+
+@pytest.mark.parametrize(("peeks_before", "peeks_after"), [(False, False), (True, False), (False, True)])
+def test_a_new_kernel_reuses_jobs_whether_or_not_it_has_fetched_their_inputs(
+    k, start, far, peeks_before, peeks_after
+):
+    cells = [
+        f"given = {BIG} + {peeks_before + 2 * peeks_after}",
+        FAR + COUNT + "given += 1\nmade = {'w': given * 2}",
+        FAR + COUNT + "made['w'] += given\ngiven += 1\nscore = 1",
+    ]
+    k.ok(*cells[:2], "len(made), len(given)" if peeks_before else "", cells[2])
+    expected = k.ok("float(made['w'].sum()), float(given.sum()), score")
+    second = start()
+    second.ok(*cells[:2], "len(made), len(given)" if peeks_after else "", cells[2])
+    assert second.ok(FAR + "float(made['w'].sum()), float(given.sum()), score") == expected
+    assert second.ok("float(made['w'].sum()), float(given.sum()), score") == expected
+    assert runs(k) == 2
+    second.close()
+
+
+def test_a_short_job_whose_objects_are_gone_runs_again_in_a_new_kernel(k, start):
+    k.ok(FAR + COUNT + DATABASE)
+    second = start()
+    assert second.ok(FAR + COUNT + DATABASE, FAR + "db.execute('select 1').fetchone()") == "(1,)"
+    assert runs(k) == 2
+    pid = int(second.ok(FAR + "import os\nos.getpid()"))
+    second.client.stop_channels()
+    second.manager.shutdown_kernel()
+    wait_until(lambda: not psutil.pid_exists(pid))
+
+
+def test_on_a_local_file_no_plain_cell_meets_a_placeholder(start):
+    local = start(LAKESHORE_URL="")
+    local.ok(f"given = {BIG}", RUN + "given += 1\nmade = given * 2", RUN + "made += 1")
+    assert (
+        local.ok("[type(get_ipython().user_ns[name]).__name__ for name in ('given', 'made')]")
+        == "['ndarray', 'ndarray']"
+    )
+    assert local.ok(RUN + "made += 1", "float(round(made.mean()))") == "5.0"
+
+
+def test_a_job_that_used_a_vanished_object_can_be_attached_to(k, start):
+    first = FAR + "steps = (n for n in range(9))"
+    second = FAR + COUNT + "score = next(steps)"
+    k.ok(first, "one = _lakeshore", second)
+    jobs = eval(k.ok("one, _lakeshore"))
+    again = start()
+    for cell, job in zip((first, second), jobs, strict=True):
+        again.ok(cell.replace("\n", f" --attach {job}\n", 1))
+    assert (again.ok("score"), runs(k)) == ("0", 1)
+    assert again.run(FAR + "next(steps)").error == "VariableGone"
+    again.close()
