@@ -21,6 +21,7 @@ from traitlets.config import Config
 from lakeshore.cells import surroundings
 from lakeshore.cells.ending import generated_in, variables_in
 from lakeshore.cells.request import Cell, CellSource, sources_of
+from lakeshore.cells.shown_warnings import ShownWarnings
 from lakeshore.patching import tolerating
 from lakeshore.wire.parcel_records import SHELL, Kind, label_of
 from lakeshore.worker import display, output, patches
@@ -97,6 +98,7 @@ class JobShell(InteractiveShell):  # type: ignore[misc]
     is_quiet = False
     kernel = None  # pandas checks for this attribute to choose its notebook defaults
     _names: Mapping[str, Any] = MappingProxyType({})  # the names that IPython itself defines
+    _shown_warnings = ShownWarnings()
     values: list[Any]
     traceback: list[str]
 
@@ -152,7 +154,8 @@ class JobShell(InteractiveShell):  # type: ignore[misc]
         self.is_quiet = cell["is_quiet"]
         self.compile.next_name = cell["file"]
         self.compile.flags = cell["flags"]
-        result = self.run_cell(cell["code"])
+        with self._shown_warnings.continued():
+            result = self.run_cell(cell["code"])
         error: BaseException | None = result.error_before_exec or result.error_in_exec
         if error is None and self.traceback:
             sys.stderr.write("\n".join([*self.traceback, ""]))

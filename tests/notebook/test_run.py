@@ -362,3 +362,13 @@ def test_random_state_goes_there_and_back(k, library, seed, draw):
     pytest.importorskip(library)
     k.ok(f"import {library}; {seed}(1); want = [{draw} for _ in 'abc']; {seed}(1); got = [{draw}]")
     assert k.ok(RUN + f"got.append({draw})", f"got + [{draw}] == want") == "True"
+
+
+def test_a_warning_of_a_library_is_shown_once_until_the_filters_change(k):
+    k.ok("import numpy as np, warnings")
+    cell = RUN + "np.mean([])"
+    assert ["Mean of empty slice" in k.run(cell).text for _ in range(2)] == [True, False]
+    k.ok("filters = warnings.filters[:]\nwarnings.simplefilter('error', RuntimeWarning)")
+    error = k.run(cell).error
+    k.ok("warnings.filters[:] = filters")
+    assert error == "RuntimeWarning"
