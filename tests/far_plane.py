@@ -108,6 +108,7 @@ def _kill(processes):
 
 def _has_ended(process):
     try:
-        return process.status() == psutil.STATUS_ZOMBIE
+        # Its parent learns of the exit only after the last thread has ended.
+        return process.status() == psutil.STATUS_ZOMBIE and process.num_threads() == 1
     except psutil.NoSuchProcess:
         return True

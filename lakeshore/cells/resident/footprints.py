@@ -31,8 +31,8 @@ class Footprint:
         The arrays among them, and the memory of tensors.
     storages : set
         The storages of its tensors.
-    codes, own_modules, used
-        As in `VariablePickler`.
+    codes, own_modules, used, numbered
+        As in `Probe`.
     """
 
     objects: dict[int, Any] = field(default_factory=dict)
@@ -41,6 +41,7 @@ class Footprint:
     codes: set[CodeType] = field(default_factory=set)
     own_modules: set[str] = field(default_factory=set)
     used: set[str] = field(default_factory=set)
+    numbered: set[int] = field(default_factory=set)
 
     def tensors(self) -> list[Any]:
         """Return the PyTorch tensors among the objects."""
@@ -85,17 +86,17 @@ class Surveyor:
             for key, (_, obj) in reader.seen.items()
             if key in reader.by_value or not self._is_pickled_by_name(obj)
         }
-        found = Footprint(objects, reader.arrays, set(), reader.codes, reader.modules, reader.used)
+        found = Footprint(
+            objects, reader.arrays, set(), reader.codes, reader.modules, reader.used, reader.numbered
+        )
         _add_storages(found)
         return found
 
     def boundary(self, value: object, table: Table) -> Footprint:
-        """Return what a pickle of a value has, with the objects of `table` that it refers to by number."""
+        """Return what a pickle of a value has, up to the objects of `table`."""
         reader = Probe(table, table.anchors(), hasher=NoHash())
         try_to_read(reader, value)  # packing reports a failure
-        found = self.of_probe(reader)
-        found.objects.update((id(table.objects[n]), table.objects[n]) for n in reader.numbered)
-        return found
+        return self.of_probe(reader)
 
     def references(self, values: Iterable[object], ends: Container[int] = ()) -> Footprint:
         """Return what values refer to, as far as the garbage collector knows, up to the ids in `ends`."""

@@ -55,54 +55,66 @@ class GroupMaker:
 
     def make(self, pieces: list[Piece]) -> tuple[HeldGroup, LiveGroup]:
         """Return the description of a group, and what the process keeps of it."""
-        footprints = [self._footprint(piece) for piece in pieces]
-        for piece, footprint in zip(pieces, footprints, strict=True):
-            if piece.why_not_stored is not None:
-                _flush_files(footprint)
-        numbers = self._base_numbers(pieces, footprints)
-        base = [self._table.objects[n] for n in numbers]
+        group = self._outline(pieces)
+        base = [self._table.objects[n] for n in group["base"]]
         stored = [piece for piece in pieces if piece.why_not_stored is None]
         stored_values = {piece.name: piece.value for piece in stored if piece.name is not None}
-        packed = pack_group(
-            base, stored_values, [piece.value for piece in stored if piece.is_update], self._table
-        )
+        stored_updates = [piece.value for piece in stored if piece.is_update]
+        packed = pack_group(base, stored_values, stored_updates, self._table)
         for piece in stored:  # pickling may fail although the probe has succeeded
             piece.why_not_stored = packed.refused.get(piece.name or UPDATES)
-
         self.left_behind.update(packed.left_behind)
-        self._n_made += 1
+
+        values = {}
+        for piece in pieces:
+            if piece.name is not None:
+                values[piece.name] = piece.value
+                group["variables"][piece.name] = self._variable(piece.name, piece)
+        _add_changes(group, pieces, base)
+        group["changed_names"] = self._names_holding(pieces)
+        group["size_bytes"] = packed.parcel.size
+        if packed.parcel.records:
+            group["index"], group["contents"] = split_off(packed.parcel, self._split)
+        return group, LiveGroup(group, base, values, packed.table, layout_of(packed.parcel))
+
+    def _outline(self, pieces: list[Piece]) -> HeldGroup:
+        """Return the parts of a group's description that depend on the objects in it."""
+        footprints = [self._footprint(piece) for piece in pieces]
+        for piece, footprint in zip(pieces, footprints, strict=True):
+            piece.footprint = (
+                Footprint()
+            )  # it may have large temporary objects, such as a copy of a DataFrame
+            if piece.why_not_stored is not None:
+                _flush_files(footprint)
         tensors = [tensor for footprint in footprints for tensor in footprint.tensors()]
-        group = HeldGroup(
+        self._n_made += 1
+        return HeldGroup(
             version=f"{self._job}.{self._n_made}",
             cell=self._count,
-            variables={
-                piece.name: self._variable(piece.name, piece) for piece in pieces if piece.name is not None
-            },
-            base=numbers,
+            variables={},
+            base=self._base_numbers(pieces, footprints),
             outdated=[],
             rebuilt=[],
             unkept=[],
             lost=[],
-            changed_names=self._names_holding(pieces),
+            changed_names=[],
             index=None,
             contents=[],
-            size_bytes=packed.parcel.size,
+            size_bytes=0,
             code=_code_of(footprints),
             has_graph=any(tensor.grad_fn is not None for tensor in tensors),
             has_leaves=any(tensor.requires_grad and tensor.is_leaf for tensor in tensors),
         )
-        _add_changes(group, pieces, base)
-        if packed.parcel.records:
-            group["index"], group["contents"] = split_off(packed.parcel, self._split)
-        values = {piece.name: piece.value for piece in pieces if piece.name is not None}
-        return group, LiveGroup(group, base, values, packed.table, layout_of(packed.parcel))
 
     def _footprint(self, piece: Piece) -> Footprint:
-        """Return the footprint of a piece up to the objects that the notebook has, which it includes."""
-        if piece.why_not_stored is None:
-            return self._surveyor.boundary(piece.value, self._table)
-        values = [piece.value] if piece.target is None else referents(piece.target)
-        return self._surveyor.references(values, self._table.numbers)
+        """Return the footprint of a piece up to the objects that the notebook has."""
+        numbers = self._table.numbers
+        if piece.why_not_stored is not None:
+            values = [piece.value] if piece.target is None else referents(piece.target)
+            return self._surveyor.references(values, numbers)
+        if numbers.keys().isdisjoint(piece.footprint.objects):  # none of its objects has returned
+            return piece.footprint
+        return self._surveyor.boundary(piece.value, self._table)
 
     def _base_numbers(self, pieces: list[Piece], footprints: list[Footprint]) -> list[int]:
         table = self._table
@@ -111,6 +123,7 @@ class GroupMaker:
         storages = set()
         for piece, footprint in zip(pieces, footprints, strict=True):
             keys.update(footprint.objects)
+            keys.update(id(table.objects[n]) for n in footprint.numbered)
             keys.update(id(anchors.around(array)) for array in footprint.arrays)
             if piece.why_not_stored is not None:
                 storages |= footprint.storages

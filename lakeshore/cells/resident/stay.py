@@ -11,6 +11,7 @@ from lakeshore.cells.changes import Changes, Watch
 from lakeshore.cells.ending import Outcome, assigned_variables, pack_outcome, variables_in
 from lakeshore.cells.parcel import Parcel, Unpacked, unpack
 from lakeshore.cells.resident.division import Division, Piece, Pieces, divide
+from lakeshore.cells.resident.footprints import Footprint
 from lakeshore.cells.resident.group_parcels import Opener, apply_group, read_parcel, table_of
 from lakeshore.cells.resident.live_groups import LiveGroup, layout_of
 from lakeshore.cells.resident.mirror import result_serials
@@ -324,6 +325,8 @@ class Stay:
         self, division: Division, changes: Changes, others: dict[str, Any]
     ) -> tuple[Ending, Parcel]:
         held = [piece for group in division.groups for piece in group]
+        for piece in division.returned:
+            piece.footprint = Footprint()  # it may have large temporary objects
         values = {piece.name: piece.value for piece in division.returned if piece.name is not None}
         values.pop(value_name(self._job), None)
         if any(piece.name == value_name(self._job) for piece in held):

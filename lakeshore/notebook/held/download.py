@@ -12,6 +12,7 @@ from lakeshore.cells.hashers import fast_digest
 from lakeshore.cells.parcel import Parcel
 from lakeshore.cells.picklers import digest_of
 from lakeshore.cells.resident.group_parcels import apply_group, read_parcel, table_of
+from lakeshore.cells.resident.mirror import MOST_OBJECTS
 from lakeshore.cells.resident.request import is_value_name
 from lakeshore.cells.table import Table, without_collections
 from lakeshore.errors import ContentError, PlaneUnavailable, TransportError, VariableTooLarge
@@ -150,7 +151,7 @@ def _mark_fetched(group: Group, table: Table) -> None:
     mirror = group.link.mirror
     first = 1 + len(group.base)
     has_remains = bool(description["lost"]) or not all(map(group.is_stored, description["variables"]))
-    if group.epoch is mirror.epoch:
+    if group.epoch is mirror.epoch and (has_remains or len(table.objects) <= MOST_OBJECTS):
         serial = mirror.allocate(len(table.objects) - first)
         group.link.fetched[group.version] = serial
         new = {n: serial + n - first for n in range(first, len(table.objects))}

@@ -128,6 +128,7 @@ class Claim:
 
     def resolve(self) -> Any:
         """Return the value, fetching it if necessary."""
+        __tracebackhide__ = True
         with self.ledger.lock:
             if not self.can_fetch:
                 raise VariableGone(self.why_not_fetched())
@@ -168,7 +169,7 @@ class Claim:
             why = group.description["variables"][self.name]["why_not_stored"] or ""
         return (
             f"`{self.name}` exists only in the worker's process, because {why}. Use it in a cell that "
-            f"starts with %%lakeshore run {group.link.queue}."
+            f"runs as a job, with %%lakeshore run {group.link.queue} or under %lakeshore auto."
         )
 
 

@@ -7,6 +7,7 @@ import math
 import sys
 import threading
 from collections.abc import Iterable, Iterator
+from itertools import compress
 from types import FrameType, ModuleType, TracebackType
 from typing import Any, Final
 
@@ -37,6 +38,7 @@ class _Outdated:
     def among(self, objects: list[Any]) -> set[int]:
         """Return the `id` of each outdated object that is one of `objects`, or that has memory of one."""
         found = self._ids.intersection(map(id, objects))
+        objects = _with_memory(objects)
         for tensor in tensors_among(objects):
             if storage_of(tensor) in self._storages:
                 found.add(self._storages[storage_of(tensor)])
@@ -45,6 +47,13 @@ class _Outdated:
         for low, high in _memory_of(objects) if self._memory else ():
             found.update(key for start, end, key in self._memory if start < high and low < end)
         return found
+
+
+def _with_memory(objects: list[Any]) -> list[Any]:
+    """Return the arrays and tensors among what may be millions of objects."""
+    bases = tuple(filter(None, (loaded_class("numpy", "ndarray"), loaded_class("torch", "Tensor"))))
+    kinds = {kind for kind in set(map(type, objects)) if issubclass(kind, bases)}
+    return list(compress(objects, map(kinds.__contains__, map(type, objects))))
 
 
 def _memory_of(objects: list[Any]) -> Iterator[tuple[int, int]]:

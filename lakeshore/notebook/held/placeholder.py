@@ -37,6 +37,7 @@ class Placeholder:
         object.__setattr__(self, "_Placeholder__claim", claim)
 
     def __getattribute__(self, name: str) -> Any:
+        __tracebackhide__ = True
         claim = claim_of(self)
         if name.startswith("__reduce"):  # the value's own result would not match the type of this object
             return lambda *_: (operator.getitem, ((claim.resolve(),), 0))
@@ -79,6 +80,7 @@ def _resolved(value: Any) -> Any:
 
 def _forwarded(operation: Callable[..., Any]) -> Callable[..., Any]:
     def forwarded(self: Placeholder, /, *args: Any, **kwargs: Any) -> Any:
+        __tracebackhide__ = True
         return operation(claim_of(self).resolve(), *args, **kwargs)
 
     return forwarded
