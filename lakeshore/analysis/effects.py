@@ -72,3 +72,19 @@ def _only_looks(steps: Sequence[Instruction]) -> bool:
         elif step.name in GLOBAL_LOADS and step.argument in LOOKING_BUILTINS:
             n_looking += 1
     return n_calls == n_looking
+
+
+def only_loads_and_calls(code: CodeType) -> bool:
+    """Return whether a statement has no operators, attributes, assignments or branches, as ``f(x)``."""
+    allowed = (
+        "RESUME",
+        "LOAD_NAME",
+        "LOAD_CONST",
+        "PUSH_NULL",
+        "PRECALL",
+        "CALL",
+        "PRINT_EXPR",
+        "POP_TOP",
+        "RETURN_",
+    )
+    return all(step.name.startswith(allowed) for step in instructions(code))

@@ -28,6 +28,8 @@ Cells under ``%%lakeshore run``
    differs, or the source of one of the user's modules, or the version of an imported package. A different
    library setting is unsure. So is another state of a seeded generator, unless the job did not use it.
 5. **Files** follow the rules below.
+6. **Under** ``%lakeshore auto``, a short job that may have set up a library runs again (`set_up`), unless a
+   new job would give later cells other inputs.
 
 Tasks of a joblib study
 -----------------------

@@ -16,6 +16,7 @@ from lakeshore.operations.stored import StoredFacts
 from lakeshore.operations.summary import run_time
 from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.place import machine_id
+from lakeshore.reuse import set_up
 from lakeshore.reuse.kernel_jobs import CellKey, KernelJobs
 from lakeshore.reuse.sent_files import HostFiles
 from lakeshore.reuse.stale_files import Differences, Files, ForeignFiles, LocalFiles, stale_files
@@ -39,6 +40,8 @@ class Earlier:
         Variables that differ only because of unseeded random numbers.
     unstored : list of str
         Variables that existed only in another kernel's process, if running the job again costs little.
+    is_repeatable : bool
+        Whether it was short and ran for another kernel, and a new job should have the same results.
     """
 
     plane: Plane
@@ -48,6 +51,7 @@ class Earlier:
     differences: Differences = field(default_factory=Differences)
     redrawn: list[str] = field(default_factory=list)
     unstored: list[str] = field(default_factory=list)
+    is_repeatable: bool = False
 
     @property
     def has_failed(self) -> bool:
@@ -74,8 +78,13 @@ class Earlier:
         return self.row["state"] not in TERMINAL or seconds >= WORTH_ASKING_SECONDS
 
 
-def find(plane: Plane, queue: str, key: CellKey, cell: Cell, jobs: KernelJobs) -> Earlier | None:
-    """Return the earlier job that matches a cell best, or None. Ties go to the most recent job."""
+def find(
+    plane: Plane, queue: str, key: CellKey, cell: Cell, jobs: KernelJobs, *, may_set_up: bool = False
+) -> Earlier | None:
+    """Return the earlier job that matches a cell best, or None. Ties go to the most recent job.
+
+    A cell that `may_set_up` libraries has none if it is cheap to run it again.
+    """
     if not jobs.may_have_candidates(key):
         return None
     best = None
@@ -85,6 +94,8 @@ def find(plane: Plane, queue: str, key: CellKey, cell: Cell, jobs: KernelJobs) -
         earlier = compare(plane, row, cell, jobs)
         if earlier is None:
             continue
+        if may_set_up and earlier.is_repeatable:
+            return None
         if earlier.verdict == "same":
             return earlier
         if best is None or _distance(earlier) < _distance(best):
@@ -195,8 +206,12 @@ def _compare_journal(earlier: Earlier, cell: Cell, jobs: KernelJobs) -> None:
     stored.read(until_ending="shipment" not in old)  # a host lists the written files after the ending
     if earlier.row["state"] == State.SUCCEEDED and stored.ending is None:
         found.changed.append("the job's stored data")
-    if earlier.envelope.cfg.get("process") != jobs.process and not earlier.is_worth_asking:
-        earlier.unstored = _unstored(stored)
+    if earlier.envelope.cfg.get("process") != jobs.process and earlier.row["state"] == State.SUCCEEDED:
+        seconds = run_time(earlier.row, time.time()) or 0.0
+        longest = set_up.LONGEST_SECONDS if cell["own_imports"] else WORTH_ASKING_SECONDS
+        earlier.is_repeatable = seconds < longest and set_up.can_repeat(stored)
+        if not earlier.is_worth_asking:
+            earlier.unstored = _unstored(stored)
     found.unsure += _differing_generators(earlier.cell, cell, stored)
     files: Files
     if "shipment" in old and "shipment" in new:

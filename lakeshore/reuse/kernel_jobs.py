@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -37,16 +38,27 @@ class KernelJobs:
         self._finished_cells: set[CellKey] = set()
         self._finished: set[str] = set()
         self._detached: set[str] = set()
+        self._unmentioned: dict[str, set[str]] = {}
 
-    def note_detached(self, id: str) -> None:
-        """Record that the user has stopped waiting for a job."""
+    def note_detached(self, id: str, variables: Iterable[str]) -> None:
+        """Record that the user has stopped waiting for a job, which may change these variables."""
         self._detached.add(id)
+        self._unmentioned[id] = set(variables)
+
+    def take_detached(self, variables: Iterable[str]) -> dict[str, list[str]]:
+        """Return those of the variables that each detached job may change. A job is returned only once."""
+        names = set(variables)
+        found = {id: sorted(names & own) for id, own in self._unmentioned.items() if names & own}
+        for id in found:
+            del self._unmentioned[id]
+        return found
 
     def note_finished(self, key: CellKey, stored: StoredFacts) -> None:
         """Record that a cell's job has finished, and the files that it wrote."""
         self._finished_cells.add(key)
         self._finished.add(stored.id)
         self._detached.discard(stored.id)
+        self._unmentioned.pop(stored.id, None)
         for file in stored.written:
             path = os.path.normpath(Path(stored.folder or "", file.name))
             self.on_host[path] = file

@@ -180,7 +180,9 @@ def test_an_object_that_cannot_be_pickled_is_there_for_the_next_job(k, far):
     k.ok("import os; os.environ['ANY_SETTING'] = '1'")
     assert k.ok(FAR + "db.execute('select sum(a) from t').fetchone()") == "(3,)"
     assert "only in the worker's process" in k.ok("del os.environ['ANY_SETTING']", "db")
-    assert k.run("db.commit()").error == "VariableGone"
+    assert [k.run(code).error for code in ("db is None", "alias = db", "print(db)")] == ["NameError"] * 3
+    assert "only in the worker's process" in k.run("db.commit()").text
+    assert k.ok("try:\n    db.close()\nexcept NameError:\n    pass", FAR + "db.total_changes") == "2"
 
     far.kill_workers()
     seen = k.run(FAR + COUNT + "db.commit()")
@@ -245,14 +247,14 @@ def test_keep_limits_what_is_stored(k, far):
     k.ok(FAR.replace("\n", " --keep score\n") + f"big = {BIG} * 5\nhistory.append(1)\nscore = 3")
     assert (k.ok("score"), k.run("big.sum()").error, k.run("len(history)").error) == (
         "3",
-        "VariableGone",
-        "VariableGone",
+        "NameError",
+        "NameError",
     )
     assert (
         k.ok(FAR.replace("\n", " --keep 1K\n") + "small = [len(big), len(history)]", "small, history")
         == "([500000, 1], [1])"
     )
-    assert k.run("big.sum()").error == "VariableGone"
+    assert k.run("big.sum()").error == "NameError"
     assert k.ok(FAR + "big += 1", "len(big)") == "500000"
 
 
@@ -349,3 +351,36 @@ def test_a_job_that_used_a_vanished_object_can_be_attached_to(k, start):
     assert (again.ok("score"), runs(k)) == ("0", 1)
     assert again.run(FAR + "next(steps)").error == "VariableGone"
     again.close()
+
+
+def test_a_lost_change_stops_only_the_jobs_that_need_it(k):
+    k.ok("rows = []", FAR.replace("\n", " --keep none\n") + "rows.append(1)", "%lakeshore release")
+    assert k.ok(FAR + "'done' in dir()") == "False"
+    assert k.run(FAR + "len(rows)").error == "VariableGone"
+
+
+def test_a_misspelled_name_after_keep_is_rejected(k):
+    assert k.run(FAR.replace("\n", " --keep totl\n") + COUNT + "total = 3").error == "UsageError"
+    assert not (k.folder / "runs").exists()
+
+
+def test_a_job_says_that_it_lacks_the_changes_of_an_interrupted_one(k):
+    k.ok("losses = []")
+    assert k.run(FAR + "losses.append(1)\n" + HOLD, then=k.manager.interrupt_kernel).error == "Detached"
+    (k.folder / "go").touch()
+    seen = k.run(FAR + "len(losses)")
+    assert (seen.value, "gets `losses` from before job" in seen.text) == ("0", True)
+
+
+def test_under_auto_a_new_kernel_sets_up_libraries_again_and_reuses_the_rest(k, start):
+    cells = [
+        "%lakeshore auto q --allow-pickled",
+        "import random, statistics\nstatistics.mean = lambda values: 'patched'",
+        "weights = [random.random()]\nrandom.shuffle(weights)",
+        COUNT + "weights.append(1)",
+    ]
+    for edit in range(2):
+        kernel = start()
+        assert kernel.ok(*cells, f"statistics.mean([{edit}])") == "'patched'"
+        kernel.close()
+    assert runs(k) == 1

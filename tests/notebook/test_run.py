@@ -137,7 +137,7 @@ def test_a_variable_that_cannot_come_back_is_named_and_the_others_come(k):
     k.ok("guard = 'stale'")
     seen = k.run(RUN + "import threading, tqdm\nguard = threading.Lock()\nbar = tqdm.trange(1)\nscore = 0.9")
     assert (seen.error, "`guard`" in seen.text, "`bar`" in seen.text) == (None, True, False)
-    assert (k.ok("score"), k.run("guard.acquire()").error) == ("0.9", "VariableGone")
+    assert k.ok("score, 'guard' in globals()") == "(0.9, False)"
 
 
 def test_a_variable_that_cannot_be_sent_is_refused_before_the_job(k):

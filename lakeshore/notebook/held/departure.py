@@ -93,6 +93,14 @@ class Departure:
                 self.groups[group].required.append(claim.name)
         return problem
 
+    def has_lost_changes(self, value: object) -> bool:
+        """Return whether a job has changed a value in a way that existed only in a process that has ended."""
+        claim = self._covered.get(id(value))
+        return claim is not None and any(map(self._lacks_changes, self._ledger.groups_for(claim)))
+
+    def _lacks_changes(self, group: Group) -> bool:
+        return bool(group.description["unkept"]) and (group.holder is None or group.link is not self.link)
+
     def want_owners(self, name: str, value: object, ids: Iterable[int]) -> None:
         """Give the job the groups that have changed a value that it gets, whose objects have these `ids`."""
         claim = self._covered.get(id(value))
@@ -172,7 +180,7 @@ class Departure:
     def check(self) -> None:
         """Raise `VariableGone` if the cell needs something that a new job cannot get."""
         for group in self.groups:
-            if group.description["unkept"] and (group.holder is None or group.link is not self.link):
+            if self._lacks_changes(group):
                 self._problems.append(gone_message(group.description, []))
         if self._problems:
             raise VariableGone(self._problems[0])

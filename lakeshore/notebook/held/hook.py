@@ -62,8 +62,12 @@ class StatementHook:
                 )
                 if not self._prepare(ledger, code, result):
                     return True  # IPython's value for a statement that has failed
-                return await run_code(code, result, **kwargs)
+                has_failed = await run_code(code, result, **kwargs)
+                if has_failed and result is not None:
+                    _statements().explain(ledger, result.error_in_exec)
+                return has_failed
             finally:
+                ledger.unhide()
                 self._is_in_cell = was_in_cell
                 ledger.is_in_statement = was_in_statement or self._requests is None
 
@@ -71,14 +75,19 @@ class StatementHook:
 
     def _prepare(self, ledger: Ledger, code: CodeType, result: Any) -> bool:
         """Fetch what a statement needs. If that fails, show the error as the statement's and return False."""
-        from lakeshore.notebook.held import statements
-
         try:
             ledger.is_in_statement = False
-            ledger.is_in_statement = statements.prepare(ledger, code, is_cell=self._is_in_cell)
+            ledger.is_in_statement = _statements().prepare(ledger, code, is_cell=self._is_in_cell)
         except (LakeshoreError, KeyboardInterrupt) as error:
             if result is not None:
                 result.error_in_exec = error
             self._shell.showtraceback((type(error), error, None), exception_only=True)
             return False
         return True
+
+
+def _statements() -> Any:
+    """Import the module that does the work, which is only needed once a job has run."""
+    from lakeshore.notebook.held import statements
+
+    return statements

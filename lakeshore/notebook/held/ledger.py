@@ -169,7 +169,7 @@ class Claim:
             why = group.description["variables"][self.name]["why_not_stored"] or ""
         return (
             f"`{self.name}` exists only in the worker's process, because {why}. Use it in a cell that "
-            f"runs as a job, with %%lakeshore run {group.link.queue} or under %lakeshore auto."
+            f"runs as a job on the queue {group.link.queue} of {group.link.plane!r}."
         )
 
 
@@ -196,6 +196,8 @@ class Ledger:
         The variables that were fetched and may not have changed since, by name.
     checked : set of int
         The `id` of each outdated object that is known to be reachable only through placeholders.
+    hidden : dict
+        The placeholders that are removed from the namespace for the running statement, by name.
     is_in_statement : bool
         Whether a statement of a plain cell is running.
     """
@@ -209,6 +211,7 @@ class Ledger:
         self.links: dict[tuple[str, str], Link] = {}
         self.fetched: dict[str, Fetched] = {}
         self.checked: set[int] = set()
+        self.hidden: dict[str, Placeholder] = {}
         self.is_in_statement = False
         self._derivations = derivations
         self._fetch = fetch
@@ -253,13 +256,28 @@ class Ledger:
         namespace = self.shell.user_ns
         found = []
         for claim, placeholder in list(self._placeholders.items()):
-            if claim.group is None or is_value_name(claim.name) or namespace.get(claim.name) is placeholder:
+            is_bound = namespace.get(claim.name, self.hidden.get(claim.name)) is placeholder
+            if claim.group is None or is_value_name(claim.name) or is_bound:
                 found.append(placeholder)
         return found
 
     def claims(self) -> list[Claim]:
         """Return the claims of `placeholders`."""
         return list(map(claim_of, self.placeholders()))
+
+    def hide(self, names: Iterable[str]) -> None:
+        """Remove the variables among these that cannot be fetched, so that reading one raises `NameError`."""
+        namespace = self.shell.user_ns
+        for name in list(names):
+            value = namespace.get(name)
+            if type(value) is Placeholder and not claim_of(value).can_fetch:
+                self.hidden[name] = namespace.pop(name)
+
+    def unhide(self) -> None:
+        """Put back the hidden variables that have not been assigned since."""
+        for name, placeholder in self.hidden.items():
+            self.shell.user_ns.setdefault(name, placeholder)
+        self.hidden = {}
 
     def settle(self, values: dict[Claim, Any]) -> None:
         """Replace placeholders by their values, and also those whose values are no longer outdated."""
@@ -284,6 +302,7 @@ class Ledger:
     def revealed(self) -> Iterator[None]:
         """Put the outdated values back in place of their placeholders, for lakeshore's own use."""
         with self.lock:
+            self.unhide()
             covers = [each for each in self.placeholders() if claim_of(each).group is None]
             self.replace((cover, claim_of(cover).value) for cover in covers)
             try:

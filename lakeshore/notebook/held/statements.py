@@ -7,6 +7,7 @@ that gets the value itself can rely on its `type` and its identity.
 from __future__ import annotations
 
 import contextlib
+import sys
 from types import CodeType
 from typing import Final
 
@@ -33,9 +34,7 @@ def prepare(ledger: Ledger, code: CodeType, *, is_cell: bool) -> bool:
     is_cell : bool
         Whether the statement is of a cell, rather than of a request by a tool such as a variable inspector.
     """
-    claims = [claim for claim in ledger.claims() if claim.can_fetch]
-    if not claims:
-        return is_cell
+    claims = ledger.claims()
     names, is_using = _names_of(code)
     for name in sorted(names):
         value = ledger.shell.user_ns.get(name)
@@ -47,11 +46,29 @@ def prepare(ledger: Ledger, code: CodeType, *, is_cell: bool) -> bool:
     for claim in claims:
         # Loading from a local file is cheap, so no statement that reads anything meets a placeholder.
         is_local = bool(names) and all(group.link.is_local for group in ledger.groups_for(claim))
-        if reads_any or is_local or claim.name in reached:
+        if claim.can_fetch and (reads_any or is_local or claim.name in reached):
             # The placeholder raises the error again if the statement really needs the value.
             with contextlib.suppress(LakeshoreError):
                 claim.resolve()
+    # A placeholder could be taken for the value, as in `x is None`, and that value would be wrong.
+    if not _only_shows(code, names):
+        ledger.hide(ledger.shell.user_ns if reads_any else reached)
     return True
+
+
+def _only_shows(code: CodeType, names: set[str]) -> bool:
+    """Return whether a statement is just a variable's name or its `repr`, where a placeholder can answer."""
+    return (
+        len(names - {"repr"}) == 1
+        and effects.only_loads_and_calls(code)
+        and bytecode.identifiers(code) == names
+    )
+
+
+def explain(ledger: Ledger, error: BaseException | None) -> None:
+    """Say why a variable was not defined, if it is a hidden one."""
+    if isinstance(error, NameError) and error.name in ledger.hidden:
+        sys.stderr.write(f"lakeshore: {claim_of(ledger.hidden[error.name]).why_not_fetched()}\n")
 
 
 def _names_of(code: CodeType) -> tuple[set[str], bool]:

@@ -37,13 +37,15 @@ class Attachment:
         self._plane = plane
         self._queue = queue
 
-    def find(self, inputs: Inputs, key: CellKey) -> Earlier | None:
+    def find(self, inputs: Inputs, key: CellKey, *, may_set_up: bool) -> Earlier | None:
         """Return the job to attach to, or None. Add a note if an earlier job exists but is not used."""
         if self._options.attach is not None:
             return self._named(inputs)
         if self._options.fresh:
             return None
-        earlier = earlier_cells.find(self._plane, self._queue, key, inputs.cell, self._jobs)
+        earlier = earlier_cells.find(
+            self._plane, self._queue, key, inputs.cell, self._jobs, may_set_up=may_set_up
+        )
         if earlier is None:
             return None
         if earlier.verdict == "same":

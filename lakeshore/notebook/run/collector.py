@@ -117,6 +117,8 @@ class Collector:
             value = self._variables[name]
             if type(value) is Placeholder:
                 self._want_held(name, value, limit)
+            elif limit < math.inf and self.departure.has_lost_changes(value):
+                self.unavailable[name] = "an earlier job has changed it, and that change no longer exists"
             else:
                 self._add(name, value, limit=limit)
 

@@ -5,9 +5,14 @@ from __future__ import annotations
 import argparse
 import atexit
 import sys
+from types import FunctionType, ModuleType
 from typing import Any
 
+from IPython.core.error import UsageError
+
 from lakeshore import settings
+from lakeshore.analysis.parsing import WORD
+from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells import environment
 from lakeshore.cells.ending import Applied
 from lakeshore.cells.request import sources_of
@@ -34,7 +39,7 @@ from lakeshore.notebook.run import results
 from lakeshore.notebook.run.attach import Attachment
 from lakeshore.notebook.run.inputs import Inputs, JobOptions, collect
 from lakeshore.notebook.run.interrupts import uninterrupted
-from lakeshore.notebook.run.notes import Remark
+from lakeshore.notebook.run.notes import Remark, listed
 from lakeshore.notebook.run.outputs import Follower
 from lakeshore.notebook.run.restore import restore_inputs
 from lakeshore.notebook.run.session import Session, session_of
@@ -48,7 +53,9 @@ from lakeshore.planes.hosted import host_of
 from lakeshore.reuse.cell_identity import cell_tag
 from lakeshore.reuse.earlier_cells import Earlier
 from lakeshore.reuse.kernel_jobs import CellKey
+from lakeshore.reuse.set_up import may_set_up
 from lakeshore.states import TERMINAL, State
+from lakeshore.text import nearest
 from lakeshore.wire.parcel_records import ERROR, VALUE
 
 
@@ -75,6 +82,7 @@ class Run:
         code = cell_code.read(shell, body, filename=filename, flags=flags, has_header=not is_automatic)
         if not code.tree.body:
             return None
+        _check_keep(self._options.keep, body, shell.user_ns)
         require_consent(shell, plane, is_given=self._options.allow_pickled)
         host = host_of(plane)
         host.prepare()
@@ -95,10 +103,13 @@ class Run:
         with ledger.revealed():
             inputs = self._collect(code, count, options)
             attachment = Attachment(shell, self._options, plane, self._queue)
-            earlier = attachment.find(inputs, key)
+            earlier = attachment.find(
+                inputs, key, may_set_up=is_automatic and may_set_up(code.tree, shell.user_ns)
+            )
             if earlier is None:
                 source = body if is_automatic else f"{header}\n{body}"
                 place = origin(shell, number=number, source=recorded(source, 1))
+                self._notes += _detached_notes(self._session.jobs.take_detached(inputs.names))
                 process = self._session.jobs.process
                 id = submit(
                     plane, self._queue, inputs, self._options, tag=key.tag, place=place, process=process
@@ -116,7 +127,7 @@ class Run:
         status.notes = self._notes
         status.hides_if_short = is_automatic
         status.is_attached = earlier is not None
-        row, stored = self._follow(id, status, earlier)
+        row, stored = self._follow(id, status, earlier, _changeable(code, inputs))
         self._session.jobs.note_finished(key, stored)
         environment.discard(id)
         self._notes += map(Remark, fetch.describe(stored))
@@ -147,7 +158,9 @@ class Run:
             if not departure.fetch_unreachable():
                 return inputs
 
-    def _follow(self, id: str, status: Status, earlier: Earlier | None) -> tuple[JobRow, Stored]:
+    def _follow(
+        self, id: str, status: Status, earlier: Earlier | None, variables: set[str]
+    ) -> tuple[JobRow, Stored]:
         """Show the job until it finishes, and read its variables. An interrupt detaches or cancels it."""
         plane = self._plane
         follower = Follower(self._shell, plane, id, self._queue, status)
@@ -170,7 +183,7 @@ class Run:
             for item in stored.output:
                 follower.show(item)
         except KeyboardInterrupt:
-            self._session.jobs.note_detached(id)
+            self._session.jobs.note_detached(id, variables)
             status.detached(plane)
             raise Detached(
                 "detached: the notebook stopped waiting for the job to finish. The job was not cancelled"
@@ -215,6 +228,34 @@ class _LeftBehind:
 
     def __repr__(self) -> str:
         return "<the value of the cell could not be transferred from the worker>"
+
+
+def _check_keep(keep: object, body: str, namespace: dict[str, Any]) -> None:
+    """Reject a misspelled name, because the variable that was meant would not be stored."""
+    known = {*WORD.findall(body), *namespace}
+    for name in keep if isinstance(keep, tuple) else ():
+        if name not in known:
+            raise UsageError(
+                f"--keep names `{name}`, which is neither in this cell nor a variable.{nearest(name, known)}"
+            )
+
+
+def _changeable(code: cell_code.Code, inputs: Inputs) -> set[str]:
+    """Return the variables that a cell assigns, and those of its inputs that are data that it may change."""
+    unchanging = (*ATOMS, ModuleType, FunctionType, type)
+    values = inputs.values
+    data = {
+        name for name in inputs.names if name not in values or not issubclass(type(values[name]), unchanging)
+    }
+    return data | code.own
+
+
+def _detached_notes(variables: dict[str, list[str]]) -> list[str]:
+    return [
+        f"this cell gets {listed(names)} from before job {id}, which was interrupted but not cancelled. "
+        f"To get that job's results, run its cell again. To stop it, run %lakeshore cancel {id}"
+        for id, names in variables.items()
+    ]
 
 
 def _cell_id(shell: Any) -> object:
