@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import gc
+import weakref
 from collections.abc import Container, Iterable, Iterator
 from types import CodeType, FrameType, FunctionType, ModuleType, TracebackType
 from typing import Any, Final
@@ -53,6 +55,11 @@ def referents(obj: Any) -> list[Any]:
     if kind is FunctionType:
         return [obj.__closure__, obj.__defaults__, obj.__kwdefaults__, obj.__dict__ or None]
     found = gc.get_referents(obj)
+    if issubclass(kind, weakref.ref):
+        found.append(weakref.ref.__call__(obj))
+    elif kind in weakref.ProxyTypes:
+        with contextlib.suppress(Exception):  # its target is gone
+            found.append(obj.__repr__.__self__)
     # The garbage collector knows neither the array that a view belongs to, nor the items of an array.
     ndarray: Any = loaded_class("numpy", "ndarray") if kind not in _CONTAINERS else None
     if ndarray is not None and issubclass(kind, ndarray):

@@ -51,5 +51,5 @@ def _has_other_torch_device() -> bool:
         if device is None or device.type in _WITH_DEVICE_FILES:
             return False
         return device.type != "mps" or bool(torch.mps.current_allocated_memory())
-    except (AttributeError, RuntimeError):  # before PyTorch 2.7, or the device is not available
+    except Exception:  # noqa: BLE001 - before PyTorch 2.7, without the device, or a stub that raises anything
         return False

@@ -77,7 +77,7 @@ def test_a_large_variable_crosses_the_link_only_when_a_plain_cell_uses_it(k, far
 def test_every_way_to_a_large_variable_sees_its_new_value(k, far):
     k.ok(
         f"import sys, pandas as pd\nbig = {BIG}\n"
-        "held = {'w': big}\nview = big[:2]\n"
+        "held = {'w': big}\nview = big[:2]\nimport weakref; weak = weakref.ref(big)\n"
         "frame = pd.DataFrame(big, copy=False)\nboxed = np.array([None, None]); boxed[0] = big\n"
         "def first():\n    return big[0]\n"
         "class Model:\n    weights = big\n    def read(self): return big[0]\n"
@@ -91,7 +91,14 @@ def test_every_way_to_a_large_variable_sees_its_new_value(k, far):
         "frame.iloc[0, 0]",
         "boxed[0][0]",
     ]
-    ways += ["Model.weights[0]", "Model().read()", "default()", "frames()", "sys.modules['__main__'].big[0]"]
+    ways += [
+        "Model.weights[0]",
+        "Model().read()",
+        "default()",
+        "weak()[0]",
+        "frames()",
+        "sys.modules['__main__'].big[0]",
+    ]
     for n, way in enumerate(ways):
         k.ok(FAR + f"big[0] = {n}")
         before = far.n_bytes
@@ -148,6 +155,8 @@ def test_assigning_or_deleting_a_name_needs_no_download_and_frees_the_worker(k, 
 def test_tools_look_at_a_placeholder_without_fetching_it(k, far):
     k.ok(FAR + f"big = {BIG}")
     k.client.complete("bi", reply=True, timeout=60)
+    k.client.inspect("big", reply=True, timeout=60)
+    k.client.inspect("big.sum", reply=True, timeout=60)
     k.client.complete("big.s", reply=True, timeout=60)
     inspector = (
         "shown = [repr(value) for name, value in globals().items() "

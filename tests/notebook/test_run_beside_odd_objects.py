@@ -51,7 +51,7 @@ def test_a_cell_runs_and_is_reused_beside_objects_that_raise(tmp_path):
         "import logging, odd, odd_proxy, pandas, sklearn\nproxy = odd.Proxy()",
         "logging.getLogger('mine').setLevel(7); values = [1]",
     )
-    cell = "values.append(logging.getLogger('mine').level)\nmade = odd.Proxy()\nnames = len(globals())"
+    cell = "values.append(logging.getLogger('mine').level)\nnames = len(globals())"
     with project(tmp_path) as start:
         for is_reused in (False, True):
             k = start()
@@ -60,9 +60,9 @@ def test_a_cell_runs_and_is_reused_beside_objects_that_raise(tmp_path):
             k.ok(*setup)
             seen = k.run(RUN + cell)
             assert seen.error is None, seen.text
-            assert "`made` could not be returned" in seen.text
             assert ("attached to job" in seen.text) == is_reused, seen.text
             assert k.ok("values") == "[1, 7]"
+            assert "`made` could not be returned" in k.run(RUN + "made = odd.Proxy()").text
         k.ok("%unload_ext lakeshore", "import os, posix, random")
         assert k.ok("os.urandom is random._urandom is posix.urandom") == "True"
         assert k.ok("'run_code' in vars(get_ipython())") == "False"

@@ -129,6 +129,8 @@ class Claim:
     def resolve(self) -> Any:
         """Return the value, fetching it if necessary."""
         __tracebackhide__ = True
+        if self.value is MISSING or self.needs:
+            self._check_request()
         with self.ledger.lock:
             if not self.can_fetch:
                 raise VariableGone(self.why_not_fetched())
@@ -138,6 +140,14 @@ class Claim:
                     f"this placeholder stood for an earlier value of `{self.name}`, which is gone."
                 )
             return self.value
+
+    def _check_request(self) -> None:
+        """Refuse to download a value for a tooltip or a completion, which catch this error."""
+        kernel: Any = getattr(self.ledger.shell, "kernel", None)
+        if threading.current_thread() is not threading.main_thread() or not hasattr(kernel, "get_parent"):
+            return
+        if kernel.get_parent("shell").get("msg_type") in ("inspect_request", "complete_request"):
+            raise AttributeError(f"`{self.name}` has not been fetched")
 
     def is_inspected(self) -> bool:
         """Return whether questions about the value's type must be answered without fetching it."""

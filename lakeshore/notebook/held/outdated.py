@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import gc
 import math
+import operator
 import sys
 import threading
 from collections.abc import Iterable, Iterator
 from itertools import compress
-from types import FrameType, ModuleType, TracebackType
+from types import CodeType, FrameType, ModuleType, TracebackType
 from typing import Any, Final
 
 from lakeshore.analysis.modules import loaded_class, loaded_own_modules, namespace_of
@@ -22,7 +23,9 @@ from lakeshore.cells.table import Table
 from lakeshore.notebook.held.ledger import Claim, Group, Ledger
 from lakeshore.notebook.held.placeholder import Placeholder, claim_of
 
-_NOT_ENTERED: Final = frozenset({*ATOMS, FrameType, TracebackType, Placeholder, Claim, Group, Ledger})
+_NOT_ENTERED: Final = frozenset(
+    {*ATOMS, CodeType, FrameType, TracebackType, Placeholder, Claim, Group, Ledger}
+)
 
 
 class _Outdated:
@@ -130,12 +133,16 @@ def _outside_variables(ledger: Ledger) -> list[Any]:
     level += [shell.events.callbacks, *_of_other_threads()]
     seen = {id(shell), id(shell.displayhook), *map(id, ledger.places())}
     found = []
-    while level:  # one call for a whole level is several times as fast as `parts_of`
-        new = {id(obj): obj for obj in level if type(obj) not in _NOT_ENTERED}
-        entered = [new[key] for key in new.keys() - seen]
+    # With PyTorch imported there are millions of references, so each step is one call into C for a level.
+    while level:
+        is_leaf = map(_NOT_ENTERED.__contains__, map(type, level))
+        level = list(compress(level, map(operator.not_, is_leaf)))
+        is_seen = map(seen.__contains__, map(id, level))
+        level = list(compress(level, map(operator.not_, is_seen)))
+        new = dict(zip(map(id, level), level, strict=True))
         seen.update(new)
-        found += entered
-        level = gc.get_referents(*entered)
+        found += new.values()
+        level = gc.get_referents(*new.values())
     return found
 
 
