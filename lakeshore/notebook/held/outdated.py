@@ -132,7 +132,7 @@ def _outside_variables(ledger: Ledger) -> list[Any]:
     level: list[Any] = [module for module in sys.modules.values() if module is not shell.user_module]
     level += [shell.events.callbacks, *_of_other_threads()]
     seen = {id(shell), id(shell.displayhook), *map(id, ledger.places())}
-    found = []
+    found: list[Any] = []
     # With PyTorch imported there are millions of references, so each step is one call into C for a level.
     while level:
         is_leaf = map(_NOT_ENTERED.__contains__, map(type, level))
