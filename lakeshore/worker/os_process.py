@@ -188,7 +188,10 @@ def enter_hosted_folder(origin: Mapping[str, Any], root: Path) -> None:
 def shell() -> Any:
     """Return this process's IPython shell (in a kernel or a terminal), or None if there is none."""
     module = sys.modules.get("IPython.core.interactiveshell")
-    kind = getattr(module, "InteractiveShell", None)
+    try:
+        kind = getattr(module, "InteractiveShell", None)
+    except Exception:  # noqa: BLE001 - a stub in its place may raise anything
+        return None
     return kind.instance() if kind is not None and kind.initialized() else None
 
 
