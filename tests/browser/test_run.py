@@ -174,6 +174,7 @@ def test_an_interrupt_detaches_and_the_button_cancels(project: Project) -> None:
     lab.run_all()
     project.await_pause()
     output.get_by_text("begun").wait_for()
+    output.locator(STATUS, has_text="running on this machine").wait_for()  # read after a second
     lab.command("notebook:interrupt-kernel")
     output.locator(STATUS, has_text="run the cell again to attach").wait_for()
     lab.wait_idle()
