@@ -14,6 +14,7 @@ from lakeshore import ClaimLost, PlaneUnavailable, wire
 from lakeshore.planes import protocol
 from lakeshore.planes.content.store import Use
 from lakeshore.planes.contract import ClaimSpec, Ending, Submission
+from lakeshore.planes.holders import Holder
 from lakeshore.planes.http import client, files
 from lakeshore.planes.limits import Limits, NameLimits
 from lakeshore.planes.protocol import Route
@@ -129,6 +130,14 @@ def test_every_request_takes_effect_once_though_its_response_is_lost(lossy, conn
     assert [row["id"] for row in plane.invocations(tags=["t"])] == ["m"]
     assert plane.newest({"m": None}, {}, most=2).rows["m"][1]["tags"] == ["t"]
     assert plane.page_link().startswith(lossy.url)
+
+    holder = Holder("w", "gpu", "elsewhere", "kernel", 1)
+    assert plane.report_holder(holder) is False
+    assert [each.process for each in plane.holders()] == ["kernel"]
+    assert plane.release_holder("gpu", "w", "kernel") is True
+    assert store.report_holder(holder) is True
+    plane.forget_holder("gpu", "w")
+    assert store.holders() == []
 
     content, source = plane.content_store, Source.of(DATA * 20)
     name, use = name_of(source), Use("upload", "u")
