@@ -13,6 +13,8 @@ import os
 import site
 import sys
 from collections.abc import Callable, Iterable, Iterator
+from contextvars import ContextVar
+from dataclasses import dataclass
 from pathlib import Path
 from types import FrameType
 from typing import Any, Final, Literal
@@ -46,7 +48,16 @@ _WRITING: Final = os.O_WRONLY | os.O_RDWR
 _WITHOUT_OLD_CONTENT: Final = os.O_WRONLY | os.O_TRUNC | os.O_EXCL
 _OF_FOLDER: Final = getattr(os, "O_DIRECTORY", 0)
 
+
+@dataclass(slots=True)
+class _Pause:
+    """An `unobserved` block. A thread that was started in the block may outlive it."""
+
+    is_over: bool = False
+
+
 _listeners: list[Listener] = []
+_pause: ContextVar[_Pause | None] = ContextVar("lakeshore_unobserved", default=None)
 
 
 @functools.cache
@@ -69,13 +80,32 @@ def watching(listener: Listener) -> Iterator[None]:
             _listeners.remove(listener)
 
 
+@contextlib.contextmanager
+def unobserved() -> Iterator[None]:
+    """Hide this thread's accesses in the block from all listeners.
+
+    Threads and thread pools inherit the context of a job, so there the block also covers the work that it
+    passes to them.
+    """
+    pause = _Pause()
+    token = _pause.set(pause)
+    try:
+        yield
+    finally:
+        pause.is_over = True
+        _pause.reset(token)
+
+
 def is_watched() -> bool:
-    """Return whether there is a listener."""
-    return bool(_listeners)
+    """Return whether a listener receives this thread's accesses."""
+    pause = _pause.get()
+    return bool(_listeners) and (pause is None or pause.is_over)
 
 
 def report(access: Access, subject: str) -> None:
     """Tell all listeners about an access."""
+    if not is_watched():
+        return
     for listener in tuple(_listeners):  # another thread may remove its own meanwhile
         listener(access, subject)
 
@@ -90,7 +120,7 @@ def _audit(event: str, arguments: tuple[Any, ...]) -> None:
         return
     with contextlib.suppress(Exception):  # an error here would be raised by the user's call
         caller = sys._getframe(1)
-        if is_tracking_itself(caller):
+        if is_tracking_itself(caller) or not is_watched():
             return
         if event == "os.putenv":
             _report_setting(os.fsdecode(arguments[0]))

@@ -1,0 +1,37 @@
+"""What listeners learn about the files that code uses."""
+
+import os
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from lakeshore.context import job_context
+from lakeshore.functions.body import carrying
+from lakeshore.tracking import accesses
+
+
+@pytest.fixture
+def heard(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    found = []
+    with accesses.watching(lambda access, path: found.append((access, os.path.basename(path)))):
+        yield found
+
+
+def test_an_unobserved_block_hides_its_pools_but_not_the_threads_that_outlive_it(tmp_path, heard):
+    block_has_ended = threading.Event()
+
+    def write_later():
+        block_has_ended.wait(60)
+        (tmp_path / "later").write_text("")
+
+    with job_context(prefix="", root=tmp_path, invocation_id="job"), carrying():
+        with accesses.unobserved(), ThreadPoolExecutor(1) as pool:
+            (tmp_path / "own").write_text("")
+            pool.submit((tmp_path / "pooled").write_text, "").result()
+            thread = threading.Thread(target=write_later)
+            thread.start()
+        block_has_ended.set()
+        thread.join()
+    assert heard == [("write", "later")]
