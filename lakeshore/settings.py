@@ -152,6 +152,11 @@ def large_variable_bytes() -> int:
     return _parsed("LAKESHORE_LARGE_VARIABLE", parse_size, _LARGE_VARIABLE_BYTES)
 
 
+def snapshot_every() -> float | None:
+    """Return LAKESHORE_SNAPSHOT_EVERY in seconds, or None if unset. Raise `ValueError` if it is invalid."""
+    return _parsed("LAKESHORE_SNAPSHOT_EVERY", parse_duration, None)
+
+
 def max_payload() -> int:
     """Return the maximum size in bytes of a value that is not stored as content."""
     return min(payload_limit() or MAX_BYTES, MAX_BYTES)

@@ -90,6 +90,18 @@ class CellIdentity(TypedDict):
     shipment: NotRequired[SentFiles]
 
 
+class Snapshots(TypedDict):
+    """How a cell's job takes snapshots.
+
+    Attributes
+    ----------
+    every : float or None
+        The kernel's LAKESHORE_SNAPSHOT_EVERY, in seconds. None leaves the interval to the worker.
+    """
+
+    every: float | None
+
+
 class Cell(TypedDict):
     """A cell with everything that it needs on a worker, apart from the bytes of its parcel.
 
@@ -134,6 +146,8 @@ class Cell(TypedDict):
         Whether another attempt may follow an error, and will need the credentials again.
     resident : Residency
         Its held groups and live objects. Old kernels omit it.
+    snapshots : Snapshots
+        The job takes no snapshots without it. Old kernels and ``--no-resume`` omit it.
     """
 
     format: int
@@ -162,6 +176,7 @@ class Cell(TypedDict):
     own_imports: list[str]
     may_retry: bool
     resident: NotRequired[Residency]
+    snapshots: NotRequired[Snapshots]
 
 
 def cell_of(envelope: wire.Envelope) -> Cell | None:

@@ -264,6 +264,11 @@ def _job_of_cell(p: Parser) -> None:
     add("--retries", type=int, default=0, metavar="N", help="retries after an exception (default: 0)")
     add("--timeout", type=_seconds, metavar="SECONDS", help="time limit for each attempt")
     add(
+        "--no-resume",
+        action="store_true",
+        help="take no snapshots, so that the cell starts again from its first line if its worker dies",
+    )
+    add(
         "--keep",
         type=_kept,
         metavar="NAMES|SIZE|none",

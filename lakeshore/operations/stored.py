@@ -8,6 +8,7 @@ key              content
 ``"files"``      `FilesReport`. Written repeatedly while a cell runs.
 ``"workspace"``  `WorkspaceReport`. Written on the host of an agent.
 ``"hardware"``   `Hardware`. Written before a cell runs, and afterwards if it has found an accelerator.
+``"saving"``     `SavingReport`. Written whenever it changes, and when a later attempt starts.
 ``"storing"``    True. A cancelled job has stopped, and is storing its variables.
 ``"output"``     The items of a job's log that came after it was cancelled.
 ``"ending"``     `Ending`. Written when a cell ends.
@@ -157,6 +158,30 @@ class Hardware(TypedDict):
     accelerators: list[str]
 
 
+class SavingReport(TypedDict):
+    """What a crash would cost a cell's job. Each report replaces the one before.
+
+    Attributes
+    ----------
+    saved_at : float or None
+        When the latest snapshot was taken, by the worker's clock. None if there is none.
+    line : int or None
+        The line of the cell at which it was taken.
+    obstacle : str or None
+        Why the cell cannot be saved at present, with the fix.
+    notes : list of str
+        Warnings, such as that the cell has started again, or that its result may not be exact.
+    remarks : list of str
+        Neutral sentences, such as that the cell has resumed.
+    """
+
+    saved_at: float | None
+    line: int | None
+    obstacle: str | None
+    notes: list[str]
+    remarks: list[str]
+
+
 class Written(NamedTuple):
     """A file that a job wrote.
 
@@ -191,6 +216,11 @@ def hardware_frames(hardware: Hardware) -> list[bytes]:
     return wire.value_frames({"hardware": hardware, "output": []})
 
 
+def saving_frames(report: SavingReport) -> list[bytes]:
+    """Return the frames that report a job's snapshots. Earlier releases see only the empty ``output``."""
+    return wire.value_frames({"saving": report, "output": []})
+
+
 def workspace_frames(report: WorkspaceReport) -> list[bytes]:
     """Return the frames that report facts about a job's directory."""
     return wire.value_frames({"workspace": report})
@@ -208,6 +238,8 @@ class StoredFacts:
         The machine that those files are on.
     hardware : Hardware or None
         Where a cell's job ran. Old workers do not report it.
+    saving : SavingReport or None
+        The latest report about its snapshots. It may be that of an earlier attempt, as the snapshot may be.
     ending : Ending or None
         The summary of the job's changes, or None until the job has finished.
     output : list
@@ -235,6 +267,7 @@ class StoredFacts:
     uses: dict[str, FileUse] = field(default_factory=dict)
     machine: str | None = None
     hardware: Hardware | None = None
+    saving: SavingReport | None = None
     ending: Ending | None = None
     output: list[dict[str, Any]] = field(default_factory=list)
     folder: str | None = None
@@ -287,6 +320,8 @@ class StoredFacts:
             self._take_keys(value)
         elif "hardware" in value:  # likewise
             self.hardware = value["hardware"]
+        elif "saving" in value:  # likewise
+            self.saving = value["saving"]
         elif "output" in value:
             self.output += value["output"]
         elif "storing" in value:

@@ -12,6 +12,7 @@ from lakeshore import settings, wire
 from lakeshore.cells import environment
 from lakeshore.cells.job import run_cell
 from lakeshore.cells.parcel import Parcel
+from lakeshore.cells.request import Snapshots
 from lakeshore.errors import (
     CaptureTooLarge,
     LakeshoreError,
@@ -56,6 +57,8 @@ def submit(
     departure = inputs.departure
     departure.check()
     _check_size(parcel)
+    if not options.no_resume:
+        inputs.cell["snapshots"] = Snapshots(every=settings.snapshot_every())
     id = new_id()
     batch = Batch(plane)
     modules = inputs.cell["identity"]["modules"]
