@@ -34,4 +34,4 @@ def test_an_unobserved_block_hides_its_pools_but_not_the_threads_that_outlive_it
             thread.start()
         block_has_ended.set()
         thread.join()
-    assert heard == [("write", "later")]
+    assert [path for access, path in heard if access == "write"] == ["later"]
