@@ -239,7 +239,7 @@ class StoredFacts:
     hardware : Hardware or None
         Where a cell's job ran. Old workers do not report it.
     saving : SavingReport or None
-        The latest report about its snapshots. It may be that of an earlier attempt, as the snapshot may be.
+        The latest report about its snapshots.
     ending : Ending or None
         The summary of the job's changes, or None until the job has finished.
     output : list
@@ -302,6 +302,7 @@ class StoredFacts:
     def _forget_attempt(self) -> None:
         self.uses = {}
         self.hardware = None
+        self.saving = None
         self.ending = None
         self._parts = None
         self.written = []

@@ -17,6 +17,7 @@ from lakeshore.notebook.render.state import PanelState
 from lakeshore.notebook.render.text import usage_text
 from lakeshore.notebook.run.notes import Remark
 from lakeshore.operations.metrics import JobMetrics
+from lakeshore.operations.saving import Saving
 from lakeshore.operations.stored import Hardware
 from lakeshore.operations.summary import run_time
 from lakeshore.planes.contract import Plane
@@ -78,6 +79,8 @@ class Status:
         The source of the job's progress, curves and resource use.
     place : str or None
         The host and the hardware of the job, once it has reported them.
+    saving : Saving
+        What the job has reported about its snapshots.
     hides_if_short : bool
         Whether the line only appears once the job takes long, or has more to report than its success.
     is_attached : bool
@@ -95,6 +98,7 @@ class Status:
         self.notes: list[str] = []
         self.metrics: JobMetrics | None = None
         self.place: str | None = None
+        self.saving = Saving()
         self.hides_if_short = False
         self.is_attached = False
         self._created_at = time.monotonic()
@@ -127,10 +131,16 @@ class Status:
             return True
         if not all(isinstance(note, Remark) for note in self.notes):
             return True
+        if self._saving_notes():
+            return True
         if time.monotonic() - self._created_at < SHORT_SECONDS:
             return False
         is_held_up = self._detail not in ("", STARTING)
         return is_held_up or (run_time(self._row, time.time()) or 0) >= SHORT_SECONDS
+
+    def _saving_notes(self) -> list[str]:
+        remarks = [Remark(visible(text)) for text in self.saving.remarks()]
+        return [*remarks, *map(visible, self.saving.warnings(self._row))]
 
     def note_outage(self, error: Exception) -> None:
         """Show that the cell is waiting for an unavailable plane."""
@@ -164,15 +174,16 @@ class Status:
         if self.is_attached:
             job = f"attached to {job} from {timestamp(self._row['submitted_at'])}"
         peak = usage_text(panel) if panel.ended else ""
-        line = " · ".join(filter(None, (self._state_text(), job, peak, self._detail)))
+        saved = self.saving.text(self._row, is_lasting=self._is_detached or not self._is_live)
+        line = " · ".join(filter(None, (self._state_text(), saved, job, peak, self._detail)))
         curves = cell_html(panel, time.time()) if self._is_live else ""
         colour = _COLOURS.get(self._row["state"], "inherit")
         dot = f'<span style="color:{colour}">●</span>'
-        notes = "".join(map(_html, self.notes))
+        notes = [*self._saving_notes(), *self.notes]
         return {
             "text/html": f'<div class="lakeshore-run" role="status" style="{_LINE}">'
-            f"{dot} {html.escape(line)}{notes}</div>{curves}",
-            "text/plain": "\n".join(f"lakeshore: {each}" for each in (line, *self.notes)),
+            f"{dot} {html.escape(line)}{''.join(map(_html, notes))}</div>{curves}",
+            "text/plain": "\n".join(f"lakeshore: {each}" for each in (line, *notes)),
         }
 
     def _panel(self) -> PanelState:
