@@ -156,9 +156,9 @@ def plain_frame(value: Any) -> bytes:
     return _frame(FrameKind.VALUE, 0, plain_packb(value))
 
 
-def attempt_frame(seq: int, attempt: int) -> bytes:
+def attempt_frame(seq: int, attempt: int, **more: bool) -> bytes:
     """Return the BEGIN frame that starts a new attempt in a journal with frames from an earlier attempt."""
-    return _frame(FrameKind.BEGIN, seq, meta=plain_packb({"attempt": attempt}))
+    return _frame(FrameKind.BEGIN, seq, meta=plain_packb({"attempt": attempt, **more}))
 
 
 def mark_frame(first: int, last: int, **more: int) -> bytes:

@@ -25,10 +25,10 @@ from dataclasses import astuple
 from functools import cached_property
 from pathlib import Path
 from types import FrameType
-from typing import TYPE_CHECKING, Any, Final, TextIO, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NoReturn, TextIO, TypeVar
 
 from lakeshore import wire
-from lakeshore.errors import ClaimLost, JobCancelled, UnknownInvocation
+from lakeshore.errors import ClaimLost, DispatchError, JobCancelled, UnknownInvocation
 from lakeshore.functions import transport
 from lakeshore.locks import Lock, RLock
 from lakeshore.planes.contract import Claimed
@@ -143,6 +143,8 @@ class Reports:
         self.printing = RLock()  # a signal handler may print too
         self._asking = RLock()  # held until the parent replies, even by a thread that outlives the function
         self.closed = self.is_automatic = self._is_finishing = False
+        self.has_own_checkpoints = False
+        self._is_first_claim = claimed.fence == 1
         self.holder = ""
         self.release: Callable[[], object] | None = None
 
@@ -215,12 +217,14 @@ class Reports:
                 self._line.send("output", *self._name, wire.pack(item))
                 self._reply()
 
-    def checkpoint(self, frames: list[bytes], *, more: bool = False, wait: bool = False) -> bool:
+    def checkpoint(
+        self, frames: list[bytes], *, more: bool = False, wait: bool = False, is_snapshot: bool = False
+    ) -> bool:
         """Send a checkpoint, or a part of one if `more` is set. With `wait`, return whether it was stored."""
         with self._cancel.shield(), self._asking:
             if self.closed:
                 return False
-            self._line.send("checkpoint", *self._name, frames, more, wait)
+            self._line.send("checkpoint", *self._name, frames, more, wait, is_snapshot)
             return wait and bool(self._reply())
 
     def resume(self, read: Callable[[Iterable[bytes]], T]) -> T:
@@ -234,6 +238,46 @@ class Reports:
                 return read(frames)
             finally:
                 deque(frames, maxlen=0)  # unread frames of a corrupt checkpoint must not pass for replies
+
+    def start_over(self) -> None:
+        """Discard the log and the curves of earlier attempts."""
+        self._ask("start_over")
+
+    def leave(self) -> NoReturn:
+        """Report that the job has stopped after saving its state, and kill this process group."""
+        self._cancel.close()
+        try:
+            _flush_streams()
+            self.close()
+            self.end("leaving")
+        finally:
+            os.killpg(0, signal.SIGKILL)
+            os._exit(1)
+
+    def remember(self, value: Any) -> None:
+        """Store a small value for later attempts, and wait until it is committed."""
+        problem, _ = self._ask("remember", wire.pack(value))
+        if problem:
+            raise DispatchError(problem)
+
+    def remembered(self) -> list[Any]:
+        """Return the values of earlier attempts."""
+        if self._is_first_claim:
+            return []
+        problem, values = self._ask("remembered")
+        if problem:
+            raise DispatchError(problem)
+        return [wire.unpack(packed) for packed in values]
+
+    def _ask(self, kind: str, *fields: Any) -> Any:
+        """Send a message, and return the parent's reply."""
+        # A shield would raise in a function that was stopped and is cleaning up.
+        shield = contextlib.nullcontext() if self._cancel.stopping() else self._cancel.shield()
+        with shield, self._asking:
+            if self.closed:
+                raise ClaimLost("the job has finished, so threads that it started can no longer store data")
+            self._line.send(kind, *self._name, *fields)
+            return self._reply()
 
     def yielded_keys(self, n_frames: int) -> bytes | None:
         """Return the packed manifest of the keys yielded by all attempts, or None if a value is not a key."""
@@ -343,8 +387,7 @@ class ChildMain:
         self._granted.register(grants, select.POLLIN)
         self._number = 0  # the sequence number of the current job, modulo `pipe.DRAINS`
         self._line = ParentPipe(sock)
-        self._life, self._noticed = life, select.poll()
-        self._noticed.register(life, select.POLLIN)
+        self._life = life
         self._draining = False
         self._holder = ""
         self._release: Callable[[], object] | None = None  # drops the notebook's objects
@@ -411,7 +454,9 @@ class ChildMain:
 
     def _is_draining(self) -> bool:
         """Return whether the parent has announced a drain. The signal handler may have consumed the byte."""
-        return self._draining or bool(self._noticed.poll(0))
+        noticed = select.poll()  # one for each call, because two threads cannot use the same one at once
+        noticed.register(self._life, select.POLLIN)
+        return bool(noticed.poll(0)) or self._draining
 
     def _take_rules(self, root: str, gates: dict[str, Any], registry: dict[str, Any], holder: str) -> None:
         self._holder = holder
@@ -449,7 +494,7 @@ class ChildMain:
         finally:
             cancel.close()
             self._cancel = None
-        self._flush()
+        _flush_streams()
         with contextlib.suppress(OSError):  # the job may have removed it
             os.chdir(self._directory)
         reports.close()
@@ -489,17 +534,13 @@ class ChildMain:
         if self._number in numbers and self._cancel is not None:
             self._cancel.stop("lost")
 
-    @staticmethod
-    def _flush() -> None:
-        for stream in (sys.stdout, sys.stderr):
-            try:
-                stream.flush()
-            except (
-                OSError,
-                ValueError,
-                AttributeError,
-            ):  # the job closed or replaced it
-                continue
+
+def _flush_streams() -> None:
+    for stream in (sys.stdout, sys.stderr):
+        try:
+            stream.flush()
+        except (OSError, ValueError, AttributeError):  # the job closed or replaced it
+            continue
 
 
 def _die_with_parent(parent: int) -> int:

@@ -493,6 +493,7 @@ class _Run:
     def _save(self, value: Any, keys: list[str]) -> None:
         """Write a checkpoint. If the worker is draining, stop the function once the checkpoint is stored."""
         self._check_process("run.checkpoint")
+        self._sink.has_own_checkpoints = True
         self._publish(current(), keys)
         split = Split(self._splits)
         packed, names = self._split(split, wire.pack_apart, value), tuple(split.parts)
@@ -542,6 +543,7 @@ class _Run:
     def _resume(self, default: Any) -> Any:
         """Return the value of the latest checkpoint, or `default` if there is none."""
         self._check_process("run.resume")
+        self._sink.has_own_checkpoints = True
         with self._saving:
             is_first = not self._has_resumed
             if is_first and (self.frames or self._has_saved):

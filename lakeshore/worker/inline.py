@@ -5,8 +5,9 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NoReturn
 
+from lakeshore import wire
 from lakeshore.functions.body import carrying
 from lakeshore.planes.contract import Claimed, Plane
 from lakeshore.worker import display, patches
@@ -126,6 +127,7 @@ class _InlineJournals(Journals):
     process: ProcessToken
     figures: Figures | None = None
     is_automatic = False
+    has_own_checkpoints = False
 
     @property
     def holder(self) -> str:
@@ -139,6 +141,19 @@ class _InlineJournals(Journals):
         """Disable cancellation, so that the cell's variables can be stored."""
         assert self._cancel is not None
         self._cancel.close()
+
+    def leave(self) -> NoReturn:
+        """Return the job to its queue. The stack unwinds, because the process belongs to the worker."""
+        assert self._cancel is not None
+        self._cancel.end_saved()
+
+    def remember(self, value: Any) -> None:
+        """Store a small value for later attempts."""
+        self.remember_packed(wire.pack(value))
+
+    def remembered(self) -> list[Any]:
+        """Return the values of earlier attempts."""
+        return [wire.unpack(packed) for packed in self.remembered_packed()]
 
     def show(self, obj: object, id: str | None = None) -> None:
         """Format `obj` and write it to the log."""

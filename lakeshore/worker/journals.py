@@ -35,7 +35,7 @@ from lakeshore.planes.contract import (
 )
 from lakeshore.queues.stream import Stream
 from lakeshore.wire.large import cut
-from lakeshore.worker import checkpoints
+from lakeshore.worker import checkpoints, remembered
 from lakeshore.worker.heartbeat import RunningJob, retry_unless_full, retry_while_unavailable
 from lakeshore.worker.output import COMMIT_BYTES
 
@@ -162,6 +162,7 @@ class Journals:
     _meter: Meter | None = None
     _is_watched = False  # whether the job has run for long enough to be measured
     _can_measure = True
+    _has_remembered = False
     _tag = 0  # identifies the latest checkpoint: the checksum of its first frame
 
     def __init__(
@@ -261,7 +262,9 @@ class Journals:
                     raise
                 self._flushed_at = time.monotonic()
 
-    def checkpoint(self, frames: list[bytes], *, more: bool = False, wait: bool = False) -> bool:
+    def checkpoint(
+        self, frames: list[bytes], *, more: bool = False, wait: bool = False, is_snapshot: bool = False
+    ) -> bool:
         """Buffer a checkpoint or, if `more` is set, immediately write a part of one.
 
         The checkpoint is written after the values that preceded it, and replaces one that is still buffered.
@@ -365,6 +368,24 @@ class Journals:
             self._reports.restore(earlier_reports(self._plane, id), tag)
 
         retry_while_unavailable(restore, f"reading the metrics of job {id}", self._give_up_reason)
+
+    def start_over(self) -> None:
+        """Discard the log and the curves of earlier attempts, although the job has a checkpoint."""
+        self._recorder = None
+        self.clear(wait=False)
+
+    def remember_packed(self, packed: bytes) -> None:
+        """Commit a packed value for later attempts."""
+        self._append(remembered.frames_of(packed, is_first=not self._has_remembered), VARIABLES_SUFFIX)
+        self._has_remembered = True
+
+    def remembered_packed(self) -> list[bytes]:
+        """Return the packed values of earlier attempts."""
+        id = self._job.claimed.id
+        read = partial(remembered.read, self._plane, id)
+        return retry_while_unavailable(
+            read, f"reading the earlier attempts of job {id}", self._give_up_reason
+        )
 
     def result_of(self, id: str, read: Callable[[Iterable[bytes]], T]) -> T:
         """Call `read` with another job's packed result, followed by its pieces if the result is large.

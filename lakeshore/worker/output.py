@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NoReturn, Protocol, TypeVar
 
 from lakeshore.worker.os_process import ProcessToken, process_token
 
@@ -43,11 +43,14 @@ class Sink(Observer, Protocol):
         The job's open matplotlib figures.
     is_automatic : bool
         Whether the job runs in an automatic worker.
+    has_own_checkpoints : bool
+        Whether the function has called `run.resume` or `run.checkpoint` in this attempt.
     """
 
     process: ProcessToken
     figures: Any
     is_automatic: bool
+    has_own_checkpoints: bool
 
     @property
     def holder(self) -> str:
@@ -82,12 +85,40 @@ class Sink(Observer, Protocol):
         """Disable cancellation, because the cell has finished and its variables are being stored."""
         ...
 
-    def checkpoint(self, frames: list[bytes], *, more: bool = False, wait: bool = False) -> bool:
-        """Save a checkpoint, or a part of one if `more` is set. With `wait`, return whether it was stored."""
+    def checkpoint(
+        self, frames: list[bytes], *, more: bool = False, wait: bool = False, is_snapshot: bool = False
+    ) -> bool:
+        """Save a checkpoint, or a part of one if `more` is set. With `wait`, return whether it was stored.
+
+        A cell's snapshot sets `is_snapshot` for each of its parts. When `resume` reads it in a later attempt,
+        the log and the curves return to where they were at the first part.
+        """
         ...
 
     def resume(self, read: Callable[[Iterable[bytes]], T]) -> T:
         """Call `read` with the frames of the latest checkpoint, and return its result."""
+        ...
+
+    def start_over(self) -> None:
+        """Discard the log and the curves of earlier attempts, although the job has a checkpoint."""
+        ...
+
+    def leave(self) -> NoReturn:
+        """Return the job to its queue without counting an attempt, and end the job's processes at once."""
+        ...
+
+    def remember(self, value: Any) -> None:
+        """Store a small value for later attempts, and wait until it is committed. Any thread may call this.
+
+        Raises
+        ------
+        DispatchError
+            If the value was not stored.
+        """
+        ...
+
+    def remembered(self) -> list[Any]:
+        """Return the values of earlier attempts in order. A retry that does not resume has none."""
         ...
 
     def result_of(self, id: str, read: Callable[[Iterable[bytes]], T]) -> T:

@@ -54,6 +54,7 @@ import math
 import sys
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from lakeshore import posix, wire
@@ -338,6 +339,7 @@ class _Conversation:
         self._tail = ""
         self._frames = 0
         self._is_finishing = False
+        self._is_leaving = False
         self._holdings: Holdings | None = None
         self._refusal: Failed | None = None  # set if a piece of a large result or a notification is rejected
 
@@ -417,6 +419,12 @@ class _Conversation:
                 journals.resume(self._send)
             finally:
                 self._child.send("reply", None)
+        elif kind == "start_over":
+            self._child.read_printed(self._print, journals.start_over)
+        elif kind == "remember":
+            self._answer(partial(journals.remember_packed, fields[0]))
+        elif kind == "remembered":
+            self._answer(journals.remembered_packed)
         elif kind == "yielded_keys":
             packed = None
             try:
@@ -435,6 +443,8 @@ class _Conversation:
             journals.observe(fields[0])
         elif kind == "display":
             journals.display(wire.unpack(fields[0]), fields[1])
+        elif kind == "leaving":
+            self._is_leaving = True
         elif kind == "holds":
             self._holdings = Holdings(*fields)
         elif kind == "printed":
@@ -447,15 +457,27 @@ class _Conversation:
             return Stopped(self._cancel.reason or fields[0], *fields[1:])
         return None
 
-    def _save(self, frames: list[bytes], more: bool, wait: bool) -> None:
+    def _save(self, frames: list[bytes], more: bool, wait: bool, is_snapshot: bool) -> None:
         """Save a checkpoint or a part of one. With `wait`, reply whether it was stored."""
         is_stored = False
         try:
             self._child.drain(self._print, is_waiting=wait)  # earlier metrics belong to this checkpoint
-            is_stored = self._journals.checkpoint(frames, more=more, wait=wait)
+            is_stored = self._journals.checkpoint(frames, more=more, wait=wait, is_snapshot=is_snapshot)
         finally:
             if wait:
                 self._child.send("reply", is_stored)
+
+    def _answer(self, call: Callable[[], object]) -> None:
+        """Reply with an error message or "", and the result of `call`."""
+        answer: list[Any] = ["the worker failed; see the worker's log", None]
+        try:
+            answer = ["", call()]
+        except DispatchError as exc:
+            answer = [str(exc), None]
+            if isinstance(exc, ClaimLost):
+                raise
+        finally:
+            self._child.send("reply", answer)
 
     def _answer_about_content(self, *question: Any) -> None:
         answer: list[Any] = ["", "the worker failed while handling the job's data; see the worker's log"]
@@ -531,6 +553,8 @@ class _Conversation:
         code = child.close()
         if self._cancel.reason is not None:
             return Stopped(self._cancel.reason, None, self._frames)
+        if self._is_leaving:
+            return Stopped("saved", None, self._frames)
         lines = "\n".join(line for line in self._tail.splitlines() if not _is_internal(line))
         output = f"\nLast output:\n{lines}" if lines.strip() else ""
         how = how_ended(code, child.memory_kills, self._journals.usage)

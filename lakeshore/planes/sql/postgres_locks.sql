@@ -13,7 +13,7 @@ SELECT jid, trimmed_to FROM journal WHERE ns = :ns AND id = :id FOR UPDATE;
 SELECT jid, next_seq FROM journal WHERE ns = :ns AND id = :id FOR UPDATE;
 
 -- name: written_journals
-SELECT jid, next_seq, id FROM journal WHERE ns = :ns AND id IN (:id, :log, :progress, :large, :variables) AND next_seq > 0
+SELECT jid, next_seq, attempt_seq, id FROM journal WHERE ns = :ns AND id IN (:id, :log, :progress, :large, :variables) AND next_seq > 0
 ORDER BY jid FOR UPDATE;
 
 -- name: trim_bound

@@ -295,8 +295,11 @@ UPDATE journal SET closed = NULL WHERE ns = :ns AND id IN (:id, :log, :progress,
 -- A requeued job starts over, so a read from the start must not return earlier frames.
 UPDATE journal SET closed = NULL, attempt_seq = next_seq WHERE ns = :ns AND id IN (:id, :log, :progress, :large, :variables);
 
+-- name: restart_journals_but_variables
+UPDATE journal SET closed = NULL, attempt_seq = next_seq WHERE ns = :ns AND id IN (:id, :log, :progress, :large);
+
 -- name: written_journals
-SELECT jid, next_seq, id FROM journal WHERE ns = :ns AND id IN (:id, :log, :progress, :large, :variables) AND next_seq > 0;
+SELECT jid, next_seq, attempt_seq, id FROM journal WHERE ns = :ns AND id IN (:id, :log, :progress, :large, :variables) AND next_seq > 0;
 
 -- name: keep_checkpoint
 -- A read from the start begins at :since, the checkpoint's first frame, and ends at :last, its marker.

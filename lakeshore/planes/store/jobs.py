@@ -27,6 +27,7 @@ from lakeshore.errors import (
 from lakeshore.inventory import Inventory
 from lakeshore.planes import notifier
 from lakeshore.planes.contract import (
+    VARIABLES_SUFFIX,
     Claimed,
     ClaimSpec,
     Ended,
@@ -455,9 +456,15 @@ class Store(JournalStore, ChangeStore, RuleStore, ListStore, HolderStore):
         if row.fence > 1:
             resumed = (id, f"{id}.log") if checkpoints.cut_back(tx, self._ns, id) else ()
             for journal in tx.rows("written_journals", self._journal_ids(id)):
-                if journal.id not in resumed:
+                if journal.id in resumed:
+                    continue
+                if journal.id == id + VARIABLES_SUFFIX:
+                    # Only a requeue that does not resume leaves a journal without any current frame.
+                    continues = journal.attempt_seq < journal.next_seq
+                    self._begin_attempt(tx, journal, row.attempt, continues=continues)
+                else:
                     self._begin_attempt(tx, journal, row.attempt)
-                    tx.notify(self._journal_topic(journal.id))
+                tx.notify(self._journal_topic(journal.id))
         return Claimed(id, envelope, row.attempt, row.queue, row.fence, until)
 
     def _large_envelope(self, tx: Transaction, seq: int) -> bytes:
@@ -716,7 +723,9 @@ class Store(JournalStore, ChangeStore, RuleStore, ListStore, HolderStore):
                 tx.rows("reopen_journals", self._journal_ids(inv_id))
             else:
                 checkpoints.drop(tx, self._ns, inv_id)
-                tx.rows("restart_journals", self._journal_ids(inv_id))
+                # Even without a checkpoint, a job that resumes gets what its earlier attempts remembered.
+                restart = "restart_journals_but_variables" if resume else "restart_journals"
+                tx.rows(restart, self._journal_ids(inv_id))
             dependencies.requeue(tx, self._ns, inv_id, requeue_row)
             tx.notify(self._queue_topic(queue))
             return True

@@ -132,10 +132,10 @@ class JournalStore(StoreBase):
 
         self._write(work, durable=frame is not None and checkpoints.is_sync_due(self._ns, inv_id))
 
-    def _begin_attempt(self, tx: Transaction, journal: Row, attempt: int) -> None:
+    def _begin_attempt(self, tx: Transaction, journal: Row, attempt: int, **more: bool) -> None:
         """Append the frame that starts a new attempt to a journal, given its `jid` and `next_seq`."""
         tx.rows("begin_attempt", {"jid": journal.jid})
-        body = wire.attempt_frame(journal.next_seq, attempt)
+        body = wire.attempt_frame(journal.next_seq, attempt, **more)
         tx.rows("put_frame", {"jid": journal.jid, "seq": journal.next_seq, "body": body})
 
     def _repeats_checkpoint(self, tx: Transaction, id: str, frame: bytes, pieces: int) -> bool:

@@ -1,0 +1,42 @@
+"""Small values that an attempt of a job leaves for later attempts, in the job's variables journal."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from lakeshore import wire
+from lakeshore.errors import WaitTimeout
+from lakeshore.planes.contract import VARIABLES_SUFFIX, Plane
+
+
+def frames_of(packed: bytes, *, is_first: bool) -> list[bytes]:
+    """Return the frames for a packed value. Readers of the job's variables see only an empty ``output``."""
+    frames = wire.value_frames({"remembered": packed, "output": []})
+    if is_first:  # a later attempt cannot read the first frame of a journal
+        return wire.value_frames({"output": []}) + frames
+    return frames
+
+
+def read(plane: Plane, id: str) -> list[bytes]:
+    """Return the packed values of the attempts before the current one, since the job last started afresh."""
+    earlier: list[bytes] = []
+    latest: list[bytes] = []
+    assembler = wire.Assembler()
+    assembler.gap()  # the read skips the first frame
+    with suppress(WaitTimeout):  # the job is running, so its journal has no end
+        for _, frame in plane.journal_read(id + VARIABLES_SUFFIX, since=0, timeout=0):
+            event = assembler.feed(bytes(frame))
+            if event is None:
+                continue
+            if event.kind == "attempt":
+                earlier = earlier + latest if _continues(event) else []
+                latest = []
+            elif type(event.value) is dict and "remembered" in event.value:
+                latest.append(event.value["remembered"])
+    return earlier
+
+
+def _continues(start: wire.Event) -> bool:
+    meta = start.meta or {}
+    # A control plane of an earlier release does not say, but a job that starts afresh is at attempt 1.
+    return bool(meta.get("continues", meta["attempt"] > 1))
