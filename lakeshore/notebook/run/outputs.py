@@ -91,7 +91,8 @@ class Follower:
         self.note_place(self._facts)
 
     def note_place(self, facts: StoredFacts) -> None:
-        """Give the status line the hardware that the job has reported."""
+        """Give the status line what the job has reported about its hardware and its snapshots."""
+        self._status.saving.note(facts.saving)
         self._status.place = None
         if facts.hardware is not None:
             self._status.place = place_text(facts.hardware, agent_url(self._plane))
@@ -99,7 +100,7 @@ class Follower:
     def _update_status(self) -> None:
         row = self._row()
         # A short job is spared this request, since its journal is read when it ends.
-        if row["state"] == State.RUNNING and time.monotonic() - self._created_at >= STATUS_SECONDS:
+        if row["fence"] and time.monotonic() - self._created_at >= STATUS_SECONDS:  # it has been claimed
             self.read_place()
         detail = ""
         if row["state"] == State.QUEUED or absence(row, time.time()):
