@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import collections
 import contextlib
+import copy
 import warnings
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any, Final, NamedTuple
@@ -61,6 +62,20 @@ class Watch:
                     self._before[n] = self._unread_state(obj)
                 elif n > 0 and can_change(obj):  # number 0 is the namespace, which is compared by name
                     self._before[n] = self._differ.state(obj)
+
+    def fork(self, table: Table) -> Watch:
+        """Return a watch for a fork of the table, which can be asked for changes while this one goes on."""
+        watch = copy.copy(self)
+        watch._differ = copy.copy(self._differ)
+        watch._differ.table = table
+        watch._before = dict(self._before)
+        watch._changed = dict(self._changed)
+        watch._lost = list(self._lost)
+        return watch
+
+    def note_replaced(self, numbers: Iterable[int]) -> None:
+        """Record that these objects have changed, although only copies of them show that."""
+        self._changed.update(dict.fromkeys(numbers))
 
     def changes(self, table: Table | None = None) -> Changes:
         """Compare the snapshot with the current objects, or with the same numbers in another `table`."""

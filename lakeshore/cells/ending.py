@@ -195,6 +195,8 @@ class Applied:
         The former attributes of objects that could only be updated as a whole, such as a Keras model.
     others : dict
         The values of the parcel that are not variables, by their names there.
+    errors : dict
+        For each value of the parcel that could not be loaded, the error.
     """
 
     assigned: list[str] = field(default_factory=list)
@@ -202,6 +204,7 @@ class Applied:
     stale: list[int] = field(default_factory=list)
     displaced: list[Any] = field(default_factory=list)
     others: dict[str, Any] = field(default_factory=dict)
+    errors: dict[str, Exception] = field(default_factory=dict)
 
 
 def apply(ending: Ending, parcel: Parcel, table: Table, into: dict[str, Any]) -> Applied:
@@ -211,6 +214,8 @@ def apply(ending: Ending, parcel: Parcel, table: Table, into: dict[str, Any]) ->
     """
     applied = Applied(missing=dict(ending["refused"]), stale=list(ending.get("lost", ())))
     for name, value, error in unpack(parcel, table):
+        if error is not None:
+            applied.errors[name] = error.with_traceback(None)  # its frames would keep the parcel alive
         if name == UPDATES and error is not None:
             applied.stale += ending["changed"]
         elif name == UPDATES:

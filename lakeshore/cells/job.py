@@ -23,6 +23,8 @@ from lakeshore.cells.request import FORMATS, HELD_FORMAT, Cell, sources_of
 from lakeshore.cells.resident import residence
 from lakeshore.cells.resident.request import Residency, without_residency
 from lakeshore.cells.resident.stay import Stay, defining
+from lakeshore.cells.resume.session import Session, latest_snapshot
+from lakeshore.cells.resume.snapshots import Snapshot
 from lakeshore.cells.shell import JobShell, apply_settings, job_shell, read_settings, register_sources
 from lakeshore.cells.stored import write_ending
 from lakeshore.cells.table import Table, without_collections
@@ -61,14 +63,15 @@ def run_cell(parts: list[Any], *, cell: Cell) -> None:
         )
     request = cell.get("resident") or without_residency()
     sink.on_release(residence.current.release)
+    snapshot = latest_snapshot(cell, sink)
     # The patches also cover loading and storing, since a variable may hold one of the patched functions.
     with _surroundings(cell, sink) as notes, _own_modules(request), reporting_looks():
         shell = job_shell()
         with shell.fresh_names() as namespace:
             table = Table(namespace, shares_files=_is_beside_kernel(cell))
             stay = Stay(residence.current, request, table, run.invocation_id or "", sink.content.open)
-            notes += _load(shell, cell, Parcel.read(cell["records"], parts), stay, sink)
-            error = _execute(shell, cell, stay, sink, notes)
+            notes += _load(shell, cell, Parcel.read(cell["records"], parts), stay, sink, snapshot)
+            error = _execute(shell, cell, stay, sink, notes, snapshot)
     if "resident" not in cell:
         residence.current.forget_objects()
         residence.current.groups.clear()
@@ -129,7 +132,9 @@ def _own_modules(request: Residency) -> Iterator[None]:
 
 
 @without_collections()
-def _load(shell: JobShell, cell: Cell, parcel: Parcel, stay: Stay, sink: Sink) -> list[str]:
+def _load(
+    shell: JobShell, cell: Cell, parcel: Parcel, stay: Stay, sink: Sink, snapshot: Snapshot | None
+) -> list[str]:
     """Repeat the notebook's imports and load its variables and settings. Return a note for each problem."""
     table = stay.table
     surroundings.import_all(cell["imports"])
@@ -149,7 +154,10 @@ def _load(shell: JobShell, cell: Cell, parcel: Parcel, stay: Stay, sink: Sink) -
             notes.append(_not_loaded(name, error))
         elif not Kind.VARIABLE.includes(name):
             others[name] = value
-    stay.take_groups()
+    if snapshot is None or snapshot["state"] is None:
+        stay.take_groups()
+    else:
+        stay.skip_groups(snapshot["state"]["gone"])
     return notes + stay.notes + apply_settings(shell, others)
 
 
@@ -187,7 +195,9 @@ class _Before:
         self.folder = str(Path.cwd())
 
 
-def _execute(shell: JobShell, cell: Cell, stay: Stay, sink: Sink, notes: list[str]) -> BaseException | None:
+def _execute(
+    shell: JobShell, cell: Cell, stay: Stay, sink: Sink, notes: list[str], snapshot: Snapshot | None
+) -> BaseException | None:
     """Run the cell and store its changes. Return the error that it raised, or None."""
 
     def write_uses(uses: dict[str, FileUse]) -> None:
@@ -206,7 +216,7 @@ def _execute(shell: JobShell, cell: Cell, stay: Stay, sink: Sink, notes: list[st
     reads = Reads(write_uses, cell["texts"])
     error: BaseException | None = None
     try:
-        with accesses.watching(reads.note):
+        with accesses.watching(reads.note), _resumable(shell, cell, stay, sink, reads, snapshot):
             error = shell.execute(cell)
         os_process.exit_if_forked(sink.process, error)
         sink.finish()
@@ -250,6 +260,23 @@ def _execute(shell: JobShell, cell: Cell, stay: Stay, sink: Sink, notes: list[st
         if type(obj) is weakref.finalize:  # the notebook now owns the resource, such as a temporary directory
             obj.detach()
     return error
+
+
+@contextlib.contextmanager
+def _resumable(
+    shell: JobShell, cell: Cell, stay: Stay, sink: Sink, reads: Reads, snapshot: Snapshot | None
+) -> Iterator[None]:
+    """Let the cell that runs in the block continue from the snapshot, and take new ones if it may."""
+    if "snapshots" not in cell:
+        yield
+        return
+    session = Session(cell, stay, sink, reads, snapshot)
+    shell.rewrite = session.flow.transform
+    try:
+        with session.running():
+            yield
+    finally:
+        shell.rewrite = None
 
 
 def _changed_settings(shell: JobShell, before: _Before, namespace: dict[str, Any]) -> dict[str, Any]:

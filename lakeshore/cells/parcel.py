@@ -22,6 +22,7 @@ from blake3 import blake3
 from lakeshore import wire
 from lakeshore.cells import arrays, libraries
 from lakeshore.cells.picklers import Hasher, Probe, TooLarge, VariablePickler
+from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.cells.table import MISSING, Table
 from lakeshore.functions import capture
 from lakeshore.functions.pickler import Culprit, Unpickler
@@ -155,7 +156,7 @@ class Packer:
         A `loose` value adds no objects to the table, and is packed after all others.
         """
         # Pickling a bar fails only with some versions of IPython, but loading it fails with all of them.
-        if libraries.is_active_bar(value):
+        if libraries.is_active_bar(value) and self._table.reduce_live is None:
             self.refused[name] = PROGRESS_BAR
             return None
         if type(value) is dict and not loose and id(value) in self._owners:
@@ -271,6 +272,8 @@ def _is_bar(value: object) -> bool:
 
 def _reason(name: str, value: object, culprit: object, error: Exception) -> str:
     """Return why a value cannot be pickled, including the path to the offending part."""
+    if isinstance(error, Obstacle):
+        return str(error)
     if isinstance(error, RecursionError):
         return "it is nested too deeply to be pickled"
     if _is_bar(value):

@@ -261,6 +261,8 @@ class VariablePickler(Pickler):
 
     def _reduce_instance(self, obj: Any, kind: type) -> Any:
         self.last = obj
+        if self.table.reduce_live is not None and (live := self.table.reduce_live(obj)) is not None:
+            return live
         is_of_package = names_installed_module(kind.__module__)
         if is_of_package and not self.table.is_constant(kind):
             # A library's own instance, such as a sentinel, stands for the one in the other process.
@@ -333,7 +335,7 @@ class _Trial(VariablePickler):
         has_own_trials = modules.is_module(kind) or (kind is OrderedDict and modules.is_hook_table(obj))
         if has_own_trials or arrays.is_array(obj) or arrays.is_tensor(obj):
             return tuple, ()
-        if libraries.is_active_bar(obj):
+        if libraries.is_active_bar(obj) and self.table.reduce_live is None:
             raise Culprit("a progress bar cannot be loaded")
         return super().reducer_override(obj)
 

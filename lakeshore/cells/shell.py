@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import ast
 import contextlib
 import importlib
 import linecache
 import os
 import sys
 import warnings
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from types import FunctionType, MappingProxyType, ModuleType
 from typing import Any, Final, TypedDict
 
@@ -93,9 +94,12 @@ class JobShell(InteractiveShell):  # type: ignore[misc]
         The value of the cell's last expression, if there is one.
     traceback : list of str
         The lines of its error, as a notebook shows them.
+    rewrite : callable or None
+        Adds save points to the syntax tree of the running cell.
     """
 
     is_quiet = False
+    rewrite: Callable[[ast.Module], ast.Module] | None = None
     kernel = None  # pandas checks for this attribute to choose its notebook defaults
     _names: Mapping[str, Any] = MappingProxyType({})  # the names that IPython itself defines
     _shown_warnings = ShownWarnings()
@@ -104,6 +108,11 @@ class JobShell(InteractiveShell):  # type: ignore[misc]
 
     def enable_gui(self, gui: str | None = None) -> None:
         """Do not start an event loop, since a job has no windows."""
+
+    def transform_ast(self, node: ast.Module) -> ast.Module:
+        """Return the tree to run. IPython calls this for a cell, and for the code under ``%%time``."""
+        tree: ast.Module = super().transform_ast(node)
+        return tree if self.rewrite is None else self.rewrite(tree)
 
     def ask_exit(self) -> None:
         """Stop the cell without exiting the worker's process."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import copy
 import datetime
 import decimal
 import enum
@@ -13,7 +14,7 @@ import pickle
 import re
 import types
 import weakref
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from lakeshore.analysis.modules import loaded_class
@@ -63,6 +64,8 @@ class Table:
         Whether the other process is on this machine, so that a memory map can be sent as a file name.
     ordinary : set of type
         The user's classes whose only instance state is the ``__dict__``. They take a faster path.
+    reduce_live : callable or None
+        For a snapshot, returns the reduction of an object that only a resuming job can rebuild, or None.
     """
 
     def __init__(self, namespace: dict[str, Any], *, shares_files: bool = True) -> None:
@@ -71,6 +74,7 @@ class Table:
         self.objects: list[Any] = []
         self.numbers: dict[int, int] = {}
         self.ordinary: set[type] = set()
+        self.reduce_live: Callable[[object], Any] | None = None
         self._constant: dict[type, bool] = {}
         self._dicts: dict[type, dict[int, str]] = {}
         self._globals: dict[str, dict[int, str]] = {}
@@ -81,6 +85,15 @@ class Table:
         if obj is not MISSING:
             self.numbers.setdefault(id(obj), len(self.objects))
         self.objects.append(obj)
+
+    def fork(self, reduce_live: Callable[[object], Any] | None = None) -> Table:
+        """Return a table of the same objects, which can gain and lose objects without affecting this one."""
+        table = copy.copy(self)
+        table.objects = list(self.objects)
+        table.numbers = dict(self.numbers)
+        table.reduce_live = reduce_live
+        table._globals = {}  # the cell may have imported more, or assigned to a module
+        return table
 
     def truncate(self, length: int) -> None:
         """Forget the objects that were added since the table had this length."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from lakeshore.cells.changes import Changes, Watch
 from lakeshore.cells.ending import Outcome, assigned_variables, pack_outcome, variables_in
@@ -75,6 +75,21 @@ class _Guest:
     def outdated(self) -> list[int]:
         """The indexes of the objects of the base whose copies in the notebook are outdated."""
         return self.group["outdated"] + self.group["unkept"]
+
+
+class Preview(NamedTuple):
+    """The changes of a cell that is still running.
+
+    Attributes
+    ----------
+    superseded, gone : list of str
+        The versions of the job's groups, whose variables count as assigned, and those that are omitted.
+    """
+
+    ending: Ending
+    parcel: Parcel
+    superseded: list[str]
+    gone: list[str]
 
 
 class Stay:
@@ -149,6 +164,16 @@ class Stay:
         for given in self._request["groups"]:
             self._guests.append(self._guest(given))
 
+    def skip_groups(self, gone: Collection[str]) -> None:
+        """Do without the job's held groups, because a snapshot has their variables, except those `gone`."""
+        for given in self._request["groups"]:
+            group = given["group"]
+            base = list(self.table.objects[given["base_number"]])
+            live = LiveGroup(group, base, {}, table_of(base, self.table), layout=b"")
+            self._residence.groups[group["version"]] = live
+            missing = [name for name in group["variables"] if name in gone]
+            self._guests.append(_Guest(given, live, missing, must_store=True))
+
     def _guest(self, given: GivenGroup) -> _Guest:
         group = given["group"]
         base = list(self.table.objects[given["base_number"]])
@@ -200,7 +225,8 @@ class Stay:
         for guest in self._guests:
             del self._residence.groups[guest.group["version"]]
             for name in guest.wanted:
-                namespace[name] = guest.live.values.pop(name)
+                if name in guest.live.values:  # otherwise a snapshot has it
+                    namespace[name] = guest.live.values.pop(name)
         for live in [*self._residence.groups.values(), *(guest.live for guest in self._guests)]:
             for name in live.values.keys() & self._request["overwritten"]:
                 namespace[name] = _Spare(live.values.pop(name))
@@ -211,6 +237,40 @@ class Stay:
         numbers = self.table.numbers
         keys = [id(guest.live.base[index]) for index in indexes]
         return [numbers[key] for key in keys if key in numbers]
+
+    def note_replaced(self, numbers: list[int]) -> None:
+        """Record which inputs a restored snapshot has replaced with changed copies."""
+        assert self._watch is not None
+        self._watch.note_replaced(numbers)
+
+    def preview(self, table: Table, more: Mapping[str, Any]) -> Preview:
+        """Pack the cell's changes so far, and `more` values, with a fork of the job's table."""
+        assert self._watch is not None
+        watch = self._watch.fork(table)
+        changes = watch.changes()
+        if self._guests:
+            changes = self._resend(watch, self._guests)
+        assigned = assigned_variables(table, self._before, changes)
+        values = {name: value for name, value in assigned.items() if type(value) is not _Spare}
+        gone = []
+        for guest in self._guests:
+            gone += guest.gone
+            for name, value in self._unread(guest).items():
+                if name in guest.live.stored:
+                    values[name] = value
+                else:
+                    gone.append(name)
+        ending, parcel = pack_outcome(table, self._before, Outcome({**values, **more}, changes, {}))
+        return Preview(ending, parcel, [guest.group["version"] for guest in self._guests], gone)
+
+    def _unread(self, guest: _Guest) -> dict[str, Any]:
+        """Return the variables of a group that the cell has neither got nor assigned."""
+        namespace = self.table.namespace
+        unread = {name: value for name, value in guest.live.values.items() if name not in namespace}
+        for name, live in self._spares.items():
+            if live is guest.live and type(namespace.get(name)) is _Spare:
+                unread[name] = namespace[name].value
+        return unread
 
     def finish(self, others: dict[str, Any], count: int, holder: str, split: Split) -> tuple[Ending, Parcel]:
         """Return the summary and the parcel of what returns to the notebook.
@@ -312,14 +372,19 @@ class Stay:
         """Make the variables and updates of these groups results of the cell. Return all changes."""
         assert self._watch is not None
         namespace = self.table.namespace
-        outdated = []
-        rebuilt = set()
         for guest in changed:
             for name, value in guest.live.values.items():
                 namespace.setdefault(name, value)
+        return self._resend(self._watch, changed)
+
+    def _resend(self, watch: Watch, guests: list[_Guest]) -> Changes:
+        """Return the cell's changes together with the updates of these groups."""
+        outdated = []
+        rebuilt = set()
+        for guest in guests:
             outdated += self._numbers(guest, guest.outdated)
             rebuilt.update(self._numbers(guest, guest.group["rebuilt"]))
-        return self._watch.resend(outdated, rebuilt)
+        return watch.resend(outdated, rebuilt)
 
     def _pack_returned(
         self, division: Division, changes: Changes, others: dict[str, Any]

@@ -1,0 +1,15 @@
+"""Save an unchanged cell while it runs, and continue it in a later attempt.
+
+===============  ====================================================================================
+`rewrite`        Adds save points to a syntax tree, and the jumps that skip to one of them.
+`functions`      Compiles rewritten copies of the user's functions.
+`flow`           What the rewritten code calls while it runs.
+`position`       Where the cell is: its active functions, loops and ``with`` blocks.
+`pace`           When the next snapshot is due.
+`snapshots`      The stored format.
+`session`        Takes and restores the snapshots of one attempt.
+`aspects`        The interface for all state that ordinary pickles of the variables do not carry.
+===============  ====================================================================================
+
+A resumed cell must give the result of an uninterrupted run. State that cannot be carried is an `Obstacle`.
+"""

@@ -1,0 +1,102 @@
+"""`Aspect`: one kind of state that a snapshot needs besides the cell's variables and position."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from typing import Any, NamedTuple, NoReturn, Protocol
+
+from lakeshore.cells.request import Cell
+from lakeshore.tracking.reads import Reads
+from lakeshore.worker.output import Sink
+
+
+class Session(Protocol):
+    """One attempt at a cell, as an aspect sees it.
+
+    Attributes
+    ----------
+    job : str
+        The id of the job.
+    depth : int
+        The number of loops around the point that is being saved.
+    serial : int
+        The number of the last snapshot that any attempt has stored, or 0.
+    is_resumed : bool
+        Whether this attempt continues from a snapshot.
+    """
+
+    sink: Sink
+    cell: Cell
+    job: str
+    namespace: dict[str, Any]
+    reads: Reads
+    depth: int
+    serial: int
+    is_resumed: bool
+
+    def is_due(self) -> bool:
+        """Return whether it is time for a snapshot."""
+        ...
+
+    def save_in_call(self) -> None:
+        """Save the cell from within a library's loop, so that it resumes by repeating the running statement.
+
+        An obstacle is reported instead of raised. If the worker is stopping, the call does not return.
+        """
+        ...
+
+    def note(self, text: str) -> None:
+        """Warn the user, below the status line, of a way in which the resumed cell may differ."""
+        ...
+
+    def start_again(self, reason: str) -> NoReturn:
+        """End this process, and let the next attempt start at the first line. `reason` follows "because"."""
+        ...
+
+
+class Rebuild(NamedTuple):
+    """The call that makes an object anew in a resuming job. The arguments are pickled with the variables."""
+
+    function: Callable[..., Any]
+    arguments: tuple[Any, ...]
+
+
+class Aspect:
+    """A kind of state. A subclass overrides the methods that it needs.
+
+    The methods for saving may raise `Obstacle`, and those for resuming `CannotResume`. Saving must not change
+    what the cell computes.
+    """
+
+    def __init__(self, session: Session) -> None:
+        self.session = session
+
+    def watching(self) -> AbstractContextManager[object]:
+        """Return a context for the restoration and the cell. Every cell enters it, so it must be cheap."""
+        return contextlib.nullcontext()
+
+    def objects(self) -> Any:
+        """Return a value to pickle with the variables. It shares their objects."""
+        return None
+
+    def reduce(self, obj: Any) -> Rebuild | None:
+        """Return how to rebuild an object that pickles refuse or get wrong, or None for any other object.
+
+        It may be called several times for an object during one snapshot.
+        """
+        return None
+
+    def facts(self) -> Any:
+        """Return a value of plain types to store. This is called after the variables have been pickled."""
+        return None
+
+    def stored(self) -> None:
+        """Learn that the snapshot is durable."""
+
+    def prepare(self, facts: Any) -> None:
+        """Receive the result of `facts` in a resuming job, before any variable is loaded."""
+
+    def restore(self, objects: Any) -> None:
+        """Receive the result of `objects` in a resuming job, after the variables have been loaded."""

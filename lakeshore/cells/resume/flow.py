@@ -1,0 +1,365 @@
+"""Run the rewritten code of a cell: keep its iterators, choose its callees, and skip to a saved position."""
+
+from __future__ import annotations
+
+import ast
+import builtins
+import contextlib
+import functools
+import itertools
+import sys
+import warnings
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from types import CellType, CodeType, FrameType, FunctionType, MethodType
+from typing import Any, Final, NamedTuple, NoReturn
+
+from lakeshore.analysis.modules import is_own
+from lakeshore.analysis.parsing import compile_tree
+from lakeshore.cells.resume import contexts, functions
+from lakeshore.cells.resume.functions import Definition
+from lakeshore.cells.resume.rewrite import (
+    DUE,
+    FLOW,
+    HELD,
+    ISLICE,
+    OPEN,
+    Place,
+    Rewritten,
+    Target,
+    can_be_saved,
+    rewrite,
+)
+
+_MOST_CALLS: Final = 1000
+"""After this many calls by one statement, the loop around it has enough save points of its own."""
+_TIMED_FILES: Final = ("<timed exec>", "<timed eval>")
+
+
+@dataclass(slots=True, eq=False)
+class Body:
+    """The rewritten statements of the cell, or of a function for one statement that calls it.
+
+    A body never runs twice at the same time, so its slots need no place in its frame.
+
+    Attributes
+    ----------
+    caller : Site or None
+        None for the cell itself.
+    original, code : CodeType or None
+        The code of the function and of its copy.
+    cells_key : int
+        See `functions.compile_copy`.
+    """
+
+    rewritten: Rewritten
+    caller: Site | None = None
+    original: CodeType | None = None
+    code: CodeType | None = None
+    cells_key: int = -1
+
+
+class Point(NamedTuple):
+    """A statement of a body."""
+
+    body: Body
+    place: Place
+
+
+@dataclass(slots=True)
+class Site:
+    """A statement that calls a function, and the bodies of the functions that it has called."""
+
+    point: Point
+    n_calls: int = 0
+    bodies: dict[CodeType, Body | None] = field(default_factory=dict)
+
+
+@dataclass(slots=True)
+class Activation:
+    """The restored state of the cell or of a function that it was running.
+
+    Attributes
+    ----------
+    held : dict
+        The values of its slots, by name.
+    definition, names, variables, cells
+        For a function, its source, its globals, its local variables, and the cells of those in closures.
+    """
+
+    target: Target
+    held: dict[str, Any]
+    definition: Definition | None = None
+    names: dict[str, Any] = field(default_factory=dict)
+    variables: dict[str, Any] = field(default_factory=dict)
+    cells: dict[str, CellType] = field(default_factory=dict)
+
+
+class _Started:
+    """Gives out an iterator without calling its ``__iter__``, which may start it again."""
+
+    def __init__(self, iterator: Iterator[Any]) -> None:
+        self._iterator = iterator
+
+    def __iter__(self) -> Iterator[Any]:
+        return self._iterator
+
+
+class Flow:
+    """The rewritten code of one attempt. That code calls the methods from `save` to `resumed_callee`.
+
+    Parameters
+    ----------
+    file : str
+        The file name of the cell's code.
+    on_point : callable
+        Called at a save point whose flag is raised.
+    on_failure : callable
+        Called with the reason if the saved position cannot be reached.
+
+    Attributes
+    ----------
+    held : dict
+        The values of the slots, by key.
+    is_skipping : bool
+        Whether the code is on its way to the saved position.
+    """
+
+    def __init__(
+        self,
+        namespace: dict[str, Any],
+        file: str,
+        on_point: Callable[[Point], None],
+        on_failure: Callable[[str], NoReturn],
+    ) -> None:
+        self.held: dict[int, Any] = {}
+        self.is_skipping = False
+        self._namespace = namespace
+        self._files: tuple[str, ...] = (file,)
+        self._on_point = on_point
+        self._on_failure = on_failure
+        self._keys = itertools.count()
+        self._root: Body | None = None
+        self._bodies: dict[int, Body] = {}  # by the `id` of their code
+        self._points: dict[int, Point] = {}
+        self._sites: dict[int, Site] = {}
+        self._open: set[int] = set()
+        self._activations: list[Activation] = []
+        self._line_offset = 0
+
+    @contextlib.contextmanager
+    def installed(self) -> Iterator[None]:
+        """Define the names that rewritten code uses."""
+        names = {FLOW: self, HELD: self.held, OPEN: self._open, ISLICE: itertools.islice}
+        vars(builtins).update(names, **dict.fromkeys(DUE, False))
+        try:
+            yield
+        finally:
+            for name in (*names, *DUE):
+                vars(builtins).pop(name, None)
+            self.held.clear()
+
+    @staticmethod
+    def enable(depth: int, is_due: bool) -> None:
+        """Raise or lower the flag of the save points within `depth` loops."""
+        vars(builtins)[DUE[depth]] = is_due
+
+    def resume(self, activations: list[Activation]) -> None:
+        """Make the cell skip to a position. The cell's own activation is the first."""
+        self._activations = activations
+        self.is_skipping = True
+
+    def transform(self, tree: ast.Module) -> ast.Module:
+        """Return the tree to run. The shell calls this for the cell, and for the code within its magics."""
+        if self._root is not None:
+            return tree
+        if _is_timed(tree):
+            self._files = _TIMED_FILES
+            self._line_offset += tree.body[0].lineno
+            return tree
+        activation = self._activations.pop(0) if self.is_skipping else None
+        rewritten = rewrite(tree.body, 0, self._keys, activation and activation.target)
+        new = ast.Module(rewritten.statements, [])
+        if not _compiles(new):
+            rewritten = Rewritten()
+            new = tree
+        self._root = Body(rewritten)
+        self._register(self._root, activation)
+        return new
+
+    def _register(self, body: Body, activation: Activation | None) -> None:
+        rewritten = body.rewritten
+        self._points.update((key, Point(body, place)) for key, place in rewritten.points.items())
+        self._sites.update((key, Site(Point(body, place))) for key, place in rewritten.sites.items())
+        self._open.update(rewritten.sites)
+        if body.code is not None:
+            self._bodies[id(body.code)] = body
+        if activation is None:
+            return
+        if rewritten.resumes_at is None:
+            self._on_failure("the statement at which it was saved could not be found")
+        for slot in rewritten.resumes_at.slots:
+            value = activation.held.pop(slot.name)
+            if slot.kind == "iterator":
+                value = itertools.islice(_Started(value), None)
+            self.held[slot.key] = value
+
+    def save(self, key: int) -> None:
+        """Report that the code has reached a save point."""
+        self._on_point(self._points[key])
+
+    def arrive(self) -> None:
+        """Stop skipping."""
+        self.is_skipping = False
+
+    def hold(self, key: int, value: Any) -> Any:
+        """Put a value into a slot, and return it."""
+        self.held[key] = value
+        return value
+
+    @staticmethod
+    def with_current(items: Iterator[Any]) -> Iterator[Any]:
+        """Return the remaining items of a loop, preceded by one for the iteration that was running."""
+        return itertools.chain((None,), items)
+
+    def reopened(self, manager: Any) -> Any:
+        """Return the manager with which to enter a ``with`` block that was running."""
+        return contexts.Continued(manager, self._on_failure)
+
+    def callee(self, key: int, function: Any) -> Any:
+        """Return a copy of a user's function that has save points, or else the same object."""
+        site = self._sites[key]
+        plain = function.__func__ if type(function) is MethodType else function
+        body = self._body_for(site, plain) if type(plain) is FunctionType else None
+        site.n_calls += 1
+        if body is None or site.n_calls >= _MOST_CALLS:
+            self._open.discard(key)
+        if body is None:
+            return function
+        assert body.code is not None
+        cells = dict(zip(plain.__code__.co_freevars, plain.__closure__ or (), strict=True))
+        copy = _function_of(body.code, plain.__globals__, cells)
+        copy.__defaults__ = plain.__defaults__
+        copy.__kwdefaults__ = plain.__kwdefaults__
+        return copy if plain is function else MethodType(copy, function.__self__)
+
+    def resumed_callee(self, key: int) -> Callable[[], Any]:
+        """Return a function that continues the call which a statement was making."""
+        activation = self._activations.pop(0)
+        assert activation.definition is not None
+        definition = functions.for_resuming(activation.definition, activation.variables, activation.cells)
+        try:
+            body = self._compile(self._sites[key], definition, activation)
+        except SyntaxError as error:
+            self._on_failure(f"`{definition.code.co_name}` could not be continued ({error.msg})")
+        assert body.code is not None
+        copy = _function_of(body.code, activation.names, activation.cells)
+        self.held[body.cells_key] = list(activation.variables.values())  # unlike arguments, it frees them
+        return functools.partial(
+            copy, *(activation.variables[each.arg] for each in definition.node.args.args)
+        )
+
+    def _body_for(self, site: Site, function: FunctionType) -> Body | None:
+        code = function.__code__
+        if code not in site.bodies:
+            site.bodies[code] = None
+            if self.is_users(function.__globals__) and not _is_recursive(site, code):
+                definition = functions.definition_of(code, function.__globals__)
+                if definition is not None and can_be_saved(definition.node.body, site.point.place.depth):
+                    with contextlib.suppress(SyntaxError):
+                        site.bodies[code] = self._compile(site, definition, None)
+        return site.bodies[code]
+
+    def _compile(self, site: Site, definition: Definition, activation: Activation | None) -> Body:
+        depth = site.point.place.depth
+        rewritten = rewrite(definition.node.body, depth, self._keys, activation and activation.target)
+        body = Body(rewritten, site, definition.code, cells_key=next(self._keys))
+        restored = () if activation is None else (activation.variables, activation.cells)
+        body.code = functions.compile_copy(definition, rewritten.statements, body.cells_key, *restored)
+        self._register(body, activation)
+        return body
+
+    def is_users(self, names: dict[str, Any]) -> bool:
+        """Return whether these are the globals of the notebook or of one of the user's modules."""
+        if names is self._namespace:
+            return True
+        name = names.get("__name__")
+        module = sys.modules.get(name) if type(name) is str else None
+        return is_own(module) and vars(module) is names
+
+    def frames(self, innermost: FrameType | None) -> dict[Body, FrameType]:
+        """Return the frames of the bodies that are running, the innermost first."""
+        found = {}
+        frame = innermost
+        while frame is not None:
+            body = self._bodies.get(id(frame.f_code))
+            if body is not None:
+                found[body] = frame
+            elif self._root is not None and self._is_top_level(frame):
+                found[self._root] = frame  # an outer one replaces that of a nested `%time`
+            frame = frame.f_back
+        return found
+
+    def _is_top_level(self, frame: FrameType) -> bool:
+        code = frame.f_code
+        return code.co_name == "<module>" and code.co_filename in self._files
+
+    def running_point(self, innermost: FrameType | None) -> Point | None:
+        """Return the innermost statement of rewritten code that is running, or None if that is ambiguous."""
+        for body, frame in itertools.islice(self.frames(innermost).items(), 1):
+            line = frame.f_lineno
+            around = [place for place in body.rewritten.places if line in _lines_of(place.statement)]
+            if (
+                around
+                and [place.statement.lineno for place in around].count(around[-1].statement.lineno) == 1
+            ):
+                return Point(body, around[-1])
+        return None
+
+    def where(self, body: Body, line: int) -> str:
+        """Return a line of a body as the user knows it, as in "line 3 of `fit`"."""
+        if body.original is None:
+            return f"line {line + self._line_offset}"
+        return f"line {line} (in `{body.original.co_name}`)"
+
+    def line_in_cell(self, point: Point) -> int:
+        """Return the line of the cell that runs a point, or the call that leads to it."""
+        while point.body.caller is not None:
+            point = point.body.caller.point
+        return point.place.statement.lineno + self._line_offset
+
+
+def _lines_of(statement: ast.stmt) -> range:
+    return range(statement.lineno, (statement.end_lineno or statement.lineno) + 1)
+
+
+def _is_timed(tree: ast.Module) -> bool:
+    """Return whether a cell is under ``%%time``, which passes its code to the shell's transformers."""
+    if len(tree.body) != 1 or not isinstance(tree.body[0], ast.Expr):
+        return False
+    call = tree.body[0].value
+    if not isinstance(call, ast.Call) or getattr(call.func, "attr", None) != "run_cell_magic":
+        return False
+    return bool(call.args) and getattr(call.args[0], "value", None) == "time"
+
+
+def _compiles(tree: ast.Module) -> bool:
+    """Return False if the added blocks exceed the interpreter's limit on nesting."""
+    try:
+        with warnings.catch_warnings(action="ignore"):
+            compile_tree(tree, 0)
+    except SyntaxError:
+        return False
+    return True
+
+
+def _is_recursive(site: Site | None, code: CodeType) -> bool:
+    while site is not None:
+        if site.point.body.original == code:
+            return True
+        site = site.point.body.caller
+    return False
+
+
+def _function_of(code: CodeType, names: dict[str, Any], cells: dict[str, CellType]) -> FunctionType:
+    return FunctionType(code, names, closure=tuple(cells[name] for name in code.co_freevars))

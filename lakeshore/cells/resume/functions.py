@@ -1,0 +1,178 @@
+"""Compile copies of a user's function with other statements. The function itself is never modified."""
+
+from __future__ import annotations
+import __future__
+
+import ast
+import copy
+import functools
+import inspect
+import linecache
+import operator
+import warnings
+from collections.abc import Collection, Iterator
+from types import CodeType
+from typing import Any, Final, NamedTuple
+
+from lakeshore.analysis.parsing import compile_tree, parse_source
+from lakeshore.cells.resume.rewrite import HELD
+
+_SUSPENDS: Final = inspect.CO_GENERATOR | inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR
+_FUTURES: Final = __future__.annotations.compiler_flag
+
+
+class Definition(NamedTuple):
+    """The source of a function, and the name of the innermost class around it, which mangles its names."""
+
+    code: CodeType
+    node: ast.FunctionDef
+    class_name: str | None
+
+
+def definition_of(code: CodeType, names: dict[str, Any]) -> Definition | None:
+    """Return the definition of an ordinary function with the globals `names`, or None if it is unknown."""
+    if code.co_flags & _SUSPENDS:
+        return None
+    # `super()` needs the first parameter, which a resumed copy lacks if that is a closure's variable.
+    if "__class__" in code.co_freevars and not set(code.co_varnames[:1]).isdisjoint(code.co_cellvars):
+        return None
+    text = "".join(linecache.getlines(code.co_filename, names))
+    return _find(code, text)
+
+
+@functools.lru_cache(maxsize=256)
+def _find(code: CodeType, text: str) -> Definition | None:
+    tree = _parse(text)
+    if tree is None:
+        return None
+    for statement in tree.body:
+        for node, class_name in _functions_in(statement, None):
+            first_line = min(each.lineno for each in (node, *node.decorator_list))
+            if node.name != code.co_name or first_line != code.co_firstlineno:
+                continue
+            # The file may have been edited since. IPython compiles each statement by itself.
+            if _compiles_to([statement], code) or _compiles_to(tree.body, code):
+                return Definition(code, node, class_name)
+    return None
+
+
+_parse = functools.lru_cache(maxsize=16)(parse_source)
+
+
+def _functions_in(node: ast.AST, class_name: str | None) -> Iterator[tuple[ast.FunctionDef, str | None]]:
+    if isinstance(node, ast.FunctionDef):
+        yield node, class_name
+    if isinstance(node, ast.ClassDef):
+        class_name = node.name
+    for child in ast.iter_child_nodes(node):
+        if not isinstance(child, ast.expr):
+            yield from _functions_in(child, class_name)
+
+
+def _compiles_to(statements: list[ast.stmt], code: CodeType) -> bool:
+    try:
+        compiled = _compile(statements, code)
+    except SyntaxError:
+        return False
+    return any(map(functools.partial(operator.eq, code), _codes_in(compiled)))
+
+
+def _compile(statements: list[ast.stmt], like: CodeType) -> CodeType:
+    with warnings.catch_warnings(action="ignore"):  # they were shown when the function was defined
+        return compile_tree(ast.Module(statements, []), like.co_flags & _FUTURES, like.co_filename)
+
+
+def _codes_in(code: CodeType) -> Iterator[CodeType]:
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            yield constant
+            yield from _codes_in(constant)
+
+
+def for_resuming(definition: Definition, variables: Collection[str], shared: Collection[str]) -> Definition:
+    """Return a definition without parameters, for a call that has these local `variables` and `shared` cells.
+
+    The first parameter stays if ``super()`` may need it.
+    """
+    code = definition.code
+    node = copy.deepcopy(definition.node)
+    is_method = "__class__" in code.co_freevars
+    node.args = _arguments([name for name in code.co_varnames[:is_method] if name in variables])
+    _remove_annotations(node.body, shared)
+    return definition._replace(node=node)
+
+
+def _remove_annotations(nodes: list[Any], names: Collection[str]) -> None:
+    for node in nodes:
+        if isinstance(node, ast.AnnAssign) and getattr(node.target, "id", None) in names:
+            node.simple = 0  # a name with an annotation cannot be declared `nonlocal`
+        elif not isinstance(node, (ast.ClassDef, ast.FunctionDef)):
+            _remove_annotations(list(ast.iter_child_nodes(node)), names)
+
+
+def _arguments(names: Collection[str]) -> ast.arguments:
+    return ast.arguments([], [ast.arg(name) for name in names], None, [], [], None, [])
+
+
+def _without_values(given: ast.arguments) -> ast.arguments:
+    """Return new parameters without defaults and annotations, which belong to the function object."""
+    new = _arguments([each.arg for each in given.args])
+    new.posonlyargs = [ast.arg(each.arg) for each in given.posonlyargs]
+    new.kwonlyargs = [ast.arg(each.arg) for each in given.kwonlyargs]
+    new.kw_defaults = [None for _ in given.kwonlyargs]
+    new.vararg = given.vararg and ast.arg(given.vararg.arg)
+    new.kwarg = given.kwarg and ast.arg(given.kwarg.arg)
+    return new
+
+
+def compile_copy(
+    definition: Definition,
+    statements: list[ast.stmt],
+    cells_key: int,
+    variables: Collection[str] = (),
+    shared: Collection[str] = (),
+) -> CodeType:
+    """Return the code of a copy with these statements. It may raise `SyntaxError` if they nest too deeply.
+
+    While the copy runs, ``HELD[cells_key]`` is a function whose closure has the cells of its frame.
+
+    Parameters
+    ----------
+    variables : collection of str
+        The local variables that the copy first assigns, from the list in ``HELD[cells_key]``.
+    shared : collection of str
+        The variables that become free ones. Functions that an earlier attempt has defined in this call
+        refer to their cells.
+    """
+    code = definition.code
+    captured = ", ".join((*code.co_cellvars, *code.co_freevars))
+    declaration = f"nonlocal {', '.join(shared)}" if shared else "pass"
+    assignment = f"[{', '.join(variables)}] = {HELD}[{cells_key}]" if variables else "pass"
+    # The outer function provides the free variables. Declaring the copy as a global, under a name that need
+    # not be an identifier, gives the functions that it defines their usual qualified names.
+    outer: Any = ast.parse(
+        f"def __outer__({', '.join({*code.co_freevars, *shared})}):\n"
+        " global copy\n"
+        " def copy():\n"
+        f"  {declaration}\n"
+        f"  {assignment}\n"
+        f"  {HELD}[{cells_key}] = lambda: ({captured})\n"
+        "  try: pass\n"
+        f"  finally: {HELD}[{cells_key}] = None"
+    ).body[0]
+    declared, function = outer.body
+    function.args = _without_values(definition.node.args)
+    for node in ast.walk(outer):
+        if "lineno" in node._attributes:
+            node.lineno = node.end_lineno = code.co_firstlineno
+            node.col_offset = node.end_col_offset = 0
+    declared.names = [code.co_qualname]
+    function.name = code.co_qualname
+    function.body[-1].body = statements
+    if definition.class_name is not None:
+        around: Any = ast.parse(f"class {definition.class_name}: pass").body[0]
+        around.body = [outer]
+        outer = around
+    compiled = _compile([outer], code)
+    found = next(each for each in _codes_in(compiled) if each.co_name == code.co_qualname)
+    return found.replace(co_name=code.co_name, co_qualname=code.co_qualname)

@@ -1,0 +1,11 @@
+"""The reasons why a cell cannot be saved or resumed. They are shown to the user, and never reach the cell."""
+
+from __future__ import annotations
+
+
+class Obstacle(Exception):
+    """The cell cannot be saved at this point. The message names the cause and the fix."""
+
+
+class CannotResume(Exception):
+    """A snapshot cannot be used, so the cell must start again. The message can follow "because"."""

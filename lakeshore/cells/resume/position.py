@@ -1,0 +1,150 @@
+"""Where a cell is: the statement that it runs, and the state of the functions, loops and blocks around it."""
+
+from __future__ import annotations
+
+import gc
+import itertools
+import sys
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from types import FrameType
+from typing import Any, TypedDict
+
+from lakeshore.cells.resume import contexts, functions
+from lakeshore.cells.resume.flow import Activation, Flow, Point
+from lakeshore.cells.resume.obstacles import CannotResume
+from lakeshore.cells.resume.rewrite import Slot, Target
+from lakeshore.wire.parcel_records import Kind
+
+
+class StoredFrame(TypedDict):
+    """The cell or one of its running functions. Its values are in the snapshot's parcel.
+
+    Attributes
+    ----------
+    statement : int
+        The number of the statement that it runs.
+    module : str or None
+        The module of a function, or None for the notebook.
+    slots, variables, cells : list of str
+        The names of its slots, of its local variables, and of its variables that are in closures.
+    """
+
+    statement: int
+    module: str | None
+    slots: list[str]
+    variables: list[str]
+    cells: list[str]
+
+
+@dataclass(slots=True)
+class Position:
+    """A position that is ready to be pickled.
+
+    Attributes
+    ----------
+    frames : list of StoredFrame
+        The cell, followed by the functions that it has called.
+    values, subjects : dict
+        The values of the frames, and what messages call each, by their names in a parcel.
+    """
+
+    frames: list[StoredFrame] = field(default_factory=list)
+    values: dict[str, Any] = field(default_factory=dict)
+    subjects: dict[str, str] = field(default_factory=dict)
+
+    def add(self, label: str, value: object, subject: str) -> None:
+        """Add a value of the last frame."""
+        name = _name_of(len(self.frames) - 1, label)
+        self.values[name] = value
+        self.subjects[name] = subject
+
+
+def _name_of(index: int, label: str) -> str:
+    return Kind.CELL.name_for(f"frame {index}:{label}")
+
+
+def capture(flow: Flow, point: Point, namespace: dict[str, Any]) -> Position:
+    """Return the position of this thread, which is at `point`."""
+    points = [point]
+    while (caller := points[0].body.caller) is not None:
+        points.insert(0, caller.point)
+    frames = flow.frames(sys._getframe())
+    position = Position()
+    for body, place in points:
+        stored = StoredFrame(statement=place.number, module=None, slots=[], variables=[], cells=[])
+        position.frames.append(stored)
+        for slot in place.slots:
+            _add_slot(position, slot, flow.held[slot.key], flow.where(body, slot.line))
+        if body.original is None:
+            continue
+        if frames[body].f_globals is not namespace:
+            stored["module"] = frames[body].f_globals["__name__"]
+        position.add("the code", body.original, f"`{body.original.co_name}`")
+        _add_locals(position, frames[body], flow.held[body.cells_key])
+    return position
+
+
+def _add_slot(position: Position, slot: Slot, value: Any, where: str) -> None:
+    subject = f"the statement at {where}"
+    if slot.kind == "iterator":
+        value = _inside(value)
+        subject = f"the iterator of the loop at {where}"
+    elif slot.kind == "manager":
+        contexts.check(value, where)
+        subject = f"the `with` block at {where}"
+    position.frames[-1]["slots"].append(slot.name)
+    position.add(slot.name, value, subject)
+
+
+def _inside(items: itertools.islice[Any]) -> Any:
+    """Return the iterator within an `islice`. Since Python 3.14, it has no ``__reduce__`` that would tell."""
+    return next(each for each in gc.get_referents(items) if each is not itertools.islice)
+
+
+def _add_locals(position: Position, frame: FrameType, with_cells: Any) -> None:
+    stored = position.frames[-1]
+    cells = dict(zip(with_cells.__code__.co_freevars, with_cells.__closure__ or (), strict=True))
+    stored["cells"] += cells
+    variables = _locals_of(frame)
+    stored["variables"] += [name for name in variables if name not in cells]
+    for name, value in (variables | cells).items():
+        position.add(name, value, f"`{name}` in `{frame.f_code.co_name}`")
+
+
+def _locals_of(frame: FrameType) -> dict[str, Any]:
+    live = frame.f_locals
+    # A debugger, or `exec` before Python 3.13, may have added other names.
+    variables = {name: live[name] for name in frame.f_code.co_varnames if name in live}
+    if type(live) is dict and sys.gettrace() is None:
+        for name in (*variables, *frame.f_code.co_cellvars, *frame.f_code.co_freevars):
+            live.pop(name, None)  # before Python 3.13, this copy would keep the values alive
+    return variables
+
+
+def activations(
+    frames: list[StoredFrame], values: Mapping[str, Any], namespace: dict[str, Any]
+) -> list[Activation]:
+    """Return what `Flow.resume` needs, given the loaded values of a snapshot's parcel."""
+    return [_activation(frames, index, values, namespace) for index in range(len(frames))]
+
+
+def _activation(
+    frames: list[StoredFrame], index: int, values: Mapping[str, Any], namespace: dict[str, Any]
+) -> Activation:
+    def chosen(labels: list[str]) -> dict[str, Any]:
+        return {label: values[_name_of(index, label)] for label in labels}
+
+    stored = frames[index]
+    target = Target(stored["statement"], is_in_call=index + 1 < len(frames))
+    activation = Activation(target, chosen(stored["slots"]))
+    if index == 0:
+        return activation
+    code = values[_name_of(index, "the code")]
+    activation.names = namespace if stored["module"] is None else vars(sys.modules[stored["module"]])
+    activation.definition = functions.definition_of(code, activation.names)
+    if activation.definition is None:
+        raise CannotResume(f"`{code.co_name}` has been edited since the cell was saved")
+    activation.variables = chosen(stored["variables"])
+    activation.cells = chosen(stored["cells"])
+    return activation

@@ -1,0 +1,1 @@
+"""The state of a cell's process that is not in its variables."""

@@ -1,0 +1,65 @@
+"""Tell the notebook what a crash would cost, and what has happened to earlier attempts."""
+
+from __future__ import annotations
+
+import contextlib
+from typing import Final
+
+from lakeshore.errors import DispatchError
+from lakeshore.locks import RLock
+from lakeshore.operations.stored import SavingReport, saving_frames
+from lakeshore.worker.output import Sink
+
+_OBSTACLE: Final = "obstacle"
+_NOTHING: Final = SavingReport(saved_at=None, line=None, obstacle=None, notes=[], remarks=[])
+
+
+class Report:
+    """The content of a `SavingReport`, which `send` writes if it has changed. Any thread may use it."""
+
+    def __init__(self, sink: Sink) -> None:
+        self.saved_at: float | None = None
+        self.line: int | None = None
+        self.obstacle: str | None = None
+        self.notes: list[str] = []
+        self.remarks: list[str] = []
+        self._sink = sink
+        self._sent = _NOTHING
+        self._lock = RLock()
+
+    def note_restart(self) -> None:
+        """Record that the cell starts at its first line again, since it had not been saved."""
+        why = "it had not been saved yet"
+        for value in self._sink.remembered():
+            if type(value) is dict and _OBSTACLE in value:
+                why = f"it could not be saved: {value[_OBSTACLE]}"
+        self.notes.append(f"the cell started again from its first line, because {why}")
+
+    def note_obstacle(self, obstacle: str) -> None:
+        """Report why the cell cannot be saved, also to the next attempt."""
+        if obstacle == self.obstacle:
+            return
+        self.obstacle = obstacle
+        if self.saved_at is None:
+            with contextlib.suppress(DispatchError):  # the next attempt then gives no reason
+                self._sink.remember({_OBSTACLE: obstacle})
+        self.send()
+
+    def send(self) -> None:
+        """Write the report, unless the notebook has it already."""
+        with self._lock:
+            report = self._current()
+            if report != self._sent:
+                self._sent = report
+                self._sink.variables(saving_frames(report))
+
+    def _current(self) -> SavingReport:
+        if self._sink.has_own_checkpoints:
+            return _NOTHING
+        return SavingReport(
+            saved_at=self.saved_at,
+            line=self.line,
+            obstacle=self.obstacle,
+            notes=list(self.notes),
+            remarks=list(self.remarks),
+        )

@@ -1,0 +1,389 @@
+"""Add save points to the statements of a cell or a function, and jumps that skip to one of them.
+
+In outline, with the names that `lakeshore.cells.resume.flow` puts into `builtins`::
+
+    for x in items:                     HELD[1] = ISLICE(items, None)
+        work(x)                         for x in HELD[1]:
+                                            if DUE_1: FLOW.save(2)
+                                            if 3 in OPEN: FLOW.callee(3, work)(x)
+                                            else: work(x)
+
+A loop only tests a flag until a snapshot is due. Its iterator is kept in ``HELD`` rather than in a variable,
+so that the user's namespaces stay as they are. `itertools.islice` calls ``__iter__`` exactly once.
+
+The code of a resuming attempt also tests ``FLOW.is_skipping`` in the statements that lead to its target.
+The original nodes are never modified.
+"""
+
+from __future__ import annotations
+
+import ast
+import builtins
+import copy
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import Any, Final, NamedTuple, TypeVar
+
+FLOW: Final = "__lakeshore_flow__"
+HELD: Final = "__lakeshore_held__"
+OPEN: Final = "__lakeshore_open__"
+ISLICE: Final = "__lakeshore_islice__"
+MOST_DEPTH: Final = 3
+"""The number of nested loops that get save points."""
+DUE: Final = tuple(f"__lakeshore_due_{depth}__" for depth in range(MOST_DEPTH + 1))
+"""For each number of enclosing loops, the name of the flag that enables the save points."""
+
+_LOOPS: Final = (ast.For, ast.While)
+_DEFINITIONS: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)
+_BUILTIN_NAMES: Final = frozenset(dir(builtins))
+_BUILTIN_METHODS: Final = frozenset({*dir(list), *dir(dict), *dir(set), *dir(str)})
+
+Node = TypeVar("Node", bound=ast.AST)
+
+
+class Slot(NamedTuple):
+    """A value that the interpreter would keep on its stack while a statement runs.
+
+    Attributes
+    ----------
+    key : int
+        Its key in ``HELD``.
+    name : str
+        Identifies it within its cell or function, in every attempt.
+    kind : {"iterator", "manager", "operand"}
+    """
+
+    key: int
+    name: str
+    kind: str
+    line: int
+
+
+class Place(NamedTuple):
+    """A statement.
+
+    Attributes
+    ----------
+    number : int
+        Its index in the order of the source, which is the same in every attempt.
+    depth : int
+        The number of loops around it, including those of the callers.
+    slots : tuple of Slot
+        The values that must be saved with a position here.
+    """
+
+    statement: ast.stmt
+    number: int
+    depth: int
+    slots: tuple[Slot, ...]
+
+
+class Target(NamedTuple):
+    """The statement at which code resumes: before it, or `is_in_call`, within the function that it calls."""
+
+    number: int
+    is_in_call: bool
+
+
+@dataclass(slots=True)
+class Rewritten:
+    """The result of `rewrite`.
+
+    Attributes
+    ----------
+    points, sites : dict
+        The places of the save points and of the calls that may get a rewritten function, by their keys.
+    places : list of Place
+        All statements before which the code can resume.
+    resumes_at : Place or None
+        The place of the target.
+    """
+
+    statements: list[ast.stmt] = field(default_factory=list)
+    points: dict[int, Place] = field(default_factory=dict)
+    sites: dict[int, Place] = field(default_factory=dict)
+    places: list[Place] = field(default_factory=list)
+    resumes_at: Place | None = None
+
+
+class _Scope(NamedTuple):
+    depth: int
+    slots: tuple[Slot, ...]
+
+    def inside(self, *slots: Slot, loops: int = 0) -> _Scope:
+        return _Scope(self.depth + loops, (*self.slots, *slots))
+
+
+def rewrite(statements: list[ast.stmt], depth: int, keys: Iterator[int], target: Target | None) -> Rewritten:
+    """Rewrite statements that run within `depth` loops. `keys` yields numbers that no other code uses."""
+    rewriter = _Rewriter(statements, keys, target)
+    result = rewriter.result
+    result.statements = rewriter.block(statements, _Scope(depth, ()))
+    return result
+
+
+def can_be_saved(statements: list[ast.stmt], depth: int) -> bool:
+    """Return whether statements have a loop with a save point, or a call that may lead to one."""
+    for statement in statements:
+        if isinstance(statement, _LOOPS):
+            if _gets_point(statement, depth):
+                return True
+            continue
+        if _call_in(statement, depth) is not None:
+            return True
+        if any(can_be_saved(block, depth) for block in _blocks_of(statement)):
+            return True
+    return False
+
+
+def _blocks_of(statement: ast.stmt) -> list[list[ast.stmt]]:
+    """Return the blocks of a statement in which code can resume. An exception's handler is not among them."""
+    if isinstance(statement, ast.If):
+        return [statement.body, statement.orelse]
+    if isinstance(statement, (*_LOOPS, ast.With, ast.Try)):
+        return [statement.body]
+    return []
+
+
+def _gets_point(loop: ast.For | ast.While, depth: int) -> bool:
+    # Testing a flag would slow down an inner loop that only does arithmetic.
+    return depth == 0 or (depth < MOST_DEPTH and any(map(_may_take_long, loop.body)))
+
+
+def _may_take_long(statement: ast.stmt) -> bool:
+    if isinstance(statement, _DEFINITIONS):
+        return False
+    return any(isinstance(node, (ast.Call, *_LOOPS)) for node in ast.walk(statement))
+
+
+def _seems_builtin(function: ast.expr) -> bool:
+    """Return whether a callee is not worth examining. A wrong answer only costs its save points."""
+    if isinstance(function, ast.Attribute):
+        return function.attr in _BUILTIN_METHODS
+    return isinstance(function, ast.Name) and function.id in _BUILTIN_NAMES
+
+
+def _call_in(statement: ast.stmt, depth: int) -> ast.Call | None:
+    """Return the call in ``f()``, ``x = f()``, ``x += f()``, ``return f()`` or ``results.append(f())``."""
+    if depth >= MOST_DEPTH:
+        return None
+    is_addition = isinstance(statement, ast.AugAssign) and isinstance(statement.target, ast.Name)
+    if not is_addition and not isinstance(statement, (ast.Expr, ast.Assign, ast.AnnAssign, ast.Return)):
+        return None
+    call = getattr(statement, "value", None)
+    if not isinstance(call, ast.Call):
+        return None
+    if not _seems_builtin(call.func):
+        return call
+    if not isinstance(statement, ast.Expr) or len(call.args) != 1 or call.keywords:
+        return None
+    inner = call.args[0]
+    return inner if isinstance(inner, ast.Call) and not _seems_builtin(inner.func) else None
+
+
+class _Rewriter:
+    def __init__(self, statements: list[ast.stmt], keys: Iterator[int], target: Target | None) -> None:
+        self.result = Rewritten()
+        self._keys = keys
+        self._target = target
+        self._numbers: dict[ast.stmt, int] = {}
+        self._ends: dict[ast.stmt, int] = {}  # the number that follows the statement and its blocks
+        self._number(statements)
+
+    def _number(self, statements: list[ast.stmt]) -> None:
+        for statement in statements:
+            self._numbers[statement] = len(self._numbers)
+            for block in _blocks_of(statement):
+                self._number(block)
+            self._ends[statement] = len(self._numbers)
+
+    def _has_target(self, statements: list[ast.stmt]) -> bool:
+        if self._target is None or not statements:
+            return False
+        return self._numbers[statements[0]] <= self._target.number < self._ends[statements[-1]]
+
+    def _slot(self, statement: ast.stmt, kind: str, index: int = 0) -> Slot:
+        return Slot(next(self._keys), f"{self._numbers[statement]}.{index}", kind, statement.lineno)
+
+    def block(self, statements: list[ast.stmt], scope: _Scope, *, is_loop: bool = False) -> list[ast.stmt]:
+        """Return the new statements of a block."""
+        block: list[ast.stmt] = []
+        # Points between statements are for cells without long loops. A `with` block may hold a resource.
+        has_points_between = scope.depth == 0 and not scope.slots
+        needs_point = is_loop
+        for statement in statements:
+            place = Place(statement, self._numbers[statement], scope.depth, scope.slots)
+            self.result.places.append(place)
+            point = [self._point(place)] if needs_point else []
+            needs_point = has_points_between and _may_take_long(statement)
+            if not self._has_target([statement]):
+                block += point + self._statement(place, scope)
+                continue
+            assert self._target is not None
+            if self._target == Target(place.number, is_in_call=False):
+                self.result.resumes_at = place
+                arrival = ast.If(_skipping(), [ast.Expr(_flow("arrive"))], point)
+                block = [*_unless_skipping(block, statement), _at(statement, arrival)]
+            else:
+                block = _unless_skipping(block + point, statement)
+            block += self._statement(place, scope)
+        return block
+
+    def _point(self, place: Place) -> ast.stmt:
+        key = next(self._keys)
+        self.result.points[key] = place
+        save = ast.Expr(_flow("save", ast.Constant(key)))
+        return _at(place.statement, ast.If(_name(DUE[place.depth]), [save], []))
+
+    def _statement(self, place: Place, scope: _Scope) -> list[ast.stmt]:
+        statement = place.statement
+        if not can_be_saved([statement], scope.depth):
+            return [statement]
+        if isinstance(statement, ast.For):
+            return [self._for(statement, scope)]
+        if isinstance(statement, ast.While):
+            return [self._while(statement, scope)]
+        if isinstance(statement, ast.If):
+            return [self._if(statement, scope)]
+        if isinstance(statement, ast.With):
+            return [self._with(statement, scope)]
+        if isinstance(statement, ast.Try):
+            return [_changed(statement, body=self.block(statement.body, scope))]
+        return self._site(place)
+
+    def _for(self, loop: ast.For, scope: _Scope) -> ast.stmt:
+        slot = self._slot(loop, "iterator")
+        iterator = ast.Call(_name(ISLICE), [loop.iter, ast.Constant(None)], [])
+        start: list[ast.stmt] = [_at(loop.iter, ast.Assign([_held(slot.key, ast.Store)], iterator))]
+        body = self.block(loop.body, scope.inside(slot, loops=1), is_loop=True)
+        items: ast.expr = _held(slot.key)
+        target = loop.target
+        if self._has_target(loop.body):
+            start = _unless_skipping(start, loop)
+            items = ast.IfExp(_skipping(), _flow("with_current", _held(slot.key)), items)
+            target, body = self._binding_later(target, body)
+        new = _changed(loop, target=_at(loop.target, target), iter=_at(loop.iter, items), body=body)
+        return _releasing([slot], [*start, new], loop)
+
+    def _binding_later(self, target: ast.expr, body: list[ast.stmt]) -> tuple[ast.expr, list[ast.stmt]]:
+        """Return a target and a body that keep the restored value of the real target while skipping."""
+        key = next(self._keys)
+        binding = _at(target, ast.Assign([target], _pop(key)))
+        return _held(key, ast.Store), [*_unless_skipping([binding], target), *body]
+
+    def _while(self, loop: ast.While, scope: _Scope) -> ast.stmt:
+        test = loop.test
+        if self._has_target(loop.body):
+            test = _at(test, ast.BoolOp(ast.Or(), [_skipping(), test]))
+        return _changed(loop, test=test, body=self.block(loop.body, scope.inside(loops=1), is_loop=True))
+
+    def _if(self, choice: ast.If, scope: _Scope) -> ast.stmt:
+        test = choice.test
+        if self._has_target(choice.body) or self._has_target(choice.orelse):
+            taken = ast.Constant(self._has_target(choice.body))
+            test = _at(test, ast.IfExp(_skipping(), taken, test))
+        body = self.block(choice.body, scope)
+        return _changed(choice, test=test, body=body, orelse=self.block(choice.orelse, scope))
+
+    def _with(self, statement: ast.With, scope: _Scope) -> ast.stmt:
+        slots = [self._slot(statement, "manager", index) for index in range(len(statement.items))]
+        body = self.block(statement.body, scope.inside(*slots))
+        for item, slot in reversed(list(zip(statement.items, slots, strict=True))):
+            manager: ast.expr = _flow("hold", ast.Constant(slot.key), item.context_expr)
+            target = item.optional_vars
+            if self._has_target(statement.body):
+                manager = ast.IfExp(_skipping(), _flow("reopened", _held(slot.key)), manager)
+                if target is not None:
+                    target, body = self._binding_later(target, body)
+            entered = ast.withitem(_at(item.context_expr, manager), target)
+            body = [_at(statement, ast.With([entered], body))]
+        return _releasing(slots, body, statement)
+
+    def _site(self, place: Place) -> list[ast.stmt]:
+        """Return statements that let `Flow` choose the function that a statement calls."""
+        statement: Any = place.statement
+        call = _call_in(statement, place.depth)
+        assert call is not None
+        key = next(self._keys)
+        is_target = self._target == Target(place.number, is_in_call=True)
+        value: ast.expr = _changed(call, func=_at(call.func, _flow("callee", ast.Constant(key), call.func)))
+        if is_target:
+            resumed = ast.Call(_flow("resumed_callee", ast.Constant(key)), [], [])
+            value = _at(call, ast.IfExp(_skipping(), resumed, value))
+
+        if statement.value is call and not isinstance(statement, ast.AugAssign):
+            block = [_changed(statement, value=value)]
+        else:
+            slot = self._slot(statement, "operand")
+            place = place._replace(slots=(*place.slots, slot))
+            block = _with_operand(statement, value, slot, is_target=is_target)
+        self.result.sites[key] = place
+        if is_target:
+            self.result.resumes_at = place
+        if place.depth == 0:  # it runs once, and the cell's last expression must remain an expression
+            return block
+        is_open = ast.Compare(ast.Constant(key), [ast.In()], [_name(OPEN)])
+        return [_at(statement, ast.If(is_open, block, [statement]))]
+
+
+def _with_operand(statement: Any, value: ast.expr, slot: Slot, *, is_target: bool) -> list[ast.stmt]:
+    """Return ``x += value`` or ``results.append(value)`` in a form that holds the first operand in `slot`."""
+    if isinstance(statement, ast.AugAssign):
+        operand: ast.expr = _name(statement.target.id)
+        addition = ast.AugAssign(_held(slot.key, ast.Store), statement.op, value)
+        rest: list[ast.stmt] = [addition, ast.Assign([statement.target], _pop(slot.key))]
+    else:
+        operand = statement.value.func
+        rest = [ast.Expr(_changed(statement.value, func=_at(operand, _held(slot.key)), args=[value]))]
+    start: list[ast.stmt] = [_at(statement, ast.Assign([_held(slot.key, ast.Store)], operand))]
+    if is_target:
+        start = _unless_skipping(start, statement)
+    return start + [_at(statement, each) for each in rest]
+
+
+def _name(name: str) -> ast.expr:
+    return ast.Name(name, ast.Load())
+
+
+def _held(key: int, context: type[ast.expr_context] = ast.Load) -> ast.expr:
+    return ast.Subscript(_name(HELD), ast.Constant(key), context())
+
+
+def _pop(key: int) -> ast.expr:
+    return ast.Call(ast.Attribute(_name(HELD), "pop", ast.Load()), [ast.Constant(key)], [])
+
+
+def _flow(method: str, *arguments: ast.expr) -> ast.expr:
+    return ast.Call(ast.Attribute(_name(FLOW), method, ast.Load()), list(arguments), [])
+
+
+def _skipping() -> ast.expr:
+    return ast.Attribute(_name(FLOW), "is_skipping", ast.Load())
+
+
+def _unless_skipping(statements: list[ast.stmt], like: ast.AST) -> list[ast.stmt]:
+    if not statements:
+        return []
+    return [_at(like, ast.If(ast.UnaryOp(ast.Not(), _skipping()), statements, []))]
+
+
+def _releasing(slots: list[Slot], statements: list[ast.stmt], like: ast.AST) -> ast.stmt:
+    """Return a statement that frees the slots as early as the interpreter would free their values."""
+    release = ast.Assign([_held(slot.key, ast.Store) for slot in slots], ast.Constant(None))
+    return _at(like, ast.Try(statements, [], [], [release]))
+
+
+def _changed(node: Node, **fields: Any) -> Node:
+    new = copy.copy(node)
+    vars(new).update(fields)
+    return new
+
+
+def _at(like: ast.AST, new: Node) -> Node:
+    """Give the new parts of a node the location of another node, so that tracebacks show the user's code."""
+    if hasattr(new, "lineno"):
+        return new
+    ast.copy_location(new, like)
+    for child in ast.iter_child_nodes(new):
+        _at(like, child)
+    return new

@@ -1,0 +1,298 @@
+"""One attempt at a cell: continue from the latest snapshot, and take new ones while the cell runs."""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterator
+from typing import Any, Final, NoReturn
+
+from lakeshore import context, settings
+from lakeshore.cells.request import Cell
+from lakeshore.cells.resident.group_parcels import read_parcel
+from lakeshore.cells.resident.stay import Stay
+from lakeshore.cells.resume import position, repeatable, snapshots, variables
+from lakeshore.cells.resume.aspects import Aspect
+from lakeshore.cells.resume.flow import Flow, Point
+from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
+from lakeshore.cells.resume.pace import DEPTHS, Pace
+from lakeshore.cells.resume.process.surroundings import Surroundings
+from lakeshore.cells.resume.report import Report
+from lakeshore.cells.resume.snapshots import Snapshot, State
+from lakeshore.cells.table import without_collections
+from lakeshore.errors import ClaimLost
+from lakeshore.text import first_line, timestamp
+from lakeshore.tracking import accesses
+from lakeshore.tracking.reads import Reads
+from lakeshore.wire.parcel_records import Kind
+from lakeshore.worker.os_process import process_token
+from lakeshore.worker.output import Sink
+
+_ASPECTS: Final[tuple[type[Aspect], ...]] = (Surroundings,)
+"""They are prepared in this order, and restored in the reverse order, so that the random states come last."""
+_TICK_SECONDS: Final = 0.1
+_OVERDUE_SECONDS: Final = 15.0
+"""How long a cell may fail to reach a save point before the user is told."""
+
+
+def latest_snapshot(cell: Cell, sink: Sink) -> Snapshot | None:
+    """Return the snapshot that an earlier attempt has left, or None."""
+    if "snapshots" not in cell or context.current().fence <= 1:
+        return None
+    return sink.resume(snapshots.read)
+
+
+class Session:
+    """The snapshots of one attempt. `lakeshore.cells.resume.aspects.Session` describes its attributes."""
+
+    def __init__(self, cell: Cell, stay: Stay, sink: Sink, reads: Reads, earlier: Snapshot | None) -> None:
+        run = context.current()
+        self.sink = sink
+        self.cell = cell
+        self.job = run.invocation_id or ""
+        self.namespace = stay.table.namespace
+        self.reads = reads
+        self.depth = 0
+        self.serial = 0 if earlier is None else earlier["serial"]
+        self.flow = Flow(self.namespace, cell["file"], self._on_point, self.start_again)
+        self._stay = stay
+        self._earlier = earlier
+        self._state = None if earlier is None else earlier["state"]
+        self.is_resumed = self._state is not None
+        # If one snapshot could not be used, the next would fail too, and the job might never end.
+        self._has_given_up = earlier is not None and not self.is_resumed
+        self._writer = snapshots.Writer(sink, run.attempt, self._state["contents"] if self._state else ())
+        self._report = Report(sink)
+        if earlier is not None:
+            self._report.notes += earlier["notes"]
+        elif run.fence > 1:
+            self._report.note_restart()
+        self._pace = self._new_pace()
+        self._thread = threading.get_ident()
+        self._is_saving = False
+        self._unreported: str | None = None  # the obstacle at an inner point, which may not matter
+        self._aspects = [kind(self) for kind in _ASPECTS]
+
+    def _new_pace(self) -> Pace:
+        run = context.current()
+        every = self.cell["snapshots"]["every"]
+        if every is None:
+            every = settings.snapshot_every()
+        return Pace(every, lambda: run.stopping)
+
+    @contextlib.contextmanager
+    def running(self) -> Iterator[None]:
+        """Restore the earlier snapshot if there is one, and save the cell that runs in the block."""
+        with contextlib.ExitStack() as stack:
+            stack.enter_context(self.flow.installed())
+            for aspect in self._aspects:
+                stack.enter_context(aspect.watching())
+            if self.is_resumed:
+                self._restore()
+                self._pace = self._new_pace()
+            self._tick()
+            stack.callback(self._finish_report)
+            stack.enter_context(_ticking(self._tick))
+            yield
+
+    def _finish_report(self) -> None:
+        if self.sink.process == process_token():  # not in a process that the cell forked
+            self._report.send()
+
+    def _restore(self) -> None:
+        assert self._earlier is not None
+        assert self._state is not None
+        state = self._state
+        try:
+            if self._earlier["format"] != snapshots.FORMAT:
+                raise CannotResume("another version of lakeshore has saved it")
+            self._load(state)
+        except ClaimLost:
+            raise
+        except CannotResume as error:
+            self.start_again(str(error))
+        except Exception as error:  # noqa: BLE001 - loading runs the user's code, which may raise anything
+            self.start_again(f"its snapshot could not be loaded ({_described(error)})")
+        self._report.saved_at = self._earlier["saved_at"]
+        self._report.line = state["line"]
+        when = timestamp(self._report.saved_at)
+        self._report.remarks.append(f"the cell resumed at line {state['line']} from its snapshot of {when}")
+
+    @accesses.unobserved()
+    def _load(self, state: State) -> None:
+        for aspect in self._aspects:
+            aspect.prepare(state["facts"][_label(aspect)])
+        parcel = read_parcel(state["index"], self.sink.content.open)
+        with without_collections():
+            values = variables.restore(self._stay, state["ending"], parcel)
+        self.flow.resume(position.activations(state["frames"], values, self.namespace))
+        for aspect in reversed(self._aspects):
+            aspect.restore(values[Kind.CELL.name_for(_label(aspect))])
+
+    def start_again(self, reason: str) -> NoReturn:
+        """End this process, and let the next attempt start at the first line."""
+        note = f"the cell started again from its first line, because {reason}. It is no longer saved"
+        self._report.notes = [note]
+        self.sink.start_over()
+        with contextlib.suppress(Obstacle):  # the next attempt then gets here too
+            self._writer.commit(self._snapshot(None))
+        self.sink.leave()
+
+    def note(self, text: str) -> None:
+        """Warn the user of a way in which the resumed cell may differ."""
+        if text not in self._report.notes:
+            self._report.notes.append(text)
+            self._report.send()
+
+    def _is_due(self, depth: int) -> bool:
+        if self._has_given_up or self._is_saving or self.sink.has_own_checkpoints:
+            return False
+        return self.sink.process == process_token() and self._pace.is_due(depth)
+
+    def is_due(self) -> bool:
+        """Return whether it is time for a snapshot within a library's loop."""
+        return threading.get_ident() == self._thread and self._is_due(1)
+
+    def _tick(self) -> None:
+        self._set_flags()
+        if self._is_due(1):
+            self._report_delay()
+        self._report.send()
+
+    def _set_flags(self) -> None:
+        for depth in DEPTHS:
+            self.flow.enable(depth, self._is_due(depth))
+
+    def _report_delay(self) -> None:
+        """Say why the cell is not being saved, if it has not reached a usable point for a while."""
+        overdue = self._pace.overdue_seconds() - _OVERDUE_SECONDS
+        if overdue < 0 or self._report.obstacle is not None:
+            return
+        if self._unreported is not None:
+            self._report.note_obstacle(self._unreported)
+            return
+        point = self.flow.running_point(sys._current_frames().get(self._thread))
+        if point is None or (point.place.depth and overdue < 2 * self._pace.interval):
+            return  # an inner loop may still be saved
+        where = self.flow.where(point.body, point.place.statement.lineno)
+        self._report.note_obstacle(
+            f"the statement at {where} cannot be saved while it runs. Split its work into the iterations of "
+            "a loop, in the cell or in a function without decorators that the cell calls"
+        )
+
+    def _on_point(self, point: Point) -> None:
+        depth = point.place.depth
+        if self._is_due(depth):
+            self._try_to_save(lambda: point, depth)
+        else:
+            self._set_flags()
+
+    def save_in_call(self) -> None:
+        """Save the cell from within a library's loop, so that it resumes by repeating the statement."""
+        self._try_to_save(lambda: repeatable.point_of_call(self.flow, sys._getframe()), 1)
+
+    def _try_to_save(self, find_point: Callable[[], Point], depth: int) -> None:
+        """Take a snapshot. No error of that reaches the cell, apart from its cancellation."""
+        began = time.monotonic()
+        is_stored = False
+        self._is_saving = True
+        try:
+            is_stored = self._save(find_point(), began)
+        except ClaimLost:
+            self._has_given_up = True  # the worker is about to stop the cell
+        except Exception as error:  # noqa: BLE001 - pickling runs the user's code, which may raise anything
+            self._note_failure(error, depth)
+            self._pace.note_failed(depth, time.monotonic() - began)
+        finally:
+            self._is_saving = False
+        if is_stored:
+            self._pace.note_saved(depth, time.monotonic() - began)
+            self._unreported = None
+            self._report.obstacle = None
+            self._report.send()
+            if self._pace.is_stopping():
+                self.sink.leave()
+        self._set_flags()
+
+    def _note_failure(self, error: Exception, depth: int) -> None:
+        obstacle = str(error)
+        if not isinstance(error, Obstacle):
+            obstacle = f"taking a snapshot raised {_described(error)}"
+        if depth == 1:
+            self._report.note_obstacle(obstacle)
+        else:
+            self._unreported = obstacle
+
+    @accesses.unobserved()
+    @without_collections()
+    def _save(self, point: Point, began: float) -> bool:
+        """Store a snapshot, and return True, unless it would take too long for now."""
+        self.depth = point.place.depth
+        at = position.capture(self.flow, point, self.namespace)
+        values = dict(at.values)
+        subjects = dict(at.subjects)
+        for aspect in self._aspects:
+            name = Kind.CELL.name_for(_label(aspect))
+            values[name] = aspect.objects()
+            subjects[name] = "the state of the process"
+        preview = variables.pack(self._stay, self._aspects, values, subjects)
+        if self._pace.postpones(preview.parcel.size, time.monotonic() - began):
+            return False
+
+        state = State(
+            line=self.flow.line_in_cell(point),
+            frames=at.frames,
+            ending=preview.ending,
+            superseded=preview.superseded,
+            gone=preview.gone,
+            index="",
+            contents=[],
+            facts={_label(aspect): aspect.facts() for aspect in self._aspects},
+        )
+        self._writer.put(preview.parcel, state)
+        snapshot = self._snapshot(state)
+        self._writer.commit(snapshot)
+        self.serial = snapshot["serial"]
+        self._report.saved_at = snapshot["saved_at"]
+        self._report.line = state["line"]
+        for aspect in self._aspects:
+            aspect.stored()
+        return True
+
+    def _snapshot(self, state: State | None) -> Snapshot:
+        return Snapshot(
+            format=snapshots.FORMAT,
+            serial=self.serial + 1,
+            saved_at=time.time(),
+            notes=list(self._report.notes),
+            state=state,
+        )
+
+
+def _label(aspect: Aspect) -> str:
+    return type(aspect).__name__
+
+
+def _described(error: Exception) -> str:
+    return first_line(f"{type(error).__name__}: {error}", 200)
+
+
+@contextlib.contextmanager
+def _ticking(tick: Callable[[], Any]) -> Iterator[None]:
+    """Call a function regularly from another thread, until the block ends."""
+    done = threading.Event()
+
+    def repeat() -> None:
+        with contextlib.suppress(ClaimLost):  # the worker has exited
+            while not done.wait(_TICK_SECONDS):
+                tick()
+
+    thread = threading.Thread(target=repeat, name="lakeshore-snapshots", daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        done.set()
+        thread.join()

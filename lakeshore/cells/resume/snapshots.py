@@ -1,0 +1,124 @@
+"""The stored form of a snapshot. Its head is the job's checkpoint, and its parcel is content.
+
+Each large buffer of the parcel is content of its own, so a snapshot writes only the arrays that have changed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from typing import Any, Final, TypedDict
+
+from lakeshore import wire
+from lakeshore.cells.parcel import Parcel
+from lakeshore.cells.resident.group_parcels import split_off
+from lakeshore.cells.resume.obstacles import Obstacle
+from lakeshore.cells.resume.position import StoredFrame
+from lakeshore.errors import ClaimLost, DispatchError
+from lakeshore.operations.stored import Ending
+from lakeshore.wire.content import Split
+from lakeshore.worker import checkpoints
+from lakeshore.worker.output import Sink
+
+FORMAT: Final = 1
+_KEY: Final = "lakeshore.snapshot"
+
+
+class State(TypedDict):
+    """A cell at a save point.
+
+    Attributes
+    ----------
+    line : int
+        The line of the cell that was running.
+    ending : Ending
+        The cell's changes to its inputs so far. The variables of its held groups count as assigned.
+    superseded, gone : list of str
+        The versions of those groups, and their variables that the snapshot lacks.
+    index, contents
+        The name of the parcel's index, and the names of all its content.
+    facts : dict
+        The facts of each aspect, by the name of its class.
+    """
+
+    line: int
+    frames: list[StoredFrame]
+    ending: Ending
+    superseded: list[str]
+    gone: list[str]
+    index: str
+    contents: list[str]
+    facts: dict[str, Any]
+
+
+class Snapshot(TypedDict):
+    """The head of a snapshot.
+
+    Attributes
+    ----------
+    serial : int
+        Counts the snapshots of all attempts.
+    notes : list of str
+        The warnings that earlier attempts have given.
+    state : State or None
+        None if an earlier snapshot could not be used. The cell then starts again, and is not saved any more.
+    """
+
+    format: int
+    serial: int
+    saved_at: float
+    notes: list[str]
+    state: State | None
+
+
+def read(frames: Iterable[bytes]) -> Snapshot | None:
+    """Return the snapshot in the frames of a checkpoint, or None if they are something else."""
+    saved = checkpoints.read(frames)
+    if saved is None or type(saved.value) is not dict:
+        return None
+    snapshot: Snapshot | None = saved.value.get(_KEY)
+    return snapshot
+
+
+class Writer:
+    """Stores the snapshots of one attempt, and frees the content of each when it is replaced.
+
+    Parameters
+    ----------
+    contents : collection of str
+        The content of the snapshot that an earlier attempt has stored.
+    """
+
+    def __init__(self, sink: Sink, attempt: int, contents: Collection[str]) -> None:
+        self._sink = sink
+        self._attempt = attempt
+        self._contents = contents
+
+    def put(self, parcel: Parcel, state: State) -> None:
+        """Store a parcel, and enter its names in `state`."""
+        content = self._sink.content
+        if not content.is_possible():
+            raise Obstacle("the control plane cannot store large values. Upgrade lakeshore on it")
+        split = Split(content.is_possible)
+        state["index"], state["contents"] = split_off(parcel, split)
+        try:
+            content.put("checkpoint", split)
+        except ClaimLost:
+            raise
+        except DispatchError as error:
+            self.drop_unused()
+            raise Obstacle(f"the snapshot could not be stored: {error}") from None
+
+    def commit(self, snapshot: Snapshot) -> None:
+        """Make a snapshot the job's checkpoint."""
+        frames = checkpoints.frames_of(wire.pack_apart({_KEY: snapshot}), self._attempt, 0, [])
+        is_stored = self._sink.checkpoint(list(frames), wait=True, is_snapshot=True)
+        if is_stored:
+            state = snapshot["state"]
+            self._contents = () if state is None else state["contents"]
+        self.drop_unused()
+        if not is_stored:
+            raise Obstacle("the snapshot could not be stored. The cell's output has the reason")
+
+    def drop_unused(self) -> None:
+        """Free all content but that of the latest committed snapshot."""
+        self._sink.content.keep("checkpoint", self._contents)

@@ -1,0 +1,76 @@
+"""Pickle the variables and the position of a running cell, and restore them in place."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from lakeshore.cells.changes import names_holding
+from lakeshore.cells.ending import apply, variables_in
+from lakeshore.cells.parcel import Parcel
+from lakeshore.cells.resident.stay import Preview, Stay
+from lakeshore.cells.resume import live
+from lakeshore.cells.resume.aspects import Aspect
+from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
+from lakeshore.cells.table import Table
+from lakeshore.operations.stored import Ending
+from lakeshore.wire.parcel_records import UPDATES, Kind, label_of
+
+
+def pack(
+    stay: Stay, aspects: Sequence[Aspect], values: Mapping[str, Any], subjects: Mapping[str, str]
+) -> Preview:
+    """Pickle the cell's changes so far with further `values`. Raise `Obstacle` if anything would be missing.
+
+    `subjects` has what a message calls each of those values.
+    """
+
+    def reduce(obj: object) -> Any:
+        for aspect in aspects:
+            rebuild = aspect.reduce(obj)
+            if rebuild is not None:
+                return live.rebuild, (type(obj).__name__, *rebuild)
+        return None
+
+    table = stay.table.fork(reduce)
+    preview = stay.preview(table, values)
+    ending = preview.ending
+    for name, why in ending["refused"].items():
+        subject = subjects.get(name, f"`{name}`")
+        raise Obstacle(_explained(subject, why.replace(name, label_of(name))))
+    if ending["lost"]:
+        raise Obstacle(_lost_change(ending["lost"], table))
+    for note in ending["notes"]:
+        raise Obstacle(note)
+    return preview
+
+
+def _explained(subject: str, why: str) -> str:
+    if ". " in why:  # an aspect's own obstacle, which gives its fix
+        return f"{subject}: {why}"
+    return f"{subject} cannot be saved: {why}. Create it within the loop, and delete it after each use"
+
+
+def _lost_change(numbers: list[int], table: Table) -> str:
+    names = names_holding(numbers, variables_in(table.namespace), table)
+    subject = f"`{names[0]}`" if names else "one of the notebook's objects"
+    return (
+        f"{subject} cannot be saved, since the cell has put an object into it that cannot be pickled. Remove "
+        "that object after each use"
+    )
+
+
+def restore(stay: Stay, ending: Ending, parcel: Parcel) -> dict[str, Any]:
+    """Give the cell the variables of a snapshot. Return the other values of its parcel."""
+    table = stay.table.fork()  # the notebook does not know the objects that the parcel adds
+    with live.resuming():
+        applied = apply(ending, parcel, table, table.namespace)
+    for name, error in applied.errors.items():
+        if isinstance(error, CannotResume):
+            raise error
+        subject = "its changes to the notebook's objects" if name == UPDATES else f"`{label_of(name)}`"
+        raise CannotResume(f"{subject} could not be loaded ({type(error).__name__}: {error})")
+    if applied.stale:
+        raise CannotResume("its changes to the notebook's objects could not be applied")
+    stay.note_replaced(ending["replaced"])
+    return {name: value for name, value in applied.others.items() if Kind.CELL.includes(name)}
