@@ -18,6 +18,7 @@ Cells under ``%%lakeshore run``
    - It was *redrawn* if the same statements produced and used it, they drew unseeded random numbers, and
      nothing of it came from the clock, the network, a program, a job or an unrecorded value. It counts as
      the same, and the notebook gets the job's value back. The data from which it was drawn must be equal.
+   - It is the same if it was loaded from a snapshot of that job, and has not changed since.
    - Any other difference is unsure. So is a difference in which variables share objects.
 
    A variable of a held group is the same if the group's version and its base are, whether or not a kernel

@@ -113,7 +113,7 @@ def compare(plane: Plane, row: JobRow, cell: Cell, jobs: KernelJobs) -> Earlier 
     if theirs is None:
         return None
     earlier = Earlier(plane, row, envelope, theirs)
-    _compare_variables(earlier, cell)
+    _compare_variables(earlier, cell, jobs.inspected.get(row["id"], {}))
     _compare_surroundings(earlier, cell)
     if not earlier.differences.changed:  # otherwise the job's journal and its files need not be read
         _compare_journal(earlier, cell, jobs)
@@ -129,12 +129,14 @@ def _differing(old: Mapping[str, object], new: Mapping[str, object]) -> list[str
     return sorted(name for name in old.keys() & new.keys() if old[name] != new[name])
 
 
-def _compare_variables(earlier: Earlier, cell: Cell) -> None:
+def _compare_variables(earlier: Earlier, cell: Cell, loaded: Mapping[str, bytes | None]) -> None:
     old = earlier.cell["identity"]
     new = cell["identity"]
     found = earlier.differences
     firm = {*earlier.cell["firm"], *cell["firm"]}
-    for name in sorted(old["variables"].keys() | new["variables"].keys()):
+    # The user has only looked at the job's progress, which is no reason to start it again.
+    inspected = {name for name, now in new["variables"].items() if loaded.get(name) == now["content"]}
+    for name in sorted((old["variables"].keys() | new["variables"].keys()) - inspected):
         verdict = _compare_variable(
             old["variables"].get(name), new["variables"].get(name), is_firm=name in firm
         )
@@ -149,6 +151,7 @@ def _compare_variables(earlier: Earlier, cell: Cell) -> None:
         found.unsure += [source for source in sources if source not in found.unsure]
     elif (
         not found.changed
+        and not inspected
         and _groups(earlier.cell) == _groups(cell)
         and _shapes(earlier.cell) != _shapes(cell)
     ):

@@ -30,11 +30,14 @@ class KernelJobs:
         Tells a worker which jobs may share a process.
     on_host : dict
         The files that the finished jobs wrote on the host of an agent, by their paths there.
+    inspected : dict
+        For each job whose snapshot the user has loaded, the digest of each loaded variable.
     """
 
     def __init__(self) -> None:
         self.process = os.urandom(8).hex()
         self.on_host: dict[str, Written] = {}
+        self.inspected: dict[str, dict[str, bytes | None]] = {}
         self._finished_cells: set[CellKey] = set()
         self._finished: set[str] = set()
         self._detached: set[str] = set()
