@@ -297,19 +297,17 @@ def logs(
 ) -> None:
     """Print a job's output as it arrives."""
     id = find_id(plane, ref)
-    read = partial(Stream, patient(plane), id, journal=f"{id}.log", raises=False)
+    entries = Stream(patient(plane), id, since=since, timeout=0, journal=f"{id}.log", raises=False)
     coloured: set[bool] = set()
     try:
         if tail is not None or not follow:
             earlier: list[dict[str, Any]] = []
-            entries = read(since=since, timeout=0)
             with contextlib.suppress(WaitTimeout):
                 earlier.extend(entries)
             for entry in earlier if tail is None else output.last_lines(earlier, tail):
                 print_entry(entry, coloured, json=json)
-            since = entries.cursor
         if follow:
-            entries = read(since=since, timeout=_seconds(timeout))
+            entries.timeout = _seconds(timeout)
             with _reading(entries, "logs", "printed"):
                 for entry in entries:
                     print_entry(entry, coloured, json=json)

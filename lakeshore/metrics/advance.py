@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import time
-from dataclasses import replace
-from typing import Final
+from dataclasses import asdict, replace
+from typing import Any, Final, TypedDict
 
 from lakeshore.metrics.bars import Bar
 from lakeshore.metrics.numbers import EPOCHS, Progress
@@ -12,6 +12,18 @@ from lakeshore.metrics.numbers import EPOCHS, Progress
 _LEAST_SECONDS: Final = 1.0
 """How long a counter must have been watched before its speed is used for an estimate."""
 _NOTE_CHARACTERS: Final = 120
+
+
+class AdvanceState(TypedDict):
+    """The attributes of an `Advance` that do not depend on the clock."""
+
+    progress: dict[str, Any] | None
+    epochs: float | None
+    epoch: float
+    finished: float
+    starts_at_zero: bool
+    bar_done: float
+    is_bar_over: bool
 
 
 class Advance:
@@ -33,6 +45,29 @@ class Advance:
         self._starts_at_zero = False
         self._bar_done = 0.0
         self._is_bar_over = False
+
+    def state(self) -> AdvanceState:
+        """Return what `restore` needs."""
+        return AdvanceState(
+            progress=None if self._progress is None else asdict(self._progress),
+            epochs=self._epochs,
+            epoch=self._epoch,
+            finished=self._finished,
+            starts_at_zero=self._starts_at_zero,
+            bar_done=self._bar_done,
+            is_bar_over=self._is_bar_over,
+        )
+
+    def restore(self, state: AdvanceState) -> None:
+        """Continue from the `state` of an earlier attempt. The speed is measured anew."""
+        self._epochs = state["epochs"]
+        self._epoch = state["epoch"]
+        self._finished = state["finished"]
+        self._starts_at_zero = state["starts_at_zero"]
+        self._bar_done = state["bar_done"]
+        self._is_bar_over = state["is_bar_over"]
+        if state["progress"] is not None:
+            self._set(Progress(**state["progress"]))
 
     def epoch(self, number: float, total: float | None, *, is_finished: bool) -> None:
         """Take an epoch's counter, which may count from 0 or from 1."""

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from functools import lru_cache
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypedDict
 
-from lakeshore.metrics.advance import Advance
+from lakeshore.metrics.advance import Advance, AdvanceState
 from lakeshore.metrics.bars import Bar, html_bar, html_rows, keras_bar, tqdm_bar
 from lakeshore.metrics.curves import Curves
 from lakeshore.metrics.labels import Labels
@@ -92,6 +92,22 @@ class _Stream:
     last_of_epoch: Bar | None = None
     drawn: set[tuple[str, str, float]] = field(default_factory=set)
 
+    def to_stored(self) -> dict[str, Any]:
+        """Return the fields as plain values."""
+        stored = asdict(self)
+        stored["last_of_epoch"] = None if self.last_of_epoch is None else list(self.last_of_epoch)
+        stored["drawn"] = [list(each) for each in self.drawn]
+        return stored
+
+    @classmethod
+    def from_stored(cls, stored: dict[str, Any]) -> _Stream:
+        """Reverse `to_stored`."""
+        stream = cls(**stored)
+        if stored["last_of_epoch"] is not None:
+            stream.last_of_epoch = Bar(*stored["last_of_epoch"])
+        stream.drawn = {(key, text, step) for key, text, step in stored["drawn"]}
+        return stream
+
 
 @dataclass(slots=True)
 class _Loop:
@@ -118,6 +134,21 @@ class _Loop:
     has_values: bool = False
     first_keys: frozenset[str] = frozenset()
     shown: dict[str, _Shown] = field(default_factory=dict)
+
+    def to_stored(self) -> dict[str, Any]:
+        """Return the fields as plain values."""
+        stored = asdict(self)
+        stored["first_keys"] = list(self.first_keys)
+        stored["shown"] = {key: list(shown) for key, shown in self.shown.items()}
+        return stored
+
+    @classmethod
+    def from_stored(cls, stored: dict[str, Any]) -> _Loop:
+        """Reverse `to_stored`."""
+        loop = cls(**stored)
+        loop.first_keys = frozenset(stored["first_keys"])
+        loop.shown = {key: _Shown(*shown) for key, shown in stored["shown"].items()}
+        return loop
 
     def advance_to(self, bar: Bar, *, has_values: bool) -> None:
         """Take the next state of the current bar, or the first state of the next bar."""
@@ -156,6 +187,17 @@ class _Loop:
         return points
 
 
+class CaptureState(TypedDict):
+    """The attributes of a `Capture` as plain values. A loop is listed after the three parts of its key."""
+
+    advance: AdvanceState
+    labels: dict[str, list[str]] | None
+    streams: dict[str, dict[str, Any]]
+    loops: list[list[Any]]
+    doubted: dict[str, list[list[Any]]]
+    tables: dict[str, list[Any]]
+
+
 class Capture:
     """Feeds the output of one job to its curves and its progress.
 
@@ -172,7 +214,29 @@ class Capture:
         self._streams: dict[str, _Stream] = {}
         self._loops: dict[tuple[int, float | None, str], _Loop] = {}
         self._doubted: dict[str, list[_Point]] = {}
-        self._tables: dict[str | None, tuple[int, set[str]]] = {}  # the last row read, and its keys
+        self._tables: dict[str, tuple[int, set[str]]] = {}  # the last row read, and its keys
+
+    def state(self) -> CaptureState:
+        """Return what `restore` needs."""
+        return CaptureState(
+            advance=self.advance.state(),
+            labels=self._labels.state(),
+            streams={name: stream.to_stored() for name, stream in self._streams.items()},
+            loops=[[*key, loop.to_stored()] for key, loop in self._loops.items()],
+            doubted={key: [list(point) for point in points] for key, points in self._doubted.items()},
+            tables={id: [start, list(seen)] for id, (start, seen) in self._tables.items()},
+        )
+
+    def restore(self, state: CaptureState) -> None:
+        """Continue to read the output of an earlier attempt, from where its `state` was taken."""
+        self.advance.restore(state["advance"])
+        self._labels.restore(state["labels"])
+        self._streams = {name: _Stream.from_stored(stored) for name, stored in state["streams"].items()}
+        for depth, total, split, stored in state["loops"]:
+            self._loops[depth, total, split] = _Loop.from_stored(stored)
+        for key, points in state["doubted"].items():
+            self._doubted[key] = [(value, axis, step) for value, axis, step in points]
+        self._tables = {id: (start, set(seen)) for id, (start, seen) in state["tables"].items()}
 
     def text(self, name: str, text: str) -> None:
         """Read more of the stream with this name."""

@@ -26,6 +26,17 @@ class Labels:
         self.has_any = False
         self._labels: dict[str, list[str]] = {}
 
+    def state(self) -> dict[str, list[str]] | None:
+        """Return the labels of each key, or None if no line has had one."""
+        if not self.has_any:
+            return None
+        return {key: list(labels) for key, labels in self._labels.items()}
+
+    def restore(self, state: dict[str, list[str]] | None) -> None:
+        """Continue from the `state` of an earlier attempt."""
+        self.has_any = state is not None
+        self._labels = state or {}
+
     def pairs_of(self, label: str, pairs: tuple[Pair, ...]) -> tuple[Pair, ...]:
         """Return the pairs of a line with their final keys. A key that has too many labels is left out."""
         self.has_any = True

@@ -7,10 +7,10 @@ import math
 import time
 from collections import deque
 from collections.abc import Iterable
-from dataclasses import replace
+from dataclasses import asdict, replace
 from itertools import groupby, repeat, starmap
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypedDict
 
 from lakeshore.locks import Lock
 from lakeshore.metrics.curves import Curves
@@ -21,7 +21,7 @@ from lakeshore.metrics.reports import Reported, reports_of
 from lakeshore.metrics.usage import Usage
 
 if TYPE_CHECKING:
-    from lakeshore.metrics.capture import Capture
+    from lakeshore.metrics.capture import Capture, CaptureState
 
 PROGRESS_EVERY: Final = 0.1
 """The minimum seconds between two reports of a job that has only called `run.progress`."""
@@ -37,13 +37,28 @@ _VALUES, _HTML, _STAGE, _END = "values", "html", "stage", "end"
 _log = logging.getLogger("lakeshore.worker")
 
 
+class RecorderState(TypedDict):
+    """What a `Recorder` has besides its curves, which a later attempt reads from the progress journal."""
+
+    capture: CaptureState | None
+    progress: dict[str, Any] | None
+    is_stage: bool
+    goals: dict[str, float]
+
+
 class Recorder:
     """The source of the values in a job's progress journal.
 
     Any thread may add to it. That only queues the data, which the caller of `take` then reads in batches.
+
+    Parameters
+    ----------
+    earlier_seconds : float
+        How long the job had run until the snapshot that this attempt resumes.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, *, earlier_seconds: float = 0.0) -> None:
+        self.earlier_seconds = earlier_seconds
         self._lock = Lock()
         self._events: deque[tuple[str, Any]] = deque()
         self._size = 0
@@ -131,9 +146,7 @@ class Recorder:
         if self._capture is None:
             if kind in (_STAGE, _END):
                 return
-            from lakeshore.metrics.capture import Capture  # its patterns take 10 ms to compile
-
-            self._capture = Capture(self._curves)
+            self._capture = self._new_capture()
         if kind == _STAGE:
             self._capture.advance.forget()
         elif kind == _END:
@@ -143,6 +156,11 @@ class Recorder:
                 self._capture.html(id, markup)
         else:
             self._capture.text(kind, "".join(items))
+
+    def _new_capture(self) -> Capture:
+        from lakeshore.metrics.capture import Capture  # its patterns take 10 ms to compile
+
+        return Capture(self._curves)
 
     @property
     def due_at(self) -> float:
@@ -190,6 +208,7 @@ class Recorder:
                 is_logged=curves.is_logged,
                 goals=self._goals,
                 renamed=sorted(curves.renamed),
+                earlier_seconds=self.earlier_seconds,
             )
             if points and not self._has_written_points:
                 self._has_written_points = True
@@ -207,6 +226,32 @@ class Recorder:
         with self._lock:
             self._read()
             return {"saved": tag, "curves": self._curves.positions()} if self._curves else None
+
+    def state(self) -> RecorderState:
+        """Return what `restore_state` needs."""
+        with self._lock:
+            self._read()
+            progress = None
+            if self._progress is not None:
+                note = self._progress.note and self._progress.note.encode("utf-8", "replace").decode()
+                progress = asdict(replace(self._progress, note=note))
+            return RecorderState(
+                capture=None if self._capture is None else self._capture.state(),
+                progress=progress,
+                is_stage=self._is_stage,
+                goals=dict(self._goals),
+            )
+
+    def restore_state(self, state: RecorderState) -> None:
+        """Make this new recorder continue from the `state` of an earlier attempt."""
+        if state["capture"] is not None:
+            self._capture = self._new_capture()
+            self._capture.restore(state["capture"])
+        if state["progress"] is not None:
+            self._progress = Progress(**state["progress"])
+        self._is_stage = state["is_stage"]
+        self._goals = state["goals"]
+        self._has_progress_news = True
 
     def restore(self, reports: Iterable[Any], tag: int) -> None:
         """Continue the curves from the checkpoint with this tag.

@@ -8,6 +8,7 @@ only the last frames. A status may also have these keys:
 - ``usage``: the fields of `Usage`.
 - ``latest``: ``[key, axis, x, value]`` for each metric.
 - ``goals``: -1 or 1 for each metric that the job has asked to minimize or maximize.
+- ``earlier``: the seconds that the job had run until the snapshot that this attempt resumes.
 - ``logged``: whether the job has called `run.log`, which discards the captured metrics.
 
 Four other values may precede a status. The key that marks them comes first:
@@ -60,6 +61,7 @@ def reports_of(
     is_logged: bool,
     goals: Mapping[str, float],
     renamed: Sequence[str],
+    earlier_seconds: float = 0.0,
 ) -> list[dict[str, Any]]:
     """Return the values of one commit. Metrics that do not fit into one value are spread over several."""
     common = _progress_fields(progress)
@@ -70,6 +72,8 @@ def reports_of(
         of_status["usage"] = list(usage)
     if goals:
         of_status["goals"] = dict(goals)
+    if earlier_seconds:
+        of_status["earlier"] = earlier_seconds
     room = _SMALL_BYTES - len((common["note"] or "").encode())
     status_room = room - sum(len(key.encode()) + _GOAL_BYTES for key in goals)
 
@@ -143,6 +147,8 @@ class Reported:
         The logged or captured metrics.
     goals : dict of str to Goal
         The goals that the job has stated, which may also concern its yielded values and its result.
+    earlier_seconds : float
+        How long the job had run until the snapshot that this attempt resumes.
     """
 
     is_coarse: bool = False
@@ -151,6 +157,7 @@ class Reported:
     usage: Usage | None = None
     is_logged: bool = False
     goals: dict[str, Goal] = field(default_factory=dict)
+    earlier_seconds: float = 0.0
 
     def take(self, report: Any) -> None:
         """Apply one value of the journal."""
@@ -166,6 +173,9 @@ class Reported:
         self._take_latest(report.get("latest"))
         if "goals" in report:
             self.goals = _goals_in(report["goals"])
+        earlier = report.get("earlier")
+        if type(earlier) is float and 0 <= earlier < 2**63:
+            self.earlier_seconds = earlier
         if "done" in report:
             self.progress = reported_progress(report)
             self.usage = _usage_in(report.get("usage")) or self.usage

@@ -65,6 +65,11 @@ class JobMetrics:
         """The latest resource use, or None if the job has not been measured."""
         return self._reported.usage
 
+    @property
+    def earlier_seconds(self) -> float:
+        """How long the job had run until the snapshot that this attempt resumes."""
+        return self._reported.earlier_seconds
+
     def poll(self, seconds: float = math.inf) -> bool:
         """Read whatever is new for about `seconds` at most, and return whether there was anything."""
         row = self._plane.get(self._id)

@@ -19,6 +19,7 @@ from lakeshore import wire
 from lakeshore.errors import DispatchError, NotSupported, PlaneUnavailable, WaitTimeout
 from lakeshore.install import install_command
 from lakeshore.planes.contract import (
+    SEQ_LIMIT,
     Claimed,
     ClaimSpec,
     Ended,
@@ -484,6 +485,25 @@ class BasePlane(Plane):
         frame = None if frame is None else check_bytes(frame, "frame")
         self._store_checkpoint(*claim, frame, check_whole(pieces, "pieces", 0))
 
+    def cut_log(
+        self, inv_id: str, worker_id: str, *, after: int, before: int, fence: int | None = None
+    ) -> None:
+        """Delete the frames of a running job's log between two sequence numbers, both exclusive.
+
+        The numbers of the deleted frames are not used again.
+
+        Raises
+        ------
+        ClaimLost
+            If the job is not running under this claim.
+        NotSupported
+            If this plane cannot delete frames of a log.
+        """
+        claim = check_held(inv_id, worker_id, fence)
+        after = min(check_whole(after, "after", -1), SEQ_LIMIT - 1)
+        before = min(check_whole(before, "before", 0), SEQ_LIMIT - 1)
+        self._cut_log(*claim, after, before)
+
     def newest(self, rows: Mapping[str, int | None], journals: Mapping[str, int], *, most: int) -> Newest:
         """Return the rows that have changed, and a sample of the new frames of each journal.
 
@@ -607,6 +627,9 @@ class BasePlane(Plane):
         self, inv_id: str, worker_id: str, fence: int | None, frame: bytes | None, pieces: int
     ) -> None:
         raise _not_supported("checkpoint")
+
+    def _cut_log(self, inv_id: str, worker_id: str, fence: int | None, after: int, before: int) -> None:
+        raise _not_supported("cut_log")
 
     def _read_newest(self, rows: Mapping[str, int | None], journals: Mapping[str, int], most: int) -> Newest:
         return newest_of_each(self, rows, journals, most=most)

@@ -33,6 +33,8 @@ LONGEST_SPAN = 10 * 366 * 86400
 """The maximum length of a delay or a lease, in seconds."""
 SEQ_LIMIT = 2**62
 """The exclusive upper bound on the sequence number of a frame."""
+LOG_SUFFIX = ".log"
+"""The suffix of the journal that contains the printed and displayed output."""
 PROGRESS_SUFFIX = ".progress"
 """The suffix of the journal that contains progress, metrics and resource use."""
 RESULT_SUFFIX = ".result"
@@ -41,7 +43,7 @@ CHECKPOINT_SUFFIX = ".checkpoint"
 """The suffix of the journal that contains the latest checkpoint."""
 VARIABLES_SUFFIX = ".variables"
 """The suffix of the journal that contains the variables of a notebook cell, and the files that it read."""
-SIBLINGS = (".log", PROGRESS_SUFFIX, RESULT_SUFFIX, CHECKPOINT_SUFFIX, VARIABLES_SUFFIX)
+SIBLINGS = (LOG_SUFFIX, PROGRESS_SUFFIX, RESULT_SUFFIX, CHECKPOINT_SUFFIX, VARIABLES_SUFFIX)
 """The suffixes of the journals that a job has in addition to its main journal."""
 MOST_TAGS = 32
 """The maximum number of tags on a job."""

@@ -145,7 +145,8 @@ END_MANY: Final = Route("POST", "/v1/daemon/end-many", extension=True)
 CHECKPOINT: Final = Route("POST", "/v1/daemon/checkpoint", extension=True, later=True)
 CHECKPOINT_CHUNK: Final = Route("POST", "/v1/daemon/checkpoint-chunk", extension=True, later=True)
 """Like `CHUNK`, for the frames of a checkpoint. Older servers would mistake their journal for a topic."""
-GUARDED: Final = (ACK, CHUNK, HEARTBEAT, RELEASE, CHECKPOINT, CHECKPOINT_CHUNK)
+CUT_LOG: Final = Route("POST", "/v1/daemon/cut-log", extension=True, later=True)
+GUARDED: Final = (ACK, CHUNK, HEARTBEAT, RELEASE, CHECKPOINT, CHECKPOINT_CHUNK, CUT_LOG)
 """The routes that require the caller's claim. On these, 409 and 404 mean that the claim is lost."""
 
 

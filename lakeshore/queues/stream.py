@@ -15,8 +15,9 @@ from lakeshore.errors import (
     UnknownInvocation,
     WaitTimeout,
 )
+from lakeshore.operations.rewinds import Repeats, is_rewind
 from lakeshore.operations.wait import Watch, warn
-from lakeshore.planes.contract import Plane, check_name, linked
+from lakeshore.planes.contract import LOG_SUFFIX, Plane, check_name, linked
 from lakeshore.queues.job import load
 from lakeshore.states import State
 
@@ -68,6 +69,7 @@ class Stream:
         journal: str | None = None,
         of_row: bool = True,
         raises: bool = True,
+        can_redraw: bool = False,
     ) -> None:
         self.plane, self.id, self.timeout = plane, id, timeout
         self.cursor, self.attempt, self.run, self.gap = since, 1, -1, 0
@@ -80,6 +82,9 @@ class Stream:
         self._finished = False
         self._exists = not of_row
         self._watch = Watch(plane) if of_row and timeout is None else None
+        self._is_log = journal == id + LOG_SUFFIX
+        # A reader of a log that can redraw handles a resumed job itself. See `lakeshore.operations.rewinds`.
+        self._repeats = Repeats() if self._is_log and not can_redraw else None
 
     def __repr__(self) -> str:
         return f"Stream(id={self._journal!r}, cursor={self.cursor})"
@@ -149,14 +154,20 @@ class Stream:
 
     def _take(self, seq: int, data: bytes) -> wire.Event | None:
         """Advance the position past a frame, and return the event that the frame completes."""
+        if self._is_log and self._assembler.open and seq > self._last_seq + 1:
+            self._assembler.gap()  # the rest of a large display was deleted when the job resumed
         event = self._assembler.feed(data)
         begins = event is not None and event.kind == "attempt"
-        if not (begins and self._last_seq == -1):
+        item = event.value if self._is_log and event is not None and type(event.value) is dict else None
+        is_after_cut = item is not None and is_rewind(item)
+        if not (is_after_cut or (begins and self._last_seq == -1)):
             self.gap += max(0, seq - self._last_seq - 1)
         if event is not None and begins:
             self.attempt = int((event.meta or {}).get("attempt", self.attempt + 1))
             self.run = seq
             self._error = None
+            if self._repeats is not None:
+                self._repeats = Repeats()
         elif event is not None and event.kind == "error":
             self._error = event
         self._last_seq = seq
@@ -164,7 +175,10 @@ class Stream:
         is_failure = self._of_row and event is not None and event.kind == "error"
         if not self._assembler.open and not is_failure:
             self.cursor = seq
-        return event
+        if item is None or self._repeats is None:
+            return event
+        new = self._repeats.filter(seq, item)
+        return None if new is None else wire.Event("value", new, None)
 
     def _detached(self) -> Detached:
         if self._of_row:

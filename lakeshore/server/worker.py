@@ -162,6 +162,12 @@ CHECKPOINT: Final = Fields(
     frame=data("The checkpoint's last frame, or null to delete the checkpoint.", default=None),
     pieces=whole("The number of earlier frames that belong to the checkpoint.", 0, SEQ_LIMIT - 1, default=0),
 )
+CUT_LOG: Final = Fields(
+    **_CLAIM,
+    invocation_id=invocation_id("The job."),
+    after=whole("The last frame to keep before the deleted ones, or -1.", -1, SEQ_LIMIT - 1),
+    before=whole("The first frame to keep after the deleted ones.", 0, SEQ_LIMIT - 1),
+)
 HEARTBEAT: Final = Fields(
     **_CLAIM,
     invocation_id=invocation_id("The job."),
@@ -200,6 +206,7 @@ def worker_routes(context: ServerContext) -> list[ApiRoute]:
             answers=content_of(next_seqs=several(whole())),
             payload=True,
         ),
+        route(protocol.CUT_LOG, routes.cut_log, WORKERS, body=CUT_LOG, answers=_OK),
         route(protocol.HEARTBEAT, routes.heartbeat, WORKERS, body=HEARTBEAT, answers=_OK),
         route(protocol.RELEASE, routes.release, WORKERS, body=RELEASE, answers=_OK),
     ]
@@ -388,6 +395,18 @@ class WorkerRoutes:
             return plane.next_seqs(id)
 
         return {"next_seqs": await self._context.write(keep)}
+
+    async def cut_log(self, call: Call) -> dict[str, Any]:
+        """Delete the output that a resumed job wrote after its snapshot."""
+        body = call.body
+        id = body["invocation_id"]
+
+        def cut() -> None:
+            _, worker, fence = self._context.claim_of(call, id, "cut-log")
+            call.plane.cut_log(id, worker, after=body["after"], before=body["before"], fence=fence)
+
+        await self._context.write(cut)
+        return {"ok": True}
 
     def _spec(self, body: Mapping[str, Any]) -> ClaimSpec:
         lease = self._context.options.field_lease if body["lease"] is None else body["lease"]

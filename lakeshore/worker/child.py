@@ -221,6 +221,8 @@ class Reports:
         self, frames: list[bytes], *, more: bool = False, wait: bool = False, is_snapshot: bool = False
     ) -> bool:
         """Send a checkpoint, or a part of one if `more` is set. With `wait`, return whether it was stored."""
+        if is_snapshot:
+            _flush_streams()
         with self._cancel.shield(), self._asking:
             if self.closed:
                 return False
@@ -228,16 +230,32 @@ class Reports:
             return wait and bool(self._reply())
 
     def resume(self, read: Callable[[Iterable[bytes]], T]) -> T:
-        """Call `read` with the frames of the latest checkpoint, and return its result."""
+        """Call `read` with the frames of the latest checkpoint, or with none if that is a snapshot."""
+        return self._read_frames("resume", read)
+
+    def snapshot(self, read: Callable[[Iterable[bytes]], T]) -> T:
+        """Call `read` with the frames of the latest snapshot, and return its result."""
+        if self._is_first_claim:
+            return read(())
+        saved = self._read_frames("snapshot", read)
+        self.has_own_checkpoints |= self._ask("has_own_checkpoints")
+        return saved
+
+    def _read_frames(self, kind: str, read: Callable[[Iterable[bytes]], T]) -> T:
         with self._cancel.shield(), self._asking:
             if self.closed:
                 return read(())
-            self._line.send("resume", *self._name)
+            self._line.send(kind, *self._name)
             frames = iter(self._reply, None)
             try:
                 return read(frames)
             finally:
                 deque(frames, maxlen=0)  # unread frames of a corrupt checkpoint must not pass for replies
+
+    def rewind(self) -> None:
+        """Return the log and the curves to the snapshot that was read."""
+        _flush_streams()
+        self._ask("rewind")
 
     def start_over(self) -> None:
         """Discard the log and the curves of earlier attempts."""
@@ -256,28 +274,26 @@ class Reports:
 
     def remember(self, value: Any) -> None:
         """Store a small value for later attempts, and wait until it is committed."""
-        problem, _ = self._ask("remember", wire.pack(value))
-        if problem:
-            raise DispatchError(problem)
+        self._ask("remember", wire.pack(value))
 
     def remembered(self) -> list[Any]:
         """Return the values of earlier attempts."""
         if self._is_first_claim:
             return []
-        problem, values = self._ask("remembered")
-        if problem:
-            raise DispatchError(problem)
-        return [wire.unpack(packed) for packed in values]
+        return [wire.unpack(packed) for packed in self._ask("remembered")]
 
     def _ask(self, kind: str, *fields: Any) -> Any:
-        """Send a message, and return the parent's reply."""
+        """Send a message, and return the parent's answer or raise its error."""
         # A shield would raise in a function that was stopped and is cleaning up.
         shield = contextlib.nullcontext() if self._cancel.stopping() else self._cancel.shield()
         with shield, self._asking:
             if self.closed:
                 raise ClaimLost("the job has finished, so threads that it started can no longer store data")
             self._line.send(kind, *self._name, *fields)
-            return self._reply()
+            problem, answer = self._reply()
+        if problem:
+            raise DispatchError(problem)
+        return answer
 
     def yielded_keys(self, n_frames: int) -> bytes | None:
         """Return the packed manifest of the keys yielded by all attempts, or None if a value is not a key."""

@@ -127,7 +127,6 @@ class _InlineJournals(Journals):
     process: ProcessToken
     figures: Figures | None = None
     is_automatic = False
-    has_own_checkpoints = False
 
     @property
     def holder(self) -> str:

@@ -9,24 +9,25 @@ from __future__ import annotations
 import logging
 import math
 import os
+import secrets
 import threading
 import time
 import zlib
-from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import nullcontext, suppress
 from functools import cached_property, partial
-from itertools import chain, groupby, islice, zip_longest
-from operator import itemgetter
+from itertools import chain, islice, zip_longest
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
 
 from lakeshore import wire
-from lakeshore.errors import ClaimLost, DispatchError, PlaneUnavailable
+from lakeshore.errors import ClaimLost, DispatchError, NotSupported, PlaneUnavailable, WaitTimeout
 from lakeshore.locks import Lock
 from lakeshore.metrics.numbers import Progress
+from lakeshore.operations.rewinds import rewind_item
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import (
     CHECKPOINT_SUFFIX,
+    LOG_SUFFIX,
     PROGRESS_SUFFIX,
     RESULT_SUFFIX,
     VARIABLES_SUFFIX,
@@ -35,9 +36,11 @@ from lakeshore.planes.contract import (
 )
 from lakeshore.queues.stream import Stream
 from lakeshore.wire.large import cut
-from lakeshore.worker import checkpoints, remembered
+from lakeshore.worker import checkpoints, positions, remembered
 from lakeshore.worker.heartbeat import RunningJob, retry_unless_full, retry_while_unavailable
+from lakeshore.worker.log_buffer import LogBuffer, note_item
 from lakeshore.worker.output import COMMIT_BYTES
+from lakeshore.worker.positions import Position
 
 if TYPE_CHECKING:
     from lakeshore.metrics.meter import Meter
@@ -50,14 +53,6 @@ GATHER: Final = 0.001
 """The batching window for frames, in seconds after the last commit."""
 LOG_GATHER: Final = 0.01
 """The batching window for output, in seconds. A single print makes two writes."""
-LOG_FRAMES_A_SECOND: Final = 20
-LOG_LIMIT: Final = 4 * 1024 * 1024
-"""The maximum bytes of output that are written to a job's log while the job runs."""
-LOG_TAIL: Final = 1024 * 1024
-"""Beyond `LOG_LIMIT`, this many bytes of the latest output are written when the job finishes."""
-DISPLAYS_LIMIT: Final = 64 * 1024 * 1024
-"""The maximum bytes of displays in one job's log."""
-DISPLAYS_WAITING: Final = 20
 SAVE_EVERY: Final = 0.1
 """The minimum seconds between two checkpoint writes. Values yielded meanwhile are written with the next."""
 MOST_HELD: Final = 64
@@ -155,14 +150,19 @@ class Journals:
     ----------
     measured : tuple or None
         The id of the function's process and whether this is its first job, or None for this process.
+    has_own_checkpoints : bool
+        Whether `snapshot` has found a checkpoint that is not a snapshot.
     """
 
     measured: tuple[int, bool] | None = None
+    has_own_checkpoints = False
     _recorder: Recorder | None = None
     _meter: Meter | None = None
     _is_watched = False  # whether the job has run for long enough to be measured
     _can_measure = True
     _has_remembered = False
+    _last_logged: int | None = None  # the seq of the log's last frame, once this attempt has written one
+    _resumable: Position | None = None  # set from `snapshot` until the job continues or starts over
     _tag = 0  # identifies the latest checkpoint: the checksum of its first frame
 
     def __init__(
@@ -188,7 +188,7 @@ class Journals:
         self._has_begun = False  # whether the values of earlier attempts have been either kept or discarded
         self._flushed_at = 0.0
         self._error: DispatchError | None = None
-        self._output: _LogBuffer | None = None
+        self._output: LogBuffer | None = None
         self._closed = self._has_lost_variables = False
         job.on_check = self._watch
 
@@ -268,7 +268,8 @@ class Journals:
         """Buffer a checkpoint or, if `more` is set, immediately write a part of one.
 
         The checkpoint is written after the values that preceded it, and replaces one that is still buffered.
-        With `wait`, write it immediately and return whether it was stored.
+        With `wait`, write it immediately and return whether it was stored. With `is_snapshot`, commit the
+        output first, and store its position with the checkpoint.
 
         Raises
         ------
@@ -280,7 +281,12 @@ class Journals:
                 raise self._error
             if self._closed:
                 return False
-            mark = self._curves_at(frames, more=more)
+            if is_snapshot:
+                mark = None
+                if not self._parts:
+                    frames = positions.frames_of(self._commit_position()) + frames
+            else:
+                mark = self._curves_at(frames, more=more)
             if more or self._parts:
                 self.flush_values()
                 with self._order:
@@ -301,6 +307,32 @@ class Journals:
         if not self._parts and (more or self._recorder is not None):
             self._tag = zlib.crc32(frames[0])
         return None if more or self._recorder is None else self._recorder.mark(self._tag)
+
+    def _commit_position(self) -> Position:
+        """Commit the log and the curves, and return where they stand."""
+        recorder = self._reports
+        tag = secrets.randbits(63)
+        with self._order:
+            output = self._output or LogBuffer()
+            self._commit_output(output, time.monotonic(), last=False)
+            with self._lock:
+                buffer = output.state()
+            mark = recorder.mark(tag)
+            if mark is not None:
+                self._report(mark=mark)
+            seq = self._last_logged
+        if seq is None:
+            what = f"reading the log of job {self._job.claimed.id}"
+            seq = retry_while_unavailable(self._read_last_logged, what, self._give_up_reason)
+        seconds = recorder.earlier_seconds + time.monotonic() - self._job.started_at
+        return Position(seq=seq, buffer=buffer, tag=tag, recorder=recorder.state(), seconds=seconds)
+
+    def _read_last_logged(self) -> int:
+        last = -1
+        with suppress(WaitTimeout):  # the job is running, so its log has no end
+            for seq, _ in self._plane.journal_read(self._job.claimed.id + LOG_SUFFIX, timeout=0):
+                last = seq
+        return last
 
     def _save(self, frames: list[bytes], *, more: bool = False) -> bool:
         """Write a checkpoint, or a part of one if `more` is set. On failure, the previous one is kept."""
@@ -330,7 +362,7 @@ class Journals:
             self._takes_checkpoints = exc.too_large or isinstance(exc.__cause__, PlaneUnavailable)
             if not self._failure_logged:
                 self._failure_logged = True
-                note = _mark(f"could not store a checkpoint, so the previous one is kept: {exc}")
+                note = note_item(f"could not store a checkpoint, so the previous one is kept: {exc}")
                 self._print(note["stream"], note["text"])
             return False
         self._job.has_checkpoint = True
@@ -342,7 +374,7 @@ class Journals:
         retry_unless_full(self._plane, id, write, f"saving a checkpoint of job {id}", self._give_up_reason)
 
     def resume(self, read: Callable[[Iterable[bytes]], T]) -> T:
-        """Call `read` with the frames of the latest checkpoint, and return its result.
+        """Call `read` with the frames of the latest checkpoint, or with none if that is a snapshot.
 
         Raises
         ------
@@ -352,27 +384,81 @@ class Journals:
         with nullcontext() if self._cancel is None else self._cancel.shield():
             is_first, self._has_begun = not self._has_begun, True
             self.flush_values()
-            frames = self._stored()
+            position, frames = positions.split(self._stored())
+            if position is not None:
+                return read(())
             head = list(islice(frames, 1))
             saved = read(chain(head, frames))
             if is_first and head:
-                self._restore_curves(zlib.crc32(head[0]))
+                self._restore_curves(self._reports, zlib.crc32(head[0]))
             return saved
 
-    def _restore_curves(self, tag: int) -> None:
+    def _restore_curves(self, recorder: Recorder, tag: int) -> None:
         from lakeshore.worker.earlier_reports import earlier_reports  # few jobs resume
 
         id = self._job.claimed.id
 
         def restore() -> None:
-            self._reports.restore(earlier_reports(self._plane, id), tag)
+            recorder.restore(earlier_reports(self._plane, id), tag)
 
         retry_while_unavailable(restore, f"reading the metrics of job {id}", self._give_up_reason)
 
+    def snapshot(self, read: Callable[[Iterable[bytes]], T]) -> T:
+        """Call `read` with the frames of the latest snapshot, and return its result.
+
+        If there is one, output is held back until `rewind` or `start_over`.
+        """
+        position, frames = positions.split(self._stored())
+        if position is None:
+            self.has_own_checkpoints = next(frames, None) is not None
+            return read(())
+        self._has_begun = True  # the snapshot stays until the next one replaces it
+        self._resumable = position
+        return read(frames)
+
+    def rewind(self) -> None:
+        """Return the log and the curves to the snapshot that was read, and drop this attempt's output."""
+        from lakeshore.metrics.recorder import Recorder  # most short jobs need none
+
+        position = self._resumable
+        if position is None:
+            return
+        output = LogBuffer(exact=self._exact)
+        output.restore(position["buffer"])
+        recorder = Recorder(earlier_seconds=position["seconds"])
+        self._restore_curves(recorder, position["tag"])
+        recorder.restore_state(position["recorder"])
+        with self._order:
+            self._withdraw_log(position["seq"])
+            self._output = output
+            self._recorder = recorder
+            self._resumable = None
+        self._flusher.at(self, time.monotonic())
+
     def start_over(self) -> None:
-        """Discard the log and the curves of earlier attempts, although the job has a checkpoint."""
-        self._recorder = None
-        self.clear(wait=False)
+        """Discard the log of earlier attempts. Each attempt starts without curves unless it rewinds."""
+        with self._order:
+            self._withdraw_log(-1)
+            self._resumable = None
+        self._flusher.at(self, time.monotonic())
+
+    def _withdraw_log(self, last_kept: int) -> None:
+        """Withdraw and delete the log's frames after a seq. See `lakeshore.operations.rewinds`."""
+        if not self._job.log:
+            return
+        claimed = self._job.claimed
+        seq = self._commit(wire.value_frames(rewind_item(last_kept)), claimed.id + LOG_SUFFIX)
+        self._last_logged = seq
+        cut_log = partial(
+            capabilities(self._plane).cut_log,
+            claimed.id,
+            self._job.worker_id,
+            after=last_kept,
+            before=seq,
+            fence=claimed.fence,
+        )
+        with suppress(NotSupported):  # readers then skip the frames themselves
+            retry_while_unavailable(cut_log, f"rewinding the log of job {claimed.id}", self._give_up_reason)
 
     def remember_packed(self, packed: bytes) -> None:
         """Commit a packed value for later attempts."""
@@ -488,31 +574,34 @@ class Journals:
             self._append(frames, VARIABLES_SUFFIX)
         except DispatchError as exc:  # the cell has finished, and its output and result are still valid
             self._has_lost_variables = True
-            note = _mark(f"the cell's variables were not stored: {exc}")
+            note = note_item(f"the cell's variables were not stored: {exc}")
             self._print(note["stream"], note["text"])
 
-    def _append(self, frames: Sequence[bytes], suffix: str = "") -> None:
-        """Append `frames` to the job's journal, or to the one with `suffix`, a few MiB per commit.
+    def _append(self, frames: Sequence[bytes], suffix: str = "") -> int:
+        """Append `frames` to the job's journal, or to the one with `suffix`, and return the last seq.
 
-        Once the job has a checkpoint, a value is never split across commits. The next attempt may reuse the
-        sequence numbers, so a reader with the start of one value could otherwise get the rest of another.
+        A commit has a few MiB. Once the job has a checkpoint, a value is never split across commits. The next
+        attempt may reuse the sequence numbers, so a reader with the start of one value could otherwise get
+        the rest of another.
         """
+        seq = -1
         start = size = 0
         for index, (frame, following) in enumerate(zip_longest(frames, frames[1:], fillvalue=b"")):
             size += len(frame)
             is_cut = self._job.has_checkpoint and following[1:2] == _CHUNK
             if not following or (size >= COMMIT_BYTES and not is_cut):
-                self._commit(frames[start : index + 1], self._job.claimed.id + suffix)
+                seq = self._commit(frames[start : index + 1], self._job.claimed.id + suffix)
                 start, size = index + 1, 0
+        return seq
 
-    def _commit(self, frames: Sequence[bytes], id: str) -> None:
+    def _commit(self, frames: Sequence[bytes], id: str) -> int:
         claim: dict[str, Any] = {"worker_id": self._job.worker_id, "fence": self._job.claimed.fence}
-        append: Callable[[], object]
+        append: Callable[[], int]
         if len(frames) == 1:
             append = partial(self._plane.journal_append, id, None, frames[0], **claim)
         else:
             append = partial(self._plane.journal_extend, id, frames, **claim)
-        retry_while_unavailable(append, f"appending to journal {id}", self._give_up_reason)
+        return retry_while_unavailable(append, f"appending to journal {id}", self._give_up_reason)
 
     def _give_up_reason(self) -> str | None:
         return None if self._job.reason in (None, "timeout", "saved") else "the job was asked to stop"
@@ -529,7 +618,7 @@ class Journals:
         if not self._job.log:
             return
         with self._lock:
-            output = self._output = self._output or _LogBuffer(exact=self._exact)
+            output = self._output = self._output or LogBuffer(exact=self._exact)
             output.add(stream, text)
         self._flusher.at(self, max(output.next_at, time.monotonic() + LOG_GATHER))
 
@@ -544,7 +633,7 @@ class Journals:
         if isinstance(markup := item["display"].get("text/html"), str):
             self._reports.html(item.get("id"), markup)
         with self._lock:
-            output = self._output = self._output or _LogBuffer(exact=self._exact)
+            output = self._output = self._output or LogBuffer(exact=self._exact)
             output.show(item)
         self._flusher.at(self, max(output.next_at, time.monotonic() + LOG_GATHER))
 
@@ -553,7 +642,7 @@ class Journals:
         if not self._job.log or self._closed:
             return
         with self._lock:
-            output = self._output = self._output or _LogBuffer(exact=self._exact)
+            output = self._output = self._output or LogBuffer(exact=self._exact)
             output.clear(wait=wait)
         self._flusher.at(self, max(output.next_at, time.monotonic() + LOG_GATHER))
 
@@ -636,14 +725,12 @@ class Journals:
             self._error = exc
 
     def _flush_side(self, now: float, *, last: bool) -> None:
-        output = self._output
         with self._order:
+            output = self._output
+            if self._resumable is not None and not last:
+                output = None
             if output is not None and (last or (output.waits and now >= output.next_at)):
-                with self._lock:
-                    items = output.take(now, last=last)
-                frames = [frame for item in items for frame in wire.value_frames(item)]
-                if frames:
-                    self._append_to_log(frames, items)
+                self._commit_output(output, now, last=last)
             if self._is_watched and self._can_measure:
                 self._measure(last=last)
             recorder = self._recorder
@@ -655,9 +742,15 @@ class Journals:
         if output is not None and output.waits:
             self._flusher.at(self, output.next_at)
 
-    def _append_to_log(self, frames: list[bytes], items: list[dict[str, Any]]) -> None:
+    def _commit_output(self, output: LogBuffer, now: float, *, last: bool) -> None:
+        """Commit the items that the buffer releases. The caller must hold `_order`."""
+        with self._lock:
+            items = output.take(now, last=last)
+        if not items:
+            return
+        frames = [frame for item in items for frame in wire.value_frames(item)]
         try:
-            self._append(frames, ".log")
+            self._last_logged = self._append(frames, LOG_SUFFIX)
         except ClaimLost:
             if not self._exact:
                 raise
@@ -702,162 +795,3 @@ def write_result(
         write = partial(plane.journal_extend, journal, frames, worker_id=worker_id, fence=claimed.fence)
         retry_while_unavailable(write, f"storing the result of job {claimed.id}", give_up_reason)
     return wire.pack(wire.LargeResult(journal, "result", "", [[b"", 0, len(result)]]))
-
-
-class _LogBuffer:
-    """Buffers one job's output for its log: merges writes, and limits their rate and total size."""
-
-    __slots__ = (
-        "_bytes",
-        "_clears_next",
-        "_displays",
-        "_exact",
-        "_items",
-        "_last_updates",
-        "_shown_from",
-        "_tail",
-        "_tail_bytes",
-        "_tokens",
-        "dropped",
-        "next_at",
-        "undisplayed",
-    )
-
-    def __init__(self, *, exact: bool = False) -> None:
-        self._exact = exact
-        self._items: list[dict[str, Any]] = []
-        self._bytes = 0
-        self._tokens = float(LOG_FRAMES_A_SECOND)
-        self._shown_from = 0.0
-        self._clears_next = False
-        self._last_updates: dict[str, dict[str, Any]] = {}  # displays over the limit, written at the end
-        self._displays = 0
-        self._tail: deque[tuple[str, str]] = deque()
-        self._tail_bytes = 0
-        self.dropped = 0
-        self.undisplayed = 0
-        self.next_at = 0.0
-
-    @property
-    def waits(self) -> bool:
-        return bool(self._items)
-
-    def clear(self, *, wait: bool) -> None:
-        self._clears_next = wait
-        if not wait:
-            self._items = [{"stream": "stdout", "text": [], "clear": True}]  # later text joins this item
-            self._tail.clear()
-            self._tail_bytes = self.dropped = 0
-
-    def add(self, stream: str, text: str) -> None:
-        if self._clears_next:
-            self.clear(wait=False)
-        size = _size(text)
-        if self._bytes + size > LOG_LIMIT:
-            if not self._tail_bytes:
-                self._bytes = LOG_LIMIT
-                note = _mark(
-                    f"the log has reached {LOG_LIMIT >> 20} MiB; "
-                    "the last part of the output will be added when the job finishes"
-                )
-                self._items.append({"stream": note["stream"], "text": [note["text"]]})
-            self._add_to_tail(stream, text, size)
-            return
-        self._bytes += size
-        last = self._items[-1] if self._items else None
-        if last is not None and last.get("stream") == stream:
-            last["text"].append(text)
-        else:
-            self._items.append({"stream": stream, "text": [text]})
-
-    def _add_to_tail(self, stream: str, text: str, size: int) -> None:
-        self._tail.append((stream, text[-LOG_TAIL:]))
-        self._tail_bytes += _size(self._tail[-1][1])
-        self.dropped += size - _size(self._tail[-1][1])
-        while self._tail_bytes > LOG_TAIL and len(self._tail) > 1:
-            oldest = _size(self._tail.popleft()[1])
-            self._tail_bytes -= oldest
-            self.dropped += oldest
-
-    def show(self, item: dict[str, Any]) -> None:
-        bundle, id = item["display"], item.get("id")
-        if self._clears_next:
-            self.clear(wait=False)
-        size = sum(len(data) for data in bundle.values() if isinstance(data, (str, bytes)))
-        if self._displays + size > DISPLAYS_LIMIT:
-            if id is None:
-                self.undisplayed += 1
-            else:
-                self._last_updates[id] = item
-            return
-        self._displays += size
-        is_new = not id or item.get("update") is False
-        earlier = (
-            None if is_new else next((n for n, old in enumerate(self._items) if old.get("id") == id), None)
-        )
-        if earlier is not None:
-            self._items[earlier] = {**self._items[earlier], "display": bundle}
-            return
-        waiting = [] if self._exact else [other for other in self._items if "display" in other]
-        if len(waiting) >= DISPLAYS_WAITING:  # drop the oldest, because readers want the latest
-            self._items.remove(waiting[0])
-            self.undisplayed += 1
-        self._items.append(item)
-
-    def take(self, now: float, *, last: bool) -> list[dict[str, Any]]:
-        """Remove and return the items to write: in order if the rate limit allows, else merged by stream."""
-        self._tokens = min(
-            float(LOG_FRAMES_A_SECOND), self._tokens + (now - self._shown_from) * LOG_FRAMES_A_SECOND
-        )
-        self._shown_from = now
-        items, self._items = self._items, []
-        if self._exact:  # all items together count as one commit
-            self._tokens = len(items) + min(self._tokens, LOG_FRAMES_A_SECOND) - 1
-        elif len(items) > self._tokens:
-            items = _merged(items)
-        if len(items) > self._tokens and not (last or self._exact):  # the displays alone exceed the rate
-            room = max(1, int(self._tokens))
-            items, self._items = items[:room], items[room:]
-        self._tokens -= len(items)
-        self.next_at = now + (0.02 if self._tokens >= 2 else (2 - self._tokens) / LOG_FRAMES_A_SECOND)
-        taken = [
-            {**item, "text": "".join(item["text"]).encode("utf-8", "replace").decode()}
-            if "stream" in item
-            else item
-            for item in items
-        ]
-        if last and self.dropped:
-            taken.append(_mark(f"{self.dropped:,} bytes of output dropped here"))
-        if last:
-            taken += self._last_updates.values()
-            for stream, texts in groupby(self._tail, key=itemgetter(0)):
-                text = "".join(text for _, text in texts)
-                taken.append({"stream": stream, "text": text.encode("utf-8", "replace").decode()})
-        if last and self.undisplayed:
-            taken.append(
-                _mark(f"{self.undisplayed:,} displays dropped; the limit is 20 per second and 64 MiB per job")
-            )
-        return taken
-
-
-def _size(text: str) -> int:
-    return len(text) if text.isascii() else len(text.encode("utf-8", "replace"))
-
-
-def _mark(text: str) -> dict[str, Any]:
-    return {"stream": "stderr", "text": f"\n[lakeshore: {text}]\n"}
-
-
-def _merged(items: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    streams: dict[str, dict[str, Any]] = {}
-    merged: list[dict[str, Any]] = []
-    for item in items:
-        stream = item.get("stream")
-        if stream is None:
-            merged.append(item)
-        elif stream in streams:
-            streams[stream]["text"] += item["text"]
-        else:
-            streams[stream] = item
-            merged.append(item)
-    return merged

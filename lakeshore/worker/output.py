@@ -44,7 +44,8 @@ class Sink(Observer, Protocol):
     is_automatic : bool
         Whether the job runs in an automatic worker.
     has_own_checkpoints : bool
-        Whether the function has called `run.resume` or `run.checkpoint` in this attempt.
+        Whether the function has called `run.resume` or `run.checkpoint`, or `snapshot` has found a
+        checkpoint of an earlier attempt that is not a snapshot.
     """
 
     process: ProcessToken
@@ -90,17 +91,28 @@ class Sink(Observer, Protocol):
     ) -> bool:
         """Save a checkpoint, or a part of one if `more` is set. With `wait`, return whether it was stored.
 
-        A cell's snapshot sets `is_snapshot` for each of its parts. When `resume` reads it in a later attempt,
-        the log and the curves return to where they were at the first part.
+        A cell's snapshot sets `is_snapshot` for each of its parts. The output up to the first part is
+        committed before it, and `rewind` returns there.
         """
         ...
 
     def resume(self, read: Callable[[Iterable[bytes]], T]) -> T:
-        """Call `read` with the frames of the latest checkpoint, and return its result."""
+        """Call `read` with the frames of the latest checkpoint, or with none if that is a snapshot."""
+        ...
+
+    def snapshot(self, read: Callable[[Iterable[bytes]], T]) -> T:
+        """Call `read` with the frames of the latest snapshot, and return its result.
+
+        If there is one, output is held back until `rewind` or `start_over`, or until the job ends.
+        """
+        ...
+
+    def rewind(self) -> None:
+        """Return the log and the curves to the snapshot that was read, and drop this attempt's output."""
         ...
 
     def start_over(self) -> None:
-        """Discard the log and the curves of earlier attempts, although the job has a checkpoint."""
+        """Discard the log and the curves of earlier attempts, although the job has a snapshot."""
         ...
 
     def leave(self) -> NoReturn:

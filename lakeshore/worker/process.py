@@ -415,12 +415,16 @@ class _Conversation:
         elif kind == "content":
             self._answer_about_content(*fields)
         elif kind == "resume":
-            try:
-                journals.resume(self._send)
-            finally:
-                self._child.send("reply", None)
+            self._send_frames(journals.resume)
+        elif kind == "snapshot":
+            self._send_frames(journals.snapshot)
+        elif kind == "has_own_checkpoints":
+            self._answer(lambda: journals.has_own_checkpoints)
+        elif kind == "rewind":
+            self._child.drain(self._print, is_waiting=True)
+            self._answer(journals.rewind)
         elif kind == "start_over":
-            self._child.read_printed(self._print, journals.start_over)
+            self._answer(journals.start_over)
         elif kind == "remember":
             self._answer(partial(journals.remember_packed, fields[0]))
         elif kind == "remembered":
@@ -517,9 +521,17 @@ class _Conversation:
         finally:
             self._child.send("reply", None)
 
-    def _send(self, frames: Iterable[bytes]) -> None:
-        for frame in frames:
-            self._child.send("reply", frame)
+    def _send_frames(self, provide: Callable[[Callable[[Iterable[bytes]], None]], None]) -> None:
+        """Reply with each frame that `provide` passes to its argument, and then with None."""
+
+        def send(frames: Iterable[bytes]) -> None:
+            for frame in frames:
+                self._child.send("reply", frame)
+
+        try:
+            provide(send)
+        finally:
+            self._child.send("reply", None)
 
     def _store(self, frames: list[bytes]) -> None:
         """Write a piece of a large result. If a piece is rejected, the job fails without a retry."""

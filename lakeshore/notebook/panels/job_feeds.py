@@ -44,6 +44,7 @@ from lakeshore.notebook.render.values import (
     show,
     text_figure,
 )
+from lakeshore.operations.rewinds import Redraws
 from lakeshore.operations.status import is_present, limits_of, limits_text, origin_of
 from lakeshore.operations.summary import listed_envelope
 from lakeshore.operations.sweep import Sweep
@@ -55,7 +56,7 @@ from lakeshore.planes.workers import absence, is_gone
 from lakeshore.queues.notice import text_of_ending
 from lakeshore.states import TERMINAL, State
 from lakeshore.text import timestamp
-from lakeshore.worker import checkpoints
+from lakeshore.worker import checkpoints, positions
 
 POLL_SECONDS = 0.05
 """How long one poll spends on frames, unless fetching them is slow. See `Cursor.read`."""
@@ -149,6 +150,7 @@ class JobFeed:
         self._since = since
         self._values = Cursor(self._reader, id, since)
         self._log = Cursor(self._reader, f"{id}.log")
+        self._redraws = Redraws()
         self._progress = Cursor(self._reader, id + PROGRESS_SUFFIX)
         self._terminal = Terminal()
         self._rich: Any = None
@@ -353,7 +355,8 @@ class JobFeed:
         panel = self.panel
         if row["attempt"] < panel.attempt:  # released or requeued; reread, as a checkpoint keeps old values
             self._restart()
-            self._forget_displays()
+            if not positions.has_snapshot(self.plane, self.id):  # otherwise the log continues
+                self._forget_displays()
             self._values = Cursor(self._reader, self.id, self._since)
             self._progress = Cursor(self._reader, self.id + PROGRESS_SUFFIX)
             self._reported = Reported()
@@ -450,7 +453,15 @@ class JobFeed:
                 self._forget_displays()
                 attempt = (event.meta or {}).get("attempt")
                 self._terminal.divide(clip(f"attempt {short_repr(attempt)}", 40))
-            elif isinstance(event.value, dict):
+            elif not isinstance(event.value, dict):
+                continue
+            elif self._redraws.is_due(self._log.seq, event.value):
+                self._terminal = Terminal()
+                self._forget_displays()
+                self._log = Cursor(self._reader, f"{self.id}.log")
+                self._take_log(deadline)
+                break
+            elif self._redraws.admits(self._log.seq, event.value):
                 self._take_output(event.value)
         if changed:
             self.panel.log = self._terminal.lines(RECORD_LINES)

@@ -12,6 +12,7 @@ from lakeshore.notebook import detached_workers, job_refs
 from lakeshore.notebook.planes import impatient
 from lakeshore.notebook.run.status import STARTING, Status, place_text
 from lakeshore.operations.metrics import JobMetrics
+from lakeshore.operations.rewinds import Redraws
 from lakeshore.operations.stored import StoredFacts
 from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.default import agent_url
@@ -38,6 +39,7 @@ class Follower:
         self._queue = queue
         self._status = status
         self._log = self._open_log()
+        self._redraws = Redraws()
         self._metrics = JobMetrics(plane, id)
         status.metrics = self._metrics
         self._facts = StoredFacts(plane, id)
@@ -46,7 +48,10 @@ class Follower:
         self._worker_started_at = -_STARTING_SECONDS
 
     def _open_log(self) -> Stream:
-        return Stream(self._plane, self._id, timeout=LOOK_SECONDS, journal=f"{self._id}.log", raises=False)
+        journal = f"{self._id}.log"
+        return Stream(
+            self._plane, self._id, timeout=LOOK_SECONDS, journal=journal, raises=False, can_redraw=True
+        )
 
     def ensure_worker(self) -> None:
         """Start a worker if the plane is local and has no worker for the job."""
@@ -63,7 +68,7 @@ class Follower:
                     self._update_status()
                 item = next(self._log, None)
                 if item is not None:
-                    self.show(item)
+                    self._take(item)
                     continue
                 row = self._row()
                 if row["state"] in TERMINAL:
@@ -75,6 +80,20 @@ class Follower:
             except PlaneUnavailable as error:
                 self._status.note_outage(error)
                 time.sleep(STATUS_SECONDS)
+
+    def _take(self, item: dict[str, Any]) -> None:
+        """Show an item, or start again if the job has resumed from before the output that is shown."""
+        seq = self._log.cursor
+        if self._redraws.is_due(seq, item):
+            self._clear()
+            self._run = None
+            self._log = self._open_log()
+        elif self._redraws.admits(seq, item):
+            self.show(item)
+
+    def _clear(self) -> None:
+        self._shell.display_pub.clear_output(wait=True)
+        self._status.cleared()
 
     def _row(self) -> JobRow:
         row = self._plane.get(self._id)
@@ -117,8 +136,7 @@ class Follower:
         """Show one item of the log."""
         publisher = self._shell.display_pub
         if item.get("clear") or self._run not in (None, self._log.run):  # a new attempt replaces the output
-            publisher.clear_output(wait=True)
-            self._status.cleared()
+            self._clear()
         self._run = self._log.run
         if "text" in item:
             stream = sys.stderr if item["stream"] == "stderr" else sys.stdout

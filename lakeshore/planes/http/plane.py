@@ -626,6 +626,10 @@ class HttpDispatch(FileTransfers, HttpRules, WithoutHost):
                 own.start(fence, seqs[0])
                 saved.start(fence, seqs[-1])
 
+    def _cut_log(self, inv_id: str, worker_id: str, fence: int | None, after: int, before: int) -> None:
+        body = {**self._claim_fields(inv_id, worker_id, fence), "after": after, "before": before}
+        self._request("cut_log", protocol.CUT_LOG, body)
+
     # Complete
 
     def _ack(

@@ -322,6 +322,9 @@ UPDATE frame SET body = :body WHERE jid = :jid AND seq = :seq;
 -- name: cut_frames
 DELETE FROM frame WHERE jid = :jid AND seq > :last;
 
+-- name: cut_frames_between
+DELETE FROM frame WHERE jid = :jid AND seq > :since AND seq < :seq;
+
 -- name: cut_journal
 UPDATE journal SET closed = NULL, attempt_seq = :since, next_seq = :last + 1 WHERE jid = :jid;
 

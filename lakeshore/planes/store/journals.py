@@ -10,6 +10,7 @@ from lakeshore.planes import notifier
 from lakeshore.planes.content.store import Use
 from lakeshore.planes.contract import (
     CHECKPOINT_SUFFIX,
+    LOG_SUFFIX,
     SEQ_LIMIT,
     VARIABLES_SUFFIX,
     invocation_of,
@@ -131,6 +132,20 @@ class JournalStore(StoreBase):
                 checkpoints.keep(tx, self._ns, inv_id, pieces, last)
 
         self._write(work, durable=frame is not None and checkpoints.is_sync_due(self._ns, inv_id))
+
+    def _cut_log(self, inv_id: str, worker_id: str, fence: int | None, after: int, before: int) -> None:
+        claim = {**self._claim_params(inv_id, worker_id, fence), "any_worker": False}
+
+        def work(tx: Transaction) -> None:
+            self._check_claim(tx, claim)
+            for log in tx.rows("journal_end", {"ns": self._ns, "id": inv_id + LOG_SUFFIX}):
+                # The last frame stays, because a reader waits until it has reached that one.
+                tx.rows(
+                    "cut_frames_between",
+                    {"jid": log.jid, "since": after, "seq": min(before, log.next_seq - 1)},
+                )
+
+        self._write(work, durable=False)
 
     def _begin_attempt(self, tx: Transaction, journal: Row, attempt: int, **more: bool) -> None:
         """Append the frame that starts a new attempt to a journal, given its `jid` and `next_seq`."""

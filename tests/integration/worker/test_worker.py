@@ -17,7 +17,7 @@ import pytest
 from waiting import wait_until
 
 from lakeshore import Dispatch, InvocationFailed, SyncQueue, run, thunk
-from lakeshore.worker.journals import LOG_LIMIT, LOG_TAIL
+from lakeshore.worker.log_buffer import LOG_LIMIT, LOG_TAIL
 
 IMPATIENT = """
 from lakeshore.worker import heartbeat, process

@@ -26,7 +26,7 @@ from lakeshore.wire.large import Source
 DATA = bytes(range(256)) * 1000
 ROUTES = [each for each in vars(protocol).values() if isinstance(each, Route)]
 ROUTES += [Route(method, protocol.FILE_PATH) for method in ("GET", "PUT")]
-CHECKPOINTS = {protocol.CHECKPOINT, protocol.CHECKPOINT_CHUNK, protocol.RESUME}
+CHECKPOINTS = {protocol.CHECKPOINT, protocol.CHECKPOINT_CHUNK, protocol.CUT_LOG, protocol.RESUME}
 """Routes with a test of their own."""
 
 
@@ -202,9 +202,13 @@ def test_a_checkpoint_has_its_own_frames_though_responses_are_lost(lossy, connec
     save(second, b"new", b"1")
     assert saved() == [b"1", b"new"]
     append(second, "z")
+    plane.journal_extend("a.log", [b"0", b"1", b"2"], worker_id="w", fence=second.fence)
+    plane.cut_log("a", "w", after=0, before=2, fence=second.fence)
+    plane.journal_append("a.log", None, b"3", worker_id="w", fence=second.fence)
     plane.ack("a", "w", fence=second.fence, frame=wire.end_frame(3))
     frames = [wire.Frame.from_bytes(data) for _, data in plane.journal_read("a")]
     assert [frame.body for frame in frames if frame.kind is wire.FrameKind.VALUE] == ["x", "y", "z"]
+    assert list(plane.journal_read("a.log")) == [(0, b"0"), (2, b"2"), (3, b"3")]
     for route in CHECKPOINTS:
         assert any(matches(route, *each) for each in lossy.lost), route
 

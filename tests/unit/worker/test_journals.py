@@ -8,10 +8,11 @@ from waiting import wait_until
 
 from lakeshore import ClaimLost, Dispatch, PlaneUnavailable, WaitTimeout, wire
 from lakeshore.queues.stream import Stream
-from lakeshore.worker import journals as journals_module
+from lakeshore.worker import log_buffer
 from lakeshore.worker.cancel import CancelScope
 from lakeshore.worker.heartbeat import RunningJob
-from lakeshore.worker.journals import LOG_FRAMES_A_SECOND, LOG_LIMIT, LOG_TAIL, Flusher, Journals
+from lakeshore.worker.journals import Flusher, Journals
+from lakeshore.worker.log_buffer import LOG_FRAMES_A_SECOND, LOG_LIMIT, LOG_TAIL
 
 
 @pytest.fixture
@@ -168,7 +169,7 @@ def test_a_log_keeps_what_was_written(plane, flusher, written, logged):
 
 
 def test_of_a_display_the_last_update_is_kept_beyond_the_limit(plane, flusher, monkeypatch):
-    monkeypatch.setattr(journals_module, "DISPLAYS_LIMIT", 100)
+    monkeypatch.setattr(log_buffer, "DISPLAYS_LIMIT", 100)
     journals = journals_of(plane, flusher)
     for n in range(50):
         journals.display({"text/plain": f"{n:20}"}, "bar")

@@ -292,11 +292,25 @@ function follow(live, ns, id) {
     schedulePaint();
   });
 
-  stream(ns, `${id}.log`, signal, ([kind, , body, meta]) => {
-    if (kind === 2 && !(meta instanceof Map && meta.get("total"))) { news.log = []; news.logLength = 0; news.pictures = []; news.logRestart = true; schedulePaint(); return; }
+  // A job that resumes from a snapshot withdraws its later output. See lakeshore/operations/rewinds.py.
+  const withdrawn = [];
+  let lastShown = -1;
+  const clearLog = () => { news.log = []; news.logLength = 0; news.pictures = []; news.logRestart = true; schedulePaint(); };
+  stream(ns, `${id}.log`, signal, ([kind, , body, meta], seq) => {
+    if (kind === 2 && !(meta instanceof Map && meta.get("total"))) { clearLog(); return; }
     if (kind !== 0 || !(body instanceof Map)) return;
+    if (body.has("rewind")) {
+      const lastKept = Number(body.get("rewind"));
+      if (!(lastShown > lastKept)) return;
+      withdrawn.push([lastKept, seq]);
+      lastShown = -1;
+      clearLog();
+      return READ_AGAIN;
+    }
+    if (withdrawn.some(([after, before]) => after < seq && seq < before)) return;
+    lastShown = seq;
     const display = body.get("display"), text = body.get("text");
-    if (body.get("clear")) { news.log = []; news.logLength = 0; news.pictures = []; news.logRestart = true; }
+    if (body.get("clear")) clearLog();
     if (display instanceof Map) { news.pictures.push(display); if (news.pictures.length > PICTURES) news.pictures.shift(); }
     if (typeof text === "string") {
       news.log.push(text); news.logLength += text.length;
@@ -338,12 +352,15 @@ function showDisplay(parent, display) {
   while (parent.childElementCount > PICTURES) parent.firstChild.remove();
 }
 
+// What `onFrame` returns to have `stream` read the journal again from its start.
+const READ_AGAIN = Symbol("read again");
+
 // Passes each frame of a journal to `onFrame` once, and resumes from the cursor after a broken connection. A proxy such as
 // Jupyter's may buffer a response until it is complete, so a page that is served below a path prefix polls instead.
 async function stream(ns, journal, signal, onFrame) {
   const polls = location.pathname !== "/", longest = polls ? 2000 : 10000;
   let since = -1, pauseMs = 200;
-  while (!signal.aborted) {
+  requests: while (!signal.aborted) {
     try {
       const path = `v1/namespaces/${encodeURIComponent(ns)}/producer/invocations/${encodeURIComponent(journal)}/result/stream?since=${since}${polls ? "&wait=0" : ""}`;
       const answer = await fetch(path, { headers: headers({ Accept: "application/x-lakeshore-rows" }), signal, cache: "no-store" });
@@ -371,7 +388,11 @@ async function stream(ns, journal, signal, onFrame) {
             try { frame = decode(row.value[1].slice()); } catch (error) {
               if (error instanceof RangeError) frame = [0, 0, new Large(row.value[1].length), null];
             }
-            if (Array.isArray(frame)) onFrame(frame);
+            if (Array.isArray(frame) && onFrame(frame, since) === READ_AGAIN) {
+              since = -1;
+              await reader.cancel();
+              continue requests;
+            }
           }
           if (at) { buffer.copyWithin(0, at, end); end -= at; }
         }

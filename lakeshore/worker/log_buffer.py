@@ -1,0 +1,224 @@
+"""The output of a running job that has yet to be written to its log, and the limits of that log."""
+
+from __future__ import annotations
+
+from collections import deque
+from itertools import groupby
+from operator import itemgetter
+from typing import Any, Final, TypedDict
+
+LOG_FRAMES_A_SECOND: Final = 20
+LOG_LIMIT: Final = 4 * 1024 * 1024
+"""The maximum bytes of output that are written to a job's log while the job runs."""
+LOG_TAIL: Final = 1024 * 1024
+"""Beyond `LOG_LIMIT`, this many bytes of the latest output are written when the job finishes."""
+DISPLAYS_LIMIT: Final = 64 * 1024 * 1024
+"""The maximum bytes of displays in one job's log."""
+DISPLAYS_WAITING: Final = 20
+
+
+class BufferState(TypedDict):
+    """The attributes of a `LogBuffer` that a later attempt needs to continue the log."""
+
+    text_bytes: int
+    display_bytes: int
+    clears_next: bool
+    last_updates: list[dict[str, Any]]
+    tail: list[dict[str, Any]]
+    dropped: int
+    undisplayed: int
+
+
+class LogBuffer:
+    """Buffers one job's output for its log: merges writes, and limits their rate and total size."""
+
+    __slots__ = (
+        "_bytes",
+        "_clears_next",
+        "_displays",
+        "_exact",
+        "_items",
+        "_last_updates",
+        "_shown_from",
+        "_tail",
+        "_tail_bytes",
+        "_tokens",
+        "dropped",
+        "next_at",
+        "undisplayed",
+    )
+
+    def __init__(self, *, exact: bool = False) -> None:
+        self._exact = exact
+        self._items: list[dict[str, Any]] = []
+        self._bytes = 0
+        self._tokens = float(LOG_FRAMES_A_SECOND)
+        self._shown_from = 0.0
+        self._clears_next = False
+        self._last_updates: dict[str, dict[str, Any]] = {}  # displays over the limit, written at the end
+        self._displays = 0
+        self._tail: deque[tuple[str, str]] = deque()
+        self._tail_bytes = 0
+        self.dropped = 0
+        self.undisplayed = 0
+        self.next_at = 0.0
+
+    @property
+    def waits(self) -> bool:
+        """Whether there are items to write."""
+        return bool(self._items)
+
+    def state(self) -> BufferState:
+        """Return what `restore` needs. It does not include the items that `take` would return."""
+        return BufferState(
+            text_bytes=self._bytes,
+            display_bytes=self._displays,
+            clears_next=self._clears_next,
+            last_updates=list(self._last_updates.values()),
+            tail=self._tail_items(),
+            dropped=self.dropped,
+            undisplayed=self.undisplayed,
+        )
+
+    def restore(self, state: BufferState) -> None:
+        """Make this new buffer continue the one of an earlier attempt."""
+        self._bytes = state["text_bytes"]
+        self._displays = state["display_bytes"]
+        self._clears_next = state["clears_next"]
+        self._last_updates = {item["id"]: item for item in state["last_updates"]}
+        self.dropped = state["dropped"]
+        self.undisplayed = state["undisplayed"]
+        for item in state["tail"]:
+            for line in item["text"].splitlines(keepends=True):  # the tail drops whole entries
+                self._add_to_tail(item["stream"], line, _size(line))
+
+    def clear(self, *, wait: bool) -> None:
+        """Clear the log for its readers: immediately or, with `wait`, when more output arrives."""
+        self._clears_next = wait
+        if not wait:
+            self._items = [{"stream": "stdout", "text": [], "clear": True}]  # later text joins this item
+            self._tail.clear()
+            self._tail_bytes = self.dropped = 0
+
+    def add(self, stream: str, text: str) -> None:
+        """Add printed text."""
+        if self._clears_next:
+            self.clear(wait=False)
+        size = _size(text)
+        if self._bytes + size > LOG_LIMIT:
+            if not self._tail_bytes:
+                self._bytes = LOG_LIMIT
+                note = note_item(
+                    f"the log has reached {LOG_LIMIT >> 20} MiB; "
+                    "the last part of the output will be added when the job finishes"
+                )
+                self._items.append({"stream": note["stream"], "text": [note["text"]]})
+            self._add_to_tail(stream, text, size)
+            return
+        self._bytes += size
+        last = self._items[-1] if self._items else None
+        if last is not None and last.get("stream") == stream:
+            last["text"].append(text)
+        else:
+            self._items.append({"stream": stream, "text": [text]})
+
+    def _add_to_tail(self, stream: str, text: str, size: int) -> None:
+        self._tail.append((stream, text[-LOG_TAIL:]))
+        self._tail_bytes += _size(self._tail[-1][1])
+        self.dropped += size - _size(self._tail[-1][1])
+        while self._tail_bytes > LOG_TAIL and len(self._tail) > 1:
+            oldest = _size(self._tail.popleft()[1])
+            self._tail_bytes -= oldest
+            self.dropped += oldest
+
+    def _tail_items(self) -> list[dict[str, Any]]:
+        items = []
+        for stream, texts in groupby(self._tail, key=itemgetter(0)):
+            text = "".join(text for _, text in texts)
+            items.append({"stream": stream, "text": text.encode("utf-8", "replace").decode()})
+        return items
+
+    def show(self, item: dict[str, Any]) -> None:
+        """Add a display."""
+        bundle, id = item["display"], item.get("id")
+        if self._clears_next:
+            self.clear(wait=False)
+        size = sum(len(data) for data in bundle.values() if isinstance(data, (str, bytes)))
+        if self._displays + size > DISPLAYS_LIMIT:
+            if id is None:
+                self.undisplayed += 1
+            else:
+                self._last_updates[id] = item
+            return
+        self._displays += size
+        is_new = not id or item.get("update") is False
+        earlier = (
+            None if is_new else next((n for n, old in enumerate(self._items) if old.get("id") == id), None)
+        )
+        if earlier is not None:
+            self._items[earlier] = {**self._items[earlier], "display": bundle}
+            return
+        waiting = [] if self._exact else [other for other in self._items if "display" in other]
+        if len(waiting) >= DISPLAYS_WAITING:  # drop the oldest, because readers want the latest
+            self._items.remove(waiting[0])
+            self.undisplayed += 1
+        self._items.append(item)
+
+    def take(self, now: float, *, last: bool) -> list[dict[str, Any]]:
+        """Remove and return the items to write: in order if the rate limit allows, else merged by stream."""
+        self._tokens = min(
+            float(LOG_FRAMES_A_SECOND), self._tokens + (now - self._shown_from) * LOG_FRAMES_A_SECOND
+        )
+        self._shown_from = now
+        items, self._items = self._items, []
+        if self._exact:  # all items together count as one commit
+            self._tokens = len(items) + min(self._tokens, LOG_FRAMES_A_SECOND) - 1
+        elif len(items) > self._tokens:
+            items = _merged(items)
+        if len(items) > self._tokens and not (last or self._exact):  # the displays alone exceed the rate
+            room = max(1, int(self._tokens))
+            items, self._items = items[:room], items[room:]
+        self._tokens -= len(items)
+        self.next_at = now + (0.02 if self._tokens >= 2 else (2 - self._tokens) / LOG_FRAMES_A_SECOND)
+        taken = [
+            {**item, "text": "".join(item["text"]).encode("utf-8", "replace").decode()}
+            if "stream" in item
+            else item
+            for item in items
+        ]
+        if last and self.dropped:
+            taken.append(note_item(f"{self.dropped:,} bytes of output dropped here"))
+        if last:
+            taken += self._last_updates.values()
+            taken += self._tail_items()
+        if last and self.undisplayed:
+            taken.append(
+                note_item(
+                    f"{self.undisplayed:,} displays dropped; the limit is 20 per second and 64 MiB per job"
+                )
+            )
+        return taken
+
+
+def _size(text: str) -> int:
+    return len(text) if text.isascii() else len(text.encode("utf-8", "replace"))
+
+
+def note_item(text: str) -> dict[str, Any]:
+    """Return the log item for a note from lakeshore."""
+    return {"stream": "stderr", "text": f"\n[lakeshore: {text}]\n"}
+
+
+def _merged(items: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    streams: dict[str, dict[str, Any]] = {}
+    merged: list[dict[str, Any]] = []
+    for item in items:
+        stream = item.get("stream")
+        if stream is None:
+            merged.append(item)
+        elif stream in streams:
+            streams[stream]["text"] += item["text"]
+        else:
+            streams[stream] = item
+            merged.append(item)
+    return merged
