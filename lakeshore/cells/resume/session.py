@@ -39,9 +39,9 @@ _OVERDUE_SECONDS: Final = 15.0
 
 def latest_snapshot(cell: Cell, sink: Sink) -> Snapshot | None:
     """Return the snapshot that an earlier attempt has left, or None."""
-    if "snapshots" not in cell or context.current().fence <= 1:
+    if "snapshots" not in cell:
         return None
-    return sink.resume(snapshots.read)
+    return sink.snapshot(snapshots.read)
 
 
 class Session:
@@ -91,7 +91,10 @@ class Session:
                 stack.enter_context(aspect.watching())
             if self.is_resumed:
                 self._restore()
+                self.sink.rewind()
                 self._pace = self._new_pace()
+            elif self._has_given_up:
+                self.sink.start_over()
             self._tick()
             stack.callback(self._finish_report)
             stack.enter_context(_ticking(self._tick))
@@ -135,7 +138,6 @@ class Session:
         """End this process, and let the next attempt start at the first line."""
         note = f"the cell started again from its first line, because {reason}. It is no longer saved"
         self._report.notes = [note]
-        self.sink.start_over()
         with contextlib.suppress(Obstacle):  # the next attempt then gets here too
             self._writer.commit(self._snapshot(None))
         self.sink.leave()
