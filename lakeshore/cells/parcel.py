@@ -235,7 +235,7 @@ class Packer:
         try:
             with warnings.catch_warnings(action="ignore"):
                 pickler.dump(value)
-            parts = [file.getbuffer(), *(buffer.raw() for buffer in buffers)]
+            parts = [memoryview(file.getvalue()), *(buffer.raw() for buffer in buffers)]
         except Exception as error:  # noqa: BLE001 - a user's object may raise anything
             self.refused[name] = _reason(name, value, pickler.last, error)
             del self.probes[name]

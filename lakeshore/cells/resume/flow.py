@@ -178,7 +178,7 @@ class Flow:
             self._line_offset += tree.body[0].lineno
             return tree
         activation = self._activations.pop(0) if self.is_skipping else None
-        rewritten = rewrite(tree.body, 0, self._keys, activation and activation.target)
+        rewritten = self._rewrite(tree.body, 0, activation)
         new = ast.Module(rewritten.statements, [])
         if not _compiles(new):
             rewritten = Rewritten()
@@ -186,6 +186,9 @@ class Flow:
         self._root = Body(rewritten)
         self._register(self._root, activation)
         return new
+
+    def _rewrite(self, statements: list[ast.stmt], depth: int, activation: Activation | None) -> Rewritten:
+        return rewrite(statements, depth, self._keys, None if activation is None else activation.target)
 
     def _register(self, body: Body, activation: Activation | None) -> None:
         rewritten = body.rewritten
@@ -272,7 +275,7 @@ class Flow:
 
     def _compile(self, site: Site, definition: Definition, activation: Activation | None) -> Body:
         depth = site.point.place.depth
-        rewritten = rewrite(definition.node.body, depth, self._keys, activation and activation.target)
+        rewritten = self._rewrite(definition.node.body, depth, activation)
         body = Body(rewritten, site, definition.code, cells_key=next(self._keys))
         restored = () if activation is None else (activation.variables, activation.cells)
         body.code = functions.compile_copy(definition, rewritten.statements, body.cells_key, *restored)

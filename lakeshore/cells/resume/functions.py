@@ -47,7 +47,7 @@ def _find(code: CodeType, text: str) -> Definition | None:
         return None
     for statement in tree.body:
         for node, class_name in _functions_in(statement, None):
-            first_line = min(each.lineno for each in (node, *node.decorator_list))
+            first_line = min([node.lineno, *(each.lineno for each in node.decorator_list)])
             if node.name != code.co_name or first_line != code.co_firstlineno:
                 continue
             # The file may have been edited since. IPython compiles each statement by itself.
@@ -162,10 +162,10 @@ def compile_copy(
     ).body[0]
     declared, function = outer.body
     function.args = _without_values(definition.node.args)
+    line = code.co_firstlineno
+    on_first_line = ast.Pass(lineno=line, end_lineno=line, col_offset=0, end_col_offset=0)
     for node in ast.walk(outer):
-        if "lineno" in node._attributes:
-            node.lineno = node.end_lineno = code.co_firstlineno
-            node.col_offset = node.end_col_offset = 0
+        ast.copy_location(node, on_first_line)
     declared.names = [code.co_qualname]
     function.name = code.co_qualname
     function.body[-1].body = statements

@@ -329,6 +329,7 @@ class _Rewriter:
 def _with_operand(statement: Any, value: ast.expr, slot: Slot, *, is_target: bool) -> list[ast.stmt]:
     """Return ``x += value`` or ``results.append(value)`` in a form that holds the first operand in `slot`."""
     if isinstance(statement, ast.AugAssign):
+        assert isinstance(statement.target, ast.Name)
         operand: ast.expr = _name(statement.target.id)
         addition = ast.AugAssign(_held(slot.key, ast.Store), statement.op, value)
         rest: list[ast.stmt] = [addition, ast.Assign([statement.target], _pop(slot.key))]
@@ -345,7 +346,7 @@ def _name(name: str) -> ast.expr:
     return ast.Name(name, ast.Load())
 
 
-def _held(key: int, context: type[ast.expr_context] = ast.Load) -> ast.expr:
+def _held(key: int, context: type[ast.expr_context] = ast.Load) -> ast.Subscript:
     return ast.Subscript(_name(HELD), ast.Constant(key), context())
 
 

@@ -1,0 +1,160 @@
+"""Rewritten code behaves like the original, and continues from any of its save points."""
+
+import ast
+import contextlib
+import itertools
+import linecache
+import random
+import traceback
+import weakref
+
+import pytest
+from generated_loops import RESULT, START, generate
+
+from lakeshore.cells.ending import variables_in
+from lakeshore.cells.parcel import Packer, unpack
+from lakeshore.cells.resume import position
+from lakeshore.cells.resume.flow import Flow
+from lakeshore.cells.resume.pace import DEPTHS
+from lakeshore.cells.table import Table
+
+_files = (f"<generated cell {n}>" for n in itertools.count())
+
+
+class Killed(BaseException):
+    pass
+
+
+def define(text, names):
+    file = next(_files)
+    linecache.cache[file] = (len(text), None, text.splitlines(keepends=True), file)
+    exec(compile(text, file, "exec", dont_inherit=True), names)
+
+
+class Attempt:
+    """Runs a cell in this process. It is saved and killed at its point number `last`."""
+
+    def __init__(self, names, last=None):
+        self.names = names
+        self.last = last
+        self.lines = []
+        self.saved = None
+        self.file = next(_files)
+        self.flow = Flow(names, self.file, self.on_point, pytest.fail)
+
+    def on_point(self, point):
+        self.lines.append(point.place.statement.lineno)
+        if len(self.lines) != self.last:
+            return
+        at = position.capture(self.flow, point, self.names)
+        packer = Packer(Table(self.names))
+        for name, value in (variables_in(self.names) | at.values).items():
+            packer.add(name, value)
+        parcel = packer.pack()
+        assert not packer.refused
+        self.saved = at.frames, parcel, random.getstate()
+        raise Killed
+
+    def restore(self, frames, parcel, state):
+        values = {name: value for name, value, _ in unpack(parcel, Table(self.names))}
+        self.names.update(variables_in(values))
+        self.flow.resume(position.activations(frames, values, self.names))
+        random.setstate(state)
+
+    def run(self, cell):
+        linecache.cache[self.file] = (len(cell), None, cell.splitlines(keepends=True), self.file)
+        with self.flow.installed(), contextlib.suppress(Killed):
+            for depth in DEPTHS:
+                self.flow.enable(depth, True)
+            tree = self.flow.transform(ast.parse(cell))
+            exec(compile(tree, self.file, "exec", dont_inherit=True), self.names)
+        return self
+
+
+def fresh(*cells):
+    names = {"__name__": "__main__"}
+    for cell in cells:
+        define(cell, names)
+    return names
+
+
+@pytest.fixture(autouse=True)
+def _random_state():
+    state = random.getstate()
+    yield
+    random.setstate(state)
+
+
+def check(seed):
+    definitions, cell = generate(seed)
+    plain = fresh(START, definitions, cell)
+    expected = eval(RESULT, plain)
+    whole = Attempt(fresh(START, definitions)).run(cell)
+    assert eval(RESULT, whole.names) == expected
+    assert whole.names.keys() == plain.keys()
+
+    choices = random.Random(seed)
+    longest = len(whole.lines) // 3 + 1
+    attempt = Attempt(fresh(START, definitions), choices.randint(1, longest)).run(cell)
+    assert attempt.saved
+    while attempt.saved:
+        saved = attempt.saved
+        attempt = Attempt(fresh(), choices.randint(1, longest))
+        attempt.restore(*saved)
+        attempt.run(cell)
+    assert eval(RESULT, attempt.names) == expected, f"{definitions}\n{cell}"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(25))
+def test_a_generated_cell_resumes_anywhere(seed):
+    check(seed)
+
+
+def test_a_traceback_has_the_same_frames_and_positions():
+    names = fresh("def fit(n):\n    for i in range(n):\n        with open(i * 'x'): abs(i)")
+    cell = "for n in [0, 1]:\n    x = fit(n)"
+
+    def frames(run):
+        with pytest.raises(FileNotFoundError) as raised:
+            run()
+        found = [each for each in traceback.extract_tb(raised.tb) if each.filename.startswith("<generated")]
+        return [(each.name, each.lineno, each.colno, each.end_colno) for each in found]
+
+    assert frames(lambda: Attempt(names).run(cell)) == frames(lambda: define(cell, names))
+
+
+def test_objects_are_freed_as_early_as_without_save_points():
+    names = fresh(
+        "class Items:\n    def __iter__(self): return self\n    def __next__(self): return 1\n"
+        "    def fit(self):\n        for _ in range(2): abs([self for _ in 'a'] and 1)"
+    )
+    names["ref"] = weakref.ref
+    cell = (
+        "items = Items()\nalive = ref(items)\nitems.fit()\nfor _ in items: break\ndel items\nleft = alive()"
+    )
+    assert Attempt(names).run(cell).names["left"] is None
+
+
+def test_a_function_whose_source_has_changed_runs_as_it_was_defined():
+    names = fresh("def fit():\n    for i in range(3): abs(i)\n    return 1")
+    lines = linecache.cache[names["fit"].__code__.co_filename][2]
+    lines[-1] = "    return 2"
+    assert Attempt(names).run("x = fit()").names["x"] == 1
+
+
+def test_a_function_keeps_its_name_locals_and_recursion():
+    names = fresh(
+        "def walk(n, *rest, **more):\n    for i in range(n):\n        walk(n - 1)\n"
+        "    return sorted(locals()), (lambda: 0).__qualname__"
+    )
+    attempt = Attempt(names).run("x = walk(3)")
+    assert names["x"] == names["walk"](3)
+    assert attempt.lines.count(3) == 3
+    with pytest.raises(TypeError, match=r"^walk\(\) missing 1 required"):
+        Attempt(names).run("walk()")
+
+
+def test_a_cell_that_nests_as_deeply_as_python_allows_still_runs():
+    cell = "".join(f"{' ' * depth}for _ in [1]:\n" for depth in range(19)) + " " * 19 + "x = abs(-1)"
+    assert Attempt(fresh()).run(cell).names["x"] == 1
