@@ -28,7 +28,8 @@ from lakeshore.planes.contract import check_name
 from lakeshore.planes.default import open_plane, require_own_workers
 from lakeshore.planes.workers import Share
 from lakeshore.text import nearest, parse_duration
-from lakeshore.worker import os_process
+from lakeshore.worker import os_process, time_limit
+from lakeshore.worker.disturbance import watch
 from lakeshore.worker.options import DRAIN, DRAIN_AT_ONCE, THREAD_INSTEAD, Event, WorkerOptions
 
 if TYPE_CHECKING:
@@ -267,6 +268,8 @@ def main(argv: Sequence[str] | None = None) -> int:
         except ValueError as exc:
             parser().fail(exc)
     stop = _StopRequests(detached)
+    if flags.isolation == "inline":
+        watch.start(lambda: stop.is_requested)
     if flags.drain_on_eof:
         stop.watch_stdin()
     plane = spawned = None
@@ -318,6 +321,8 @@ class _StopRequests:
         for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
             if number != signal.SIGHUP or signal.getsignal(number) is not signal.SIG_IGN:  # nohup
                 signal.signal(number, self._on_signal)
+        if settings.allocation():
+            signal.signal(signal.Signals[time_limit.SIGNAL_NAME], self._on_time_limit)
         os_process.end_by_default()
 
     def watch_stdin(self) -> None:
@@ -336,6 +341,13 @@ class _StopRequests:
     def _on_signal(self, number: int, frame: FrameType | None) -> None:
         self._signals += 1
         self._request(at_once=self._signals > 1)
+        if number == signal.SIGTERM:  # an inline job's subprocesses may have received it too
+            watch.note_signal()
+
+    def _on_time_limit(self, number: int, frame: FrameType | None) -> None:
+        self._signals = 0  # SLURM's own signal must not interrupt a cell that is storing its variables
+        if self.worker is not None:
+            self.worker.reach_time_limit()
 
     def _request(self, *, at_once: bool) -> None:
         if at_once:

@@ -97,8 +97,12 @@ class Cluster(LabMachine):
             ProctrackType=proctrack/linuxproc TaskPlugin=task/none MpiDefault=none MailProg=/bin/true
             SelectType=select/cons_tres SelectTypeParameters=CR_CPU GresTypes=gpu MessageTimeout=60
             SlurmdParameters=config_overrides SchedulerParameters=batch_sched_delay=0,sched_interval=1
+            JobAcctGatherType=jobacct_gather/linux JobAcctGatherParams=OverMemoryKill
+            JobAcctGatherFrequency=task=2
         """.split()
-        settings += [f"NodeName={name} NodeAddr={_ADDRESSES[name]} CPUs=8 Gres=gpu:2" for name in NODES]
+        settings += [
+            f"NodeName={name} NodeAddr={_ADDRESSES[name]} CPUs=8 RealMemory=8000 Gres=gpu:2" for name in NODES
+        ]
         settings += [f"PartitionName=gpu Nodes={','.join(NODES)} Default=YES State=UP"]
         (folder / "slurm.conf").write_text("".join(f"{line}\n" for line in settings))
         self._start(

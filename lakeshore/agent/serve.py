@@ -80,7 +80,7 @@ class Agent:
         self._logins = Logins()
         self._workers = Workers(layout, layout.folder("worker-home"), self._expire_leases, self._login_of)
         self._seeing_gpus: set[str] = set()  # the shares whose frameworks have passed their check
-        self._allocations = Allocations(layout)
+        self._allocations = Allocations(layout, store)
         self._demand: Demand = {}
         self._witness: subprocess.Popen[bytes] | None = None
         self._lock = Lock()

@@ -31,7 +31,7 @@ from lakeshore.gpus import Assignment, with_assignment
 from lakeshore.gpus.load import Load
 from lakeshore.locks import Lock
 from lakeshore.planes.place import short_id
-from lakeshore.worker import launch, record
+from lakeshore.worker import launch, record, time_limit
 from lakeshore.worker.cores import thread_limits
 from lakeshore.worker.record import Record
 
@@ -344,23 +344,31 @@ class Workers:
             for found in self._running().values():
                 self._retire(found)
 
-    def kill(self, jobs: Collection[str]) -> None:
-        """Kill the workers that are running these jobs."""
+    def reach_time_limit(self, seconds: float, jobs: Collection[str]) -> None:
+        """Announce a time limit to the workers of the `jobs` that had all of it, and release other jobs."""
+        time_limit.write(self._home, seconds)
         for found in self.running():
             if found.current in jobs:
-                _signal(found, signal.SIGKILL)
+                _signal(found, signal.Signals[time_limit.SIGNAL_NAME])
+            else:
+                _release(found)
 
     def stop(self) -> None:
         """Return the running jobs to their queues, and wait for the workers to exit."""
         with self._lock:
             self._is_stopped = True
             for found in self._running().values():
-                _signal(found, signal.SIGTERM)
-                _signal(found, signal.SIGINT)  # a different signal, because two SIGTERMs may be merged
+                _release(found)
             deadline = time.monotonic() + _STOP_SECONDS
             while self._running() and time.monotonic() < deadline:
                 time.sleep(0.05)
             self._note_exits(self._running())
+
+
+def _release(found: Record) -> None:
+    """Make a worker return its job to the queue immediately, and exit."""
+    _signal(found, signal.SIGTERM)
+    _signal(found, signal.SIGINT)  # a different signal, because two SIGTERMs may be merged
 
 
 def _signal(found: Record, number: int) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import math
 import re
+import sys
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
@@ -160,7 +161,7 @@ def keeping(namespace: dict[str, Any], keep: Mapping[str, Any], sink: Sink) -> I
         yield
     finally:
         if sink.process == process_token():  # not in a process that the cell forked
-            sink.finish()
+            sink.finish(has_failed=sys.exception() is not None)
             store()
 
 

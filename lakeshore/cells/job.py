@@ -219,7 +219,7 @@ def _execute(
         with accesses.watching(reads.note), _resumable(shell, cell, stay, sink, reads, snapshot):
             error = shell.execute(cell)
         os_process.exit_if_forked(sink.process, error)
-        sink.finish()
+        sink.finish(has_failed=error is not None)
     except JobCancelled as stopped:  # between two statements, or just after the last
         sink.finish()
         error = stopped

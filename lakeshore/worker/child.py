@@ -35,6 +35,7 @@ from lakeshore.planes.contract import Claimed
 from lakeshore.wire.codecs import plain_packb
 from lakeshore.worker import display, gpu_use, os_process, output, patches, pipe
 from lakeshore.worker.cancel import CancelScope
+from lakeshore.worker.disturbance import watch
 from lakeshore.worker.execute import perform
 from lakeshore.worker.options import Rules
 from lakeshore.worker.os_process import ProcessState
@@ -204,8 +205,11 @@ class Reports:
         """Record that this process holds a notebook's objects, and that `callback` drops them."""
         self.release = callback
 
-    def finish(self) -> None:
+    def finish(self, *, has_failed: bool = False) -> None:
         """Disable cancellation, and ask the parent for time to store the cell's variables."""
+        if self._cancel.reason is None and watch.is_disturbed(has_failed=has_failed):
+            self.leave()
+        watch.finish_job()
         self._cancel.close()
         self._is_finishing = True
         self._line.send("finishing", *self._name)
@@ -405,6 +409,7 @@ class ChildMain:
         self._line = ParentPipe(sock)
         self._life = life
         self._draining = False
+        self._is_asked_to_stop = False  # whether the parent wants to stop the current job
         self._holder = ""
         self._release: Callable[[], object] | None = None  # drops the notebook's objects
         self._directory, self._state = Path.cwd(), ProcessState(environ=True)
@@ -414,6 +419,8 @@ class ChildMain:
 
     def serve(self) -> None:
         """Run jobs until the parent closes the socket."""
+        signal.signal(signal.SIGTERM, self._on_term)
+        watch.start(self._is_draining, self._read_life)
         while self._inbox.receive():
             self._messages.extend(self._inbox.take())
             while self._messages:
@@ -493,6 +500,7 @@ class ChildMain:
         self._line.send("ready", "", 0)
 
     def _job(self, id: str, envelope: bytes, attempt: int, queue: str, fence: int) -> None:
+        self._is_asked_to_stop = False
         signal.signal(signal.SIGTERM, self._on_term)  # a job may have replaced the handler
         for stream in self._streams:
             stream.restore()
@@ -534,20 +542,22 @@ class ChildMain:
         reports.release = None  # a thread of the cell may keep its sink alive
         reports.end("holds", self._release is not None, gpu_use.is_used_here())
 
-    def _read_life(self) -> bytes:
-        """Return the numbers of the jobs that the parent wants to stop, and note an announced drain."""
+    def _read_life(self) -> bool:
+        """Return whether the parent wants to stop the current job, and note an announced drain."""
         try:
             numbers = os.read(self._life, 64)
         except BlockingIOError:
             numbers = b""
         self._draining = self._draining or pipe.DRAINS in numbers
-        return numbers
+        self._is_asked_to_stop = self._is_asked_to_stop or self._number in numbers
+        return self._is_asked_to_stop
 
     def _on_term(self, signum: int, frame: FrameType | None) -> None:
-        numbers = self._read_life()
         # A SIGTERM that the parent did not announce was sent to all processes of a service that is stopping.
-        # Ignore it: the parent drains, and the job gets its grace period.
-        if self._number in numbers and self._cancel is not None:
+        # The parent drains, and the job gets its grace period.
+        if not self._read_life():
+            watch.note_signal()
+        elif self._cancel is not None:
             self._cancel.stop("lost")
 
 

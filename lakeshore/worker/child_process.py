@@ -252,7 +252,7 @@ class ChildProcess:
     def announce_drain(self) -> None:
         """Notify the function that the worker is draining. This avoids signals, which it might handle."""
         assert self._process.stdin is not None
-        with contextlib.suppress(OSError):
+        with contextlib.suppress(OSError, ValueError):  # the child has exited, or the pipe has been closed
             os.write(self._process.stdin.fileno(), bytes([pipe.DRAINS]))
 
     def terminate(self) -> None:

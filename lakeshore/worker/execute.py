@@ -48,6 +48,7 @@ from lakeshore.wire.content import LazyOpener, Opener, Split
 from lakeshore.wire.large import BYTES, Packed, cut
 from lakeshore.worker import checkpoints, display, os_process, output, patches
 from lakeshore.worker.cancel import CancelScope
+from lakeshore.worker.disturbance import watch
 from lakeshore.worker.options import Rules
 from lakeshore.worker.outcome import Document, Done, Failed, Outcome, Stopped, failed, user_traceback
 from lakeshore.worker.output import COMMIT_BYTES, Sink
@@ -88,6 +89,7 @@ def perform(
         If a frame was rejected because another worker has the job.
     """
     run = _Run(envelope, claimed, rules, sink, cancel)
+    watch.begin_job()
     value, exc = cancel.run(copy_context().run, run.steps)
     if isinstance(exc, ClaimLost) and run.refused_frame is exc:
         raise exc
@@ -95,6 +97,8 @@ def perform(
         return value
     if cancel.reason is not None:  # a stopped function has no result, even if it returned normally
         return Stopped(cancel.reason, None if exc is None else user_traceback(exc), run.frames)
+    if watch.is_disturbed(has_failed=exc is not None):
+        return Stopped("release", None, run.frames)
     if exc is not None:
         return failed(exc, refused=run.refused is exc, frames=run.frames)
     assert isinstance(value, Done)
@@ -465,6 +469,7 @@ class _Run:
     def emit(self, value: Any) -> None:
         """Write one yielded value."""
         self._check_process("yield")
+        self._stop_if_disturbed()
         if self._rules.remote is not None:
             self._publish(current(), strings(value))  # a reader of the stream may open the file immediately
         try:
@@ -493,6 +498,7 @@ class _Run:
     def _save(self, value: Any, keys: list[str]) -> None:
         """Write a checkpoint. If the worker is draining, stop the function once the checkpoint is stored."""
         self._check_process("run.checkpoint")
+        self._stop_if_disturbed()
         self._sink.has_own_checkpoints = True
         self._publish(current(), keys)
         split = Split(self._splits)
@@ -613,6 +619,11 @@ class _Run:
                 "own process. To pass values between the two processes, use a pipe or a "
                 "`multiprocessing.Queue`"
             )
+
+    def _stop_if_disturbed(self) -> None:
+        """Return the job to its queue instead of storing a value that a subprocess may not have finished."""
+        if watch.is_disturbed(trusts_handler=True):
+            self._cancel.end_saved()
 
     def _is_forked(self) -> bool:
         return os_process.process_token() != self._sink.process

@@ -25,6 +25,7 @@ from lakeshore.planes.contract import (
 from lakeshore.retry import Backoff, retry
 from lakeshore.states import State
 from lakeshore.worker.outcome import Reason
+from lakeshore.worker.time_limit import Saves
 
 CHECK_EVERY: Final = 0.5
 """Seconds between two reads of a running job's row."""
@@ -81,6 +82,10 @@ class RunningJob:
         Called by the heartbeat about twice a second, once the job has run for `WATCH_AFTER`.
     released : bool
         Whether the job was released while its function was still running. Its result is then ignored.
+    saves : Saves or None
+        In a SLURM allocation, whether this attempt has saved progress.
+    is_at_time_limit : bool
+        Whether the job is being stopped because it has used a whole allocation.
     """
 
     __slots__ = (
@@ -89,12 +94,14 @@ class RunningJob:
         "claimed",
         "deadline",
         "has_checkpoint",
+        "is_at_time_limit",
         "lapse_logged",
         "lease_until",
         "log",
         "on_check",
         "released",
         "renew_at",
+        "saves",
         "started_at",
         "stop_sent_at",
         "stopped_at",
@@ -123,6 +130,13 @@ class RunningJob:
         self.check_at = now + CHECK_EVERY
         self.stopped_at = self.stop_sent_at = 0.0
         self.released = self.lapse_logged = self.has_checkpoint = False
+        self.saves: Saves | None = None
+        self.is_at_time_limit = False
+
+    @property
+    def has_progress(self) -> bool:
+        """Whether this attempt is known to have saved progress."""
+        return self.saves is not None and self.saves.has_progress()
 
     @property
     def reason(self) -> Reason | None:
@@ -227,6 +241,8 @@ class Heartbeat(threading.Thread):
             self._escalate(job, now, at_once=left == -math.inf)
         elif left is not None and left <= 0:
             self._stop_job(job, "release", now, at_once=left == -math.inf)
+        elif job.is_at_time_limit:
+            self._stop_job(job, "release" if job.has_progress else "timeout", now)
         elif now >= job.deadline:
             self._stop_job(job, "timeout", now)
         elif left is not None and job.cancel is not None:

@@ -12,6 +12,7 @@ from lakeshore.functions.body import carrying
 from lakeshore.planes.contract import Claimed, Plane
 from lakeshore.worker import display, patches
 from lakeshore.worker.cancel import CancelScope
+from lakeshore.worker.disturbance import watch
 from lakeshore.worker.execute import perform
 from lakeshore.worker.heartbeat import RunningJob
 from lakeshore.worker.journals import Flusher, Journals
@@ -136,9 +137,11 @@ class _InlineJournals(Journals):
     def on_release(self, callback: Callable[[], object]) -> None:
         """Do nothing, because only a child process holds a notebook's objects."""
 
-    def finish(self) -> None:
+    def finish(self, *, has_failed: bool = False) -> None:
         """Disable cancellation, so that the cell's variables can be stored."""
         assert self._cancel is not None
+        if self._cancel.reason is None and watch.is_disturbed(has_failed=has_failed):
+            self.leave()
         self._cancel.close()
 
     def leave(self) -> NoReturn:

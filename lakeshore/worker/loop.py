@@ -267,7 +267,16 @@ class Worker:
             self._draining_since = time.monotonic()
         if at_once:
             self._at_once = True
+        for job in self.running:  # the heartbeat would do this too, but it may be waiting for the plane
+            if job.cancel is not None:
+                job.cancel.drain()
         self.heartbeat.wake()
+
+    def reach_time_limit(self) -> None:
+        """Stop the running jobs, which have had a whole allocation. See `lakeshore.worker.time_limit`."""
+        for job in self.running:
+            job.is_at_time_limit = True
+        self.drain()
 
     def release_running(self) -> None:
         """Release all jobs without waiting for their functions, because the process is about to exit."""

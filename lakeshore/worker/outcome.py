@@ -39,7 +39,8 @@ _ASYNCIO: Final = tuple(str(Path(os.__file__).parent / name) for name in ("async
 
 Reason = Literal["lost", "cancelled", "timeout", "release", "saved"]
 """Why a job function is stopped: another worker has the job, the job was cancelled, it exceeded its timeout,
-a draining worker's grace period is over, or the job saved a checkpoint during that grace period."""
+a draining worker's grace period is over or its signal has disturbed the job, or the job has stopped itself
+during that grace period."""
 
 
 class CannotRun(LakeshoreError):
@@ -224,9 +225,10 @@ def how_ended(code: int, kills: MemoryKills | None = None, usage: Usage | None =
     figure = "" if usage is None else f". {usage.last_text()}"
     if kills is not None and kills.has_risen():
         figure = figure or f". The limit is {size(memory_limit())}"
+        more = "connect again with a higher --mem" if settings.allocation() else "give the worker more memory"
         return (
             f"was killed for lack of memory ({name}){figure}. Use smaller batches, run fewer jobs at once, "
-            "or give the worker more memory"
+            f"or {more}"
         )
     if usage is not None and usage.is_near_limit:
         return f"was killed by {name} (signal {-code}), likely for lack of memory{figure}"
@@ -366,14 +368,13 @@ def earlier_attempts(plane: Plane, claimed: Claimed) -> EarlierAttempts:
     summary += memory
     if losses < POISON_LOSSES or checkpoints.losses_since(plane, claimed, losses) < POISON_LOSSES:
         return EarlierAttempts(losses, None, summary)
-    time_limit = (
-        ". When a SLURM allocation reaches its time limit, that counts as a worker dying unless the job has "
-        "saved a checkpoint. Raise --time, or call run.checkpoint"
-    )
+    advice = ""
+    if settings.allocation():
+        advice = ". The logs of the SLURM allocations, in ~/.lakeshore/agent/logs, may say what ended them"
     refusal = Failed(
         "PoisonPill",
         f"{losses} workers died while running this job (killed, crashed or out of memory), so it will not be "
-        f"retried{memory}. Fix the cause, then requeue the job{time_limit if settings.allocation() else ''}",
+        f"retried{memory}. Fix the cause, then requeue the job{advice}",
         refused=True,
     )
     return EarlierAttempts(losses, refusal, summary)

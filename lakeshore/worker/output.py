@@ -82,8 +82,11 @@ class Sink(Observer, Protocol):
         """
         ...
 
-    def finish(self) -> None:
-        """Disable cancellation, because the cell has finished and its variables are being stored."""
+    def finish(self, *, has_failed: bool = False) -> None:
+        """Disable cancellation, because the cell has finished and its variables are being stored.
+
+        A job that is disturbed (see `lakeshore.worker.disturbance`) leaves instead.
+        """
         ...
 
     def checkpoint(

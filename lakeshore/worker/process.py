@@ -43,26 +43,28 @@ Short jobs are sent ahead, so that the child can run them without a pause. Each 
 pipe, and both processes can read that pipe. Whichever reads the byte first decides whether the job starts or
 is taken back.
 
-To stop a job, the worker writes the job's number to the life line and sends SIGTERM. The child ignores a
-SIGTERM without the number of its current job. If the job does not stop, the worker kills the process group.
+To stop a job, the worker writes the job's number to the life line and sends SIGTERM. If the job does not
+stop, the worker kills the process group. For any other SIGTERM, see `lakeshore.worker.disturbance`.
 """
 
 from __future__ import annotations
 
 import contextlib
 import math
+import signal
 import sys
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from lakeshore import posix, wire
+from lakeshore import posix, settings, wire
 from lakeshore.errors import ClaimLost, DispatchError
 from lakeshore.locks import Lock
 from lakeshore.planes.contract import Claimed, Plane
 from lakeshore.worker import pipe
 from lakeshore.worker.child_process import ChildProcess
+from lakeshore.worker.disturbance import DRAIN_WAIT, wait_for
 from lakeshore.worker.heartbeat import RunningJob
 from lakeshore.worker.journals import Flusher, Journals
 from lakeshore.worker.keeper import Holdings, Keeper
@@ -82,6 +84,7 @@ from lakeshore.worker.outcome import (
     how_ended,
 )
 from lakeshore.worker.pipe import Spawned
+from lakeshore.worker.time_limit import Saves
 
 if TYPE_CHECKING:
     from lakeshore.wire import Envelope
@@ -105,15 +108,14 @@ class ChildCancelHandle:
         self._terminated_at = self._finishing_at = -math.inf
         self._lock = Lock()
         self._open = True
-        self._draining = False
+        self.is_draining = False
         self.reason: Reason | None = None
 
     def drain(self) -> None:
-        """Notify the function that the worker is shutting down."""
-        with self._lock:
-            if self._open and not self._draining:
-                self._draining = True
-                self._child.announce_drain()
+        """Notify the function that the worker is shutting down. A signal handler may call this."""
+        if self._open and not self.is_draining:
+            self.is_draining = True
+            self._child.announce_drain()
 
     def stop(self, reason: Reason, *, at_once: bool = False) -> None:
         """Send SIGTERM. Kill the process if `at_once` is set, or if called again `KILL_AFTER` s later."""
@@ -266,7 +268,8 @@ class ChildRunner:
         job.deadline = time.monotonic() + job.timeout  # the child's startup does not count
         journals = Journals(self._plane, job, self._flusher, tee=self._tee, exact=is_cell)
         journals.measured = child.pid, not child.n_jobs
-        conversation = _Conversation(child, cancel, journals, job.claimed)
+        job.saves = Saves(self._plane, job.claimed) if settings.allocation() else None
+        conversation = _Conversation(child, cancel, journals, job.claimed, job.saves)
         outcome = conversation.follow()
         cancel.close()
         child.n_jobs += 1
@@ -332,8 +335,14 @@ class _Conversation:
     """Handles the messages that a child sends for one job, until the job's outcome arrives."""
 
     def __init__(
-        self, child: ChildProcess, cancel: ChildCancelHandle, journals: Journals, claimed: Claimed
+        self,
+        child: ChildProcess,
+        cancel: ChildCancelHandle,
+        journals: Journals,
+        claimed: Claimed,
+        saves: Saves | None = None,
     ) -> None:
+        self._saves = saves
         self._child, self._cancel, self._journals = child, cancel, journals
         self._name = [claimed.id, claimed.fence]
         self._tail = ""
@@ -466,7 +475,11 @@ class _Conversation:
         is_stored = False
         try:
             self._child.drain(self._print, is_waiting=wait)  # earlier metrics belong to this checkpoint
+            if self._saves is not None:
+                self._saves.note_frames(frames)
             is_stored = self._journals.checkpoint(frames, more=more, wait=wait, is_snapshot=is_snapshot)
+            if self._saves is not None and is_stored:
+                self._saves.note_stored()
         finally:
             if wait:
                 self._child.send("reply", is_stored)
@@ -567,6 +580,10 @@ class _Conversation:
             return Stopped(self._cancel.reason, None, self._frames)
         if self._is_leaving:
             return Stopped("saved", None, self._frames)
+        if code == -signal.SIGTERM:  # the worker's own signal may be on its way
+            wait_for(lambda: self._cancel.is_draining, time.monotonic() + DRAIN_WAIT)
+        if self._cancel.is_draining:  # whatever is stopping the worker may have ended the process
+            return Stopped("release", None, self._frames)
         lines = "\n".join(line for line in self._tail.splitlines() if not _is_internal(line))
         output = f"\nLast output:\n{lines}" if lines.strip() else ""
         how = how_ended(code, child.memory_kills, self._journals.usage)

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
-from lakeshore import wire
+from lakeshore import settings, wire
 from lakeshore.errors import ClaimLost, DispatchError, PlaneUnavailable
 from lakeshore.locks import Lock
 from lakeshore.planes.base import capabilities, end_each
@@ -26,6 +26,7 @@ from lakeshore.planes.contract import (
 )
 from lakeshore.retry import Backoff
 from lakeshore.states import State
+from lakeshore.worker import time_limit
 from lakeshore.worker.heartbeat import RunningJob, is_permanent, retry_while_unavailable
 from lakeshore.worker.inventory import InventoryReport
 from lakeshore.worker.journals import write_result
@@ -300,6 +301,8 @@ class Slot:
                     )
                     worker.heartbeat.watch(self.running)
                     outcome = self._runner.run(self.running, envelope)
+                    if self.running.is_at_time_limit:
+                        outcome = _at_time_limit(self.running, outcome)
         except ClaimLost:
             outcome = Stopped("lost")
         except CannotRun:
@@ -498,6 +501,16 @@ class Slot:
         except DispatchError:
             return False
         return row is not None and row["state"] == State.CANCELLED
+
+
+def _at_time_limit(job: RunningJob, outcome: Outcome) -> Outcome:
+    """Return the outcome of a job that was running when its allocation reached the time limit."""
+    if not isinstance(outcome, Stopped) or outcome.reason != "timeout":
+        return outcome
+    if job.has_progress:  # it was saving when it was stopped
+        return Stopped("release")
+    text = time_limit.message(settings.read().home)
+    return Failed("TimeoutError", text, outcome.traceback, frames=outcome.frames, is_bug=True)
 
 
 def _ended(done: _Finished, end: Ending, *, cancelled: bool) -> Event:

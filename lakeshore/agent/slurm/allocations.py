@@ -11,16 +11,20 @@ import time
 from collections import Counter
 from collections.abc import Callable, Mapping
 from dataclasses import asdict, dataclass, field
+from pathlib import Path
 from typing import Final
 
 from lakeshore.agent.environments import WorkerSpec
 from lakeshore.agent.layout import Layout, save_json
 from lakeshore.agent.slurm import commands
+from lakeshore.agent.slurm.claims import Claims, is_out_of_memory
 from lakeshore.agent.slurm.commands import SlurmFailed, SlurmJob
 from lakeshore.agent.slurm.messages import Orders, Report
 from lakeshore.agent.workers import Demand
 from lakeshore.locks import Lock
+from lakeshore.planes.sqlite import Dispatch
 from lakeshore.planes.ssh.protocol import SlurmOptions, known_fields, options_of
+from lakeshore.server.namespaces import NamespaceStore
 from lakeshore.shipping.cluster_sharing import forget_ended
 from lakeshore.text import duration, one_line
 from lakeshore.worker.record import last_output
@@ -36,6 +40,9 @@ _OBEY_SECONDS: Final = 25.0
 """Less than the time for which a client waits for a response."""
 _SETTLE_SECONDS: Final = 2.5
 """Reports lag, so an allocation must seem full for this long before another one is requested."""
+_SILENT_SECONDS: Final = 4.0
+"""After this long without a report, SLURM is asked what has happened to an allocation."""
+_RENEW_SECONDS: Final = 5.0
 _LOG_LINES: Final = 3
 _REASONS: Final = {
     "Priority": "other jobs have a higher priority",
@@ -62,12 +69,13 @@ _log = logging.getLogger("lakeshore.agent")
 
 @dataclass(slots=True)
 class _Allocation:
-    """An allocation that has not ended. `request` identifies the options and the login that it has."""
+    """An allocation that has not ended. For `request`, `has_worked` and `workers`, see `Report`."""
 
     namespace: str
     queue: str
     request: str
     has_worked: bool = False
+    workers: list[str] = field(default_factory=list)
 
 
 @dataclass(slots=True)
@@ -101,8 +109,11 @@ class Allocations:
         See `lakeshore.planes.ssh.protocol.Status`.
     """
 
-    def __init__(self, layout: Layout) -> None:
+    def __init__(self, layout: Layout, store: Dispatch) -> None:
         self._layout, self._state = layout, _read_state(layout)
+        self._store = store
+        self._heard_at: dict[str, float] = {}  # for the allocations that are reporting
+        self._renew_at = -math.inf
         # The lock is held during SLURM's commands, so `hear` and `orders_for` must not need it.
         self._lock, self._is_stopping = Lock(), False
         self._saved = asdict(self._state)
@@ -181,9 +192,12 @@ class Allocations:
 
     def hear(self, namespace: str, report: Report) -> None:
         """Record the state of an allocation."""
-        before = self._reports.get(report.id)
+        was_silent = report.id not in self._heard_at
+        self._heard_at[report.id] = time.monotonic()
         self._reports[report.id] = namespace, report
-        if before is None or report.is_done:
+        if was_silent:  # a suspension postpones the time limit
+            self._listed.pop(report.id, None)
+        if was_silent or report.is_done:
             self._poll_soon()
 
     def orders_for(
@@ -209,9 +223,11 @@ class Allocations:
         """Note which allocations have ended, and request or cancel others to match the ready jobs."""
         with self._lock:
             try:
+                self._note_silence()
                 if (self._state.live or self._reports or demand) and time.monotonic() >= self._poll_at:
                     self._poll()
                 self._take_reports()
+                self._renew_suspended()
                 self._short_since = {each: at for each, at in self._short_since.items() if each in demand}
                 if self._outage is None and not self._is_stopping:
                     for namespace, queue in {
@@ -225,17 +241,42 @@ class Allocations:
                 self._explain({queue for _, queue in demand})
                 self._save()
 
+    def _note_silence(self) -> None:
+        for id, heard_at in self._heard_at.copy().items():
+            if time.monotonic() > heard_at + _SILENT_SECONDS:
+                del self._heard_at[id]
+                self._poll_soon()
+
+    def _is_suspended(self, id: str) -> bool:
+        job = self._listed.get(id)
+        return job is not None and job.is_suspended
+
+    def _renew_suspended(self) -> None:
+        if time.monotonic() >= self._renew_at:
+            self._renew_at = time.monotonic() + _RENEW_SECONDS
+            for id, allocation in self._state.live.items():
+                if self._is_suspended(id):
+                    self._claims_of(allocation).renew()
+
+    def _claims_of(self, allocation: _Allocation) -> Claims:
+        return Claims(NamespaceStore(self._store, allocation.namespace), allocation.queue, allocation.workers)
+
+    def _log_of(self, id: str) -> Path:
+        return self._layout.folder("logs") / f"slurm-{id}.log"
+
     def _poll(self) -> None:
         self._poll_at, self._pause = (
             time.monotonic() + self._pause,
             min(_LAST_POLL_SECONDS, self._pause * 1.3),
         )
         try:
-            self._listed, self._outage = commands.own_jobs(), None
+            listed = commands.own_jobs()
         except SlurmFailed as error:  # which proves nothing about the allocations
             self._outage = str(error)
             return
-        active = {id for id, job in self._listed.items() if not job.has_ended}
+        self._outage = None
+        self._listed = listed.copy()  # `hear` changes it in another thread
+        active = {id for id, job in listed.items() if not job.has_ended}
         self._take_reports()
         for id in self._state.live.keys() - active:
             self._finish(id, None)
@@ -253,6 +294,7 @@ class Allocations:
                 # sbatch may submit a job although it reports a timeout.
                 self._state.live[id] = _Allocation(namespace, report.queue, report.request)
             self._state.live[id].has_worked |= report.has_worked
+            self._state.live[id].workers = report.workers
             if report.n_slots:
                 self._n_slots[report.request] = report.n_slots
             if report.is_done:
@@ -262,6 +304,8 @@ class Allocations:
         """Forget an allocation that has ended, and count it as a failure unless it did its work."""
         allocation = self._state.live.pop(id)
         self._finished.add(id)
+        if last is None:
+            self._end_claims(id, allocation)
         if last is not None and last.error is not None:
             self._fail(allocation, f"SLURM job {id} failed: {last.error}")
         elif allocation.has_worked:
@@ -269,9 +313,22 @@ class Allocations:
         elif last is None:
             self._fail(allocation, self._autopsy(id))
 
+    def _end_claims(self, id: str, allocation: _Allocation) -> None:
+        """Deal with the jobs of an allocation that was killed before its workers could return them."""
+        job = self._listed.get(id)
+        state = None if job is None else job.state
+        claims = self._claims_of(allocation)
+        if is_out_of_memory(state, self._log_of(id)):
+            claims.fail_for_memory(id)
+        elif state in ("CANCELLED", "PREEMPTED"):
+            claims.release()
+        else:  # the job may be the cause, so this counts as a loss
+            claims.expire()
+
     def _autopsy(self, id: str) -> str:
         """Describe an allocation that ended before it ran a job."""
-        job, log = self._listed.get(id), self._layout.folder("logs") / f"slurm-{id}.log"
+        job = self._listed.get(id)
+        log = self._log_of(id)
         subject = f"SLURM job {id} ended{f' as {job.state}' if job else ''} before it ran a lakeshore job"
         if job is not None and job.state == "CANCELLED":
             return subject
@@ -300,7 +357,8 @@ class Allocations:
         return report is None or not (report.n_slots or report.is_draining)
 
     def _is_pending(self, id: str) -> bool:
-        return id not in self._reports and (id not in self._listed or self._listed[id].state == "PENDING")
+        job = self._listed.get(id)
+        return id not in self._reports and (job is None or job.state == "PENDING")
 
     def _scale(
         self, namespace: str, queue: str, specs: Mapping[str, WorkerSpec], ready: Counter[str]
@@ -326,7 +384,8 @@ class Allocations:
         if (failures := self._state.failures.get(queue)) is not None:
             is_too_early = time.time() < failures.at + _RETRY_SECONDS * failures.count**2
             n_wanted = 0 if is_too_early or failures.count >= MOST_FAILURES else min(n_wanted, 1 - n_coming)
-        serving = [report for id in current if (report := self._report_of(id)) and not report.is_draining]
+        awake = [id for id in current if not self._is_suspended(id)]
+        serving = [report for id in awake if (report := self._report_of(id)) and not report.is_draining]
         if n_wanted <= 0 or any(report.n_busy < report.n_slots for report in serving):
             self._short_since.pop((namespace, queue), None)
             return
@@ -376,6 +435,8 @@ class Allocations:
             parts.append(_progress(coming[0], self._listed.get(coming[0])))
         elif self._outage is not None:
             parts.append(f"SLURM is not accepting requests: {self._outage}. Trying again")
+        elif suspended := list(filter(self._is_suspended, own)):
+            parts.append(f"SLURM job {suspended[0]} is suspended")
         elif len(own) >= (limit := self._options_of(queue).allocations):
             reports = [report for id in own if (report := self._report_of(id))]
             if all(report.is_draining or report.n_busy >= report.n_slots for report in reports):

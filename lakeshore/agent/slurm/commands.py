@@ -27,10 +27,13 @@ _ENDED: Final = frozenset(
         "NODE_FAIL",
         "OUT_OF_MEMORY",
         "PREEMPTED",
+        "REVOKED",
         "TIMEOUT",
     ]
 )
-"""The final states: https://slurm.schedmd.com/job_state_codes.html."""
+"""The final states: https://slurm.schedmd.com/job_state_codes.html. A job is REVOKED once another cluster of
+its federation has started it."""
+_SUSPENDED: Final = frozenset(["STOPPED", "SUSPENDED"])
 _NOT_INHERITED: Final = re.compile(
     r"SLURM(?!_CONF)\w*"  # they describe the allocation in which this process may be running
     r"|(CUDA|ROCR|HIP)_VISIBLE_DEVICES|GPU_DEVICE_ORDINAL|TMPDIR"
@@ -70,6 +73,11 @@ class SlurmJob:
     def has_ended(self) -> bool:
         """Whether the job is in a final state."""
         return self.state in _ENDED
+
+    @property
+    def is_suspended(self) -> bool:
+        """Whether the job's processes are stopped, and will continue later."""
+        return self.state in _SUSPENDED
 
 
 _login: Mapping[str, str] = os.environ

@@ -31,6 +31,8 @@ class Report:
         Whether it takes no more jobs, and whether this is its last report.
     error : str or None
         Why it has given up.
+    workers : list of str
+        The prefixes of its workers' ids.
     """
 
     id: str
@@ -42,6 +44,7 @@ class Report:
     is_draining: bool
     is_done: bool = False
     error: str | None = None
+    workers: list[str] = field(default_factory=list)
 
     @classmethod
     def read(cls, data: Mapping[str, Any]) -> Report:

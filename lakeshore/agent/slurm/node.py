@@ -28,11 +28,13 @@ from lakeshore.agent import control, ownership
 from lakeshore.agent.bridge import Bridge
 from lakeshore.agent.environments import WorkerSpec
 from lakeshore.agent.layout import Layout
+from lakeshore.agent.slurm.clock import Clock
 from lakeshore.agent.slurm.commands import own_allocation
 from lakeshore.agent.slurm.messages import REPORT, Orders, Report
 from lakeshore.agent.workers import Workers
 from lakeshore.errors import DispatchError, LakeshoreError
 from lakeshore.planes.http import HttpDispatch
+from lakeshore.planes.workers import id_prefix
 from lakeshore.text import duration
 from lakeshore.worker.loop import expire_leases_of
 
@@ -109,8 +111,12 @@ class _Node:
         self._report = Report(layout.allocation, queue, request, 0, 0, has_worked=False, is_draining=False)
         self._orders: Orders | None = None
         self._devices: dict[int, list[dict[str, str]]] = {}
-        self._began_at = self._needed_at = self._served_at = time.monotonic()
+        self._clock = Clock()  # for all times except `_killed_at`, which a signal handler sets
+        self._began_at = self._needed_at = self._served_at = self._clock.now()
         self._drain_at = self._stop_at = self._killed_at = math.inf
+        self._limit = math.inf
+        self._is_starting = True
+        self._is_at_limit = False
         self._started: dict[str, float] = {}
         self._n_executed, self._is_asked_to_drain = 0, False
         self._error: str | None = None
@@ -148,7 +154,7 @@ class _Node:
 
     def _step(self) -> bool:
         """Start and stop workers. Return False if the allocation should end."""
-        now, orders, running = time.monotonic(), self._orders, self._workers.running()
+        now, orders, running = self._clock.now(), self._orders, self._workers.running()
         if orders is None:
             return self._error is None and self._killed_at == math.inf
         busy = [found.current for found in running if found.current is not None]
@@ -159,21 +165,26 @@ class _Node:
             self._served_at = now
         if is_serving or orders.waiting:
             self._needed_at = now
+        if self._is_starting:  # every allocation needs this time, so a job would not gain it in another one
+            self._began_at = now
+            self._is_starting = bool(orders.waiting) and not is_serving
         self._report = replace(
-            self._report, n_busy=len(busy), has_worked=self._report.has_worked or is_serving
+            self._report,
+            n_busy=len(busy),
+            has_worked=self._report.has_worked or is_serving,
+            workers=[id_prefix(found.pid) for found in running],
         )
 
-        if orders.action == "stop" or now >= self._killed_at:
+        if orders.action == "stop" or time.monotonic() >= self._killed_at:
             _log.info("stopping, because the allocation was cancelled")
-            return False
-        if now >= self._stop_at:
-            self._interrupt(now)
             return False
         if not self._report.is_draining and (reason := self._reason_to_drain(orders, now)):
             _log.info("taking no more jobs, because %s", reason)
             if self._killed_at == math.inf:  # SLURM signals every process, and a second signal stops a job
                 self._workers.drain()
             self._report = replace(self._report, is_draining=True)
+        if now >= self._stop_at and not self._is_at_limit:
+            self._reach_limit(now)
         if self._report.is_draining:
             self._workers.adjust({}, {})
             return bool(running)
@@ -216,14 +227,13 @@ class _Node:
             self._devices[size] = gpus.gpu_environments("all", size) if has_gpus or size > 1 else []
         return replace(spec, devices=self._devices[size])
 
-    def _interrupt(self, now: float) -> None:
-        """Kill the jobs that had a whole allocation, so that those without a checkpoint do not loop forever.
-
-        Each counts as a lost worker. The jobs that started later are released, which does not count.
-        """
+    def _reach_limit(self, now: float) -> None:
+        """Stop all jobs. Those that have had the whole allocation fail, unless they have saved progress."""
         _log.info("stopping, because the time limit is reached")
+        self._is_at_limit = True
         whole = _WHOLE * (now - self._began_at)
-        self._workers.kill({id for id, started_at in self._started.items() if now - started_at >= whole})
+        jobs = {id for id, started_at in self._started.items() if now - started_at >= whole}
+        self._workers.reach_time_limit(self._limit, jobs)
 
     def _stay_in_contact(self) -> None:
         pause = 0.0
@@ -239,10 +249,13 @@ class _Node:
 
     def _take(self, orders: Orders) -> None:
         if orders.limit is not None and orders.seconds_left is not None:
-            ends_at, margins = time.monotonic() + orders.seconds_left, Margins.of(orders.limit)
-            self._drain_at, self._stop_at = ends_at - margins.drain, ends_at - margins.stop
+            ends_at = self._clock.now() + orders.seconds_left
+            margins = Margins.of(orders.limit)
+            self._limit = orders.limit
+            self._drain_at = ends_at - margins.drain
+            self._stop_at = ends_at - margins.stop
         if self._orders is None:
-            self._needed_at = self._served_at = time.monotonic()
+            self._needed_at = self._served_at = self._clock.now()
         self._orders = orders
 
     def _recover(self, pause: float) -> float:

@@ -15,7 +15,7 @@ from slurm_cluster import Cluster, needs_slurm
 from waiting import wait_until
 
 import lakeshore
-from lakeshore import DispatchError, NotSupported, SyncQueue, thunk
+from lakeshore import DispatchError, InvocationFailed, NotSupported, SyncQueue, thunk
 
 pytestmark = [pytest.mark.slow, needs_slurm, pytest.mark.timeout(900)]
 SECONDS = 300
@@ -155,7 +155,7 @@ def test_repeated_failures_stop_with_the_log_until_the_next_connect(lab, queue):
     assert q.result(q.submit(where()), timeout=SECONDS)[1] not in old, "the next job has the new options"
 
 
-def test_a_time_limit_resumes_a_checkpoint_and_counts_against_a_job_without_one(lab, queue):
+def test_a_time_limit_resumes_a_checkpoint_and_ends_a_job_without_one(lab, queue):
     def train():
         import os, time  # noqa: E401, I001
         from lakeshore import run
@@ -170,13 +170,13 @@ def test_a_time_limit_resumes_a_checkpoint_and_counts_against_a_job_without_one(
         yield step
 
     saving, plain = queue("--time=1", allocations=1), queue("--time=1", allocations=1, name="plain")
-    trained, endless = saving.submit(thunk(train)), plain.submit(where("late"))
+    trained, endless = saving.submit(thunk(train)), plain.submit(where("never"))
     steps = list(saving.stream(trained, timeout=SECONDS))
     assert steps == list(range(len(steps))) and len(steps) > 1
     assert saving.status(trained)["losses"] == 0
-    until(lambda: plain.status(endless)["losses"])
-    (lab.home / "late").touch()
-    assert plain.result(endless, timeout=SECONDS)[0] in ("n1", "n2")
+    with pytest.raises(InvocationFailed, match="1 min.*--time") as failure:
+        plain.result(endless, timeout=SECONDS)
+    assert (failure.value.type, plain.status(endless)["attempt"]) == ("TimeoutError", 1)
     assert not lab.jobs("timeout"), "each allocation ended before SLURM killed it"
 
 
@@ -196,7 +196,7 @@ def test_a_cancelled_allocation_returns_its_job_and_stop_ends_everything(lab, qu
     q = queue()
     id = q.submit(thunk(patient))
     until((lab.home / "patient").exists)
-    (first,) = lab.admin(f"squeue -h -t running -n lakeshore-{q.name} -o %A").split()
+    first = allocation_of(lab, q)
     lab.admin(f"scancel {first}")
     assert next(q.stream(id, timeout=SECONDS)) != first
     lakeshore.disconnect("login2", stop=True)
@@ -208,6 +208,42 @@ def test_a_cancelled_allocation_returns_its_job_and_stop_ends_everything(lab, qu
     assert (q.status(id)["state"], q.status(id)["losses"]) == ("queued", 0)
     assert reason(q, id, "pending").cause == "allocation", "the options are remembered"
     q.cancel(id)
+
+
+def allocation_of(lab, q):
+    (id,) = until(lambda: lab.admin(f"squeue -h -t running -n lakeshore-{q.name} -o %A").split())
+    return id
+
+
+def test_a_suspended_allocation_keeps_its_job_and_a_killed_one_returns_it(lab, queue):
+    q = queue(idle=0)
+    id = q.submit(where("resumed"))
+    until(lambda: is_running(q, id))
+    first = allocation_of(lab, q)
+    lab.admin(f"scontrol suspend {first}")
+    # A worker's own lease is 30 s.
+    until(lambda: q.plane.get(id)["lease_expires_at"] > time.time() + 45)
+    lab.admin(f"scontrol resume {first}")
+    until(lambda: q.plane.get(id)["lease_expires_at"] < time.time() + 31)
+    assert q.plane.get(id)["fence"] == 1 and allocation_of(lab, q) == first
+    lab.admin(f"scancel --signal=KILL {first}")
+    until(lambda: q.plane.get(id)["fence"] == 2)
+    (lab.home / "resumed").touch()
+    assert q.result(id, timeout=SECONDS)[1] != first
+    assert (q.status(id)["attempt"], q.status(id)["losses"]) == (1, 0)
+
+
+def test_a_job_that_exceeds_the_memory_limit_says_so(lab, queue):
+    def greedy():
+        data = b"x" * 400_000_000
+        time.sleep(600)
+        return len(data)
+
+    q = queue("--mem=350M")
+    id = q.submit(thunk(greedy))
+    with pytest.raises(InvocationFailed, match="--mem") as failure:
+        q.result(id, timeout=60)
+    assert (failure.value.type, q.status(id)["attempt"]) == ("MemoryError", 1)
 
 
 def test_another_login_node_and_an_allocation_carry_on_when_the_agent_is_killed(lab, queue):

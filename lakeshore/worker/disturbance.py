@@ -1,0 +1,269 @@
+"""Decide whether a SIGTERM that was sent to all processes may have changed what a job computes.
+
+SLURM, systemd and tools that kill a process tree signal the job's subprocesses as well as its worker. The
+job's own process ignores the signal, but it would then continue with the result of half a script, or fail
+because its pool is broken. Such a job is *disturbed*: it must return to its queue without storing anything.
+A job is disturbed if the signal found subprocesses, or a handler of the job's own, and the worker stops too.
+
+The processes do not get the signal at the same moment. SLURM starts with the deepest ones (`_get_list` in
+src/plugins/proctrack/linuxproc/kill_tree.c), so a job may see its script end before it sees the signal.
+After a subprocess has ended, the decision therefore waits briefly.
+"""
+
+from __future__ import annotations
+
+import functools
+import math
+import os
+import signal
+import sys
+import time
+from collections.abc import Callable
+from types import FrameType
+from typing import Any, Final
+
+from lakeshore.patching import Patches
+from lakeshore.planes.workers import exists
+
+if sys.platform != "win32":
+    import resource
+
+SIGNAL_WAIT: Final = 1.0
+"""Seconds after the end of a subprocess within which the same signal is expected in this process."""
+DRAIN_WAIT: Final = 3.0
+"""Seconds after a signal in this process within which the worker is expected to start draining."""
+_WAIT_SHARE: Final = 0.05
+"""The share of its time that a job waits for the signal if nothing suggests that there is one. A script can
+handle the signal and exit normally, but most that exit normally have simply finished."""
+_HANDLER_DELAY: Final = 60.0
+"""The seconds by which a call of C code may delay the signal's handler."""
+_STEP: Final = 0.005
+_BY_SIGTERM: Final = (-signal.SIGTERM, 128 + signal.SIGTERM)
+"""The exit codes of a process that the signal has ended, and of a shell that was waiting for one."""
+
+_Function = Callable[..., Any]
+
+
+class Watch:
+    """What this process knows about the signal. It does nothing until `start` is called.
+
+    The attributes that end in ``_at`` are `time.monotonic` times. There is no lock, because signal handlers
+    call these methods.
+    """
+
+    def __init__(self) -> None:
+        self._is_draining: Callable[[], bool] | None = None
+        self._is_from_worker: Callable[[], bool] = bool
+        self._pid = 0
+        self._has_finished = False
+        self._checked_at = -math.inf
+        self._ended_at = -math.inf  # any subprocess
+        self._terminated_at = -math.inf  # a subprocess, by another process's SIGTERM
+        self._exposed_at: float | None = None  # the signal has found subprocesses
+        self._handled_at: float | None = None  # the signal has reached a handler of the job
+        self._usage: object = None
+        self._signalled: set[int] = set()  # the subprocesses that the job itself is terminating
+
+    def start(self, is_draining: Callable[[], bool], is_from_worker: Callable[[], bool] = bool) -> None:
+        """Watch this process for the rest of its life. Its handler of SIGTERM must call `note_signal`.
+
+        Parameters
+        ----------
+        is_from_worker : callable
+            Returns whether the signal that is being handled is the worker's request to stop the job.
+        """
+        self._is_draining = is_draining
+        self._is_from_worker = is_from_worker
+        self._pid = os.getpid()
+        self._usage = resource.getrusage(resource.RUSAGE_CHILDREN)
+        patches = Patches()
+        patches.add(lambda: os, "waitpid", _waiting)
+        patches.add(lambda: os, "system", _running)
+        patches.add(lambda: os, "kill", _killing)
+        patches.add(lambda: signal, "signal", _setting_handler)
+        patches.add(lambda: signal, "getsignal", _getting_handler)
+
+    def begin_job(self) -> None:
+        """Note that a job starts. An earlier signal still counts, since the job may use an earlier pool."""
+        self._has_finished = False
+        self._checked_at = time.monotonic()
+
+    def finish_job(self) -> None:
+        """Note that the job's own code has finished undisturbed, so that a later signal does not matter."""
+        self._has_finished = True
+
+    def note_signal(self) -> None:
+        """Note a SIGTERM that is not the worker's request to stop the job."""
+        if self._is_draining is None:
+            return
+        self._look_for_exits()
+        now = time.monotonic()
+        has_lost_one = now < self._ended_at + SIGNAL_WAIT or now < self._terminated_at + _HANDLER_DELAY
+        if has_lost_one or _has_subprocesses():
+            self._exposed_at = now
+
+    def note_handler(self) -> None:
+        """Note that the job's own handler of SIGTERM is being called."""
+        # A forked process must not read the worker's request, which would then be missing in the job's.
+        if os.getpid() == self._pid and not self._is_from_worker():
+            self._handled_at = time.monotonic()
+            self.note_signal()
+
+    def note_kill(self, pid: int) -> None:
+        """Note that the job sends SIGTERM to a process, as a pool does when it is closed."""
+        if pid > 0 and exists(pid):
+            self._signalled.add(pid)
+
+    def note_exit(self, pid: int | None, code: int) -> None:
+        """Note that a subprocess has ended."""
+        self._look_for_exits()
+        if pid in self._signalled:
+            self._signalled.discard(pid)
+        elif code in _BY_SIGTERM:
+            self._terminated_at = time.monotonic()
+
+    def _look_for_exits(self) -> None:
+        """Notice subprocesses that have ended, even if code that is not patched has waited for them."""
+        usage = resource.getrusage(resource.RUSAGE_CHILDREN)
+        if usage != self._usage:
+            self._usage = usage
+            self._ended_at = time.monotonic()
+
+    def is_suspected(self) -> bool:
+        """Return whether there is a reason to call `is_disturbed` now. This is cheap enough for any loop."""
+        has_signal = self._exposed_at is not None or self._handled_at is not None
+        return has_signal or self._terminated_at > self._checked_at
+
+    def is_disturbed(self, *, has_failed: bool = False, trusts_handler: bool = False) -> bool:
+        """Return whether the job must return to its queue instead of storing what it has computed.
+
+        Parameters
+        ----------
+        has_failed : bool
+            Whether the job has raised an error. A pool reports a dead process before it waits for it.
+        trusts_handler : bool
+            Whether to disregard the job's own handler, because it exists to save the job's checkpoint.
+        """
+        if self._is_draining is None or self._has_finished:
+            return False
+        self._await_signal(has_failed=has_failed)
+        signalled_at = self._exposed_at
+        if signalled_at is None and not trusts_handler:
+            signalled_at = self._handled_at
+        if signalled_at is None:
+            return False
+        if wait_for(self._is_draining, signalled_at + DRAIN_WAIT):
+            return True
+        # The job's own script has sent the signal, as `kill 0` does, and would do so in every attempt.
+        self._exposed_at = None
+        self._handled_at = None
+        return False
+
+    def _await_signal(self, *, has_failed: bool) -> None:
+        self._look_for_exits()
+        now = time.monotonic()
+        brief = min(SIGNAL_WAIT, _WAIT_SHARE * (now - self._checked_at))
+        until = max(self._ended_at + brief, self._terminated_at + SIGNAL_WAIT)
+        if has_failed and _has_subprocesses():
+            until = now + SIGNAL_WAIT
+        if until > now:
+            wait_for(lambda: self._exposed_at is not None, until)
+        self._checked_at = time.monotonic()
+
+
+watch: Final = Watch()
+
+
+def wait_for(condition: Callable[[], bool], until: float) -> bool:
+    """Wait until a condition holds or a `time.monotonic` time has come, and return whether it holds."""
+    while not condition():
+        if time.monotonic() >= until:
+            return False
+        time.sleep(_STEP)
+    return True
+
+
+def _has_subprocesses() -> bool:
+    """Return whether this process has a child whose end could matter, or may have one."""
+    try:
+        if hasattr(os, "waitid"):  # macOS lacks it before Python 3.13
+            os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+        import psutil
+
+        commands = [" ".join(child.cmdline()) for child in psutil.Process().children()]
+    except ChildProcessError:
+        return False
+    except Exception:  # noqa: BLE001 - a child has just ended, or the signal has interrupted this import
+        return True
+    # The trackers of multiprocessing and joblib ignore the signal, and stay after their pools have ended.
+    return any("resource_tracker import main" not in command for command in commands)
+
+
+def _waiting(original: _Function) -> _Function:
+    @functools.wraps(original)
+    def waitpid(pid: int, options: int) -> tuple[int, int]:
+        found, status = original(pid, options)
+        if found and (os.WIFEXITED(status) or os.WIFSIGNALED(status)):
+            watch.note_exit(found, os.waitstatus_to_exitcode(status))
+        return found, status
+
+    waitpid.__module__ = "os"  # where pickle finds the replacement
+    return waitpid
+
+
+def _running(original: _Function) -> _Function:
+    @functools.wraps(original)
+    def system(command: Any) -> Any:
+        status = original(command)
+        if status >= 0:
+            watch.note_exit(None, os.waitstatus_to_exitcode(status))
+        return status
+
+    system.__module__ = "os"
+    return system
+
+
+def _killing(original: _Function) -> _Function:
+    @functools.wraps(original)
+    def kill(pid: int, number: int) -> None:
+        if number == signal.SIGTERM:
+            watch.note_kill(pid)
+        original(pid, number)
+
+    kill.__module__ = "os"
+    return kill
+
+
+class _JobsHandler:
+    """Stands in for a job's handler of SIGTERM, which may end a loop early or raise an error."""
+
+    def __init__(self, handler: _Function) -> None:
+        self.handler = handler
+
+    def __call__(self, number: int, frame: FrameType | None) -> None:
+        watch.note_handler()
+        self.handler(number, frame)
+
+
+def _as_given(handler: Any) -> Any:
+    return handler.handler if type(handler) is _JobsHandler else handler
+
+
+def _setting_handler(original: _Function) -> _Function:
+    ours = signal.getsignal(signal.SIGTERM)
+
+    @functools.wraps(original)
+    def set_handler(signalnum: int, handler: Any) -> Any:
+        if signalnum == signal.SIGTERM and callable(handler) and handler != ours:
+            handler = _JobsHandler(handler)
+        return _as_given(original(signalnum, handler))
+
+    return set_handler
+
+
+def _getting_handler(original: _Function) -> _Function:
+    @functools.wraps(original)
+    def get_handler(signalnum: int) -> Any:
+        return _as_given(original(signalnum))
+
+    return get_handler
