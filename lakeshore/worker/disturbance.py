@@ -23,7 +23,6 @@ from types import FrameType
 from typing import Any, Final
 
 from lakeshore.patching import Patches
-from lakeshore.planes.workers import exists
 
 if sys.platform != "win32":
     import resource
@@ -111,7 +110,7 @@ class Watch:
 
     def note_kill(self, pid: int) -> None:
         """Note that the job sends SIGTERM to a process, as a pool does when it is closed."""
-        if pid > 0 and exists(pid):
+        if _is_running(pid):
             self._signalled.add(pid)
 
     def note_exit(self, pid: int | None, code: int) -> None:
@@ -197,6 +196,16 @@ def _has_subprocesses() -> bool:
         return True
     # The trackers of multiprocessing and joblib ignore the signal, and stay after their pools have ended.
     return any("resource_tracker import main" not in command for command in commands)
+
+
+def _is_running(pid: int) -> bool:
+    """Return False for a process that has begun to exit. A broken pool signals it before it is a zombie."""
+    try:
+        import psutil
+
+        return bool(psutil.Process(pid).cmdline())
+    except Exception:  # noqa: BLE001 - it is gone, or this is the id of a group, or Python is exiting
+        return False
 
 
 def _waiting(original: _Function) -> _Function:
