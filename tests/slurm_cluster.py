@@ -95,13 +95,14 @@ class Cluster(LabMachine):
             AuthInfo=socket={folder}/munge.sock,cred_expire=60 StateSaveLocation={folder}/state
             SlurmdSpoolDir={folder}/spool-%n SlurmctldPidFile={folder}/ctld.pid SlurmdPidFile={folder}/%n.pid
             ProctrackType=proctrack/linuxproc TaskPlugin=task/none MpiDefault=none MailProg=/bin/true
-            SelectType=select/cons_tres SelectTypeParameters=CR_CPU GresTypes=gpu MessageTimeout=60
+            SelectType=select/cons_tres SelectTypeParameters=CR_CPU_Memory GresTypes=gpu MessageTimeout=60
             SlurmdParameters=config_overrides SchedulerParameters=batch_sched_delay=0,sched_interval=1
             JobAcctGatherType=jobacct_gather/linux JobAcctGatherParams=OverMemoryKill
-            JobAcctGatherFrequency=task=2
+            JobAcctGatherFrequency=task=2 DefMemPerCPU=8000
         """.split()
         settings += [
-            f"NodeName={name} NodeAddr={_ADDRESSES[name]} CPUs=8 RealMemory=8000 Gres=gpu:2" for name in NODES
+            f"NodeName={name} NodeAddr={_ADDRESSES[name]} CPUs=8 RealMemory=64000 Gres=gpu:2"
+            for name in NODES
         ]
         settings += [f"PartitionName=gpu Nodes={','.join(NODES)} Default=YES State=UP"]
         (folder / "slurm.conf").write_text("".join(f"{line}\n" for line in settings))

@@ -87,7 +87,8 @@ class GateAddress:
                     self.hosts = [host, *(other for other in self.hosts if other != host)]
                     first.set_result((reader, writer))
 
-        def give_up(_: object) -> None:
+        def give_up(done: asyncio.Future[Any]) -> None:
+            done.exception()  # otherwise asyncio logs the cancellation of the slower attempts
             if not first.done():
                 first.set_exception(ConnectionRefusedError())
 

@@ -12,13 +12,14 @@ After a subprocess has ended, the decision therefore waits briefly.
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import math
 import os
 import signal
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from types import FrameType
 from typing import Any, Final
 
@@ -53,6 +54,7 @@ class Watch:
     def __init__(self) -> None:
         self._is_draining: Callable[[], bool] | None = None
         self._is_from_worker: Callable[[], bool] = bool
+        self._on_suspicion: Callable[[], object] = bool
         self._pid = 0
         self._has_finished = False
         self._checked_at = -math.inf
@@ -91,6 +93,15 @@ class Watch:
         """Note that the job's own code has finished undisturbed, so that a later signal does not matter."""
         self._has_finished = True
 
+    @contextlib.contextmanager
+    def alerting(self, callback: Callable[[], object]) -> Iterator[None]:
+        """In the block, call a function when `is_suspected` becomes true, possibly in a signal handler."""
+        self._on_suspicion = callback
+        try:
+            yield
+        finally:
+            self._on_suspicion = bool
+
     def note_signal(self) -> None:
         """Note a SIGTERM that is not the worker's request to stop the job."""
         if self._is_draining is None:
@@ -100,6 +111,7 @@ class Watch:
         has_lost_one = now < self._ended_at + SIGNAL_WAIT or now < self._terminated_at + _HANDLER_DELAY
         if has_lost_one or _has_subprocesses():
             self._exposed_at = now
+            self._on_suspicion()
 
     def note_handler(self) -> None:
         """Note that the job's own handler of SIGTERM is being called."""
@@ -120,6 +132,7 @@ class Watch:
             self._signalled.discard(pid)
         elif code in _BY_SIGTERM:
             self._terminated_at = time.monotonic()
+            self._on_suspicion()
 
     def _look_for_exits(self) -> None:
         """Notice subprocesses that have ended, even if code that is not patched has waited for them."""
@@ -129,9 +142,9 @@ class Watch:
             self._ended_at = time.monotonic()
 
     def is_suspected(self) -> bool:
-        """Return whether there is a reason to call `is_disturbed` now. This is cheap enough for any loop."""
-        has_signal = self._exposed_at is not None or self._handled_at is not None
-        return has_signal or self._terminated_at > self._checked_at
+        """Return whether the signal may have ended a subprocess, so that `is_disturbed` is worth a call."""
+        is_suspected = self._exposed_at is not None or self._terminated_at > self._checked_at
+        return is_suspected and os.getpid() == self._pid
 
     def is_disturbed(self, *, has_failed: bool = False, trusts_handler: bool = False) -> bool:
         """Return whether the job must return to its queue instead of storing what it has computed.
@@ -143,7 +156,7 @@ class Watch:
         trusts_handler : bool
             Whether to disregard the job's own handler, because it exists to save the job's checkpoint.
         """
-        if self._is_draining is None or self._has_finished:
+        if self._is_draining is None or self._has_finished or os.getpid() != self._pid:
             return False
         self._await_signal(has_failed=has_failed)
         signalled_at = self._exposed_at

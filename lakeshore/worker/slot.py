@@ -26,7 +26,7 @@ from lakeshore.planes.contract import (
 )
 from lakeshore.retry import Backoff
 from lakeshore.states import State
-from lakeshore.worker import time_limit
+from lakeshore.worker import positions, time_limit
 from lakeshore.worker.heartbeat import RunningJob, is_permanent, retry_while_unavailable
 from lakeshore.worker.inventory import InventoryReport
 from lakeshore.worker.journals import write_result
@@ -326,7 +326,10 @@ class Slot:
         earlier = retry_while_unavailable(
             partial(earlier_attempts, plane, claimed), what, self._give_up_reason
         )
-        if earlier.summary and log and earlier.refusal is None:
+        is_shown = bool(earlier.summary) and log and earlier.refusal is None
+        has_snapshot = partial(positions.has_snapshot, plane, claimed.id)
+        # A job with a snapshot continues its log, and the status line says that it resumed.
+        if is_shown and not retry_while_unavailable(has_snapshot, what, self._give_up_reason):
             text = f"[lakeshore: {earlier.summary}]\n"
             write = partial(
                 plane.journal_extend,

@@ -27,6 +27,7 @@ from lakeshore.text import first_line, timestamp
 from lakeshore.tracking import accesses
 from lakeshore.tracking.reads import Reads
 from lakeshore.wire.parcel_records import Kind
+from lakeshore.worker.disturbance import watch
 from lakeshore.worker.os_process import process_token
 from lakeshore.worker.output import Sink
 
@@ -97,6 +98,7 @@ class Session:
                 self.sink.start_over()
             self._tick()
             stack.callback(self._finish_report)
+            stack.enter_context(watch.alerting(self._set_flags))
             stack.enter_context(_ticking(self._tick))
             yield
 
@@ -165,7 +167,7 @@ class Session:
 
     def _set_flags(self) -> None:
         for depth in DEPTHS:
-            self.flow.enable(depth, self._is_due(depth))
+            self.flow.enable(depth, self._is_due(depth) or watch.is_suspected())
 
     def _report_delay(self) -> None:
         """Say why the cell is not being saved, if it has not reached a usable point for a while."""
@@ -185,6 +187,9 @@ class Session:
         )
 
     def _on_point(self, point: Point) -> None:
+        # The cell must not go on with what a killed script has left. Its own handler may still want to save.
+        if watch.is_suspected() and watch.is_disturbed(trusts_handler=True):
+            self.sink.leave()
         depth = point.place.depth
         if self._is_due(depth):
             self._try_to_save(lambda: point, depth)
@@ -254,6 +259,8 @@ class Session:
             facts={_label(aspect): aspect.facts() for aspect in self._aspects},
         )
         self._writer.put(preview.parcel, state)
+        if watch.is_disturbed():  # the snapshot could record a killed script as finished
+            self.sink.leave()
         snapshot = self._snapshot(state)
         self._writer.commit(snapshot)
         self.serial = snapshot["serial"]

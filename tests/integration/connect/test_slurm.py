@@ -242,7 +242,7 @@ def test_a_job_that_exceeds_the_memory_limit_says_so(lab, queue):
     q = queue("--mem=350M")
     id = q.submit(thunk(greedy))
     with pytest.raises(InvocationFailed, match="--mem") as failure:
-        q.result(id, timeout=60)
+        q.result(id, timeout=SECONDS)
     assert (failure.value.type, q.status(id)["attempt"]) == ("MemoryError", 1)
 
 
