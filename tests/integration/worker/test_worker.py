@@ -16,8 +16,8 @@ import psutil
 import pytest
 from waiting import wait_until
 
-from lakeshore.worker.log_buffer import LOG_LIMIT, LOG_TAIL
 from lakeshore import InvocationFailed, run, thunk
+from lakeshore.worker.log_buffer import LOG_LIMIT, LOG_TAIL
 
 IMPATIENT = """
 from lakeshore.worker import heartbeat, process
