@@ -8,6 +8,9 @@ from contextlib import AbstractContextManager
 from typing import Any, NamedTuple, NoReturn, Protocol
 
 from lakeshore.cells.request import Cell
+from lakeshore.cells.resume.flow import Point
+from lakeshore.cells.resume.snapshots import Checkpoint
+from lakeshore.cells.trained.reductions import Reduction
 from lakeshore.tracking.reads import Reads
 from lakeshore.worker.output import Sink
 
@@ -25,6 +28,8 @@ class Session(Protocol):
         The number of the last snapshot that any attempt has stored, or 0.
     is_resumed : bool
         Whether this attempt continues from a snapshot.
+    checkpoint : Checkpoint or None
+        The state of a training call that started after the snapshot.
     """
 
     sink: Sink
@@ -35,16 +40,33 @@ class Session(Protocol):
     depth: int
     serial: int
     is_resumed: bool
+    checkpoint: Checkpoint | None
 
-    def is_due(self) -> bool:
-        """Return whether it is time for a snapshot."""
+    def is_due(self, depth: int) -> bool:
+        """Return whether it is time for a snapshot within this many loops."""
         ...
 
-    def save_in_call(self) -> None:
-        """Save the cell from within a library's loop, so that it resumes by repeating the running statement.
+    def try_to_save(self, save: Callable[[], bool], depth: int) -> bool:
+        """Call `save`, which calls the two methods below, and return whether it has stored a snapshot.
 
         An obstacle is reported instead of raised. If the worker is stopping, the call does not return.
         """
+        ...
+
+    def save_in_call(self, point: Point, depth: int) -> bool:
+        """Save the cell from within the library's function that a statement has called."""
+        ...
+
+    def save_checkpoint(self, value: Any, number: int, fingerprint: bytes) -> bool:
+        """Add the state of a training call to the latest snapshot."""
+        ...
+
+    def load_checkpoint(self) -> Any:
+        """Return the value of `checkpoint`, or None if it cannot be loaded."""
+        ...
+
+    def expect_obstacle(self, obstacle: str) -> None:
+        """Give the reason to report if the cell does not reach a save point in time."""
         ...
 
     def note(self, text: str) -> None:
@@ -81,10 +103,11 @@ class Aspect:
         """Return a value to pickle with the variables. It shares their objects."""
         return None
 
-    def reduce(self, obj: Any) -> Rebuild | None:
+    def reduce(self, obj: Any) -> Rebuild | Reduction | None:
         """Return how to rebuild an object that pickles refuse or get wrong, or None for any other object.
 
-        It may be called several times for an object during one snapshot.
+        It may be called several times for an object during one snapshot. Any process may load a plain
+        reduction.
         """
         return None
 

@@ -12,7 +12,7 @@ import warnings
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from types import CellType, CodeType, FrameType, FunctionType, MethodType
-from typing import Any, Final, NamedTuple, NoReturn
+from typing import Any, Final, NamedTuple, NoReturn, Protocol
 
 from lakeshore.analysis.modules import is_own
 from lakeshore.analysis.parsing import compile_tree
@@ -95,6 +95,18 @@ class Activation:
     cells: dict[str, CellType] = field(default_factory=dict)
 
 
+class Callees(Protocol):
+    """Saves and continues the calls of a library's functions that have loops of their own."""
+
+    def callee(self, point: Point, function: Any) -> Any:
+        """Return a wrapper of a function that a statement is about to call, or else the same object."""
+        ...
+
+    def resumed_callee(self, point: Point) -> Callable[[], Any]:
+        """Return a function that continues the call in which the cell was saved."""
+        ...
+
+
 class _Started:
     """Gives out an iterator without calling its ``__iter__``, which may start it again."""
 
@@ -116,6 +128,8 @@ class Flow:
         Called at a save point whose flag is raised.
     on_failure : callable
         Called with the reason if the saved position cannot be reached.
+    libraries : Callees, optional
+        Asked about the calls of functions that are not rewritten.
 
     Attributes
     ----------
@@ -131,6 +145,7 @@ class Flow:
         file: str,
         on_point: Callable[[Point], None],
         on_failure: Callable[[str], NoReturn],
+        libraries: Callees | None = None,
     ) -> None:
         self.held: dict[int, Any] = {}
         self.is_skipping = False
@@ -138,6 +153,7 @@ class Flow:
         self._files: tuple[str, ...] = (file,)
         self._on_point = on_point
         self._on_failure = on_failure
+        self._libraries = libraries
         self._keys = itertools.count()
         self._root: Body | None = None
         self._bodies: dict[int, Body] = {}  # by the `id` of their code
@@ -235,10 +251,13 @@ class Flow:
         plain = function.__func__ if type(function) is MethodType else function
         body = self._body_for(site, plain) if type(plain) is FunctionType else None
         site.n_calls += 1
-        if body is None or site.n_calls >= _MOST_CALLS:
-            self._open.discard(key)
         if body is None:
-            return function
+            wrapper = self._libraries.callee(site.point, function) if self._libraries else function
+            if wrapper is function:
+                self._open.discard(key)
+            return wrapper
+        if site.n_calls >= _MOST_CALLS:
+            self._open.discard(key)
         assert body.code is not None
         cells = dict(zip(plain.__code__.co_freevars, plain.__closure__ or (), strict=True))
         copy = _function_of(body.code, plain.__globals__, cells)
@@ -248,6 +267,10 @@ class Flow:
 
     def resumed_callee(self, key: int) -> Callable[[], Any]:
         """Return a function that continues the call which a statement was making."""
+        if not self._activations:
+            assert self._libraries is not None
+            self.arrive()
+            return self._libraries.resumed_callee(self._sites[key].point)
         activation = self._activations.pop(0)
         assert activation.definition is not None
         definition = functions.for_resuming(activation.definition, activation.variables, activation.cells)

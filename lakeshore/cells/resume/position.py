@@ -24,6 +24,8 @@ class StoredFrame(TypedDict):
     ----------
     statement : int
         The number of the statement that it runs.
+    is_in_call : bool
+        Whether that statement has started, and is within a call.
     module : str or None
         The module of a function, or None for the notebook.
     slots, variables, cells : list of str
@@ -31,6 +33,7 @@ class StoredFrame(TypedDict):
     """
 
     statement: int
+    is_in_call: bool
     module: str | None
     slots: list[str]
     variables: list[str]
@@ -64,15 +67,17 @@ def _name_of(index: int, label: str) -> str:
     return Kind.CELL.name_for(f"frame {index}:{label}")
 
 
-def capture(flow: Flow, point: Point, namespace: dict[str, Any]) -> Position:
-    """Return the position of this thread, which is at `point`."""
+def capture(flow: Flow, point: Point, namespace: dict[str, Any], *, is_in_call: bool = False) -> Position:
+    """Return the position of this thread, which is before `point` or within its call."""
     points = [point]
     while (caller := points[0].body.caller) is not None:
         points.insert(0, caller.point)
     frames = flow.frames(sys._getframe())
     position = Position()
     for body, place in points:
-        stored = StoredFrame(statement=place.number, module=None, slots=[], variables=[], cells=[])
+        stored = StoredFrame(
+            statement=place.number, is_in_call=True, module=None, slots=[], variables=[], cells=[]
+        )
         position.frames.append(stored)
         for slot in place.slots:
             _add_slot(position, slot, flow.held[slot.key], flow.where(body, slot.line))
@@ -82,6 +87,7 @@ def capture(flow: Flow, point: Point, namespace: dict[str, Any]) -> Position:
             stored["module"] = frames[body].f_globals["__name__"]
         position.add("the code", body.original, f"`{body.original.co_name}`")
         _add_locals(position, frames[body], flow.held[body.cells_key])
+    position.frames[-1]["is_in_call"] = is_in_call
     return position
 
 
@@ -136,7 +142,7 @@ def _activation(
         return {label: values[_name_of(index, label)] for label in labels}
 
     stored = frames[index]
-    target = Target(stored["statement"], is_in_call=index + 1 < len(frames))
+    target = Target(stored["statement"], stored["is_in_call"])
     activation = Activation(target, chosen(stored["slots"]))
     if index == 0:
         return activation

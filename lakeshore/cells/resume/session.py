@@ -13,14 +13,15 @@ from lakeshore import context, settings
 from lakeshore.cells.request import Cell
 from lakeshore.cells.resident.group_parcels import read_parcel
 from lakeshore.cells.resident.stay import Stay
-from lakeshore.cells.resume import position, repeatable, snapshots, variables
+from lakeshore.cells.resume import position, snapshots, variables
 from lakeshore.cells.resume.aspects import Aspect
 from lakeshore.cells.resume.flow import Flow, Point
+from lakeshore.cells.resume.frameworks import Frameworks, KerasObjects
 from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
 from lakeshore.cells.resume.pace import DEPTHS, Pace
 from lakeshore.cells.resume.process.surroundings import Surroundings
 from lakeshore.cells.resume.report import Report
-from lakeshore.cells.resume.snapshots import Snapshot, State
+from lakeshore.cells.resume.snapshots import Checkpoint, Snapshot, State
 from lakeshore.cells.table import without_collections
 from lakeshore.errors import ClaimLost
 from lakeshore.text import first_line, timestamp
@@ -31,7 +32,7 @@ from lakeshore.worker.disturbance import watch
 from lakeshore.worker.os_process import process_token
 from lakeshore.worker.output import Sink
 
-_ASPECTS: Final[tuple[type[Aspect], ...]] = (Surroundings,)
+_ASPECTS: Final[tuple[type[Aspect], ...]] = (Surroundings, KerasObjects, Frameworks)
 """They are prepared in this order, and restored in the reverse order, so that the random states come last."""
 _TICK_SECONDS: Final = 0.1
 _OVERDUE_SECONDS: Final = 15.0
@@ -57,14 +58,14 @@ class Session:
         self.reads = reads
         self.depth = 0
         self.serial = 0 if earlier is None else earlier["serial"]
-        self.flow = Flow(self.namespace, cell["file"], self._on_point, self.start_again)
+        self.checkpoint = None if earlier is None else earlier["checkpoint"]
         self._stay = stay
         self._earlier = earlier
         self._state = None if earlier is None else earlier["state"]
         self.is_resumed = self._state is not None
         # If one snapshot could not be used, the next would fail too, and the job might never end.
-        self._has_given_up = earlier is not None and not self.is_resumed
-        self._writer = snapshots.Writer(sink, run.attempt, self._state["contents"] if self._state else ())
+        self._has_given_up = earlier is not None and not self.is_resumed and self.checkpoint is None
+        self._writer = snapshots.Writer(sink, run.attempt, snapshots.contents_of(earlier))
         self._report = Report(sink)
         if earlier is not None:
             self._report.notes += earlier["notes"]
@@ -75,6 +76,8 @@ class Session:
         self._is_saving = False
         self._unreported: str | None = None  # the obstacle at an inner point, which may not matter
         self._aspects = [kind(self) for kind in _ASPECTS]
+        frameworks = next(aspect for aspect in self._aspects if isinstance(aspect, Frameworks))
+        self.flow = Flow(self.namespace, cell["file"], self._on_point, self.start_again, frameworks)
 
     def _new_pace(self) -> Pace:
         run = context.current()
@@ -96,6 +99,8 @@ class Session:
                 self._pace = self._new_pace()
             elif self._has_given_up:
                 self.sink.start_over()
+            elif self.checkpoint is not None:
+                self.sink.rewind()
             self._tick()
             stack.callback(self._finish_report)
             stack.enter_context(watch.alerting(self._set_flags))
@@ -140,6 +145,7 @@ class Session:
         """End this process, and let the next attempt start at the first line."""
         note = f"the cell started again from its first line, because {reason}. It is no longer saved"
         self._report.notes = [note]
+        self.checkpoint = None
         with contextlib.suppress(Obstacle):  # the next attempt then gets here too
             self._writer.commit(self._snapshot(None))
         self.sink.leave()
@@ -155,9 +161,13 @@ class Session:
             return False
         return self.sink.process == process_token() and self._pace.is_due(depth)
 
-    def is_due(self) -> bool:
-        """Return whether it is time for a snapshot within a library's loop."""
-        return threading.get_ident() == self._thread and self._is_due(1)
+    def is_due(self, depth: int) -> bool:
+        """Return whether it is time for a snapshot within this many loops."""
+        return threading.get_ident() == self._thread and self._is_due(depth)
+
+    def expect_obstacle(self, obstacle: str) -> None:
+        """Give the reason to report if the cell does not reach a save point in time."""
+        self._unreported = obstacle
 
     def _tick(self) -> None:
         self._set_flags()
@@ -192,21 +202,18 @@ class Session:
             self.sink.leave()
         depth = point.place.depth
         if self._is_due(depth):
-            self._try_to_save(lambda: point, depth)
+            self.try_to_save(lambda: self._save(point, depth, is_in_call=False), depth)
         else:
             self._set_flags()
 
-    def save_in_call(self) -> None:
-        """Save the cell from within a library's loop, so that it resumes by repeating the statement."""
-        self._try_to_save(lambda: repeatable.point_of_call(self.flow, sys._getframe()), 1)
-
-    def _try_to_save(self, find_point: Callable[[], Point], depth: int) -> None:
-        """Take a snapshot. No error of that reaches the cell, apart from its cancellation."""
+    def try_to_save(self, save: Callable[[], bool], depth: int) -> bool:
+        """Take a snapshot with `save`. No error of that reaches the cell, apart from its cancellation."""
         began = time.monotonic()
         is_stored = False
         self._is_saving = True
         try:
-            is_stored = self._save(find_point(), began)
+            with accesses.unobserved(), without_collections():
+                is_stored = save()
         except ClaimLost:
             self._has_given_up = True  # the worker is about to stop the cell
         except Exception as error:  # noqa: BLE001 - pickling runs the user's code, which may raise anything
@@ -222,6 +229,7 @@ class Session:
             if self._pace.is_stopping():
                 self.sink.leave()
         self._set_flags()
+        return is_stored
 
     def _note_failure(self, error: Exception, depth: int) -> None:
         obstacle = str(error)
@@ -232,12 +240,39 @@ class Session:
         else:
             self._unreported = obstacle
 
+    def save_in_call(self, point: Point, depth: int) -> bool:
+        """Save the cell from within the library's function that a statement has called."""
+        return self._save(point, depth, is_in_call=True)
+
+    def save_checkpoint(self, value: Any, number: int, fingerprint: bytes) -> bool:
+        """Add the state of a training call to the latest snapshot, which keeps its serial."""
+        began = time.monotonic()
+        parcel = variables.pack_alone(value, self.namespace)
+        if self._pace.postpones(parcel.size, time.monotonic() - began):
+            return False
+        checkpoint = Checkpoint(number=number, fingerprint=fingerprint, index="", contents=[])
+        self._writer.put(parcel, checkpoint)
+        snapshot = self._snapshot(self._state)
+        snapshot["serial"] = self.serial
+        snapshot["checkpoint"] = checkpoint
+        self._writer.commit(snapshot)
+        self.checkpoint = checkpoint
+        self._report.saved_at = snapshot["saved_at"]
+        return True
+
     @accesses.unobserved()
-    @without_collections()
-    def _save(self, point: Point, began: float) -> bool:
+    def load_checkpoint(self) -> Any:
+        """Return the value of `checkpoint`, or None if it cannot be loaded."""
+        assert self.checkpoint is not None
+        return variables.load_alone(
+            read_parcel(self.checkpoint["index"], self.sink.content.open), self.namespace
+        )
+
+    def _save(self, point: Point, depth: int, *, is_in_call: bool) -> bool:
         """Store a snapshot, and return True, unless it would take too long for now."""
-        self.depth = point.place.depth
-        at = position.capture(self.flow, point, self.namespace)
+        began = time.monotonic()
+        self.depth = depth
+        at = position.capture(self.flow, point, self.namespace, is_in_call=is_in_call)
         values = dict(at.values)
         subjects = dict(at.subjects)
         for aspect in self._aspects:
@@ -263,6 +298,7 @@ class Session:
             self.sink.leave()
         snapshot = self._snapshot(state)
         self._writer.commit(snapshot)
+        self._state = state
         self.serial = snapshot["serial"]
         self._report.saved_at = snapshot["saved_at"]
         self._report.line = state["line"]
@@ -277,6 +313,7 @@ class Session:
             saved_at=time.time(),
             notes=list(self._report.notes),
             state=state,
+            checkpoint=self.checkpoint,
         )
 
 

@@ -50,6 +50,25 @@ class State(TypedDict):
     facts: dict[str, Any]
 
 
+class Checkpoint(TypedDict):
+    """The state of a training call without the cell's variables. See `lakeshore.cells.resume.frameworks`.
+
+    Attributes
+    ----------
+    number : int
+        The number of training calls that the cell had made before.
+    fingerprint : bytes
+        The digest of the call's inputs.
+    index, contents
+        As in `State`.
+    """
+
+    number: int
+    fingerprint: bytes
+    index: str
+    contents: list[str]
+
+
 class Snapshot(TypedDict):
     """The head of a snapshot.
 
@@ -60,7 +79,8 @@ class Snapshot(TypedDict):
     notes : list of str
         The warnings that earlier attempts have given.
     state : State or None
-        None if an earlier snapshot could not be used. The cell then starts again, and is not saved any more.
+        If it is None, the cell starts at its first line. Unless there is a checkpoint, an earlier snapshot
+        could not be used, and the cell is not saved any more.
     """
 
     format: int
@@ -68,6 +88,13 @@ class Snapshot(TypedDict):
     saved_at: float
     notes: list[str]
     state: State | None
+    checkpoint: Checkpoint | None
+
+
+def contents_of(snapshot: Snapshot | None) -> list[str]:
+    """Return the names of all content of a snapshot."""
+    parts = () if snapshot is None else (snapshot["state"], snapshot["checkpoint"])
+    return [name for part in parts if part is not None for name in part["contents"]]
 
 
 def read(frames: Iterable[bytes]) -> Snapshot | None:
@@ -93,7 +120,7 @@ class Writer:
         self._attempt = attempt
         self._contents = contents
 
-    def put(self, parcel: Parcel, state: State) -> None:
+    def put(self, parcel: Parcel, state: State | Checkpoint) -> None:
         """Store a parcel, and enter its names in `state`."""
         content = self._sink.content
         if not content.is_possible():
@@ -113,8 +140,7 @@ class Writer:
         frames = checkpoints.frames_of(wire.pack_apart({_KEY: snapshot}), self._attempt, 0, [])
         is_stored = self._sink.checkpoint(list(frames), wait=True, is_snapshot=True)
         if is_stored:
-            state = snapshot["state"]
-            self._contents = () if state is None else state["contents"]
+            self._contents = contents_of(snapshot)
         self.drop_unused()
         if not is_stored:
             raise Obstacle("the snapshot could not be stored. The cell's output has the reason")

@@ -7,7 +7,7 @@ from typing import Any
 
 from lakeshore.cells.changes import names_holding
 from lakeshore.cells.ending import apply, variables_in
-from lakeshore.cells.parcel import Parcel
+from lakeshore.cells.parcel import Packer, Parcel, unpack
 from lakeshore.cells.resident.stay import Preview, Stay
 from lakeshore.cells.resume import live
 from lakeshore.cells.resume.aspects import Aspect
@@ -28,6 +28,8 @@ def pack(
     def reduce(obj: object) -> Any:
         for aspect in aspects:
             rebuild = aspect.reduce(obj)
+            if type(rebuild) is tuple:
+                return rebuild
             if rebuild is not None:
                 return live.rebuild, (type(obj).__name__, *rebuild)
         return None
@@ -74,3 +76,19 @@ def restore(stay: Stay, ending: Ending, parcel: Parcel) -> dict[str, Any]:
         raise CannotResume("its changes to the notebook's objects could not be applied")
     stay.note_replaced(ending["replaced"])
     return {name: value for name, value in applied.others.items() if Kind.CELL.includes(name)}
+
+
+def pack_alone(value: Any, namespace: dict[str, Any]) -> Parcel:
+    """Pickle a value that shares nothing with the variables. Raise `Obstacle` if that is not possible."""
+    packer = Packer(Table(namespace))
+    packer.add("checkpoint", value)
+    parcel = packer.pack()
+    for why in packer.refused.values():
+        raise Obstacle(f"the training's checkpoint cannot be saved: {why}")
+    return parcel
+
+
+def load_alone(parcel: Parcel, namespace: dict[str, Any]) -> Any:
+    """Return the value in a result of `pack_alone`, or None if it cannot be loaded."""
+    (loaded,) = unpack(parcel, Table(namespace))
+    return loaded.value

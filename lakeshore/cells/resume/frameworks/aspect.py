@@ -1,0 +1,148 @@
+"""`Frameworks`: notice the training calls of a cell, and give a resumed one its saved state."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import threading
+from collections.abc import Callable, Iterator
+from types import MethodType, ModuleType
+from typing import Any, Final, NamedTuple
+
+from lakeshore.cells import libraries
+from lakeshore.cells.resume.aspects import Aspect, Session
+from lakeshore.cells.resume.flow import Point
+from lakeshore.cells.resume.frameworks.keras import KerasTraining
+from lakeshore.cells.resume.frameworks.lightning import LightningTraining
+from lakeshore.cells.resume.frameworks.saver import Saver
+from lakeshore.cells.resume.frameworks.training import Invocation, Saved, Training
+from lakeshore.cells.resume.frameworks.transformers import TransformersTraining
+from lakeshore.patching import ImportHook, Patches
+
+_KINDS: Final = (TransformersTraining, LightningTraining, KerasTraining)
+_METHODS: Final = frozenset(kind.METHOD for kind in _KINDS)
+
+
+class _Statement(NamedTuple):
+    """A statement that calls a training method, or a library's override of it."""
+
+    point: Point
+    call: Invocation
+
+
+class Unfinished(NamedTuple):
+    """The call that a snapshot was taken in."""
+
+    call: Invocation
+    saved: Saved
+
+
+class Frameworks(Aspect):
+    """The training calls of a cell. Its fact is the number of those that have ended."""
+
+    def __init__(self, session: Session) -> None:
+        super().__init__(session)
+        self._thread = threading.get_ident()
+        self._n_ended = 0
+        self._statement: _Statement | None = None
+        self._saver: Saver | None = None
+        self._unfinished: Unfinished | None = None
+
+    @contextlib.contextmanager
+    def watching(self) -> Iterator[None]:
+        """Replace the training method of each framework once it is imported."""
+        patches = Patches()
+        actions = {
+            name: functools.partial(self._patch, patches, kind) for kind in _KINDS for name in kind.MODULES
+        }
+        hook = ImportHook(actions)
+        hook.start()
+        try:
+            yield
+        finally:
+            hook.stop()
+            patches.restore()
+
+    def _patch(self, patches: Patches, kind: type[Training], module: ModuleType) -> None:
+        def replace(original: Callable[..., Any]) -> Callable[..., Any]:
+            @functools.wraps(original)
+            def method(owner: Any, /, *args: Any, **kwargs: Any) -> Any:
+                __tracebackhide__ = True
+                return self._train(kind, Invocation(original, owner, args, kwargs))
+
+            return method
+
+        # A model of Keras inherits the method from its backend's class.
+        defining = next(base for base in getattr(module, kind.CLASS).__mro__ if kind.METHOD in vars(base))
+        patches.add(lambda: defining, kind.METHOD, replace)
+
+    def callee(self, point: Point, function: Any) -> Any:
+        """Return a wrapper of a training method that records which statement calls it."""
+        if type(function) is not MethodType or not _is_training_method(function):
+            return function
+        return functools.partial(self._call_from, point, function.__func__, function.__self__)
+
+    def _call_from(
+        self, point: Point, function: Callable[..., Any], owner: Any, /, *args: Any, **kwargs: Any
+    ) -> Any:
+        __tracebackhide__ = True
+        call = Invocation(function, owner, args, kwargs)
+        self._statement = _Statement(point, call)
+        try:
+            return call()
+        finally:
+            self._statement = None
+
+    def resumed_callee(self, point: Point) -> Callable[[], Any]:
+        """Return a function that continues the saved call."""
+        assert self._unfinished is not None
+        function, owner, args, kwargs = self._unfinished.call
+        if not hasattr(function, "__wrapped__"):
+            self.session.note(f"`{function.__qualname__}` ran again up to the start of the training loop")
+        return functools.partial(self._call_from, point, function, owner, *args, **kwargs)
+
+    def _train(self, kind: type[Training], call: Invocation) -> Any:
+        __tracebackhide__ = True
+        if self._saver is not None or threading.get_ident() != self._thread:  # such as a call in a callback
+            return call()
+        statement = self._statement
+        if statement is not None and statement.call.owner is not call.owner:
+            statement = None
+        saver = Saver(self.session, kind, call, self._n_ended, statement and statement.point)
+        if self._unfinished is not None:
+            saver.training.saved = self._unfinished.saved
+            self._unfinished = None
+        self._saver = saver
+        try:
+            return saver.run()
+        finally:
+            self._saver = None
+            self._statement = None  # another call by the same override cannot be continued by itself
+            self._n_ended += 1
+
+    def objects(self) -> Unfinished | None:
+        """Return the running call, if the snapshot is taken by its loop."""
+        if self._saver is None or self._saver.saving is None:
+            return None
+        assert self._statement is not None
+        return Unfinished(self._statement.call, self._saver.saving)
+
+    def facts(self) -> int:
+        """Return the number of calls that have ended."""
+        return self._n_ended
+
+    def prepare(self, facts: int) -> None:
+        """Continue to count the calls."""
+        self._n_ended = facts
+
+    def restore(self, objects: Unfinished | None) -> None:
+        """Keep the saved call until the cell arrives at its statement."""
+        self._unfinished = objects
+
+
+def _is_training_method(method: MethodType) -> bool:
+    name = getattr(method.__func__, "__name__", None)
+    if name not in _METHODS:
+        return False
+    classes = ((module, kind.CLASS) for kind in _KINDS if name == kind.METHOD for module in kind.MODULES)
+    return any(libraries.is_instance(method.__self__, *each) for each in classes)

@@ -1,0 +1,190 @@
+"""`Saver`: decide when and in which form one training call is saved."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import time
+from typing import Any, Final
+
+from lakeshore.cells import generators
+from lakeshore.cells.resume.aspects import Session
+from lakeshore.cells.resume.flow import Point
+from lakeshore.cells.resume.frameworks.fingerprints import Fingerprint
+from lakeshore.cells.resume.frameworks.training import Invocation, Saved, Training
+from lakeshore.cells.resume.obstacles import Obstacle
+from lakeshore.cells.resume.rewrite import MOST_DEPTH
+from lakeshore.context import run
+from lakeshore.errors import DispatchError
+
+_LONG_EPOCH_SECONDS: Final = 600.0
+"""After this long without an exact snapshot, one for which the framework must read its data again will do."""
+_WRITTEN: Final = "training file"
+
+
+class Saver:
+    """The `Listener` of a training.
+
+    Parameters
+    ----------
+    number : int
+        The number of training calls that the cell has made before.
+    point : Point or None
+        The statement that makes the call, or None if other code does.
+
+    Attributes
+    ----------
+    saving : Saved or None
+        The state of the training while a snapshot with the variables is taken.
+    """
+
+    def __init__(
+        self, session: Session, kind: type[Training], call: Invocation, number: int, point: Point | None
+    ) -> None:
+        self.training = kind(call, self)
+        self.saving: Saved | None = None
+        self._session = session
+        self._number = number
+        self._name = f"`{kind.CLASS}.{kind.METHOD}`"
+        self._point = point if self.training.can_be_pickled() else None
+        self._depth = 0 if point is None else point.place.depth
+        self._fingerprint: Fingerprint | None = None
+        self._saved_at = time.monotonic()
+        self._has_saved = False
+
+    def run(self) -> Any:
+        """Make the call, and return its result."""
+        __tracebackhide__ = True
+        training = self.training
+        obstacle = training.obstacle()
+        if obstacle is not None:
+            self._session.expect_obstacle(obstacle)
+            return training.call()
+        if training.saved is None:
+            self._fingerprint = Fingerprint(
+                training, self._number, self._session.namespace, is_needed=self._point is None
+            )
+            self._take_checkpoint(self._fingerprint)
+        try:
+            return training.run()
+        finally:
+            training.release()
+            self._drop_checkpoint()
+
+    def _drop_checkpoint(self) -> None:
+        """Leave this call's checkpoint out of the next snapshot."""
+        stored = self._session.checkpoint
+        if stored is not None and stored["number"] <= self._number:
+            self._session.checkpoint = None
+
+    def _take_checkpoint(self, fingerprint: Fingerprint) -> None:
+        """Continue from the checkpoint of an earlier attempt, if that was taken in this very call."""
+        stored = self._session.checkpoint
+        if stored is None or stored["number"] > self._number:
+            return
+        saved = None
+        if stored["fingerprint"] == fingerprint.value:
+            saved = self._session.load_checkpoint()
+        if saved is None:
+            self._drop_checkpoint()
+            # The next attempt could not use a checkpoint either, and the job might never end.
+            self._fingerprint = None
+            self.note(
+                f"{self._name} started from its first step, because its initial weights, data or arguments "
+                "differ from those of the earlier attempt. Set the random seeds before the model is created"
+            )
+            return
+        self.training.saved = saved
+        self.note(
+            f"{self._name} continued from a checkpoint without the cell's variables, so code before it "
+            "may have run again. Whatever its callbacks, data or model had changed outside that checkpoint "
+            "may differ from an uninterrupted run"
+        )
+
+    def note(self, text: str) -> None:
+        """Tell the user how the resumed training may differ."""
+        self._session.note(text)
+
+    def between_epochs(self) -> None:
+        """Save the training if that is due."""
+        self._offer(self._depth + 1, is_in_epoch=False)
+
+    def between_steps(self) -> None:
+        """Save the training if that is due. The end of a short epoch is due earlier."""
+        self._offer(self._depth + 2, is_in_epoch=True)
+
+    def _offer(self, depth: int, *, is_in_epoch: bool) -> None:
+        depth = min(depth, MOST_DEPTH)
+        if self._session.is_due(depth):
+            save = functools.partial(self._save, depth, is_in_epoch=is_in_epoch)
+            if self._session.try_to_save(save, depth):
+                self._saved_at = time.monotonic()
+                self._has_saved = True
+
+    def _save(self, depth: int, *, is_in_epoch: bool) -> bool:
+        """Save the training in the most exact form that is possible."""
+        training = self.training
+        saved = Saved(training.progress(), generators.states())
+        if self._point is None:
+            return self._save_checkpoint(saved, is_in_epoch=is_in_epoch)
+        if is_in_epoch:
+            try:
+                return self._save_variables(saved._replace(iterators=training.iterators()), depth)
+            except Obstacle:
+                if not self._may_skip_batches():
+                    raise
+        try:
+            return self._save_variables(saved, depth)
+        except Obstacle as obstacle:
+            try:
+                is_stored = self._save_checkpoint(saved, is_in_epoch=is_in_epoch)
+            except Obstacle:
+                raise obstacle from None
+        self._point = None  # the variables would be refused again
+        return is_stored
+
+    def _may_skip_batches(self) -> bool:
+        """Return whether to give up waiting for the end of the epoch, at which a snapshot would be exact."""
+        if not self.training.CAN_SKIP_BATCHES:
+            return False
+        is_last_chance = run.stopping and not self._has_saved
+        is_late = time.monotonic() > self._saved_at + _LONG_EPOCH_SECONDS
+        return is_last_chance or is_late or self.training.is_in_last_epoch()
+
+    def _save_variables(self, saved: Saved, depth: int) -> bool:
+        assert self._point is not None
+        self.saving = saved
+        try:
+            with self.training.picklable():
+                is_stored = self._session.save_in_call(self._point, depth)
+        finally:
+            self.saving = None
+        if is_stored:  # a later attempt continues from here, and never sees the call's initial inputs
+            self._fingerprint = None
+        return is_stored
+
+    def _save_checkpoint(self, saved: Saved, *, is_in_epoch: bool) -> bool:
+        if is_in_epoch and not self.training.CAN_SKIP_BATCHES:
+            raise Obstacle(f"{self._name} can only be saved between epochs here. Use shorter epochs")
+        fingerprint = self._fingerprint and self._fingerprint.value
+        if fingerprint is None:
+            raise Obstacle(
+                f"{self._name} cannot be saved, because its data cannot be pickled or differs between "
+                "attempts. Pass data that can be pickled, and make the call in a statement of the cell"
+            )
+        saved = saved._replace(checkpoint=self.training.checkpoint())
+        return self._session.save_checkpoint(saved, self._number, fingerprint)
+
+    def note_new_file(self, path: str) -> None:
+        """Record that the framework is about to create a file that the latest snapshot does not know."""
+        if self._session.serial or self._session.checkpoint:
+            with contextlib.suppress(DispatchError):  # a later attempt then chooses another name
+                self._session.sink.remember({_WRITTEN: path, "number": self._number})
+
+    @functools.cached_property
+    def earlier_files(self) -> frozenset[str]:
+        """The files that this call has created in earlier attempts."""
+        records = (
+            each for each in self._session.sink.remembered() if type(each) is dict and _WRITTEN in each
+        )
+        return frozenset(record[_WRITTEN] for record in records if record["number"] == self._number)

@@ -1,0 +1,214 @@
+"""`Training`: one call of a framework's training method, and the tools that all frameworks need for it."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any, ClassVar, Final, NamedTuple, Protocol
+
+from lakeshore.analysis.primitives import ATOMS
+from lakeshore.cells import arrays, generators, libraries
+from lakeshore.patching import Patches
+
+_ABSENT: Final = object()
+
+
+class Invocation(NamedTuple):
+    """A call of a method. `function` is not bound."""
+
+    function: Callable[..., Any]
+    owner: Any
+    args: tuple[Any, ...]
+    kwargs: dict[str, Any]
+
+    def __call__(self) -> Any:
+        """Make the call."""
+        __tracebackhide__ = True
+        return self.function(self.owner, *self.args, **self.kwargs)
+
+
+class Saved(NamedTuple):
+    """A training between two steps.
+
+    Attributes
+    ----------
+    progress : object
+        What the framework's loop keeps outside its objects.
+    iterators : list or None
+        The iterators over the data, if they were saved in the middle of an epoch.
+    checkpoint : object or None
+        The state of the framework's objects, if the snapshot does not have the objects themselves.
+    """
+
+    progress: Any
+    random_states: dict[str, Any]
+    iterators: list[Any] | None = None
+    checkpoint: Any = None
+
+    def restore_random_states(self) -> None:
+        """Undo the draws that the framework has made on its way back to the saved step."""
+        for name, state in self.random_states.items():
+            module = libraries.loaded(name)
+            if module is not None:
+                generators.GENERATORS[name].put(module, state)
+
+
+class Listener(Protocol):
+    """What a training reports to."""
+
+    def between_epochs(self) -> None:
+        """Save the training if that is due."""
+        ...
+
+    def between_steps(self) -> None:
+        """Save the training if that is due, and possible in the middle of an epoch."""
+        ...
+
+    def note(self, text: str) -> None:
+        """Tell the user how the resumed training may differ."""
+        ...
+
+    def note_new_file(self, path: str) -> None:
+        """Record for later attempts that the framework is about to create a file."""
+        ...
+
+    @property
+    def earlier_files(self) -> frozenset[str]:
+        """The files that this call has created in earlier attempts."""
+        ...
+
+
+class Training:
+    """A running call. A subclass knows one framework.
+
+    Attributes
+    ----------
+    MODULES : tuple of str
+        The modules that define the class named `CLASS`, which has the method named `METHOD`.
+    CAN_SKIP_BATCHES : bool
+        Whether the framework can continue in the middle of an epoch without the iterators over its data.
+    saved : Saved or None
+        The state from which the call continues, until the loop has arrived there.
+    """
+
+    MODULES: ClassVar[tuple[str, ...]]
+    CLASS: ClassVar[str]
+    METHOD: ClassVar[str]
+    CAN_SKIP_BATCHES: ClassVar[bool] = False
+
+    def __init__(self, call: Invocation, listener: Listener) -> None:
+        self.call = call
+        self.listener = listener
+        self.saved: Saved | None = None
+        self._patches = Patches()
+
+    def obstacle(self) -> str | None:
+        """Return why the call cannot be saved at all, or None."""
+        raise NotImplementedError
+
+    def can_be_pickled(self) -> bool:
+        """Return whether the framework's objects can be saved with the variables."""
+        return True
+
+    def is_in_last_epoch(self) -> bool:
+        """Return whether no other epoch follows. Only asked if `CAN_SKIP_BATCHES` is set."""
+        raise NotImplementedError
+
+    def weights(self) -> list[Any]:
+        """Return the model's tensors or arrays."""
+        raise NotImplementedError
+
+    def inputs(self) -> Any:
+        """Return the data and the arguments, which must be the same for a checkpoint to be used."""
+        raise NotImplementedError
+
+    def progress(self) -> Any:
+        """Return `Saved.progress`."""
+        raise NotImplementedError
+
+    def iterators(self) -> list[Any]:
+        """Return `Saved.iterators`."""
+        raise NotImplementedError
+
+    def checkpoint(self) -> Any:
+        """Return `Saved.checkpoint`."""
+        raise NotImplementedError
+
+    def picklable(self) -> contextlib.AbstractContextManager[object]:
+        """Return a context in which the objects lack the parts that a resumed call makes anew."""
+        return contextlib.nullcontext()
+
+    def run(self) -> Any:
+        """Make the call, continuing from `saved` if that is set, and return its result."""
+        raise NotImplementedError
+
+    def intercept(self, kind: Any, name: str, handler: Callable[..., Any]) -> None:
+        """Until `release`, replace a method by `handler`, which gets the original as its first argument."""
+
+        def replace(original: Callable[..., Any]) -> Callable[..., Any]:
+            @functools.wraps(original)
+            def method(*args: Any, **kwargs: Any) -> Any:
+                __tracebackhide__ = True
+                return handler(original, *args, **kwargs)
+
+            return method
+
+        self._patches.add(lambda: kind, name, replace)
+
+    def release(self) -> None:
+        """Restore the intercepted methods."""
+        self._patches.restore()
+
+
+def do_nothing(*args: Any, **kwargs: Any) -> None:
+    """Stand in for a method whose work the earlier attempt has done."""
+
+
+@contextlib.contextmanager
+def replaced(obj: object, **values: Any) -> Iterator[None]:
+    """Give an object other attributes in the block, bypassing its ``__setattr__``."""
+    attributes = vars(obj)
+    before = {name: attributes.get(name, _ABSENT) for name in values}
+    attributes.update(values)
+    try:
+        yield
+    finally:
+        for name, value in before.items():
+            if value is _ABSENT:
+                attributes.pop(name, None)
+            else:
+                attributes[name] = value
+
+
+def library_class(obj: object, package: str) -> Any:
+    """Return the most specific class of an object that a package defines, or `object`."""
+    own = (kind for kind in type(obj).__mro__ if kind.__module__.startswith(package))
+    return next(own, object)
+
+
+def plain_attributes(obj: object) -> dict[str, Any]:
+    """Return the attributes that are only data, such as the counters and the lists of a callback."""
+    return {name: value for name, value in libraries.attributes_of(obj).items() if _is_data(value)}
+
+
+def _is_data(value: Any, levels: int = 4) -> bool:
+    kind = type(value)
+    if kind in (list, tuple, dict):
+        items = [*value, *value.values()] if kind is dict else value
+        return levels > 0 and all(_is_data(item, levels - 1) for item in items)
+    is_number = kind in ATOMS or libraries.is_instance(value, "numpy", "generic")
+    return is_number or arrays.is_array(value)
+
+
+def set_plain_attributes(obj: object, values: Mapping[str, Any]) -> None:
+    """Apply a result of `plain_attributes`. Containers are filled in place, as variables may share them."""
+    for name, value in values.items():
+        current = vars(obj).get(name)
+        if type(current) is type(value) is list:
+            current[:] = value
+        elif type(current) is type(value) is dict:
+            current.clear()
+            current.update(value)
+        else:
+            vars(obj)[name] = value

@@ -1,0 +1,319 @@
+"""Save and continue `transformers.Trainer.train`.
+
+A resumed call gets ``resume_from_checkpoint``, with a folder that only tells the trainer its step. Trainer's
+own files would not be exact: they lack the running loss, the state of most callbacks, and the batch that was
+read ahead. The snapshot has all of that, and puts it back when the loop arrives at the step.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import inspect
+import math
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from lakeshore.cells.resume.frameworks.training import (
+    Invocation,
+    Listener,
+    Training,
+    do_nothing,
+    library_class,
+    plain_attributes,
+    replaced,
+    set_plain_attributes,
+)
+from lakeshore.context import run
+from lakeshore.tracking import accesses
+
+_COUNTERS: Final = (
+    "state", "control", "current_flos", "_tr_loss", "_total_loss_scalar", "_globalstep_last_logged",
+    "_initial_global_step", "_initial_num_input_tokens_seen",
+)  # fmt: skip
+"""The attributes of a trainer that its loop changes."""
+_UNIQUE_ARGUMENTS: Final = ("logging_dir", "run_name")
+"""The training arguments that may contain the time or the name of the host."""
+
+
+class Progress(NamedTuple):
+    """The running epoch, the steps that it has made, and the seconds that all attempts have trained."""
+
+    epoch: int
+    step: int
+    seconds: float
+
+
+class Checkpoint(NamedTuple):
+    """The `_COUNTERS` of a trainer, the state dicts of its parts, and the attributes of its callbacks."""
+
+    counters: dict[str, Any]
+    parts: list[Any]
+    callbacks: list[dict[str, Any]]
+
+
+class TransformersTraining(Training):
+    """A call of `Trainer.train`."""
+
+    MODULES = ("transformers.trainer",)
+    CLASS = "Trainer"
+    METHOD = "train"
+    CAN_SKIP_BATCHES = True
+
+    def __init__(self, call: Invocation, listener: Listener) -> None:
+        super().__init__(call, listener)
+        self._trainer = call.owner
+        self._epoch: int | None = None
+        self._step = 0
+        self._first_step = 0
+        self._started = time.monotonic()
+        self._earlier_seconds = 0.0
+        self._batches: Iterator[Any] | None = None
+        self._prologue = contextlib.ExitStack()
+
+    def obstacle(self) -> str | None:
+        """Return why the call cannot be saved at all, or None."""
+        trainer = self._trainer
+        if trainer.args.world_size > 1 or trainer.accelerator.distributed_type != "NO":
+            return "`Trainer.train` uses several processes, DeepSpeed or FSDP. Use its own checkpoints"
+        if self._arguments().arguments.get("trial") is not None:
+            return "`Trainer.train` runs a trial of a search. Run each trial as a job of its own"
+        return None
+
+    def _arguments(self) -> inspect.BoundArguments:
+        call = self.call
+        return inspect.signature(call.function).bind(call.owner, *call.args, **call.kwargs)
+
+    def is_in_last_epoch(self) -> bool:
+        """Return whether no other epoch follows. A stream of data counts as one epoch."""
+        assert self._epoch is not None
+        per_epoch = self._steps_per_epoch(self._trainer.callback_handler.train_dataloader)
+        return bool((self._epoch + 1) * per_epoch >= self._trainer.state.max_steps)
+
+    def weights(self) -> list[Any]:
+        """Return the model's tensors."""
+        return list(self._trainer.model.state_dict().values())
+
+    def inputs(self) -> Any:
+        """Return the data and the arguments."""
+        trainer = self._trainer
+        options = trainer.args.to_dict()
+        for name in _UNIQUE_ARGUMENTS:
+            options.pop(name, None)
+        # A dataset of `datasets` has a digest of its content, and is pickled with the paths of its cache.
+        data = [getattr(each, "_fingerprint", each) for each in (trainer.train_dataset, trainer.eval_dataset)]
+        callbacks = [type(callback).__name__ for callback in trainer.callback_handler.callbacks]
+        return options, data, callbacks, self.call.args, self.call.kwargs
+
+    def progress(self) -> Progress:
+        """Return the position of the loop."""
+        assert self._epoch is not None
+        return Progress(self._epoch, self._step, self._earlier_seconds + time.monotonic() - self._started)
+
+    def iterators(self) -> list[Any]:
+        """Return the iterator over the epoch's batches."""
+        return [self._batches]
+
+    def checkpoint(self) -> Checkpoint:
+        """Return what Trainer would write to a checkpoint, and the state that it omits."""
+        attributes = vars(self._trainer)
+        return Checkpoint(
+            counters={name: attributes[name] for name in _COUNTERS if name in attributes},
+            parts=[part.state_dict() for part in self._parts()],
+            callbacks=[plain_attributes(callback) for callback in self._stateful_callbacks()],
+        )
+
+    def _parts(self) -> list[Any]:
+        trainer = self._trainer
+        parts = (trainer.model, trainer.optimizer, trainer.lr_scheduler, trainer.accelerator.scaler)
+        return [part for part in parts if part is not None]
+
+    def _stateful_callbacks(self) -> list[Any]:
+        return [each for each in self._trainer.callback_handler.callbacks if not _has_resources(each)]
+
+    @contextlib.contextmanager
+    def picklable(self) -> Iterator[None]:
+        """Mark the callbacks of experiment trackers as not connected."""
+        with contextlib.ExitStack() as stack:
+            for callback in self._trainer.callback_handler.callbacks:
+                if _is_connected(callback):
+                    stack.enter_context(replaced(callback, _initialized=False))
+            yield
+
+    def run(self) -> Any:
+        """Make the call."""
+        module = sys.modules["transformers.trainer"]
+        self.intercept(module.CallbackHandler, "on_epoch_begin", self._begin_epoch)
+        self.intercept(module.Trainer, "get_batch_samples", self._begin_step)
+        if run.attempt > 1:
+            self.intercept(sys.modules["transformers.trainer_utils"], "sort_checkpoints", self._sort)
+        if self.saved is None:
+            return self.call()
+        self.intercept(module.Trainer, "_finalize_training", self._finalize)
+        self._epoch, self._step, self._earlier_seconds = self.saved.progress
+        self._first_step = self._step
+        with self._prologue:
+            bound = self._arguments()
+            bound.arguments["resume_from_checkpoint"] = self._skip_to_step()
+            result = self.call.function(*bound.args, **bound.kwargs)
+        self._check_best_checkpoint()
+        return result
+
+    def _skip_to_step(self) -> str:
+        """Keep `train` from repeating its preparations, and return a checkpoint that has only the step."""
+        assert self.saved is not None
+        trainer = self._trainer
+        until_arrival = self._prologue.enter_context
+        until_arrival(replaced(trainer.args, ignore_data_skip=False))
+        until_arrival(replaced(trainer, _load_from_checkpoint=do_nothing, _evaluate=do_nothing))
+        if self.saved.checkpoint is None:
+            state = trainer.state
+            loader = trainer.callback_handler.train_dataloader
+            self._keep_objects()
+        else:
+            state = self.saved.checkpoint.counters["state"]
+            loader = trainer.get_train_dataloader()
+        until_arrival(replaced(trainer, get_train_dataloader=lambda: loader))
+
+        # Trainer derives its position from the step. The real step is lower if an epoch has ended early.
+        epoch, step, _ = self.saved.progress
+        position = dataclasses.replace(
+            state,
+            global_step=epoch * self._steps_per_epoch(loader) + step,
+            log_history=[],
+            stateful_callbacks={},
+            best_metric=None,
+            best_model_checkpoint=None,
+        )
+        until_arrival(accesses.unobserved())
+        folder = until_arrival(tempfile.TemporaryDirectory(prefix="lakeshore-"))
+        position.save_to_json(str(Path(folder, "trainer_state.json")))
+        return folder
+
+    def _keep_objects(self) -> None:
+        """Protect a trainer that was saved in the middle of its loop from the start of `train`."""
+        trainer = self._trainer
+        handler = trainer.callback_handler
+        until_arrival = self._prologue.enter_context
+        for obj in (trainer, trainer.accelerator):  # their present attributes return at the arrival
+            until_arrival(replaced(obj, **vars(obj)))
+        vars(trainer).update(model_init=None, neftune_noise_alpha=None, _created_lr_scheduler=False)
+        until_arrival(replaced(handler, callbacks=list(filter(_has_resources, handler.callbacks))))
+
+    def _steps_per_epoch(self, loader: Any) -> int:
+        """Return the number that `Trainer.set_initial_training_values` computes."""
+        options = self._trainer.args
+        try:
+            return max(math.ceil(len(loader) / options.gradient_accumulation_steps), 1)
+        except TypeError:  # the data is a stream
+            return int(options.max_steps)
+
+    def _arrive(self) -> None:
+        """Give the trainer the state that it had at the saved step."""
+        saved = self.saved
+        assert saved is not None
+        self.saved = None
+        self._prologue.close()
+        trainer = self._trainer
+        if saved.checkpoint is not None:
+            self._load(saved.checkpoint)
+        if "_tr_loss" not in vars(trainer):
+            self.listener.note(
+                "this version of Trainer restarts its running loss, so logged losses may differ"
+            )
+        if any(map(_is_connected, trainer.callback_handler.callbacks)):
+            self.listener.note("the experiment tracker of Trainer was set up again, and may show a new run")
+        if saved.iterators is not None:
+            (self._batches,) = saved.iterators
+        elif self._step > 0:
+            self.listener.note(
+                f"Trainer has read its data again up to step {trainer.state.global_step}. The results differ "
+                "from an uninterrupted run if the dataset or the collator is random"
+            )
+        saved.restore_random_states()
+
+    def _load(self, checkpoint: Checkpoint) -> None:
+        vars(self._trainer).update(checkpoint.counters)
+        for part, state in zip(self._parts(), checkpoint.parts, strict=True):
+            part.load_state_dict(state)
+        for callback, attributes in zip(self._stateful_callbacks(), checkpoint.callbacks, strict=True):
+            set_plain_attributes(callback, attributes)
+
+    def _begin_epoch(self, original: Callable[..., Any], handler: Any, *args: Any, **kwargs: Any) -> Any:
+        trainer = self._trainer
+        if handler is not trainer.callback_handler:
+            return original(handler, *args, **kwargs)
+        if self.saved is not None and self._step > 0:  # this epoch has begun in the earlier attempt
+            return trainer.control
+        if self.saved is not None:
+            self._arrive()
+        elif self._epoch is None:  # the user may have passed a checkpoint
+            per_epoch = self._steps_per_epoch(handler.train_dataloader)
+            self._epoch, step = divmod(trainer.state.global_step, per_epoch)
+            self._step = 0 if trainer.args.ignore_data_skip else step
+            self._first_step = self._step
+        else:
+            self._epoch += 1
+            self._step = 0
+            self._first_step = 0
+            self._batches = None
+            self.listener.between_epochs()
+        return original(handler, trainer.args, trainer.state, trainer.control, **kwargs)
+
+    def _begin_step(self, original: Callable[..., Any], trainer: Any, batches: Any, *args: Any) -> Any:
+        if trainer is not self._trainer:
+            return original(trainer, batches, *args)
+        saved = self.saved
+        if saved is not None:
+            self._arrive()
+        if self._batches is None:
+            self._batches = batches
+        if self._step > self._first_step:
+            self.listener.between_steps()
+        self._step += 1
+        samples = original(trainer, self._batches, *args)
+        if saved is not None and saved.iterators is None:  # skipping the earlier batches has drawn numbers
+            saved.restore_random_states()
+        return samples
+
+    def _finalize(
+        self, original: Callable[..., Any], trainer: Any, trial: Any, n_samples: int, start_time: float
+    ) -> Any:
+        """Report the duration and the speed of all attempts together."""
+        if trainer is self._trainer:
+            start_time -= self._earlier_seconds
+        return original(trainer, trial, n_samples, start_time)
+
+    def _sort(self, original: Callable[..., list[str]], *args: Any, **kwargs: Any) -> list[str]:
+        """Hide the checkpoints of later steps from the rotation, until this attempt writes them again."""
+        step = self._trainer.state.global_step
+        reached = [path for path in original(*args, **kwargs) if _step_of(path) <= step]
+        # Writing into an existing folder need not change its time, by which Trainer finds the newest one.
+        return sorted(reached, key=lambda path: _step_of(path) == step)
+
+    def _check_best_checkpoint(self) -> None:
+        best = self._trainer.state.best_model_checkpoint
+        if best is not None and not Path(best).is_dir():
+            self.listener.note(
+                f"Trainer could not use its best checkpoint, because {best} was written by an earlier "
+                "attempt and no longer exists"
+            )
+
+
+def _step_of(path: str) -> int:
+    _, _, number = path.rpartition("-")
+    return int(number) if number.isdecimal() else 0
+
+
+def _has_resources(callback: object) -> bool:
+    """Return whether a callback opens a progress bar or a tracker's run when the training begins."""
+    kind = library_class(callback, "transformers.")
+    return kind.__name__ == "ProgressCallback" or kind.__module__.startswith("transformers.integrations")
+
+
+def _is_connected(callback: object) -> bool:
+    return _has_resources(callback) and vars(callback).get("_initialized") is True
