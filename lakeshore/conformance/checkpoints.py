@@ -124,3 +124,16 @@ def the_log_goes_on_after_a_checkpoint(case: Case) -> None:
     case.plane.journal_append(log, None, b"two", worker_id="w", fence=second.fence)
     case.plane.ack(second.id, "w", fence=second.fence)
     same([frame for _, frame in case.read(log)], [b"one", b"two"], "the log")
+
+
+def the_holder_of_a_claim_can_cut_the_log(case: Case) -> None:
+    """`cut_log` deletes the frames between two numbers, which are not used again. It needs the claim."""
+    claimed = case.claimed()
+    log = f"{case.id()}.log"
+    cut_log = capabilities(case.plane).cut_log
+    case.plane.journal_extend(log, [b"0", b"1", b"2", b"3"], worker_id="w", fence=claimed.fence)
+    cut_log(claimed.id, "w", after=0, before=3, fence=claimed.fence)
+    raises(ClaimLost, "a cut with the wrong fence", cut_log, claimed.id, "w", after=-1, before=3, fence=9)
+    case.plane.journal_append(log, None, b"4", worker_id="w", fence=claimed.fence)
+    case.plane.ack(claimed.id, "w", fence=claimed.fence)
+    same(case.read(log), [(0, b"0"), (3, b"3"), (4, b"4")], "the log")

@@ -10,7 +10,8 @@ from typing import Any
 
 import pytest
 
-from lakeshore import Dispatch, SyncQueue, WorkerThread, run, run_worker, thunk
+from lakeshore import Dispatch, SyncQueue, WorkerThread, run, run_worker, thunk, wire
+from lakeshore.operations.rewinds import rewind_item
 from lakeshore.server import Options, create_app
 from lakeshore.server.run import background
 from lakeshore.server.tokens import EVERYWHERE, Tokens
@@ -216,3 +217,20 @@ def test_queues_and_schedules_are_changed_by_their_buttons(plane: Dispatch, page
             "Pause this queue",
             "Remove this schedule",
         ]
+
+
+def test_the_log_of_a_job_that_resumes_is_drawn_again(plane: Dispatch, page: Any) -> None:
+    plane.submit("gpu", b"e", id="job")
+    plane.claim("gpu", "w", lease=600)
+
+    def append(*items: dict[str, Any]) -> None:
+        plane.journal_extend("job.log", [frame for item in items for frame in wire.value_frames(item)])
+
+    append({"stream": "stdout", "text": "kept "}, {"stream": "stdout", "text": "lost\n"})
+    with background(create_app(plane, Options(auth=False))) as url:
+        page.goto(f"{url}/?job=job")
+        page.locator(".log").get_by_text("lost").wait_for()
+        append(rewind_item(0), {"stream": "stdout", "text": "again\n"})
+        page.locator(".log").get_by_text("again").wait_for()
+        assert page.locator(".log").inner_text() == "kept again\n"
+        assert page.faults == []
