@@ -11,7 +11,7 @@ from typing import Any, Final
 from lakeshore.analysis.modules import loaded_class
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells import libraries
-from lakeshore.cells.trained import compiled
+from lakeshore.cells.trained import compiled, seeds
 from lakeshore.cells.trained.left_behind import LeftBehind, Unsent, going_back
 from lakeshore.cells.trained.reductions import NEW_OBJECT, Call, by_attributes, state_of, with_state
 from lakeshore.functions.capture import type_name
@@ -82,6 +82,8 @@ def _whole(module: Any) -> Any:
     """Return the reduction of a module before any attribute is left behind."""
     if libraries.is_instance(module, "torch._dynamo.eval_frame", "OptimizedModule"):
         return compiled.reduce_optimized(module)
+    if libraries.is_instance(module, "keras.src.layers.layer", "Layer"):  # with PyTorch as its backend
+        return seeds.reduce_layer(module)
     if _is_parametrized(type(module)):
         # PyTorch refuses because it generates a class for each such module. That class is pickled by value.
         return by_attributes(module)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from lakeshore.cells.trained import accelerated, compiled, loops
+from lakeshore.cells.trained import accelerated, compiled, loops, seeds
 from lakeshore.cells.trained.reductions import by_attributes
 
 _BY_CLASS: Final[dict[tuple[str, str], Callable[[Any], Any]]] = {
@@ -14,6 +14,7 @@ _BY_CLASS: Final[dict[tuple[str, str], Callable[[Any], Any]]] = {
     ("accelerate.state", "PartialState"): accelerated.reduce_shared_state,
     # It refuses to be pickled because it wraps a local function, which is no obstacle here.
     ("accelerate.utils.operations", "ConvertOutputsToFp32"): by_attributes,
+    ("keras.src.layers.layer", "Layer"): seeds.reduce_layer,
     ("torch._dynamo.eval_frame", "OptimizeContext"): compiled.reduce_context,
     ("torch.amp.grad_scaler", "GradScaler"): loops.reduce_scaler,
     ("torch.jit", "ScriptFunction"): compiled.reduce_script_function,

@@ -91,8 +91,8 @@ class KerasObjects(Aspect):
         """Say what a saved file lacks."""
         if facts:
             self.session.note(
-                "a Keras model was restored from a saved file, which lacks the seeds of layers such as "
-                "Dropout and attributes that are not in its configuration, so the results may differ"
+                "a Keras model was restored from a saved file, so it has lost any attribute that is "
+                "neither a weight nor in its configuration"
             )
 
 

@@ -149,7 +149,7 @@ class Saver:
             return False
         is_last_chance = run.stopping and not self._has_saved
         is_late = time.monotonic() > self._saved_at + _LONG_EPOCH_SECONDS
-        return is_last_chance or is_late or self.training.is_in_last_epoch()
+        return is_last_chance or is_late or self.training.has_one_epoch()
 
     def _save_variables(self, saved: Saved, depth: int) -> bool:
         assert self._point is not None

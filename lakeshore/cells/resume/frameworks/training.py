@@ -111,8 +111,8 @@ class Training:
         """Return whether the framework's objects can be saved with the variables."""
         return True
 
-    def is_in_last_epoch(self) -> bool:
-        """Return whether no other epoch follows. Only asked if `CAN_SKIP_BATCHES` is set."""
+    def has_one_epoch(self) -> bool:
+        """Return whether all steps are in one epoch. Only asked if `CAN_SKIP_BATCHES` is set."""
         raise NotImplementedError
 
     def weights(self) -> list[Any]:

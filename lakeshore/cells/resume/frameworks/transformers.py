@@ -88,11 +88,10 @@ class TransformersTraining(Training):
         call = self.call
         return inspect.signature(call.function).bind(call.owner, *call.args, **call.kwargs)
 
-    def is_in_last_epoch(self) -> bool:
-        """Return whether no other epoch follows. A stream of data counts as one epoch."""
-        assert self._epoch is not None
+    def has_one_epoch(self) -> bool:
+        """Return whether all steps are in one epoch. A stream of data counts as one epoch."""
         per_epoch = self._steps_per_epoch(self._trainer.callback_handler.train_dataloader)
-        return bool((self._epoch + 1) * per_epoch >= self._trainer.state.max_steps)
+        return bool(per_epoch >= self._trainer.state.max_steps)
 
     def weights(self) -> list[Any]:
         """Return the model's tensors."""
