@@ -255,9 +255,8 @@ class Session:
         snapshot = self._snapshot(self._state)
         snapshot["serial"] = self.serial
         snapshot["checkpoint"] = checkpoint
-        self._writer.commit(snapshot)
+        self._commit(snapshot)
         self.checkpoint = checkpoint
-        self._report.saved_at = snapshot["saved_at"]
         return True
 
     @accesses.unobserved()
@@ -294,17 +293,20 @@ class Session:
             facts={_label(aspect): aspect.facts() for aspect in self._aspects},
         )
         self._writer.put(preview.parcel, state)
-        if watch.is_disturbed():  # the snapshot could record a killed script as finished
-            self.sink.leave()
         snapshot = self._snapshot(state)
-        self._writer.commit(snapshot)
+        self._commit(snapshot)
         self._state = state
         self.serial = snapshot["serial"]
-        self._report.saved_at = snapshot["saved_at"]
         self._report.line = state["line"]
         for aspect in self._aspects:
             aspect.stored()
         return True
+
+    def _commit(self, snapshot: Snapshot) -> None:
+        if watch.is_disturbed():  # the snapshot could record a killed script as finished
+            self.sink.leave()
+        self._writer.commit(snapshot)
+        self._report.saved_at = snapshot["saved_at"]
 
     def _snapshot(self, state: State | None) -> Snapshot:
         return Snapshot(

@@ -95,6 +95,7 @@ class KerasTraining(Training):
 
     def run(self) -> Any:
         """Make the call."""
+        __tracebackhide__ = True
         callbacks = sys.modules["keras"].callbacks.CallbackList
         self.intercept(sys.modules["keras.src.trainers.epoch_iterator"].EpochIterator, "reset", self._reset)
         self.intercept(callbacks, "on_train_begin", self._begin_training)

@@ -120,6 +120,7 @@ class LightningTraining(Training):
 
     def run(self) -> Any:
         """Make the call."""
+        __tracebackhide__ = True
         trainer = self._trainer
         self.intercept(self._module("trainer.trainer").Trainer, "_run_stage", self._run_stage)
         self.intercept(type(trainer.fit_loop), "on_advance_start", self._begin_epoch)

@@ -145,10 +145,12 @@ class TransformersTraining(Training):
 
     def run(self) -> Any:
         """Make the call."""
+        __tracebackhide__ = True
         module = sys.modules["transformers.trainer"]
         self.intercept(module.CallbackHandler, "on_epoch_begin", self._begin_epoch)
         self.intercept(module.Trainer, "get_batch_samples", self._begin_step)
-        if run.attempt > 1:
+        if run.fence > 1:
+            self.intercept(module.Trainer, "_sorted_checkpoints", self._sort)  # before version 5
             self.intercept(sys.modules["transformers.trainer_utils"], "sort_checkpoints", self._sort)
         if self.saved is None:
             return self.call()
@@ -289,9 +291,10 @@ class TransformersTraining(Training):
 
     def _sort(self, original: Callable[..., list[str]], *args: Any, **kwargs: Any) -> list[str]:
         """Hide the checkpoints of later steps from the rotation, until this attempt writes them again."""
+        bound = inspect.signature(original).bind(*args, **kwargs)
+        bound.arguments["use_mtime"] = False  # the times of restored and rewritten folders are out of order
         step = self._trainer.state.global_step
-        reached = [path for path in original(*args, **kwargs) if _step_of(path) <= step]
-        # Writing into an existing folder need not change its time, by which Trainer finds the newest one.
+        reached = [path for path in original(*bound.args, **bound.kwargs) if _step_of(path) <= step]
         return sorted(reached, key=lambda path: _step_of(path) == step)
 
     def _check_best_checkpoint(self) -> None:
