@@ -30,7 +30,7 @@ class _SaveNotebook(Protocol):
 
 class _LoadVariables(Protocol):
     def __call__(
-        self, plane: Any, id: str, names: tuple[str, ...], /, *, allow_pickled: bool
+        self, plane: Any, id: str, names: tuple[str, ...], /, *, now: bool, allow_pickled: bool
     ) -> dict[str, Any]: ...
 
 

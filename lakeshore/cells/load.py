@@ -13,20 +13,22 @@ from lakeshore.cells import rebuild, surroundings
 from lakeshore.cells.changes import names_holding
 from lakeshore.cells.consent import has_consent
 from lakeshore.cells.ending import Applied, apply, variables_in
-from lakeshore.cells.parcel import unpack
+from lakeshore.cells.parcel import Parcel, unpack
 from lakeshore.cells.picklers import digest_of
 from lakeshore.cells.request import FORMATS, Cell, cell_of
 from lakeshore.cells.resident.group_parcels import apply_group, read_parcel, table_of
 from lakeshore.cells.resident.request import is_value_name
+from lakeshore.cells.resume import inspection
 from lakeshore.cells.stored import Stored, parcel_in
 from lakeshore.cells.table import Table
 from lakeshore.errors import DispatchError, PickleRefused, UnknownInvocation, UnpackError
 from lakeshore.functions.transport import check_runtime
 from lakeshore.install import install_command
+from lakeshore.operations.saving import may_have_snapshots
 from lakeshore.operations.stored import Ending
 from lakeshore.planes.base import capabilities
-from lakeshore.planes.contract import Plane
-from lakeshore.states import TERMINAL
+from lakeshore.planes.contract import JobRow, Plane
+from lakeshore.states import TERMINAL, State
 from lakeshore.text import nearest
 from lakeshore.warning import warn_user
 from lakeshore.wire.held_records import HeldGroup
@@ -42,10 +44,24 @@ class Loaded(NamedTuple):
         The loaded values, by name.
     missing : dict
         For each variable that is not available, the reason.
+    snapshot : str or None
+        If the values are those of a snapshot, a phrase that says how old it is.
+    notes : list of str
+        Sentences about the values that lack a part.
     """
 
     values: dict[str, Any]
     missing: dict[str, str]
+    snapshot: str | None
+    notes: list[str]
+
+
+class _Source(NamedTuple):
+    """The changes of a job. `snapshot` is that of `Loaded`."""
+
+    ending: Ending
+    parcel: Callable[[], Parcel]
+    snapshot: str | None
 
 
 class _Group(NamedTuple):
@@ -85,48 +101,89 @@ def is_input(record: Record) -> bool:
     return Kind.VARIABLE.includes(record.name) or bool(record.slots)
 
 
-def _read_finished(plane: Plane, id: str) -> Stored:
-    """Return the complete journal of a job. Raise if the job has no variables."""
+def _read(plane: Plane, id: str, *, now: bool) -> _Source:
+    """Return the final variables of a job, or else its latest snapshot. Raise if it has neither."""
+    row = _row(plane, id)
+    if row["state"] in TERMINAL:
+        return _read_finished(plane, row)
+    if not now:
+        raise DispatchError(
+            f"job {id} is still {row['state']}. Its variables are not stored until it finishes. Wait for "
+            "the job, or get its latest snapshot with now=True (--now for %lakeshore load)."
+        )
+    source = _read_snapshot(plane, row)
+    if source is not None:
+        return source
+    row = _row(plane, id)
+    if row["state"] in TERMINAL:  # a job deletes its snapshot when it succeeds
+        return _read_finished(plane, row)
+    why = inspection.why_none(plane, row, cell_of(_envelope(plane, id)))
+    raise DispatchError(f"job {id} ({row['state']}) has no snapshot: {why}.")
+
+
+def _row(plane: Plane, id: str) -> JobRow:
     row = plane.get(id)
     if row is None:
         raise UnknownInvocation(
             f"job {id!r} not found. Check the id, and check that you are using the store or control plane "
             "that the job was submitted to."
         )
-    if row["state"] not in TERMINAL:
-        raise DispatchError(
-            f"job {id} is still {row['state']}. Its variables are not stored until it finishes. Wait for "
-            "the job, then try again."
-        )
-    stored = Stored(plane, id)
+    return row
+
+
+def _envelope(plane: Plane, id: str) -> wire.Envelope:
+    return wire.Envelope.from_bytes(plane.envelope(id) or b"", copy=False)
+
+
+def _read_finished(plane: Plane, row: JobRow) -> _Source:
+    stored = Stored(plane, row["id"])
     stored.read_all(row)
-    if not stored.is_complete:
+    if stored.is_complete:
+        assert stored.ending is not None
+        return _Source(stored.ending, stored.parcel, snapshot=None)
+    source = None if row["state"] == State.SUCCEEDED else _read_snapshot(plane, row)
+    if source is None:
         raise DispatchError(
-            f"job {id} ({row['state']}) has no stored variables. A job stores variables only if it runs a "
-            "single notebook cell, and only when that cell ends. A job that calls a function stores a "
-            "result instead."
+            f"job {row['id']} ({row['state']}) has no stored variables. A job stores variables only if it "
+            "runs a single notebook cell, and only when that cell ends or takes a snapshot. A job that calls "
+            "a function stores a result instead."
         )
-    return stored
+    return source
+
+
+def _read_snapshot(plane: Plane, row: JobRow) -> _Source | None:
+    found = inspection.download(plane, row["id"]) if may_have_snapshots(row) else None
+    if found is None:
+        return None
+    head, parcel = found
+    return _Source(head.ending, lambda: parcel, head.describe(row, with_age=True))
 
 
 def load(
-    plane: Plane, id: str, names: Collection[str], namespace: dict[str, Any], check_trust: Callable[[], None]
+    plane: Plane,
+    id: str,
+    names: Collection[str],
+    namespace: dict[str, Any],
+    check_trust: Callable[[], None],
+    *,
+    now: bool,
 ) -> Loaded:
-    """Return the variables of a finished job: those in `names`, or all of them if `names` is empty.
+    """Return the variables of a job: those in `names`, or all of them if `names` is empty.
+
+    A job that was killed has those of its latest snapshot. So has an unfinished job, if `now` is true.
 
     Loaded functions use `namespace` as their globals; it is not modified. `check_trust` is called after the
     variables have been read, and raises if they must not be unpickled.
     """
-    stored = _read_finished(plane, id)
-    ending = stored.ending
-    assert ending is not None
+    source = _read(plane, id, now=now)
+    ending = source.ending
     check_trust()
     if ending["format"] not in FORMATS:
         raise UnpackError(
             f"the variables of job {id} were stored by a newer version of lakeshore. "
             f"Upgrade: {install_command(upgrade=True)}"
         )
-    envelope = wire.Envelope.from_bytes(plane.envelope(id) or b"", copy=False)
+    envelope = _envelope(plane, id)
     check_runtime(envelope.name, envelope.fn.get("runtime"), exact=False)
     table = Table(namespace)
     values: dict[str, Any] = {}
@@ -134,7 +191,8 @@ def load(
     if cell is not None:  # under `run`, a job stores only its changes to the inputs
         surroundings.import_all(cell["imports"])
         values = variables_in(inputs_of(plane, envelope, cell, table, is_input))
-    applied = apply(ending, stored.parcel(), table, values)
+    applied = apply(ending, source.parcel(), table, values)
+    inspection.drop_live(applied, values)
     updated = list(ending.get("changed", ()))
     for group in _groups_of(ending, cell, table):
         description = group.description
@@ -159,7 +217,8 @@ def load(
             )
     chosen = {name: values[name] for name in names or sorted(changed) if name not in missing}
     _use_own_classes(table, namespace, chosen)
-    return Loaded(chosen, {} if names else missing)
+    notes = [] if source.snapshot is None else inspection.incomplete_notes(chosen, namespace)
+    return Loaded(chosen, {} if names else missing, source.snapshot, notes)
 
 
 def _groups_of(ending: Ending, cell: Cell | None, table: Table) -> list[_Group]:
@@ -214,7 +273,9 @@ def _use_own_classes(table: Table, namespace: dict[str, Any], chosen: dict[str, 
                 object.__setattr__(obj, "__class__", own[id(type(obj))])
 
 
-def variables(plane: Plane, id: str, names: Collection[str], *, allow_pickled: bool) -> dict[str, Any]:
+def variables(
+    plane: Plane, id: str, names: Collection[str], *, now: bool, allow_pickled: bool
+) -> dict[str, Any]:
     """Return the variables of a job for `SyncQueue.variables`."""
 
     def check_trust() -> None:
@@ -225,7 +286,9 @@ def variables(plane: Plane, id: str, names: Collection[str], *, allow_pickled: b
                 "you trust those users, pass allow_pickled=True."
             )
 
-    loaded = load(plane, id, names, vars(sys.modules["__main__"]), check_trust)
+    loaded = load(plane, id, names, vars(sys.modules["__main__"]), check_trust, now=now)
     for name, why in loaded.missing.items():
         warn_user(f"the variable {name!r} of job {id} is not available: {why}")
+    for note in loaded.notes:
+        warn_user(f"job {id}: {note}")
     return loaded.values

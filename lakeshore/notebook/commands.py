@@ -296,6 +296,9 @@ def _job_of_cell(p: Parser) -> None:
 def _load(p: Parser) -> None:
     _one(p)
     p.add_argument("names", nargs="*", type=_variable, metavar="NAME", help="load only these variables")
+    p.add_argument(
+        "--now", action="store_true", help="do not wait for an unfinished job, but load its latest snapshot"
+    )
     _allow_variables(p)
 
 

@@ -30,6 +30,7 @@ from lakeshore.notebook.tables import Count, Record, Table, Text
 from lakeshore.operations import actions, connect, summary
 from lakeshore.operations.find import queue_not_found, rows_of, unknown_name, unknown_queue
 from lakeshore.operations.holders import holders
+from lakeshore.operations.saving import saving_of
 from lakeshore.operations.status import limits_text
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane, check_name, check_tags
@@ -192,10 +193,14 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
                 "job id."
             )
         require_consent(self.shell, plane, is_given=options.allow_pickled)
-        with job_refs.interruptible(plane, ids):
-            job_refs.outcomes_of(plane, ids, results=False)
+        if not options.now:
+            saved = _last_save(plane, ids[0])
+            if saved:
+                _print([f"waiting for the job, which was {saved}. To load that snapshot instead, add --now"])
+            with job_refs.interruptible(plane, ids):
+                job_refs.outcomes_of(plane, ids, results=False)
         check_trust = partial(require_consent, self.shell, plane, ids[0], is_given=options.allow_pickled)
-        lines = load_into(self.shell, plane, ids[0], check_trust, options.names)
+        lines = load_into(self.shell, plane, ids[0], check_trust, options.names, now=options.now)
         _print(lines)
 
     def _release(self, options: argparse.Namespace, names: dict[str, Any]) -> None:
@@ -268,8 +273,11 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
             last=self.shell.user_ns.get("_lakeshore"),
         )
         served = None if agent_url(plane) else {row["queue"] for row in workers}
-        steps = "\n".join(_next_steps(summaries, served, status["last"]))
-        status.shown = {"next": steps, "queues": queues, "workers": workers}
+        steps = _next_steps(summaries, served, status["last"])
+        saved = _last_save(plane, status["last"])
+        if saved:
+            steps.insert(0, f"%lakeshore load _lakeshore --now loads your last job, which was {saved}")
+        status.shown = {"next": "\n".join(steps), "queues": queues, "workers": workers}
         return status
 
     def _ls(self, options: argparse.Namespace, names: dict[str, Any]) -> Table:
@@ -748,6 +756,15 @@ def _next_steps(queues: list[summary.QueueSummary], with_worker: set[str] | None
     if last is not None:
         steps.append("%lakeshore stream _lakeshore shows your last job")
     return [*steps, "%lakeshore help lists all commands"]
+
+
+def _last_save(plane: Plane, id: object) -> str:
+    """Return when an unfinished cell's job was last saved, such as "saved 2 min ago", or else ""."""
+    row = None
+    if isinstance(id, str):
+        with contextlib.suppress(ValueError):  # the user has assigned another text to `_lakeshore`
+            row = plane.get(id)
+    return "" if row is None else saving_of(plane, row).text(row)
 
 
 def _state(plane: Plane, id: str) -> str | None:

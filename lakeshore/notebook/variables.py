@@ -7,10 +7,12 @@ from typing import Any
 
 from lakeshore.cells.consent import consent_file, give_consent, has_consent
 from lakeshore.cells.load import load
+from lakeshore.cells.picklers import digest_of
 from lakeshore.errors import PickleRefused
 from lakeshore.notebook.panels.surface import can_ask
 from lakeshore.notebook.run.holders import old_holders
 from lakeshore.notebook.run.notes import listed
+from lakeshore.notebook.run.session import session_of
 from lakeshore.planes.contract import Plane
 
 
@@ -41,16 +43,28 @@ def require_consent(shell: Any, plane: Plane, id: str | None = None, *, is_given
 
 
 def load_into(
-    shell: Any, plane: Plane, id: str, check_trust: Callable[[], None], names: Collection[str] = ()
+    shell: Any,
+    plane: Plane,
+    id: str,
+    check_trust: Callable[[], None],
+    names: Collection[str] = (),
+    *,
+    now: bool,
 ) -> list[str]:
     """Assign a job's variables (all, or only `names`) in the notebook, and return the lines to print."""
     namespace = shell.user_ns
-    loaded = load(plane, id, names, namespace, check_trust)
+    loaded = load(plane, id, names, namespace, check_trust, now=now)
     replaced = [
         namespace[name] for name, value in loaded.values.items() if namespace.get(name, value) is not value
     ]
     namespace.update(loaded.values)
-    lines = [f"loaded {listed(loaded.values) or 'no variables'} from job {id}"]
+    line = f"loaded {listed(loaded.values) or 'no variables'} from job {id}"
+    if loaded.snapshot is not None:
+        line += f", as of its {loaded.snapshot}"
+        # Running the cell again should attach to the job, although these inputs now differ from the job's.
+        digests = {name: digest_of(value, namespace) for name, value in loaded.values.items()}
+        session_of(shell).jobs.inspected.setdefault(id, {}).update(digests)
+    lines = [line, *loaded.notes]
     lines += [f"`{name}` is not available: {why}" for name, why in loaded.missing.items()]
     return lines + old_holders(replaced, namespace, "was replaced by the object loaded from the job")
 
@@ -67,7 +81,7 @@ def load_on_click(shell: Any, plane: Plane, id: str) -> list[str]:
             )
 
     try:
-        return load_into(shell, plane, id, check_trust)
+        return load_into(shell, plane, id, check_trust, now=True)
     except PickleRefused as error:
         return [f"not loaded: {error}"]
     except KeyboardInterrupt:

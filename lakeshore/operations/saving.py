@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
+import contextlib
 import math
+import re
 import time
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, Final
 
-from lakeshore.errors import UnpackError
+from lakeshore.errors import WireError
 from lakeshore.operations.stored import SavingReport, StoredFacts
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.workers import absence
 from lakeshore.states import TERMINAL, State
 from lakeshore.text import duration, timestamp
+
+CELL_TAG: Final = "cell:[0-9a-f]{20}"
+"""The pattern of the tag that ``%%lakeshore run`` gives its jobs."""
 
 
 class Saving:
@@ -56,12 +61,12 @@ class Saving:
             text += ", and will resume from there"
         return text
 
-    def warnings(self, row: Mapping[str, Any]) -> list[str]:
-        """Return the job's warnings, and the obstacle to its snapshots unless the job has succeeded."""
+    def warnings(self) -> list[str]:
+        """Return the job's warnings, and the obstacle to its snapshots if there is one."""
         if self.report is None:
             return []
         obstacle = self.report["obstacle"]
-        if obstacle is None or row["state"] == State.SUCCEEDED:
+        if obstacle is None:
             return self.report["notes"]
         return [*self.report["notes"], obstacle]
 
@@ -69,16 +74,28 @@ class Saving:
         """Return the job's neutral sentences."""
         return [] if self.report is None else self.report["remarks"]
 
+    def notes(self) -> list[str]:
+        """Return the remarks and the warnings."""
+        return [*self.remarks(), *self.warnings()]
 
-def saving_of(plane: Plane, id: str) -> Saving:
-    """Read what a job has reported so far. A damaged journal has no report."""
-    facts = StoredFacts(plane, id)
+    def read(self, facts: StoredFacts) -> None:
+        """Read whatever is new in the job's journal."""
+        # Any worker can write to the journal, and a damaged one must not keep a job from being shown.
+        with contextlib.suppress(WireError, LookupError, TypeError, ValueError):
+            facts.read(until_ending=True)
+            self.note(facts.saving)
+
+
+def may_have_snapshots(row: Mapping[str, Any]) -> bool:
+    """Return whether ``%%lakeshore run`` has submitted a job, and a worker has ever claimed it."""
+    return bool(row.get("fence")) and any(re.fullmatch(CELL_TAG, tag) for tag in row.get("tags") or ())
+
+
+def saving_of(plane: Plane, row: Mapping[str, Any]) -> Saving:
+    """Return what the job in `row` has reported so far."""
     saving = Saving()
-    try:
-        facts.read(until_ending=True)
-    except UnpackError:
-        return saving
-    saving.note(facts.saving)
+    if may_have_snapshots(row):
+        saving.read(StoredFacts(plane, row["id"]))
     return saving
 
 

@@ -16,6 +16,7 @@ from lakeshore import wire
 from lakeshore.errors import NotSupported, UnpackError
 from lakeshore.operations.members import Members
 from lakeshore.operations.metrics import status_of
+from lakeshore.operations.saving import CELL_TAG, Saving, saving_of
 from lakeshore.operations.status import limits_of, limits_text, needs_of, open_needs
 from lakeshore.planes.base import OUTLINED_BYTES
 from lakeshore.planes.contract import Need, Plane
@@ -215,6 +216,8 @@ class JobDetails:
         The source of the job function, if it was sent with the job.
     usage : Usage or None
         The job's latest use of processors, memory and GPUs, if it has been measured.
+    saving : Saving
+        What a cell's job has reported about its snapshots.
     """
 
     summary: JobSummary
@@ -223,6 +226,7 @@ class JobDetails:
     call: dict[str, Any]
     function_source: str | None
     usage: Usage | None
+    saving: Saving
 
     @property
     def is_waiting(self) -> bool:
@@ -244,6 +248,8 @@ class JobDetails:
             "tags": ", ".join(row.get("tags") or ()),
             **job.details(),
             "usage": job.usage_text(self.usage),
+            "snapshot": self.saving.text(job.row),
+            "notes": "; ".join(self.saving.notes()),
             "needs": ", ".join(f"{need['id']} {need['state'] or 'deleted'}" for need in self.needs),
             "why": why,
             "notebook": self.origin.path,
@@ -288,6 +294,7 @@ def describe(plane: Plane, row: Mapping[str, Any]) -> JobDetails:
         call={name: value for name, value in call.items() if value},
         function_source=source if isinstance(source, str) else None,
         usage=None if row.get("started_at") is None else status_of(plane, row["id"]).usage,
+        saving=saving_of(plane, row),
     )
 
 
@@ -326,7 +333,7 @@ def _short(name: str) -> str:
 
 def shown_tags(tags: Iterable[str] | None) -> list[str]:
     """Return a job's tags without the internal tag that `%%lakeshore run` uses to find its job again."""
-    return [tag for tag in tags or () if not re.fullmatch("cell:[0-9a-f]{20}", tag)]
+    return [tag for tag in tags or () if not re.fullmatch(CELL_TAG, tag)]
 
 
 def with_readable_times(row: Mapping[str, Any]) -> dict[str, Any]:

@@ -173,9 +173,11 @@ class Queue:
         """Save the executed notebook of a `notebook_job`; see `SyncQueue.notebook`."""
         return await _in_thread(self.sync.notebook, id, file, html=html)
 
-    async def variables(self, id: str, *names: str, allow_pickled: bool = False) -> dict[str, Any]:
+    async def variables(
+        self, id: str, *names: str, now: bool = False, allow_pickled: bool = False
+    ) -> dict[str, Any]:
         """Return the variables that a notebook cell's job assigned. See `SyncQueue.variables`."""
-        return await _in_thread(self.sync.variables, id, *names, allow_pickled=allow_pickled)
+        return await _in_thread(self.sync.variables, id, *names, now=now, allow_pickled=allow_pickled)
 
     async def status(self, id: str) -> JobRow | None:
         """Return a job's row as a dict, or None if the job does not exist."""

@@ -303,15 +303,19 @@ class SyncQueue:
         """
         return hooks.save_notebook(self.plane, check_id(id), file, html=html)
 
-    def variables(self, id: str, *names: str, allow_pickled: bool = False) -> dict[str, Any]:
+    def variables(
+        self, id: str, *names: str, now: bool = False, allow_pickled: bool = False
+    ) -> dict[str, Any]:
         """Return the variables that a notebook cell's job assigned or changed, by name.
 
         Parameters
         ----------
         id : str
-            The id of a job that ran a whole cell. It must have finished, but not necessarily succeeded.
+            The id of a job that ran a whole cell. It need not have succeeded.
         *names : str
             Return only these variables. If no names are given, a warning lists the unavailable variables.
+        now : bool
+            If the job has not finished, return the variables of its latest snapshot, default False.
         allow_pickled : bool
             Load the variables even if other users can write to the plane, default False. Loading a pickle can
             run arbitrary code.
@@ -323,9 +327,10 @@ class SyncQueue:
         UnknownInvocation
             If no job has this id.
         DispatchError
-            If the job has not finished, stored no variables, or did not store one of `names`.
+            If the job stored no variables or did not store one of `names`. Also if it has not finished,
+            unless `now` is true and the job has a snapshot.
         """
-        return hooks.load_variables(self.plane, check_id(id), names, allow_pickled=allow_pickled)
+        return hooks.load_variables(self.plane, check_id(id), names, now=now, allow_pickled=allow_pickled)
 
     def stream(self, id: str, since: int = -1, timeout: float | None = 30.0) -> Stream:
         """Return a `Stream` of the values that a job yields, starting after the frame `since`.

@@ -18,7 +18,7 @@ _LABELS = {
     "requeue": ("Run again", "Requeue the job from the start"),
     "detach": ("Detach", "Stop following the job; it keeps running"),
     "freeze": ("Freeze", "Stop updating the panel; the job keeps running"),
-    "load": ("Load variables", "Load the job's stored variables into this notebook"),
+    "load": ("Load variables", "Load the job's variables, or its latest snapshot, into this notebook"),
 }
 GESTURES = tuple(_LABELS)
 """The names of the buttons."""

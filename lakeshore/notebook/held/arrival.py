@@ -71,17 +71,33 @@ class Arrival:
         resided = ending["resided"]
         if self.is_own:
             self._note_process(request, resided)
-        for version in resided["superseded"]:
-            # A placeholder that still refers to it is of a variable that is gone.
-            retired = self.ledger.groups.pop(version)
-            retired.base = []
-            retired.holder = None
+        self._retire(resided["superseded"])
 
         new = [self._add_group(description, applied) for description in resided["groups"]]
         if self.is_own:
             self._note_results(request, ending, applied)
         self.ledger.settle(self._returned_values(applied))
         return self._cover(new)
+
+    def record_snapshot(self, superseded: list[str], applied: Applied) -> list[str]:
+        """Update the ledger after the snapshot of a killed job was `applied`. Return notes for the user."""
+        ledger = self.ledger
+        for version in superseded:
+            group = ledger.groups[version]
+            # The snapshot has assigned all stored variables of the group, unless the cell had deleted them.
+            for name in ledger.names_in(group):
+                if group.is_stored(name) and not is_value_name(name):
+                    del ledger.shell.user_ns[name]
+        self._retire(superseded)
+        ledger.settle(self._returned_values(applied))
+        return self._cover([])
+
+    def _retire(self, versions: list[str]) -> None:
+        for version in versions:
+            # A placeholder that still refers to it is of a variable that is gone.
+            retired = self.ledger.groups.pop(version)
+            retired.base = []
+            retired.holder = None
 
     def _note_process(self, request: Residency, resided: Resided) -> None:
         """Record that the job's process has the objects and groups that the job got."""

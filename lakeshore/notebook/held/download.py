@@ -59,7 +59,7 @@ def _is_served(ledger: Ledger, claim: Claim, groups: list[Group]) -> bool:
 
 def _check_memory(groups: list[Group], label: str) -> None:
     needed = sum(group.description["size_bytes"] for group in groups)
-    free = max(0, _free_memory())
+    free = max(0, free_memory())
     if needed > free:
         raise VariableTooLarge(
             f"fetching {label} needs {size(needed)} of memory, but only {size(free)} is available. Start "
@@ -68,7 +68,7 @@ def _check_memory(groups: list[Group], label: str) -> None:
         )
 
 
-def _free_memory() -> int:
+def free_memory() -> int:
     """Return how many more bytes this process can get."""
     process = psutil.Process()
     used = process.memory_info()

@@ -45,7 +45,9 @@ from lakeshore.notebook.render.values import (
     text_figure,
 )
 from lakeshore.operations.rewinds import Redraws
+from lakeshore.operations.saving import Saving, may_have_snapshots
 from lakeshore.operations.status import is_present, limits_of, limits_text, origin_of
+from lakeshore.operations.stored import StoredFacts
 from lakeshore.operations.summary import listed_envelope
 from lakeshore.operations.sweep import Sweep
 from lakeshore.planes.base import capabilities
@@ -62,6 +64,8 @@ POLL_SECONDS = 0.05
 """How long one poll spends on frames, unless fetching them is slow. See `Cursor.read`."""
 WORKERS_SECONDS = 2.0
 """Interval between checks of whether the queue has a worker."""
+SAVING_SECONDS = 2.0
+"""Interval between reads of a cell's reports about its snapshots."""
 FIGURE_SECONDS = 0.5
 """Minimum interval between figures drawn from a job's values."""
 RATE_SECONDS = 3.0
@@ -93,6 +97,8 @@ class KeptVariables:
         try:
             if stored.ending is None:
                 stored.read(until_ending=True)
+            if stored.ending is None and may_have_snapshots(row):  # it was killed
+                return positions.has_snapshot(stored.plane, stored.id)
         except WireError:
             return False
         if stored.ending is not None:
@@ -120,7 +126,7 @@ class JobFeed:
     Attributes
     ----------
     has_variables : bool
-        Whether the job has finished and has variables to load.
+        Whether the job has variables to load: its final ones, or those of a snapshot.
     """
 
     gestures = ("cancel", "requeue", "detach", "freeze", "load")
@@ -168,6 +174,9 @@ class JobFeed:
         self._workers_at = 0.0
         self._has_worker = True
         self._wait_notes = WaitNotes(plane)
+        self._facts = StoredFacts(impatient(plane), id)
+        self._saving = Saving()
+        self._saving_at = 0.0
         self._is_job = self._row() is not None
         if not self._is_job:
             self.panel.state = "topic"
@@ -231,6 +240,7 @@ class JobFeed:
         self._take_rate()
         if row is not None:
             notes += self._delay_notes(row)
+            notes += self._take_saving(row)
         self.panel.notes = notes
         return changed or self.ended or before != self._summary()
 
@@ -248,11 +258,24 @@ class JobFeed:
             notes.append(_absent_note(row["worker_id"], fault, self._worker_present()))
         return notes
 
+    def _take_saving(self, row: Mapping[str, Any]) -> list[str]:
+        """Record when a cell was last saved. Return its notes about snapshots."""
+        if not may_have_snapshots(row):
+            return []
+        if self.ended or time.monotonic() >= self._saving_at:
+            self._saving_at = time.monotonic() + SAVING_SECONDS
+            self._saving.read(self._facts)
+        self.panel.saved = self._saving.text(row)
+        if self.panel.saved:
+            self.has_variables = True
+        return self._saving.notes()
+
     def _combine_metrics(self) -> None:
         panel = self.panel
         reported = self._reported
         panel.metrics = reported.with_yielded(self._yielded)
         panel.usage = reported.usage
+        panel.earlier_seconds = reported.earlier_seconds
         panel.progress = reported.progress_or(self._yielded_progress)
 
     def _take_variables(self, row: Mapping[str, Any]) -> bool:
@@ -263,7 +286,8 @@ class JobFeed:
         return exist is not None
 
     def _summary(self) -> tuple[Any, ...]:
-        return self.panel.state, self.panel.attempt, tuple(self.panel.notes), self.panel.gap
+        panel = self.panel
+        return panel.state, panel.attempt, tuple(panel.notes), panel.gap, panel.saved
 
     def note(self, text: str) -> None:
         """Show a note, such as a connection error, until the next poll."""

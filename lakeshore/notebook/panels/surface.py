@@ -377,6 +377,8 @@ class WidgetSurface(Surface):
         self._view = view_class(css=css, gestures=feed.gestures)
         self._view.on_gesture(on_gesture)
         self._send(feed.parts())
+        if feed.has_variables:
+            self._view.offer_load()
         self._display.show({**self._reference(), "text/html": feed.opening(), "text/plain": feed.text()})
         self._stand_in.show({"image/png": BLANK})
         self._opened_at = time.monotonic()
@@ -401,6 +403,8 @@ class WidgetSurface(Surface):
             _ENDED.remove(self)
             self._view.resume()
         n_messages = self._send(feed.parts())
+        if feed.has_variables:
+            self._view.offer_load()
         if now >= max(self._stand_in_at, WidgetSurface._stand_ins_at):
             bundle = self._hidden_record(feed)
             self._stand_in.replace(bundle)

@@ -24,6 +24,8 @@ class PanelState:
         The job's name and queue. The queue is None for a topic.
     state : str
         A `State`, or ``"topic"``.
+    earlier_seconds : float
+        How long the job had run until the snapshot that this attempt resumes.
     frames : int
         The number of values in this attempt, including those that are not shown.
     rate : float
@@ -46,6 +48,8 @@ class PanelState:
         The dependency that caused this job to fail, or this job if it failed by itself.
     has_checkpoint : bool
         Whether the `origin` job can resume from a checkpoint.
+    saved : str
+        When an unfinished cell was last saved, such as "saved 2 min ago", or ``""``.
     notes : list of str
         Warnings, for example that the queue has no worker.
     result : Shown, Figure or None
@@ -65,6 +69,7 @@ class PanelState:
     started_at: float | None = None
     finished_at: float | None = None
     lease_expires_at: float | None = None
+    earlier_seconds: float = 0.0
     error: str | None = None
     traceback: str | None = None
     frames: int = 0
@@ -81,6 +86,7 @@ class PanelState:
     displays_before: int = 0
     origin: str = ""
     has_checkpoint: bool = False
+    saved: str = ""
     notes: list[str] = field(default_factory=list)
     result: Shown | Figure | None = None
     following: str = "live"
@@ -91,7 +97,7 @@ class PanelState:
         return self.state in TERMINAL
 
     def run_time(self, now: float) -> float | None:
-        """Return the job's `lakeshore.operations.summary.run_time`."""
+        """Return the job's `lakeshore.operations.summary.run_time`, with `earlier_seconds` added."""
         row = {
             "state": self.state,
             "worker_id": self.worker,
@@ -99,7 +105,8 @@ class PanelState:
             "finished_at": self.finished_at,
             "lease_expires_at": self.lease_expires_at,
         }
-        return run_time(row, now)
+        seconds = run_time(row, now)
+        return None if seconds is None else self.earlier_seconds + seconds
 
     @property
     def figures(self) -> list[Figure]:

@@ -118,6 +118,8 @@ def facts(state: PanelState, now: float) -> list[str]:
         words.append(f"due in {precise_duration(state.not_before - now)}")
     elif state.submitted_at:
         words.append(f"waiting {precise_duration(now - state.submitted_at)}")
+    if state.saved and state.following == "live":  # a panel that is no longer updated would be wrong
+        words.append(state.saved)
     if state.frames:
         rate = number(round(state.rate, 1) if state.rate < 100 else round(state.rate))
         frames = f"{state.frames:,} {plural(state.frames, 'frame')}"

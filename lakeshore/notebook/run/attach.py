@@ -57,7 +57,9 @@ class Attachment:
             return earlier
         if earlier.verdict == "unsure" and earlier.is_worth_asking and self._wants(earlier):
             return earlier
-        self.notes.append(Remark(_why_not_used(earlier)))
+        note = _why_not_used(earlier)
+        # Two jobs of one cell are rarely intended, so that is a warning.
+        self.notes.append(Remark(note) if earlier.row["state"] in TERMINAL else note)
         return None
 
     def _named(self, inputs: Inputs) -> Earlier:

@@ -5,8 +5,9 @@ from __future__ import annotations
 import argparse
 import atexit
 import sys
+from collections.abc import Callable
 from types import FunctionType, ModuleType
-from typing import Any
+from typing import Any, NamedTuple
 
 from IPython.core.error import UsageError
 
@@ -15,7 +16,10 @@ from lakeshore.analysis.parsing import WORD
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells import environment
 from lakeshore.cells.ending import Applied
+from lakeshore.cells.parcel import Parcel
 from lakeshore.cells.request import sources_of
+from lakeshore.cells.resume import snapshots
+from lakeshore.cells.resume.inspection import incomplete_notes
 from lakeshore.cells.shell import register_sources
 from lakeshore.cells.stored import Stored
 from lakeshore.cells.table import without_collections
@@ -39,6 +43,7 @@ from lakeshore.notebook.run import results
 from lakeshore.notebook.run.attach import Attachment
 from lakeshore.notebook.run.inputs import Inputs, JobOptions, collect
 from lakeshore.notebook.run.interrupts import uninterrupted
+from lakeshore.notebook.run.killed import last_snapshot
 from lakeshore.notebook.run.notes import Remark, listed
 from lakeshore.notebook.run.outputs import Follower
 from lakeshore.notebook.run.restore import restore_inputs
@@ -47,6 +52,7 @@ from lakeshore.notebook.run.status import Status
 from lakeshore.notebook.run.submission import submit
 from lakeshore.notebook.submit.source import FUTURES
 from lakeshore.notebook.variables import require_consent
+from lakeshore.operations.stored import Ending
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import JobRow, Plane, check_name
 from lakeshore.planes.hosted import host_of
@@ -57,6 +63,14 @@ from lakeshore.reuse.set_up import may_set_up
 from lakeshore.states import TERMINAL, State
 from lakeshore.text import nearest
 from lakeshore.wire.parcel_records import ERROR, VALUE
+
+
+class _Result(NamedTuple):
+    """The changes of a finished job. If it was killed, they are those of its `snapshot`."""
+
+    ending: Ending
+    parcel: Callable[[], Parcel]
+    snapshot: snapshots.State | None
 
 
 class Run:
@@ -136,13 +150,12 @@ class Run:
 
         applied = Applied()
         try:
-            if stored.is_complete:
+            result = self._result(row, stored)
+            if result is not None:
                 require_consent(shell, plane, id, is_given=self._options.allow_pickled)
                 with ledger.revealed():
-                    applied = self._take(stored, inputs, earlier)
+                    applied = self._take(id, result, inputs, earlier)
                 ledger.tidy()
-            elif row["started_at"] and row["state"] != State.SUCCEEDED:
-                self._notes.append("the job stored no variables, so the notebook's variables are unchanged")
         finally:
             status.show(row, last=True)
         if row["state"] != State.SUCCEEDED or not stored.is_complete:
@@ -184,31 +197,49 @@ class Run:
                 follower.show(item)
         except KeyboardInterrupt:
             self._session.jobs.note_detached(id, variables)
-            status.detached(plane)
+            status.detached(plane, has_snapshots=not self._options.no_resume)
             raise Detached(
                 "detached: the notebook stopped waiting for the job to finish. The job was not cancelled"
             ) from None
         return row, stored
 
-    def _take(self, stored: Stored, inputs: Inputs, earlier: Earlier | None) -> Applied:
+    def _result(self, row: JobRow, stored: Stored) -> _Result | None:
+        """Return the changes that a finished job has stored, or else those of its snapshot, or None."""
+        if stored.is_complete:
+            assert stored.ending is not None
+            return _Result(stored.ending, stored.parcel, snapshot=None)
+        if not row["fence"] or row["state"] == State.SUCCEEDED:  # it never started, or needs no note
+            return None
+        found = last_snapshot(self._ledger.link(self._plane, self._queue), row, self._notes)
+        if found is None:
+            return None
+        head, parcel = found
+        return _Result(head.ending, lambda: parcel, head.state)
+
+    def _take(self, id: str, result: _Result, inputs: Inputs, earlier: Earlier | None) -> Applied:
         shell = self._shell
         lineage = self._session.lineage
         cell = inputs.cell if earlier is None else earlier.cell
         link = self._ledger.link(self._plane, self._queue)
         is_own = earlier is None or earlier.envelope.cfg["process"] == self._session.jobs.process
-        arrival = Arrival(self._ledger, link, stored.id, cell, inputs.table, inputs.departure.plan, is_own)
-        assert stored.ending is not None
+        arrival = Arrival(self._ledger, link, id, cell, inputs.table, inputs.departure.plan, is_own)
+        ending = result.ending
         with uninterrupted(), without_collections():
             if earlier is not None:
                 register_sources(shell, sources_of(cell))
                 self._notes += restore_inputs(earlier, inputs, lineage)
             arrival.restore_groups()
-            applied, notes = results.take(shell, stored, inputs.table, cell["own_imports"])
+            applied, notes = results.take(shell, ending, result.parcel(), inputs.table, cell["own_imports"])
             self._notes += notes
-            self._notes += arrival.record(stored.ending, applied)
+            if result.snapshot is None:
+                self._notes += arrival.record(ending, applied)
+            else:
+                changed = {name: shell.user_ns.get(name) for name in ending["descriptions"]}
+                self._notes += incomplete_notes(changed, shell.user_ns)
+                self._notes += arrival.record_snapshot(result.snapshot["superseded"], applied)
         lineage.imports |= dict.fromkeys(name for name in cell["own_imports"] if name in sys.modules)
-        lineage.note_job(stored.id, applied.assigned, inputs.names)
-        if stored.ending["has_value"]:
+        lineage.note_job(id, applied.assigned, inputs.names)
+        if ending["has_value"]:
             value = applied.others.get(VALUE, _LeftBehind())
             shell.displayhook.update_user_ns(value)
             shell.displayhook.fill_exec_result(value)

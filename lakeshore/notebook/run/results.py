@@ -10,10 +10,10 @@ from typing import Any
 
 from lakeshore.cells import environment, surroundings
 from lakeshore.cells.ending import Applied, apply, variables_in
-from lakeshore.cells.parcel import PROGRESS_BAR
+from lakeshore.cells.parcel import PROGRESS_BAR, Parcel
 from lakeshore.cells.reachable import parts_of
+from lakeshore.cells.resume.inspection import drop_live
 from lakeshore.cells.shell import apply_settings
-from lakeshore.cells.stored import Stored
 from lakeshore.cells.table import Table, without_collections
 from lakeshore.notebook.run.holders import old_holders
 from lakeshore.notebook.run.notes import listed
@@ -22,14 +22,15 @@ from lakeshore.operations.stored import Ending
 
 
 @without_collections()
-def take(shell: Any, stored: Stored, table: Table, imports: list[str]) -> tuple[Applied, list[str]]:
+def take(
+    shell: Any, ending: Ending, parcel: Parcel, table: Table, imports: list[str]
+) -> tuple[Applied, list[str]]:
     """Apply a job's changes to the notebook. Return what was applied, and notes for the user."""
-    ending = stored.ending
-    assert ending is not None
     namespace = table.namespace
     _take_surroundings(ending, imports)  # first, because loading a variable may import a module
     names_before = set(namespace)
-    applied = apply(ending, stored.parcel(), table, namespace)
+    applied = apply(ending, parcel, table, namespace)
+    drop_live(applied, namespace)
     for name in _held_names(ending):  # they get placeholders, and notes of their own
         applied.missing.pop(name, None)
     notes = [*ending["notes"], *apply_settings(shell, applied.others)]

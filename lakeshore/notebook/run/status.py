@@ -7,7 +7,7 @@ import re
 import sys
 import time
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from lakeshore.errors import LakeshoreError
@@ -16,6 +16,7 @@ from lakeshore.notebook.render.panel import cell_html
 from lakeshore.notebook.render.state import PanelState
 from lakeshore.notebook.render.text import usage_text
 from lakeshore.notebook.run.notes import Remark
+from lakeshore.notebook.variables import load_on_click
 from lakeshore.operations.metrics import JobMetrics
 from lakeshore.operations.saving import Saving
 from lakeshore.operations.stored import Hardware
@@ -88,6 +89,7 @@ class Status:
     """
 
     def __init__(self, shell: Any, id: str, queue: str) -> None:
+        self._shell = shell
         self._id = id
         self._queue = queue
         self._is_live = getattr(shell, "kernel", None) is not None
@@ -95,6 +97,8 @@ class Status:
         self._shown: dict[str, str] = {}
         self._row: Mapping[str, Any] = {"state": State.QUEUED}
         self._detail = ""
+        self._printed: set[str] = set()
+        self._clicked: list[Remark] = []
         self.notes: list[str] = []
         self.metrics: JobMetrics | None = None
         self.place: str | None = None
@@ -111,6 +115,8 @@ class Status:
             self._detail = detail
         if self.hides_if_short and not self._shown and not self._is_worth_showing():
             return
+        if not self._is_live:
+            self._print_saving_notes()
         bundle = self._bundle()
         if not self._is_live:
             if last or (self._detail and bundle != self._shown):
@@ -140,7 +146,14 @@ class Status:
 
     def _saving_notes(self) -> list[str]:
         remarks = [Remark(visible(text)) for text in self.saving.remarks()]
-        return [*remarks, *map(visible, self.saving.warnings(self._row))]
+        notes = [*remarks, *map(visible, self.saving.warnings())]
+        return [note for note in notes if note not in self._printed]
+
+    def _print_saving_notes(self) -> None:
+        """Print each note once and at once, since a terminal gets the line only when the job has ended."""
+        for note in self._saving_notes():
+            sys.stdout.write(f"lakeshore: {note}\n")
+            self._printed.add(note)
 
     def note_outage(self, error: Exception) -> None:
         """Show that the cell is waiting for an unavailable plane."""
@@ -164,6 +177,8 @@ class Status:
         seconds = run_time(self._row, time.time())
         if seconds is None:
             return text
+        if self.metrics is not None:
+            seconds += self.metrics.earlier_seconds
         if state in TERMINAL:
             return f"{text} in {duration(seconds)}"
         return f"{text} for {duration(int(seconds))}"
@@ -179,7 +194,7 @@ class Status:
         curves = cell_html(panel, time.time()) if self._is_live else ""
         colour = _COLOURS.get(self._row["state"], "inherit")
         dot = f'<span style="color:{colour}">●</span>'
-        notes = [*self._saving_notes(), *self.notes]
+        notes = [*self._saving_notes(), *self.notes, *self._clicked]
         return {
             "text/html": f'<div class="lakeshore-run" role="status" style="{_LINE}">'
             f"{dot} {html.escape(line)}{''.join(map(_html, notes))}</div>{curves}",
@@ -190,13 +205,14 @@ class Status:
         panel = PanelState(self._id, state=self._row["state"], started_at=self._row.get("started_at"))
         if self.metrics is not None:
             panel.metrics = self.metrics.curves
+            panel.earlier_seconds = self.metrics.earlier_seconds
             if not self._is_detached:  # these would soon be out of date
                 panel.progress = self.metrics.progress
                 panel.usage = self.metrics.usage
         return panel
 
-    def detached(self, plane: Plane) -> None:
-        """Show that the job continues in the background, and offer to cancel it."""
+    def detached(self, plane: Plane, *, has_snapshots: bool) -> None:
+        """Show that the job continues in the background, and offer to cancel it or to load its snapshot."""
         self._is_detached = True
         self.show(
             self._row,
@@ -204,9 +220,9 @@ class Status:
             last=True,
         )
         if isinstance(surface(), WidgetSurface):
-            self._offer_cancel(plane)
+            self._offer_buttons(plane, has_snapshots=has_snapshots)
 
-    def _offer_cancel(self, plane: Plane) -> None:
+    def _offer_buttons(self, plane: Plane, *, has_snapshots: bool) -> None:
         import ipywidgets  # only after an interrupt
         from IPython.display import display
 
@@ -221,6 +237,18 @@ class Status:
             button.layout.display = "none"
             self.show(row, f"to get the job's variables, run %lakeshore load {self._id}", last=True)
 
-        button = ipywidgets.Button(description="Cancel", tooltip="Cancel the job", layout={"width": "auto"})
-        button.on_click(cancel)
-        display(button)
+        def load(button: Any) -> None:
+            self._clicked = [Remark("loading\u2026")]
+            self.show(last=True)
+            self._clicked = [Remark(line) for line in load_on_click(self._shell, plane, self._id)]
+            self.show(last=True)
+
+        def new_button(label: str, tooltip: str, on_click: Callable[[Any], None]) -> Any:
+            button = ipywidgets.Button(description=label, tooltip=tooltip, layout={"width": "auto"})
+            button.on_click(on_click)
+            return button
+
+        buttons = [new_button("Cancel", "Cancel the job", cancel)]
+        if has_snapshots:
+            buttons.append(new_button("Load variables", "Load the job's latest snapshot", load))
+        display(ipywidgets.HBox(buttons))

@@ -1,0 +1,47 @@
+"""The variables of a job that was killed before it could store them: those of its latest snapshot."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from lakeshore import settings
+from lakeshore.cells.parcel import Parcel
+from lakeshore.cells.resume import inspection
+from lakeshore.cells.resume.inspection import Latest
+from lakeshore.errors import LakeshoreError
+from lakeshore.notebook.held.download import free_memory
+from lakeshore.notebook.held.ledger import Link
+from lakeshore.planes.contract import JobRow
+from lakeshore.text import size
+
+_UNCHANGED: Final = "the job stored no variables, so the notebook's variables are unchanged"
+
+
+def last_snapshot(link: Link, row: JobRow, notes: list[str]) -> tuple[Latest, Parcel] | None:
+    """Return the snapshot that the notebook should apply, or None. Add a note that says which."""
+    id = row["id"]
+    try:
+        head = inspection.latest(link.plane, id)
+        if head is not None and head.size_bytes > _most_bytes(link):
+            notes.append(
+                f"{_UNCHANGED}. To get those of its {head.describe(row)}, which has "
+                f"{size(head.size_bytes)}, run %lakeshore load {id}"
+            )
+            return None
+        found = None if head is None else inspection.download(link.plane, id)
+    except LakeshoreError as error:  # it must not hide the job's own error
+        notes.append(f"{_UNCHANGED}. Its snapshot could not be read: {error}")
+        return None
+    if found is None:
+        notes.append(_UNCHANGED)
+        return None
+    head, parcel = found
+    notes.append(f"the job stored no final variables, so the notebook has those of its {head.describe(row)}")
+    return head, parcel
+
+
+def _most_bytes(link: Link) -> int:
+    """Return the size up to which a snapshot is loaded although the user has not asked for it."""
+    if link.is_local:
+        return free_memory()
+    return settings.large_variable_bytes()

@@ -1,0 +1,178 @@
+"""The notebook's view of snapshots: the status line, `load --now`, and the variables of a killed job."""
+
+import pytest
+from far_plane import FAR, FarPlane
+from resuming import ALWAYS, CRASH, RETRIED
+from running import RUN, project
+from waiting import wait_until
+
+pytestmark = pytest.mark.slow
+
+PAUSE = """
+import itertools, os, time
+def pause():
+    os.makedirs("runs", exist_ok=True)
+    any(os.path.exists("go") or time.sleep(0.02) for _ in itertools.count())  # it has no save point
+"""
+KILL = "import os, signal\ndef kill(): os.kill(os.getpid(), signal.SIGKILL)"
+TRAINING = "for epoch in range(9):\n    model.append(epoch)\n    if epoch == 4: pause()"
+
+
+@pytest.fixture(scope="module")
+def start(tmp_path_factory):
+    with project(tmp_path_factory.mktemp("inspect")) as start:
+        yield start
+
+
+@pytest.fixture(scope="module")
+def shared(start):
+    return start(**ALWAYS)
+
+
+@pytest.fixture(scope="module")
+def other(start):
+    return start()
+
+
+@pytest.fixture
+def k(shared):
+    shared.ok("%reset -f", "!rm -rf runs go steps", PAUSE, KILL, "model = []; alias = model")
+    yield shared
+    (shared.folder / "go").touch()
+    shared.run("%lakeshore wait _lakeshore")
+
+
+@pytest.fixture(scope="module")
+def far(tmp_path_factory):
+    plane = FarPlane(tmp_path_factory.mktemp("far"))
+    yield plane
+    plane.close()
+
+
+@pytest.fixture(scope="module")
+def laptop(start, far):
+    return start(LAKESHORE_URL=far.url, LAKESHORE_LARGE_VARIABLE="1M", **ALWAYS)
+
+
+def interrupted(kernel, cell, once=None):
+    """Run a cell, and detach from it once it has paused and its status line has the text `once`."""
+
+    def interrupt():
+        while once and once not in str(kernel.client.get_iopub_msg(timeout=90)["content"].get("data")):
+            pass
+        kernel.manager.interrupt_kernel()
+
+    seen = kernel.run(cell, then=interrupt)
+    assert seen.error == "Detached"
+    return seen
+
+
+def test_the_model_can_be_loaded_while_it_trains(k, other):
+    cell = RUN.replace("\n", " --name training\n") + TRAINING
+    seen = interrupted(k, cell, once=" s ago")
+    assert "saved at 20" in seen.text  # this line stays in the notebook
+    assert " ago" not in seen.text.rpartition("detached, running")[2]
+
+    seen = other.run("%lakeshore load training model --now")
+    assert "s ago, line " in seen.text
+    assert other.ok("model") == "[0, 1, 2, 3]"
+    other.ok("import lakeshore", "job = lakeshore.SyncQueue('q').plane.invocations('q')[0]['id']")
+    assert other.ok("await lakeshore.Queue('q').variables(job, 'epoch', now=True)") == "{'epoch': 4}"
+    assert "now=True" in other.run("lakeshore.SyncQueue('q').variables(job)").text
+    for command in ("show training", "stream training --text", "status"):
+        assert "s ago" in k.run(f"%lakeshore {command}").text.partition("saved ")[2], command
+
+    assert k.ok("%lakeshore load training --now", "model, alias") == "([0, 1, 2, 3], [])"
+    seen = k.run(cell, then=(k.folder / "go").touch)
+    assert "attached to job" in seen.text
+    assert k.ok("model == list(range(9))") == "True"
+    assert other.ok("%lakeshore load training --now", "len(model)") == "9"
+
+
+def test_a_cell_warns_of_a_second_job_if_a_loaded_variable_was_changed(k):
+    interrupted(k, RUN + TRAINING + " # again\ndone = True")
+    k.ok("first = _lakeshore", "%lakeshore load first --now", "model.clear(); model.append(-1)")
+    (k.folder / "go").touch()
+    seen = k.run(RUN + TRAINING + "\ndone = True")
+    assert "inputs differ: `model`" in seen.text
+    assert k.ok("model[:2]") == "[-1, 0]"
+
+
+def test_a_job_without_snapshots_says_why(k):
+    interrupted(k, f"%%lakeshore run q --no-resume\n{TRAINING}\nis_saved = False")
+    assert "--no-resume" in k.run("%lakeshore load _lakeshore --now").text.partition("has no snapshot")[2]
+
+
+def test_the_status_line_names_an_obstacle_once(k):
+    seen = interrupted(k, f"{RUN}import sqlite3\ndb = sqlite3.connect(':memory:')\n{TRAINING}", once="`db`")
+    assert seen.text.rpartition("detached, running")[2].count("`db`") == 1
+
+
+def test_a_bad_interval_is_rejected_before_a_job_is_stored(k):
+    count = "len(__import__('lakeshore').SyncQueue('q').plane.invocations('q'))"
+    before = k.ok(count, "%env LAKESHORE_SNAPSHOT_EVERY=often", count)
+    seen = k.run(RUN + "never = 1")
+    assert k.ok("%env LAKESHORE_SNAPSHOT_EVERY=0", count) == before
+    assert "LAKESHORE_SNAPSHOT_EVERY='often'" in seen.text
+
+
+def test_the_note_of_a_resumed_cell_appears_under_auto_and_in_a_later_kernel(k, other):
+    loop = "for step in range(3):\n    reached(step, 1)"
+    k.ok(CRASH, RETRIED.replace("%%lakeshore run", "%lakeshore auto"))
+    seen = k.run(loop)
+    k.ok("%lakeshore auto off")
+    assert "resumed at line" in seen.text
+    other.ok(CRASH)
+    seen = other.run(f"%%lakeshore run q --attach {k.ok('_lakeshore')}\n{loop}")
+    assert "resumed at line" in seen.text
+
+
+def test_a_job_that_is_killed_for_good_leaves_the_variables_of_its_snapshot(k, other):
+    seen = k.run(RUN + TRAINING.replace("pause()", "kill()"))
+    assert seen.error == "InvocationFailed"
+    assert "the notebook has those of its snapshot of 20" in seen.text
+    assert k.ok("alias, epoch") == "([0, 1, 2, 3], 4)"
+    assert other.ok(f"%lakeshore load {k.ok('_lakeshore')}", "model") == "[0, 1, 2, 3]"
+
+
+def test_a_snapshot_replaces_the_held_groups_that_it_has_dissolved(k):
+    k.ok("%env LAKESHORE_LARGE_VARIABLE=100K")
+    k.ok(RUN + "big = [bytearray(200_000)]; part = big[0]; spare = [part]")
+    seen = k.run(RUN + "del spare\nfor n in range(5):\n    big[0][0] = n\n    if n == 3: kill()")
+    assert seen.error == "InvocationFailed"
+    k.ok("del __import__('os').environ['LAKESHORE_LARGE_VARIABLE']")
+    assert k.ok(RUN + "part[0], part is big[0]") == "(2, True)"
+    assert k.ok("part[0], part is big[0], 'spare' in dir()") == "(2, True, False)"
+
+
+def test_a_large_snapshot_crosses_the_link_only_on_request(laptop, far):
+    laptop.ok(KILL, FAR + "big = bytearray(3_000_000)")
+    far.n_bytes = 0
+    seen = laptop.run(FAR + "for n in range(5):\n    big[0] = n\n    if n == 3: kill()")
+    assert "run %lakeshore load" in seen.text
+    assert far.n_bytes < 1_000_000
+    assert laptop.ok("killed = _lakeshore", FAR + "big[0]") == "0"
+    assert laptop.ok("%lakeshore load killed", "big[0], n") == "(2, 3)"
+
+
+def test_snapshots_that_are_replaced_while_they_are_read_stay_whole(laptop):
+    laptop.ok("!rm -rf runs go")
+    interrupted(
+        laptop,
+        FAR + "import os, numpy as np\nlayers = [np.zeros(200_000) for _ in range(4)]\nstep = 0\n"
+        "while not os.path.exists('go'):\n    step += 1\n"
+        "    layers = [np.full(200_000, step + n / 4) for n in range(4)]\n"
+        "    os.makedirs('runs', exist_ok=True)",
+    )
+    steps = set()
+
+    def has_advanced():
+        laptop.ok("%lakeshore load _lakeshore --now")
+        assert laptop.ok("[int(layer[-1]) for layer in layers] == [step] * 4") == "True"
+        steps.add(laptop.ok("step"))
+        return len(steps) == 3
+
+    try:
+        wait_until(has_advanced)
+    finally:
+        (laptop.folder / "go").touch()
