@@ -214,15 +214,15 @@ def _execute(
             sys.stderr.write(f"lakeshore: {text}\n")
     before = _Before(shell, table)
     reads = Reads(write_uses, cell["texts"])
-    error: BaseException | None = None
-    try:
-        with accesses.watching(reads.note), _resumable(shell, cell, stay, sink, reads, snapshot):
+    # A cancellation during the restoration stores nothing, since only some variables may have been restored.
+    with accesses.watching(reads.note), _resumable(shell, cell, stay, sink, reads, snapshot):
+        try:
             error = shell.execute(cell)
-        os_process.exit_if_forked(sink.process, error)
-        sink.finish(has_failed=error is not None)
-    except JobCancelled as stopped:  # between two statements, or just after the last
-        sink.finish()
-        error = stopped
+            os_process.exit_if_forked(sink.process, error)
+            sink.finish(has_failed=error is not None)
+        except JobCancelled as stopped:  # between two statements, or just after the last
+            sink.finish()
+            error = stopped
 
     if not given["accelerators"]:  # the cell may have imported the library that knows of one
         found = hardware()

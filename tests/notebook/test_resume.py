@@ -1,14 +1,24 @@
 """Unchanged cells continue after their job is killed."""
 
+import contextlib
+
 import pytest
-from resuming import ALWAYS, same_as_plain, times_run
-from running import project
+from far_plane import FAR, FarPlane
+from resuming import ALWAYS, CRASH, RETRIED, forget_steps, same_as_plain, times_run
+from running import RUN, project
 
 
 @pytest.fixture(scope="module")
 def notebook(tmp_path_factory):
     with project(tmp_path_factory.mktemp("resume")) as start:
         yield start(**ALWAYS)
+
+
+@pytest.fixture(scope="module")
+def far_notebook(tmp_path_factory):
+    plane = FarPlane(tmp_path_factory.mktemp("far"))
+    with contextlib.closing(plane), project(tmp_path_factory.mktemp("near")) as start:
+        yield start(LAKESHORE_URL=plane.url, LAKESHORE_LARGE_VARIABLE="1M", **ALWAYS)
 
 
 START = """
@@ -20,6 +30,7 @@ view = weights[1:]
 """
 
 
+@pytest.mark.quick
 def test_a_loop_continues_in_place(notebook):
     loop = """
 reached("before")
@@ -52,3 +63,106 @@ def fit(weights, epochs=5):
 """
     same_as_plain(notebook, start, "%%time\nlosses += fit(weights)", "losses, view.tolist()")
     assert [times_run(notebook, step) for step in ("before", (1, 0), (1, 1), (3, 2))] == [1, 1, 2, 2]
+
+
+def test_blocks_are_continued_and_left_once(notebook):
+    start = """
+import torch
+torch.manual_seed(0)
+model, seen = torch.nn.Linear(2, 2), []
+"""
+    cell = """
+try:
+    with torch.no_grad(), torch.autocast("cpu", dtype=torch.bfloat16):
+        step = 0
+        while step < 4:
+            out = model(torch.rand(2))
+            seen.append((out.dtype, out.requires_grad, out.tolist()))
+            reached(step, 2)
+            step += 1
+finally:
+    seen.append(torch.is_grad_enabled())
+"""
+    same_as_plain(notebook, start, cell, "seen")
+    assert times_run(notebook, 1) == 1
+
+
+def test_a_function_of_the_users_module_resumes(notebook):
+    (notebook.folder / "engine.py").write_text(
+        "def train(n, report):\n    total = 0\n    for i in range(n):\n        total += i\n"
+        "        report(i, 3)\n    return total"
+    )
+    cell = "from engine import train\n%time first = train(2, max)\n%time total = train(5, reached)"
+    seen = same_as_plain(notebook, "", cell, "first, total")
+    assert times_run(notebook, 2) == 1
+    assert "resumed at line 4" in seen.text
+
+
+@pytest.mark.parametrize("keep", ["", "--keep none"])
+def test_held_variables_stay_shared_with_those_that_the_cell_does_not_read(far_notebook, keep):
+    notebook = far_notebook
+    notebook.ok("%reset -f", CRASH, "import numpy as np\nbox = {}")
+    forget_steps(notebook)
+    notebook.ok(FAR + "big = np.zeros(500_000)\nunread, replaced = big[:2], big[2:4]\nbox['tail'] = big[-1:]")
+    notebook.ok(FAR.replace("\n", f" {keep}\n") + "other = np.ones(500_000)")
+    assert "unread" in notebook.run("%lakeshore status").text
+    loop = "for i in range(4):\n    big += other\n    reached(i, 2)\nreplaced = 7"
+    notebook.ok(FAR.replace("\n", " --retries 1\n") + loop)
+    assert [times_run(notebook, step) for step in (1, 2)] == [1, 2]
+    notebook.ok(FAR + "big[0] = 9\nbig[-1] = 7 + other[0]")
+    assert notebook.ok("unread.tolist(), box['tail'].tolist(), replaced") == "([9.0, 4.0], [8.0], 7)"
+
+
+def test_an_obstacle_is_named_and_the_restart_says_why(notebook):
+    cell = "server = socket.socket()\nfor i in range(3):\n    reached(i, 1)\nserver.close()\ndel server"
+    seen = same_as_plain(notebook, "import socket", cell, "i")
+    assert "`server` cannot be saved" in seen.text
+    assert times_run(notebook, 0) == 2
+
+
+def test_a_snapshot_that_cannot_be_loaded_restarts_the_cell_with_the_reason(notebook):
+    start = """
+class Fragile:
+    def __reduce__(self):
+        return int, ("no number",)
+counts = []
+"""
+    cell = "fragile = Fragile()\nfor i in range(3):\n    counts.append(i)\n    reached(i, 1)\ndel fragile"
+    seen = same_as_plain(notebook, start, cell, "counts")
+    assert "started again from its first line, because `fragile` could not be loaded" in seen.text
+
+
+def test_without_resuming_the_cell_starts_again(notebook):
+    header = RETRIED.replace("\n", " --no-resume\n")
+    same_as_plain(notebook, "", "for i in range(3):\n    reached(i, 1)", "i", header)
+    assert times_run(notebook, 0) == 2
+
+
+def test_a_cell_with_checkpoints_keeps_its_own_logic(notebook):
+    cell = """
+import lakeshore
+reached("before")
+for i in range(lakeshore.run.resume(0), 4):
+    reached(i, 2)
+    lakeshore.run.checkpoint(i + 1)
+"""
+    seen = same_as_plain(notebook, "", cell, "i")
+    assert [times_run(notebook, step) for step in ("before", 1, 2)] == [2, 1, 2]
+    assert "resumed" not in seen.text
+
+
+def test_a_snapshot_writes_only_what_has_changed_and_replaces_the_one_before(notebook):
+    cell = """
+import pathlib
+frozen, moving, stamps = np.random.rand(500_000), np.random.rand(500_000), []
+for i in range(5):
+    moving += 1
+    home = pathlib.Path(HOME)
+    stats = [path.stat() for path in home.rglob("*") if path.is_file()]
+    stamps.append({stat.st_mtime_ns for stat in stats if stat.st_size == frozen.nbytes})
+"""
+    notebook.ok(f"import numpy as np\nHOME = {str(notebook.home)!r}", RUN + cell)
+    assert (
+        notebook.ok("[len(each) for each in stamps], len(set.intersection(*stamps))")
+        == "([2, 2, 2, 2, 2], 1)"
+    )

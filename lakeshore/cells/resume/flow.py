@@ -19,6 +19,7 @@ from lakeshore.analysis.parsing import compile_tree
 from lakeshore.cells.resume import contexts, functions
 from lakeshore.cells.resume.functions import Definition
 from lakeshore.cells.resume.rewrite import (
+    CELL_MAGIC,
     DUE,
     FLOW,
     HELD,
@@ -29,6 +30,7 @@ from lakeshore.cells.resume.rewrite import (
     Target,
     can_be_saved,
     rewrite,
+    timed_magic,
 )
 
 _MOST_CALLS: Final = 1000
@@ -38,7 +40,7 @@ _TIMED_FILES: Final = ("<timed exec>", "<timed eval>")
 
 @dataclass(slots=True, eq=False)
 class Body:
-    """The rewritten statements of the cell, or of a function for one statement that calls it.
+    """The rewritten statements of the cell, of a ``%time``, or of a function for one statement that calls it.
 
     A body never runs twice at the same time, so its slots need no place in its frame.
 
@@ -150,18 +152,18 @@ class Flow:
         self.held: dict[int, Any] = {}
         self.is_skipping = False
         self._namespace = namespace
-        self._files: tuple[str, ...] = (file,)
+        self._file = file
         self._on_point = on_point
         self._on_failure = on_failure
         self._libraries = libraries
         self._keys = itertools.count()
         self._root: Body | None = None
+        self._timed: Body | None = None  # the code of the latest `%time`
         self._bodies: dict[int, Body] = {}  # by the `id` of their code
         self._points: dict[int, Point] = {}
         self._sites: dict[int, Site] = {}
         self._open: set[int] = set()
         self._activations: list[Activation] = []
-        self._line_offset = 0
 
     @contextlib.contextmanager
     def installed(self) -> Iterator[None]:
@@ -187,21 +189,23 @@ class Flow:
 
     def transform(self, tree: ast.Module) -> ast.Module:
         """Return the tree to run. The shell calls this for the cell, and for the code within its magics."""
-        if self._root is not None:
-            return tree
-        if _is_timed(tree):
-            self._files = _TIMED_FILES
-            self._line_offset += tree.body[0].lineno
-            return tree
+        if self._root is None:
+            body = self._root = Body(Rewritten())
+        else:
+            point = self.running_point(sys._getframe())
+            if point is None or point.body is not self._root or point.place.depth:
+                return tree
+            if timed_magic(point.place.statement) is None:
+                return tree
+            body = self._timed = Body(Rewritten(), Site(point))
         activation = self._activations.pop(0) if self.is_skipping else None
         rewritten = self._rewrite(tree.body, 0, activation)
         new = ast.Module(rewritten.statements, [])
-        if not _compiles(new):
-            rewritten = Rewritten()
-            new = tree
-        self._root = Body(rewritten)
-        self._register(self._root, activation)
-        return new
+        if _compiles(new):
+            body.rewritten = rewritten
+            tree = new
+        self._register(body, activation)
+        return tree
 
     def _rewrite(self, statements: list[ast.stmt], depth: int, activation: Activation | None) -> Rewritten:
         return rewrite(statements, depth, self._keys, None if activation is None else activation.target)
@@ -289,7 +293,7 @@ class Flow:
         code = function.__code__
         if code not in site.bodies:
             site.bodies[code] = None
-            if self.is_users(function.__globals__) and not _is_recursive(site, code):
+            if self._is_users(function.__globals__) and not _is_recursive(site, code):
                 definition = functions.definition_of(code, function.__globals__)
                 if definition is not None and can_be_saved(definition.node.body, site.point.place.depth):
                     with contextlib.suppress(SyntaxError):
@@ -305,7 +309,7 @@ class Flow:
         self._register(body, activation)
         return body
 
-    def is_users(self, names: dict[str, Any]) -> bool:
+    def _is_users(self, names: dict[str, Any]) -> bool:
         """Return whether these are the globals of the notebook or of one of the user's modules."""
         if names is self._namespace:
             return True
@@ -318,17 +322,18 @@ class Flow:
         found = {}
         frame = innermost
         while frame is not None:
-            body = self._bodies.get(id(frame.f_code))
+            body = self._body_of(frame.f_code)
             if body is not None:
-                found[body] = frame
-            elif self._root is not None and self._is_top_level(frame):
-                found[self._root] = frame  # an outer one replaces that of a nested `%time`
+                found[body] = frame  # an outer one replaces that of a nested `%time`
             frame = frame.f_back
         return found
 
-    def _is_top_level(self, frame: FrameType) -> bool:
-        code = frame.f_code
-        return code.co_name == "<module>" and code.co_filename in self._files
+    def _body_of(self, code: CodeType) -> Body | None:
+        if code.co_name != "<module>":
+            return self._bodies.get(id(code))
+        if code.co_filename in _TIMED_FILES:
+            return self._timed
+        return self._root if code.co_filename == self._file else None
 
     def running_point(self, innermost: FrameType | None) -> Point | None:
         """Return the innermost statement of rewritten code that is running, or None if that is ambiguous."""
@@ -342,31 +347,30 @@ class Flow:
                 return Point(body, around[-1])
         return None
 
-    def where(self, body: Body, line: int) -> str:
-        """Return a line of a body as the user knows it, as in "line 3 of `fit`"."""
-        if body.original is None:
-            return f"line {line + self._line_offset}"
-        return f"line {line} (in `{body.original.co_name}`)"
 
-    def line_in_cell(self, point: Point) -> int:
-        """Return the line of the cell that runs a point, or the call that leads to it."""
-        while point.body.caller is not None:
-            point = point.body.caller.point
-        return point.place.statement.lineno + self._line_offset
+def where(body: Body, line: int) -> str:
+    """Return a line of a body as the user knows it, as in "line 3 (in `fit`)"."""
+    if body.original is not None:
+        return f"line {line} (in `{body.original.co_name}`)"
+    return f"line {_line_in_cell(body, line)}"
+
+
+def line_in_cell(point: Point) -> int:
+    """Return the line of the cell that runs a point, or the call that leads to it."""
+    while point.body.original is not None and point.body.caller is not None:
+        point = point.body.caller.point
+    return _line_in_cell(point.body, point.place.statement.lineno)
+
+
+def _line_in_cell(body: Body, line: int) -> int:
+    if body.caller is None:
+        return line
+    magic = body.caller.point.place.statement
+    return magic.lineno + line if timed_magic(magic) == CELL_MAGIC else magic.lineno
 
 
 def _lines_of(statement: ast.stmt) -> range:
     return range(statement.lineno, (statement.end_lineno or statement.lineno) + 1)
-
-
-def _is_timed(tree: ast.Module) -> bool:
-    """Return whether a cell is under ``%%time``, which passes its code to the shell's transformers."""
-    if len(tree.body) != 1 or not isinstance(tree.body[0], ast.Expr):
-        return False
-    call = tree.body[0].value
-    if not isinstance(call, ast.Call) or getattr(call.func, "attr", None) != "run_cell_magic":
-        return False
-    return bool(call.args) and getattr(call.args[0], "value", None) == "time"
 
 
 def _compiles(tree: ast.Module) -> bool:

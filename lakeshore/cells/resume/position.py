@@ -11,7 +11,7 @@ from types import FrameType
 from typing import Any, TypedDict
 
 from lakeshore.cells.resume import contexts, functions
-from lakeshore.cells.resume.flow import Activation, Flow, Point
+from lakeshore.cells.resume.flow import Activation, Flow, Point, where
 from lakeshore.cells.resume.obstacles import CannotResume
 from lakeshore.cells.resume.rewrite import Slot, Target
 from lakeshore.wire.parcel_records import Kind
@@ -80,7 +80,7 @@ def capture(flow: Flow, point: Point, namespace: dict[str, Any], *, is_in_call: 
         )
         position.frames.append(stored)
         for slot in place.slots:
-            _add_slot(position, slot, flow.held[slot.key], flow.where(body, slot.line))
+            _add_slot(position, slot, flow.held[slot.key], where(body, slot.line))
         if body.original is None:
             continue
         if frames[body].f_globals is not namespace:
@@ -91,14 +91,14 @@ def capture(flow: Flow, point: Point, namespace: dict[str, Any], *, is_in_call: 
     return position
 
 
-def _add_slot(position: Position, slot: Slot, value: Any, where: str) -> None:
-    subject = f"the statement at {where}"
+def _add_slot(position: Position, slot: Slot, value: Any, line: str) -> None:
+    subject = f"the statement at {line}"
     if slot.kind == "iterator":
         value = _inside(value)
-        subject = f"the iterator of the loop at {where}"
+        subject = f"the iterator of the loop at {line}"
     elif slot.kind == "manager":
-        contexts.check(value, where)
-        subject = f"the `with` block at {where}"
+        contexts.check(value, line)
+        subject = f"the `with` block at {line}"
     position.frames[-1]["slots"].append(slot.name)
     position.add(slot.name, value, subject)
 
@@ -144,9 +144,9 @@ def _activation(
     stored = frames[index]
     target = Target(stored["statement"], stored["is_in_call"])
     activation = Activation(target, chosen(stored["slots"]))
-    if index == 0:
+    code = values.get(_name_of(index, "the code"))
+    if code is None:  # the cell itself, or the code under `%time`
         return activation
-    code = values[_name_of(index, "the code")]
     activation.names = namespace if stored["module"] is None else vars(sys.modules[stored["module"]])
     activation.definition = functions.definition_of(code, activation.names)
     if activation.definition is None:

@@ -32,6 +32,7 @@ MOST_DEPTH: Final = 3
 """The number of nested loops that get save points."""
 DUE: Final = tuple(f"__lakeshore_due_{depth}__" for depth in range(MOST_DEPTH + 1))
 """For each number of enclosing loops, the name of the flag that enables the save points."""
+CELL_MAGIC: Final = "run_cell_magic"
 
 _LOOPS: Final = (ast.For, ast.While)
 _DEFINITIONS: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)
@@ -134,6 +135,15 @@ def can_be_saved(statements: list[ast.stmt], depth: int) -> bool:
         if any(can_be_saved(block, depth) for block in _blocks_of(statement)):
             return True
     return False
+
+
+def timed_magic(statement: ast.stmt) -> str | None:
+    """Return the shell's method if a statement is ``%time`` or ``%%time``, whose code is rewritten later."""
+    call = getattr(statement, "value", None)
+    if not isinstance(call, ast.Call) or not call.args or getattr(call.args[0], "value", None) != "time":
+        return None
+    method = getattr(call.func, "attr", None)
+    return method if method in ("run_line_magic", CELL_MAGIC) else None
 
 
 def _blocks_of(statement: ast.stmt) -> list[list[ast.stmt]]:
@@ -306,6 +316,10 @@ class _Rewriter:
         assert call is not None
         key = next(self._keys)
         is_target = self._target == Target(place.number, is_in_call=True)
+        if timed_magic(statement) is not None:  # it passes its code to `Flow.transform`
+            if is_target:
+                self.result.resumes_at = place
+            return [statement]
         value: ast.expr = _changed(call, func=_at(call.func, _flow("callee", ast.Constant(key), call.func)))
         if is_target:
             resumed = ast.Call(_flow("resumed_callee", ast.Constant(key)), [], [])

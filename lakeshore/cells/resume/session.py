@@ -15,7 +15,7 @@ from lakeshore.cells.resident.group_parcels import read_parcel
 from lakeshore.cells.resident.stay import Stay
 from lakeshore.cells.resume import position, snapshots, variables
 from lakeshore.cells.resume.aspects import Aspect
-from lakeshore.cells.resume.flow import Flow, Point
+from lakeshore.cells.resume.flow import Flow, Point, line_in_cell, where
 from lakeshore.cells.resume.frameworks import Frameworks, KerasObjects
 from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
 from lakeshore.cells.resume.pace import DEPTHS, Pace
@@ -102,14 +102,10 @@ class Session:
             elif self.checkpoint is not None:
                 self.sink.rewind()
             self._tick()
-            stack.callback(self._finish_report)
+            stack.callback(self._report.send)
             stack.enter_context(watch.alerting(self._set_flags))
             stack.enter_context(_ticking(self._tick))
             yield
-
-    def _finish_report(self) -> None:
-        if self.sink.process == process_token():  # not in a process that the cell forked
-            self._report.send()
 
     def _restore(self) -> None:
         assert self._earlier is not None
@@ -190,9 +186,9 @@ class Session:
         point = self.flow.running_point(sys._current_frames().get(self._thread))
         if point is None or (point.place.depth and overdue < 2 * self._pace.interval):
             return  # an inner loop may still be saved
-        where = self.flow.where(point.body, point.place.statement.lineno)
+        line = where(point.body, point.place.statement.lineno)
         self._report.note_obstacle(
-            f"the statement at {where} cannot be saved while it runs. Split its work into the iterations of "
+            f"the statement at {line} cannot be saved while it runs. Split its work into the iterations of "
             "a loop, in the cell or in a function without decorators that the cell calls"
         )
 
@@ -283,7 +279,7 @@ class Session:
             return False
 
         state = State(
-            line=self.flow.line_in_cell(point),
+            line=line_in_cell(point),
             frames=at.frames,
             ending=preview.ending,
             superseded=preview.superseded,
