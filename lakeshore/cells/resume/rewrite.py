@@ -181,6 +181,9 @@ def _call_in(statement: ast.stmt, depth: int) -> ast.Call | None:
     if not is_addition and not isinstance(statement, (ast.Expr, ast.Assign, ast.AnnAssign, ast.Return)):
         return None
     call = getattr(statement, "value", None)
+    if isinstance(statement, (ast.Assign, ast.Return)) and isinstance(call, ast.Attribute):
+        call = call.value  # as in ``losses = model.fit(x, y).history``
+        return call if isinstance(call, ast.Call) and not _seems_builtin(call.func) else None
     if not isinstance(call, ast.Call):
         return None
     if not _seems_builtin(call.func):
@@ -327,6 +330,8 @@ class _Rewriter:
 
         if statement.value is call and not isinstance(statement, ast.AugAssign):
             block = [_changed(statement, value=value)]
+        elif isinstance(statement.value, ast.Attribute):
+            block = [_changed(statement, value=_changed(statement.value, value=value))]
         else:
             slot = self._slot(statement, "operand")
             place = place._replace(slots=(*place.slots, slot))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import random
+import random  # noqa: TID251 - to undo the draws of Keras from the global generator
 from collections.abc import Callable
 from typing import Any
 

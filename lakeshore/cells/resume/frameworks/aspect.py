@@ -109,7 +109,7 @@ class Frameworks(Aspect):
         if statement is not None and statement.call.owner is not call.owner:
             statement = None
         saver = Saver(self.session, kind, call, self._n_ended, statement and statement.point)
-        if self._unfinished is not None:
+        if self._unfinished is not None and self._unfinished.call.owner is call.owner:
             saver.training.saved = self._unfinished.saved
             self._unfinished = None
         self._saver = saver

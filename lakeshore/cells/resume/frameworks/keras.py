@@ -132,7 +132,8 @@ class KerasTraining(Training):
         if saved is None:
             return original(callbacks, *args, **kwargs)
         if saved.checkpoint is None:
-            with replaced(callbacks, callbacks=[]):  # they would reset their state
+            bars = [each for each in self._callbacks if each is callbacks._progbar]
+            with replaced(callbacks, callbacks=bars):  # the others would reset their state
                 original(callbacks, *args, **kwargs)
         else:
             original(callbacks, *args, **kwargs)

@@ -166,14 +166,13 @@ class Saver:
     def _save_checkpoint(self, saved: Saved, *, is_in_epoch: bool) -> bool:
         if is_in_epoch and not self.training.CAN_SKIP_BATCHES:
             raise Obstacle(f"{self._name} can only be saved between epochs here. Use shorter epochs")
-        fingerprint = self._fingerprint and self._fingerprint.value
-        if fingerprint is None:
+        if self._fingerprint is None or self._fingerprint.value is None:
             raise Obstacle(
                 f"{self._name} cannot be saved, because its data cannot be pickled or differs between "
                 "attempts. Pass data that can be pickled, and make the call in a statement of the cell"
             )
         saved = saved._replace(checkpoint=self.training.checkpoint())
-        return self._session.save_checkpoint(saved, self._number, fingerprint)
+        return self._session.save_checkpoint(saved, self._number, self._fingerprint.value)
 
     def note_new_file(self, path: str) -> None:
         """Record that the framework is about to create a file that the latest snapshot does not know."""

@@ -67,7 +67,8 @@ class TransformersTraining(Training):
     def __init__(self, call: Invocation, listener: Listener) -> None:
         super().__init__(call, listener)
         self._trainer = call.owner
-        self._epoch: int | None = None
+        self._state: Any = None
+        self._epoch = 0
         self._step = 0
         self._first_step = 0
         self._started = time.monotonic()
@@ -110,7 +111,6 @@ class TransformersTraining(Training):
 
     def progress(self) -> Progress:
         """Return the position of the loop."""
-        assert self._epoch is not None
         return Progress(self._epoch, self._step, self._earlier_seconds + time.monotonic() - self._started)
 
     def iterators(self) -> list[Any]:
@@ -235,6 +235,7 @@ class TransformersTraining(Training):
                 f"Trainer has read its data again up to step {trainer.state.global_step}. The results differ "
                 "from an uninterrupted run if the dataset or the collator is random"
             )
+        self._state = trainer.state
         saved.restore_random_states()
 
     def _load(self, checkpoint: Checkpoint) -> None:
@@ -252,7 +253,9 @@ class TransformersTraining(Training):
             return trainer.control
         if self.saved is not None:
             self._arrive()
-        elif self._epoch is None:  # the user may have passed a checkpoint
+        elif trainer.state is not self._state:  # the first epoch, also after `auto_find_batch_size` retries
+            self._batches = None
+            # The user may have passed a checkpoint.
             per_epoch = self._steps_per_epoch(handler.train_dataloader)
             self._epoch, step = divmod(trainer.state.global_step, per_epoch)
             self._step = 0 if trainer.args.ignore_data_skip else step
@@ -263,6 +266,7 @@ class TransformersTraining(Training):
             self._first_step = 0
             self._batches = None
             self.listener.between_epochs()
+        self._state = trainer.state
         return original(handler, trainer.args, trainer.state, trainer.control, **kwargs)
 
     def _begin_step(self, original: Callable[..., Any], trainer: Any, batches: Any, *args: Any) -> Any:
@@ -313,7 +317,7 @@ def _step_of(path: str) -> int:
 
 def _has_resources(callback: object) -> bool:
     """Return whether a callback opens a progress bar or a tracker's run when the training begins."""
-    kind = library_class(callback, "transformers.")
+    kind: type = library_class(callback, "transformers.")
     return kind.__name__ == "ProgressCallback" or kind.__module__.startswith("transformers.integrations")
 
 
