@@ -1,6 +1,6 @@
 """Reads the names and strings that compiled code uses.
 
-Instructions change with each Python version. Only this module, `imports` and `effects` know their names.
+Instructions change with each Python version. Only the modules of this package know their names.
 """
 
 from __future__ import annotations

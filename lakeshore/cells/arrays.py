@@ -8,7 +8,6 @@ anchor's memory is pickled as a view of it. For a tensor on a device, that memor
 from __future__ import annotations
 
 import bisect
-import functools
 import importlib
 import mmap
 import operator
@@ -18,7 +17,7 @@ from collections.abc import Iterable
 from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis.modules import loaded_class
-from lakeshore.cells import libraries
+from lakeshore.cells import libraries, lost_graphs
 from lakeshore.cells.devices import backends, passes, records, shadows
 
 _COPIED_BYTES: Final = 1 << 20
@@ -405,8 +404,7 @@ def make_tensor(
         return parameter
     if step is None:
         return tensor.requires_grad_(requires_grad)
-    with torch.enable_grad():
-        return _lost_graph(step).apply(torch.empty(0, requires_grad=True, device="cpu"), [tensor])
+    return lost_graphs.attach(tensor, step)
 
 
 def _storage_for(data: Any, device: str, item_bytes: int) -> tuple[Any, int]:
@@ -441,20 +439,3 @@ def fill_tensor(tensor: Any, state: tuple[Any, dict[str, Any], dict[str, Any]]) 
     if grad is not None:
         tensor.grad = grad if grad.device == tensor.device else grad.to(tensor.device)
     vars(tensor).update(attributes)
-
-
-@functools.cache
-def _lost_graph(step: str) -> Any:
-    """Return an autograd function named `step` that raises; otherwise `backward` would silently stop here."""
-
-    def backward(context: object, *gradients: object) -> None:
-        raise RuntimeError(
-            "this tensor was computed in another process, and its autograd graph cannot be transferred. "
-            "Compute the tensor and call backward() in the same cell."
-        )
-
-    methods = {"forward": staticmethod(lambda context, _, held: held[0]), "backward": staticmethod(backward)}
-    base = sys.modules["torch"].autograd.Function
-    function: Any = type(base)("LostGraph", (base,), methods)
-    function._backward_cls.__name__ = step  # the repr of the tensor shows it
-    return function

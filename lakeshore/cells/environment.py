@@ -69,14 +69,15 @@ def split(values: Changes, allowed: Collection[str] = ()) -> tuple[Changes, Chan
     stored: Changes = {}
     private: Changes = {}
     for name, value in values.items():
-        if name not in allowed and _is_private(name, value):
+        if name not in allowed and is_private(name, value):
             private[name] = value
         else:
             stored[name] = value
     return stored, private
 
 
-def _is_private(name: str, value: str | None) -> bool:
+def is_private(name: str, value: str | None) -> bool:
+    """Return whether a named value may be a credential."""
     if not value:
         return False
     if _SECRET_NAME.search(name) or _SECRET_VALUE.search(value):

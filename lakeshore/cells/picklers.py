@@ -145,7 +145,8 @@ class VariablePickler(Pickler):
             return LeftBehind, tuple(obj)
         self.used.add(module_of(obj))
         if kind is BuiltinFunctionType:
-            return NotImplemented
+            live = self.table.reduce_live and self.table.reduce_live(obj)
+            return live or NotImplemented
         if kind is Copy:
             reduced = self.reduction(obj.original)
             # The pickler would check the class of `obj` against the first argument of ``__newobj__``.
@@ -213,10 +214,12 @@ class VariablePickler(Pickler):
         return False
 
     def _reduce_function(self, function: FunctionType) -> Any:
-        if is_installed_global(function):
+        # After `functools.wraps`, a patch has the name that means the original in the other process.
+        is_notebooks = function.__globals__ is self.table.namespace
+        if not is_notebooks and is_installed_global(function):
             return NotImplemented
         self._is_local(function)
-        if reference_of(function) is not None:
+        if not is_notebooks and reference_of(function) is not None:
             return super().reducer_override(function)
         self.by_value.add(id(function))
         if (reduced := compiled.reduce_function(function)) is not None:

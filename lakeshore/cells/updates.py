@@ -12,6 +12,7 @@ from types import MemberDescriptorType
 from typing import Any
 
 from lakeshore.analysis.primitives import ATOMS
+from lakeshore.cells import lost_graphs
 from lakeshore.cells.arrays import address_of, bounds, hooks_of
 from lakeshore.cells.devices import records, shadows
 from lakeshore.cells.picklers import can_pickle
@@ -86,6 +87,8 @@ def set_tensor(target: Any, new: Any) -> None:
     records.put(target, devices)
     if type(target) is torch.nn.Parameter:
         records.note_parameter(target, devices, shadows.address_of(target))
+    if target.is_leaf and not new.is_leaf and lost_graphs.is_guarding():  # as after ``total += loss``
+        lost_graphs.attach(target, type(new.grad_fn).__name__)
     if target.is_leaf:
         target.requires_grad_(new.requires_grad)
         target.grad = new.grad if new.is_leaf else None

@@ -147,6 +147,10 @@ _START: Final = (
 )
 
 
+_SAME_HASHES: Final = {"PYTHONHASHSEED": "0"}
+"""With this, a cell that resumes in another process finds its sets of strings in the same order."""
+
+
 class Spawned:
     """A child process, the worker's end of its socket, and both ends of its grants pipe.
 
@@ -186,7 +190,7 @@ class Spawned:
                     stderr=subprocess.PIPE,
                     pass_fds=(theirs.fileno(), self.grants[0]),
                     process_group=0,
-                    env=settings.without_token() | thread_limits(concurrency),
+                    env=_SAME_HASHES | settings.without_token() | thread_limits(concurrency),
                 )
             except BaseException:
                 self.close_lines()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from typing import Any, NamedTuple, NoReturn, Protocol
 
@@ -110,6 +110,9 @@ class Aspect:
         reduction.
         """
         return None
+
+    def check(self, objects: Sequence[Any]) -> None:
+        """Examine the cell's inputs, and the mutable objects that were just pickled, at any depth."""
 
     def facts(self) -> Any:
         """Return a value of plain types to store. This is called after the variables have been pickled."""

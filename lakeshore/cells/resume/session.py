@@ -19,7 +19,15 @@ from lakeshore.cells.resume.flow import Flow, Point, line_in_cell, where
 from lakeshore.cells.resume.frameworks import Frameworks, KerasObjects
 from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
 from lakeshore.cells.resume.pace import DEPTHS, Pace
+from lakeshore.cells.resume.process.activity import Activity
+from lakeshore.cells.resume.process.attributes import Attributes
+from lakeshore.cells.resume.process.caveats import Caveats
+from lakeshore.cells.resume.process.figures import Figures
+from lakeshore.cells.resume.process.graphs import Graphs
+from lakeshore.cells.resume.process.library_settings import LibrarySettings
+from lakeshore.cells.resume.process.omissions import Omissions
 from lakeshore.cells.resume.process.surroundings import Surroundings
+from lakeshore.cells.resume.process.trackers import Trackers
 from lakeshore.cells.resume.report import Report
 from lakeshore.cells.resume.snapshots import Checkpoint, Snapshot, State
 from lakeshore.cells.table import without_collections
@@ -32,7 +40,19 @@ from lakeshore.worker.disturbance import watch
 from lakeshore.worker.os_process import process_token
 from lakeshore.worker.output import Sink
 
-_ASPECTS: Final[tuple[type[Aspect], ...]] = (Surroundings, KerasObjects, Frameworks)
+_ASPECTS: Final[tuple[type[Aspect], ...]] = (
+    Surroundings,
+    LibrarySettings,
+    Trackers,
+    Attributes,
+    Activity,
+    Figures,
+    Graphs,
+    Omissions,
+    Caveats,
+    KerasObjects,
+    Frameworks,
+)
 """They are prepared in this order, and restored in the reverse order, so that the random states come last."""
 _TICK_SECONDS: Final = 0.1
 _OVERDUE_SECONDS: Final = 15.0

@@ -44,6 +44,8 @@ def pack(
         raise Obstacle(_lost_change(ending["lost"], table))
     for note in ending["notes"]:
         raise Obstacle(note)
+    for aspect in aspects:
+        aspect.check(table.objects)
     return preview
 
 

@@ -1,0 +1,187 @@
+"""Reads from bytecode what code does to objects that it reaches by a dotted name, such as a library."""
+
+from __future__ import annotations
+
+import dis
+import functools
+from collections.abc import Iterator, Sequence
+from types import CodeType
+from typing import Final, NamedTuple
+
+from lakeshore.analysis.bytecode import GLOBAL_LOADS
+
+_ATTRIBUTE_LOADS: Final = frozenset({"LOAD_ATTR", "LOAD_METHOD"})
+_ATTRIBUTE_CHANGES: Final = frozenset({"STORE_ATTR", "DELETE_ATTR"})
+_ITEM_CHANGES: Final = frozenset({"STORE_SUBSCR", "DELETE_SUBSCR"})
+_LOCAL_LOADS: Final = ("LOAD_FAST", "LOAD_DEREF", "STORE_FAST_LOAD_FAST")
+_CALLS: Final = frozenset({"CALL", "CALL_KW", "CALL_FUNCTION_EX"})
+_SETTERS: Final = frozenset({"setattr", "delattr", "__dict__", "vars"})
+_UNORDERED_METHODS: Final = frozenset({"add", "update", "discard", "remove", "clear"})
+
+
+class Dotted(NamedTuple):
+    """A variable and the attributes that follow it, as in ``torch.nn.Linear``."""
+
+    variable: str
+    attributes: tuple[str, ...]
+    is_local: bool
+
+    def __str__(self) -> str:
+        return ".".join((self.variable, *self.attributes))
+
+
+class BareCall(NamedTuple):
+    """A call outside any loop whose result is discarded. `arguments` are the variables that it reads."""
+
+    function: Dotted
+    arguments: tuple[Dotted, ...]
+    line: int
+
+
+class Use(NamedTuple):
+    """One place at which code reads a global."""
+
+    variable: str
+    line: int
+    is_in_loop: bool
+
+
+class SideEffects(NamedTuple):
+    """What one code object does, without the code within it.
+
+    Attributes
+    ----------
+    assigned : tuple of Dotted
+        The attributes that it assigns or deletes.
+    with_new_items : tuple of Dotted
+        The containers of which it assigns or deletes an item.
+    attribute_names : frozenset of str
+        The names of all attributes that it may assign, on any object except ``self``.
+    ordered : tuple of Use
+        The uses of globals that may depend on their order, if they are sets.
+    """
+
+    assigned: tuple[Dotted, ...]
+    with_new_items: tuple[Dotted, ...]
+    attribute_names: frozenset[str]
+    calls: tuple[BareCall, ...]
+    ordered: tuple[Use, ...]
+
+
+class _Read(NamedTuple):
+    """A dotted name. It starts at the instruction with the index `start`, and ends before `end`."""
+
+    name: Dotted
+    start: int
+    end: int
+
+
+@functools.lru_cache(maxsize=4096)
+def side_effects_of(code: CodeType) -> SideEffects:
+    """Return the side effects of `code` itself."""
+    steps = [step for step in dis.get_instructions(code) if step.opname != "EXTENDED_ARG"]
+    reads = list(_reads(steps))
+    return SideEffects(
+        assigned=tuple(_assigned(steps, reads)),
+        with_new_items=tuple(_with_new_items(steps, reads)),
+        attribute_names=_attribute_names(code, steps),
+        calls=tuple(_bare_calls(steps, reads)),
+        ordered=tuple(_ordered(steps, reads)),
+    )
+
+
+def _reads(steps: Sequence[dis.Instruction]) -> Iterator[_Read]:
+    for start, step in enumerate(steps):
+        is_local = step.opname.startswith(_LOCAL_LOADS)
+        if not is_local and step.opname not in GLOBAL_LOADS:
+            continue
+        end = start + 1
+        while steps[end].opname in _ATTRIBUTE_LOADS:
+            end += 1
+        attributes = tuple(each.argval for each in steps[start + 1 : end])
+        yield _Read(Dotted(_last_variable(step), attributes, is_local), start, end)
+
+
+def _last_variable(step: dis.Instruction) -> str:
+    # Since Python 3.13, one instruction may load two local variables.
+    return str(step.argval[-1] if type(step.argval) is tuple else step.argval)
+
+
+def _assigned(steps: Sequence[dis.Instruction], reads: Sequence[_Read]) -> Iterator[Dotted]:
+    for name, _, end in reads:
+        following = steps[end]
+        if following.opname == "COPY" and steps[end + 1].opname == "LOAD_ATTR":  # as in ``a.b += 1``
+            following = steps[end + 1]
+        elif following.opname not in _ATTRIBUTE_CHANGES:
+            continue
+        yield name._replace(attributes=(*name.attributes, following.argval))
+
+
+def _with_new_items(steps: Sequence[dis.Instruction], reads: Sequence[_Read]) -> Iterator[Dotted]:
+    by_start = {read.start: read for read in reads}
+    for index, step in enumerate(steps):
+        if step.opname in _ITEM_CHANGES:
+            container = by_start.get(_start_of_operands(steps, index, 2))
+            if container is not None:
+                yield container.name
+
+
+def _start_of_operands(steps: Sequence[dis.Instruction], index: int, count: int) -> int:
+    """Return the index at which the last `count` operands of an instruction begin to be computed."""
+    while index > 0 and count > 0:
+        index -= 1
+        count -= dis.stack_effect(steps[index].opcode, steps[index].arg, jump=False)
+    return index
+
+
+def _attribute_names(code: CodeType, steps: Sequence[dis.Instruction]) -> frozenset[str]:
+    names = set()
+    for index, step in enumerate(steps):
+        if step.opname in _ATTRIBUTE_CHANGES and _last_variable(steps[index - 1]) != "self":
+            names.add(step.argval)
+    if not _SETTERS.isdisjoint(code.co_names):
+        for constant in code.co_consts:
+            items = constant if type(constant) is tuple else (constant,)
+            names.update(item for item in items if type(item) is str and item.isidentifier())
+    return frozenset(names)
+
+
+def _bare_calls(steps: Sequence[dis.Instruction], reads: Sequence[_Read]) -> Iterator[BareCall]:
+    loops = _loops(steps)
+    for index, step in enumerate(steps):
+        if step.opname != "POP_TOP" or steps[index - 1].opname not in _CALLS:
+            continue
+        if any(step.offset in loop for loop in loops):
+            continue
+        start = _start_of_operands(steps, index, 1)
+        names = [read.name for read in reads if start <= read.start < index]
+        if names:
+            yield BareCall(names[0], tuple(names[1:]), _line_of(step))
+
+
+def _line_of(step: dis.Instruction) -> int:
+    return (step.positions and step.positions.lineno) or 0
+
+
+def _loops(steps: Sequence[dis.Instruction]) -> list[range]:
+    """Return the offsets of the instructions in each loop."""
+    jumps = [step for step in steps if "JUMP_BACKWARD" in step.opname]
+    # That kind of jump waits for a coroutine, or returns from an exception handler.
+    return [range(jump.argval, jump.offset) for jump in jumps if not jump.opname.endswith("NO_INTERRUPT")]
+
+
+def _ordered(steps: Sequence[dis.Instruction], reads: Sequence[_Read]) -> Iterator[Use]:
+    loops = _loops(steps)
+    for read in reads:
+        if _may_need_order(steps, read):
+            step = steps[read.start]
+            yield Use(read.name.variable, _line_of(step), any(step.offset in loop for loop in loops))
+
+
+def _may_need_order(steps: Sequence[dis.Instruction], read: _Read) -> bool:
+    if read.name.is_local or steps[read.end].opname == "CONTAINS_OP":
+        return False
+    before = steps[max(0, read.start - 2) : read.start]
+    if any(step.argval in ("len", "sorted") for step in before):
+        return False
+    return _UNORDERED_METHODS.isdisjoint(read.name.attributes)

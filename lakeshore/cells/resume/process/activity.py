@@ -1,0 +1,117 @@
+"""Refuse to save a cell while something that it has started is still running beside it."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import multiprocessing.process
+import signal
+import subprocess
+import sys
+import threading
+import weakref
+from collections.abc import Callable, Iterator
+from types import FrameType
+from typing import Any, Final
+
+from lakeshore.analysis.modules import is_standard_or_ours
+from lakeshore.cells import libraries
+from lakeshore.cells.resume.aspects import Aspect, Session
+from lakeshore.cells.resume.obstacles import Obstacle
+from lakeshore.cells.resume.process.user_code import ignoring_errors, is_users, is_users_module
+from lakeshore.patching import Patches
+
+_OURS: Final = "lakeshore."
+_FORWARDING: Final = ("lakeshore.functions.body", "lakeshore.worker.patches.", __name__)
+"""Our modules that wrap the functions which start threads and processes."""
+_FIX: Final = "which cannot be saved. Wait for it within one iteration, or use `run.checkpoint`"
+_TIMERS: Final = ("ITIMER_REAL", "ITIMER_VIRTUAL", "ITIMER_PROF")
+
+
+class Activity(Aspect):
+    """The threads, processes, tasks, timers and signal handlers of the user's code.
+
+    Those that a library starts for itself, such as the workers of a `DataLoader`, are its own concern.
+    """
+
+    def __init__(self, session: Session) -> None:
+        super().__init__(session)
+        self._started: weakref.WeakSet[Any] = weakref.WeakSet()
+
+    @contextlib.contextmanager
+    def watching(self) -> Iterator[None]:
+        """Record the threads and processes that the user's code creates."""
+        patches = Patches()
+        patches.add(lambda: threading.Thread, "__init__", self._recording)
+        patches.add(lambda: multiprocessing.process.BaseProcess, "__init__", self._recording)
+        patches.add(lambda: subprocess.Popen, "_execute_child", self._recording)
+        try:
+            yield
+        finally:
+            patches.restore()
+
+    def _recording(self, method: Callable[..., None]) -> Callable[..., None]:
+        @functools.wraps(method)
+        def record(obj: object, /, *args: Any, **kwargs: Any) -> None:
+            method(obj, *args, **kwargs)
+            # Python keeps each of them alive while it runs, even without a variable.
+            if _is_users_call(sys._getframe()):
+                with contextlib.suppress(TypeError):  # a subclass may be unhashable
+                    self._started.add(obj)
+
+        return record
+
+    def objects(self) -> dict[int, Any]:
+        """Return the user's signal handlers."""
+        for started in list(self._started):
+            what = _still_running(started)
+            if what is not None:
+                raise Obstacle(f"the cell has started {what}, {_FIX}")
+        if _has_other_tasks():
+            raise Obstacle(f"the cell has started an asyncio task, {_FIX}")
+        if any(signal.getitimer(getattr(signal, name))[0] for name in _TIMERS if hasattr(signal, name)):
+            raise Obstacle("the cell has set an alarm, which cannot be saved. Use `--timeout` instead")
+        handlers = {int(number): signal.getsignal(number) for number in signal.valid_signals()}
+        return {number: handler for number, handler in handlers.items() if is_users(handler)}
+
+    def restore(self, objects: dict[int, Any]) -> None:
+        """Install the user's signal handlers."""
+        for number, handler in objects.items():
+            signal.signal(number, handler)
+
+
+def _is_users_call(frame: FrameType | None) -> bool:
+    """Return whether the user's code has made a call, either itself or through the standard library."""
+    while frame is not None:
+        module = str(frame.f_globals.get("__name__"))
+        if module.startswith(_OURS) and not module.startswith(_FORWARDING):
+            return False
+        if not is_standard_or_ours(module):
+            return is_users_module(module)
+        frame = frame.f_back
+    return False
+
+
+def _still_running(started: Any) -> str | None:
+    """Describe a thread or a process, or return None if it is not running."""
+    with ignoring_errors():  # it was closed, or it is a parent's
+        if isinstance(started, subprocess.Popen):  # its arguments may contain a secret
+            return "another program" if started.poll() is None else None
+        if not started.is_alive():
+            return None
+        if not isinstance(started, threading.Thread):
+            return f"the process `{started.name}`"
+        return None if _is_idle_in_pool(started) else f"the thread `{started.name}`"
+    return None
+
+
+def _is_idle_in_pool(thread: threading.Thread) -> bool:
+    frame = sys._current_frames()[thread.ident or 0]
+    return (frame.f_globals.get("__name__"), frame.f_code.co_name) == ("concurrent.futures.thread", "_worker")
+
+
+def _has_other_tasks() -> bool:
+    asyncio = libraries.loaded("asyncio")
+    with ignoring_errors():  # no event loop is running
+        return bool(asyncio.all_tasks() - {asyncio.current_task()})
+    return False

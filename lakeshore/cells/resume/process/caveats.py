@@ -1,0 +1,198 @@
+"""Name what a resumed cell lacks, where it is unlikely to matter and refusing would cost all snapshots."""
+
+from __future__ import annotations
+
+import re
+import sys
+import time
+from collections.abc import Iterator, Sequence
+from types import FrameType, ModuleType
+from typing import Any, Final, TypedDict
+
+from blake3 import blake3
+
+from lakeshore.analysis.modules import is_own
+from lakeshore.analysis.primitives import ATOMS
+from lakeshore.analysis.side_effects import BareCall
+from lakeshore.cells import libraries
+from lakeshore.cells.resume.aspects import Aspect, Session
+from lakeshore.cells.resume.process.addresses import address_of
+from lakeshore.cells.resume.process.user_code import Code, UserCode, home_of, ignoring_errors, is_users
+from lakeshore.text import some
+
+_WITHOUT_LOST_STATE: Final = (
+    # They show or write something, wait, or free memory.
+    "builtins.", "os.", "posix.", "nt.", "sys.", "shutil.", "pathlib.", "subprocess.", "time.", "gc.",
+    "json.", "pickle.", "pprint.", "urllib.", "asyncio.", "IPython.", "rich.", "tqdm.", "PIL.", "joblib.",
+    "nltk.download", "datasets.", "huggingface_hub.", "lakeshore.", "torch.save", "torch.serialization.save",
+    "torch.cuda.", "torch.mps.", "torch.accelerator.", "torch.compiler.", "torch._dynamo.", "torch.testing.",
+    "torch.onnx.", "torchvision.", "dotenv.",
+    # A snapshot has their state.
+    "random.", "numpy.", "pandas.", "matplotlib.", "seaborn.", "sklearn.", "logging.", "warnings.",
+    "signal.signal", "torch.set_", "torch.manual_seed", "torch.random.", "torch.use_deterministic_algorithms",
+    "torch.autograd.", "torch.nn.", "torch.backends.", "jax.config.", "jax._src.config.", "keras.",
+    "transformers.set_seed", "transformers.trainer_utils.", "transformers.logging.", "transformers.utils.",
+    "accelerate.", "lightning.", "lightning_fabric.", "pytorch_lightning.", "wandb.", "mlflow.log_",
+    "mlflow.set_", "mlflow.start_run", "mlflow.end_run",
+)  # fmt: skip
+"""The beginnings of the names of library functions whose calls need not be repeated."""
+_SETS_UP: Final = re.compile(r"seed|^set|config|register|enable|disable|patch", re.IGNORECASE)
+_CLOCKS: Final = frozenset({"perf_counter", "perf_counter_ns", "monotonic", "monotonic_ns", "default_timer"})
+_PROCESS_CLOCKS: Final = frozenset({"process_time", "process_time_ns", "thread_time", "thread_time_ns"})
+_SAME_CLOCK_SECONDS: Final = 2.0
+_BOOSTERS: Final = (("xgboost.core", "Booster"), ("lightgbm.basic", "Booster"))
+
+
+class _Facts(TypedDict):
+    """What to say when the cell resumes.
+
+    Attributes
+    ----------
+    clock_origin : float or None
+        The time at which the monotonic clock was 0, if the cell reads that clock.
+    orders : dict
+        A digest of the order of each set that the cell may iterate over, by the name of its variable.
+    """
+
+    notes: list[str]
+    clock_origin: float | None
+    orders: dict[str, bytes | None]
+
+
+class Caveats(Aspect):
+    """Calls that set up a library, readings of clocks, the order of sets, and boosters."""
+
+    def __init__(self, session: Session) -> None:
+        super().__init__(session)
+        self._has_booster = False
+        self._orders: dict[str, bytes | None] = {}
+
+    def check(self, objects: Sequence[Any]) -> None:
+        """Look for boosters, whose pickles have their trees, but not their random state."""
+        loaded = [each for each in _BOOSTERS if each[0] in sys.modules]
+        self._has_booster = any(libraries.is_instance(obj, *each) for each in loaded for obj in objects)
+
+    def facts(self) -> _Facts:
+        """Return what may differ in another process."""
+        code = UserCode.of_cell(self.session)
+        notes = []
+        calls = list(dict.fromkeys(self._skipped_calls(code)))
+        if calls:
+            notes.append(
+                f"the resumed cell did not call {some(calls)} again, so any state that a library keeps for "
+                "such a call is missing"
+            )
+        if self._has_booster and not code.identifiers.isdisjoint({"update", "boost"}):
+            notes.append("a booster was restored without its random state, so its further rounds may differ")
+        if _has_tensorflow_seed():
+            notes.append(
+                "TensorFlow's operations keep random states that cannot be saved, so they will differ"
+            )
+        if not _PROCESS_CLOCKS.isdisjoint(code.identifiers):
+            notes.append("the cell resumed in a new process, so its measurements of CPU time are wrong")
+        return _Facts(
+            notes=notes,
+            clock_origin=None if _CLOCKS.isdisjoint(code.identifiers) else _clock_origin(),
+            orders={name: _order_of(self.session.namespace[name]) for name in self._sets_in_use(code)},
+        )
+
+    def _sets_in_use(self, code: UserCode) -> set[str]:
+        """Return the variables that are sets, and whose order the rest of the cell may depend on."""
+        namespace = self.session.namespace
+        line = _running_line(namespace)
+        names = set()
+        for each in code.codes:
+            for use in each.effects.ordered if each.names is namespace else ():
+                is_past = each.code.co_name == "<module>" and use.line < line and not use.is_in_loop
+                if not is_past and type(namespace.get(use.variable)) in (set, frozenset):
+                    names.add(use.variable)
+        return names
+
+    def _skipped_calls(self, code: UserCode) -> Iterator[str]:
+        """Yield the calls that may have changed a library's own state, since they change no variable."""
+        line = _running_line(self.session.namespace)
+        for each in code.codes:
+            for call in each.effects.calls:
+                is_ahead = each.code.co_name == "<module>" and call.line >= line
+                if not is_ahead and _may_set_up_library(call, each):
+                    yield f"`{call.function}`"
+
+    def prepare(self, facts: _Facts) -> None:
+        """Warn the user."""
+        for note in facts["notes"]:
+            self.session.note(note)
+        origin = facts["clock_origin"]
+        if origin is not None and abs(origin - _clock_origin()) > _SAME_CLOCK_SECONDS:
+            self.session.note(
+                "the cell resumed on another machine or after a reboot, so the durations that it has started "
+                "to measure with `perf_counter` or `monotonic` are wrong. `time.time` is not affected"
+            )
+        self._orders = facts["orders"]
+
+    def restore(self, objects: None) -> None:
+        """Name the sets whose order has changed."""
+        for name, order in sorted(self._orders.items()):
+            if order != _order_of(self.session.namespace[name]):
+                self.session.note(
+                    f"the set `{name}` has another order since the cell resumed. Use `sorted` if that matters"
+                )
+
+
+def _has_tensorflow_seed() -> bool:
+    """Return whether ``tf.random.set_seed`` was called. Without a seed, no two runs are equal anyway."""
+    with ignoring_errors():
+        return libraries.loaded("tensorflow.python.eager.context").global_seed() is not None
+    return False
+
+
+def _clock_origin() -> float:
+    return time.time() - time.monotonic()
+
+
+def _order_of(items: Any) -> bytes | None:
+    """Return a digest of the order of a set. Other objects than plain values are told apart by their hash."""
+    with ignoring_errors():
+        keys = [item if type(item) in ATOMS else hash(item) for item in items]
+        return blake3(ascii(keys).encode()).digest(8)
+    return None
+
+
+def _running_line(namespace: dict[str, Any]) -> int:
+    """Return the line that the cell itself runs, or the code within its magic."""
+    frame: FrameType | None = sys._getframe()
+    while frame is not None:
+        if frame.f_globals is namespace and frame.f_code.co_name == "<module>":
+            return frame.f_lineno or sys.maxsize
+        frame = frame.f_back
+    return sys.maxsize
+
+
+def _may_set_up_library(call: BareCall, code: Code) -> bool:
+    with ignoring_errors():
+        name = _library_function(call, code)
+        if name is None or name.startswith(_WITHOUT_LOST_STATE):
+            return False
+        if _SETS_UP.search(name.rpartition(".")[2]):
+            return True
+        # Any other call with a model or an array acts on that object. A local variable may be one.
+        return not any(each.is_local or _is_data(code.variable(each)) for each in call.arguments)
+    return False
+
+
+def _library_function(call: BareCall, code: Code) -> str | None:
+    """Return the full name of the library's function that is called, or None for any other callable."""
+    start = code.variable(call.function)
+    address = address_of(call.function, code)
+    if address is not None and call.function.attributes:
+        return None if is_own(sys.modules.get(address.module)) else str(address)
+    if call.function.attributes or not callable(start) or is_users(start):
+        return None
+    # It was imported by name. Its module may be a private one of its library.
+    module = getattr(start, "__module__", None) or home_of(getattr(start, "__self__", start))
+    return f"{module}.{start.__name__}"
+
+
+def _is_data(value: object) -> bool:
+    kind = type(value)
+    is_code = issubclass(kind, (type, ModuleType)) or hasattr(kind, "__get__") or kind is type(len)
+    return kind not in ATOMS and not is_code
