@@ -1,6 +1,7 @@
 """`%lakeshore connect` in a real kernel, whose small environment is copied to a host with only sshd."""
 
 import os
+import random
 import re
 import signal
 import sys
@@ -216,4 +217,57 @@ def test_a_cluster_runs_its_guide_and_a_cell_with_files_and_shows_what_it_waits_
     ok(kernel, "assert model.coef_.argmax() == 0")
     for cell in blocks(ROOT / "docs" / "slurm.md", "python", "ipython"):
         ok(kernel, checked(cell))
+
+
+@slurm_cluster.needs_slurm
+def test_a_script_that_slurm_ends_is_not_a_success(lab, notebook, tmp_path):
+    (tmp_path / "train.py").write_text(
+        "import os, time\n"
+        "for epoch in range(1, 9):\n"
+        "    open('epoch.txt', 'w').write(str(epoch))\n"
+        "    if epoch == 4 and not os.path.exists(mark := os.path.expanduser('~/allocation')):\n"
+        "        os.symlink(os.environ['SLURM_JOB_ID'], mark)\n"
+        "        time.sleep(600)\n"
+    )
+    kernel = notebook()
+    ok(kernel, "%lakeshore connect cluster --slurm=--time=10")
+    kernel.begin("%%lakeshore run gpu\n!python train.py\nepochs = int(open('epoch.txt').read())")
+    wait_until((lab.home / "allocation").is_symlink, SECONDS)
+    lab.admin(f"scancel {(lab.home / 'allocation').readlink()}")
+    ok(kernel, "assert epochs == 8")
+
+
+OUTLASTING = """\
+%%lakeshore run gpu
+allocations = set()
+for epoch in range(10_000):
+    total += rng.random()
+    print("epoch", epoch)
+    allocations.add(os.environ["SLURM_JOB_ID"])
+    if len(allocations) == 2:
+        break
+    time.sleep(0.5)
+"""
+
+
+@slurm_cluster.needs_slurm
+def test_a_loop_outlasts_the_time_limit_and_one_long_call_ends_at_it(lab, notebook):
+    kernel = notebook()
+    other = notebook()
+    ok(kernel, "%lakeshore connect cluster --slurm=--time=1")
+    ok(other, "%lakeshore connect cluster --slurm=--time=1 --queue stuck")
+    stuck = other.begin("%%lakeshore run stuck\nimport time\nbefore = 1\ntime.sleep(600)")
+    ok(kernel, "import os, random, time\nrng = random.Random(0)\ntotal = 0")
+    output = ok(kernel, OUTLASTING)
+    n_epochs = kernel.value("epoch") + 1
+    assert re.findall(r"epoch (\d+)\n", output) == [str(epoch) for epoch in range(n_epochs)]
+    assert "died" not in output
+    expected = random.Random(0)
+    assert kernel.value("total") == pytest.approx(sum(expected.random() for _ in range(n_epochs)), rel=1e-12)
+
+    while (reply := other.client.get_shell_msg(timeout=SECONDS))["parent_header"]["msg_id"] != stuck:
+        pass
+    assert re.search("TimeoutError.*1 min.*--time", reply["content"]["evalue"])
+    assert other.value("before") == 1
+    assert len(lab.admin("squeue -h -t all -n lakeshore-stuck -o %A").split()) == 1
     ok(kernel, "%lakeshore disconnect cluster --remove")

@@ -400,3 +400,64 @@ def test_the_array_script_works_with_a_time_limit_of_one_minute(lab, home, tmp_p
         assert list(q.stream(id, timeout=SECONDS)) == list(range(70))
     (log,) = tmp_path.glob("lakeshore-*.log")
     assert 1 <= log.read_text().count("requeueing to continue") <= 3 and "TIME LIMIT" not in log.read_text()
+
+
+TRAINING = r'''
+import os, re, sys
+from pathlib import Path
+from running import Kernel
+
+START = """
+import os, time, torch
+from torch import nn
+torch.manual_seed(0)
+data = torch.utils.data.TensorDataset(torch.randn(320, 8), torch.randn(320, 1))
+loader = torch.utils.data.DataLoader(data, batch_size=32, shuffle=True)
+model = nn.Sequential(nn.Linear(8, 32), nn.ReLU(), nn.Dropout(0.2), nn.Linear(32, 1))
+optimizer = torch.optim.AdamW(model.parameters())
+allocations = set()
+"""
+LOOP = """
+for epoch in range(60):
+    for x, y in loader:
+        loss = nn.functional.mse_loss(model(x), y)
+        optimizer.zero_grad()
+        loss.backward()
+        optimizer.step()
+        time.sleep(pause)
+    print(f"epoch {epoch} loss={loss.item():.6f}")
+    allocations.add(os.environ.get("SLURM_JOB_ID"))
+"""
+WEIGHTS = "str([each.tolist() for each in model.parameters()])"
+CURVES = """
+from lakeshore.operations.metrics import JobMetrics
+metrics = JobMetrics(plane, _lakeshore)
+metrics.poll()
+[len(curve.points) for curve in metrics.curves.values()]
+"""
+
+kernel = Kernel(Path.cwd(), Path(os.environ["LAKESHORE_HOME"]))
+try:
+    kernel.ok(START, "pause = 0")
+    plain = kernel.run(LOOP)
+    weights = kernel.ok(WEIGHTS)
+    kernel.ok("import lakeshore\nplane = lakeshore.connect(slurm='--time=1')", START, "pause = 0.3")
+    job = kernel.run("%%lakeshore run gpu" + LOOP)
+    print(job.text[-1500:], kernel.ok("allocations"), kernel.ok(CURVES))
+    assert job.error is None and "died" not in job.text
+    assert re.findall("epoch .*\n", job.text) == re.findall("epoch .*\n", plain.text)
+    assert kernel.ok(WEIGHTS) == weights
+    assert int(kernel.ok("len(allocations)")) >= 4
+    assert kernel.ok(CURVES) == "[60]"
+finally:
+    kernel.run("lakeshore.disconnect(stop=True)")
+    kernel.close()
+'''
+
+
+@pytest.mark.skipif(not os.environ.get("LONG_TESTS"), reason="takes five minutes: LONG_TESTS=1")
+def test_an_unchanged_pytorch_loop_finishes_in_several_allocations(lab, home, tmp_path):
+    pytest.importorskip("torch")
+    # The notebook runs on the cluster, so that PyTorch need not be installed there.
+    command = [*lab.inside(), f"PYTHONPATH={ROOT / 'tests'}", sys.executable, "-c", TRAINING]
+    subprocess.run(command, cwd=tmp_path, check=True, timeout=800)
