@@ -225,7 +225,7 @@ def test_a_script_that_slurm_ends_is_not_a_success(lab, notebook, tmp_path):
         "import os, time\n"
         "for epoch in range(1, 9):\n"
         "    open('epoch.txt', 'w').write(str(epoch))\n"
-        "    if epoch == 4 and not os.path.exists(mark := os.path.expanduser('~/allocation')):\n"
+        "    if epoch == 4 and not os.path.lexists(mark := os.path.expanduser('~/allocation')):\n"
         "        os.symlink(os.environ['SLURM_JOB_ID'], mark)\n"
         "        time.sleep(600)\n"
     )
@@ -267,7 +267,7 @@ def test_a_loop_outlasts_the_time_limit_and_one_long_call_ends_at_it(lab, notebo
 
     while (reply := other.client.get_shell_msg(timeout=SECONDS))["parent_header"]["msg_id"] != stuck:
         pass
-    assert re.search("TimeoutError.*1 min.*--time", reply["content"]["evalue"])
+    assert re.search("TimeoutError.*60 s.*--time", reply["content"]["evalue"])
     assert other.value("before") == 1
     assert len(lab.admin("squeue -h -t all -n lakeshore-stuck -o %A").split()) == 1
     ok(kernel, "%lakeshore disconnect cluster --remove")

@@ -174,7 +174,7 @@ def test_a_time_limit_resumes_a_checkpoint_and_ends_a_job_without_one(lab, queue
     steps = list(saving.stream(trained, timeout=SECONDS))
     assert steps == list(range(len(steps))) and len(steps) > 1
     assert saving.status(trained)["losses"] == 0
-    with pytest.raises(InvocationFailed, match="1 min.*--time") as failure:
+    with pytest.raises(InvocationFailed, match="60 s.*--time") as failure:
         plain.result(endless, timeout=SECONDS)
     assert (failure.value.type, plain.status(endless)["attempt"]) == ("TimeoutError", 1)
     assert not lab.jobs("timeout"), "each allocation ended before SLURM killed it"
