@@ -13,17 +13,13 @@ After a subprocess has ended, the decision therefore waits briefly.
 from __future__ import annotations
 
 import contextlib
-import functools
 import math
 import os
 import signal
 import sys
 import time
 from collections.abc import Callable, Iterator
-from types import FrameType
-from typing import Any, Final
-
-from lakeshore.patching import Patches
+from typing import Final
 
 if sys.platform != "win32":
     import resource
@@ -41,17 +37,21 @@ _STEP: Final = 0.005
 _BY_SIGTERM: Final = (-signal.SIGTERM, 128 + signal.SIGTERM)
 """The exit codes of a process that the signal has ended, and of a shell that was waiting for one."""
 
-_Function = Callable[..., Any]
-
 
 class Watch:
     """What this process knows about the signal. It does nothing until `start` is called.
 
     The attributes that end in ``_at`` are `time.monotonic` times. There is no lock, because signal handlers
-    call these methods.
+    call these methods. `lakeshore.worker.patches.processes` calls most of those that start with ``note``.
+
+    Attributes
+    ----------
+    handler : callable or None
+        This process's own handler of SIGTERM, which calls `note_signal`. It is None until `start` is called.
     """
 
     def __init__(self) -> None:
+        self.handler: object = None
         self._is_draining: Callable[[], bool] | None = None
         self._is_from_worker: Callable[[], bool] = bool
         self._on_suspicion: Callable[[], object] = bool
@@ -66,26 +66,25 @@ class Watch:
         self._signalled: set[int] = set()  # the subprocesses that the job itself is terminating
 
     def start(self, is_draining: Callable[[], bool], is_from_worker: Callable[[], bool] = bool) -> None:
-        """Watch this process for the rest of its life. Its handler of SIGTERM must call `note_signal`.
+        """Watch this process for the rest of its life. Call this after setting its handler of SIGTERM.
 
         Parameters
         ----------
         is_from_worker : callable
             Returns whether the signal that is being handled is the worker's request to stop the job.
         """
+        self.handler = signal.getsignal(signal.SIGTERM)
         self._is_draining = is_draining
         self._is_from_worker = is_from_worker
         self._pid = os.getpid()
         self._usage = resource.getrusage(resource.RUSAGE_CHILDREN)
-        patches = Patches()
-        patches.add(lambda: os, "waitpid", _waiting)
-        patches.add(lambda: os, "system", _running)
-        patches.add(lambda: os, "kill", _killing)
-        patches.add(lambda: signal, "signal", _setting_handler)
-        patches.add(lambda: signal, "getsignal", _getting_handler)
 
     def begin_job(self) -> None:
         """Note that a job starts. An earlier signal still counts, since the job may use an earlier pool."""
+        if self._is_draining is None:
+            return
+        self._look_for_exits()
+        self._ended_at = -math.inf  # those were the subprocesses of the worker, or of an earlier job
         self._has_finished = False
         self._checked_at = time.monotonic()
 
@@ -219,73 +218,3 @@ def _is_running(pid: int) -> bool:
         return bool(psutil.Process(pid).cmdline())
     except Exception:  # noqa: BLE001 - it is gone, or this is the id of a group, or Python is exiting
         return False
-
-
-def _waiting(original: _Function) -> _Function:
-    @functools.wraps(original)
-    def waitpid(pid: int, options: int) -> tuple[int, int]:
-        found, status = original(pid, options)
-        if found and (os.WIFEXITED(status) or os.WIFSIGNALED(status)):
-            watch.note_exit(found, os.waitstatus_to_exitcode(status))
-        return found, status
-
-    waitpid.__module__ = "os"  # where pickle finds the replacement
-    return waitpid
-
-
-def _running(original: _Function) -> _Function:
-    @functools.wraps(original)
-    def system(command: Any) -> Any:
-        status = original(command)
-        if status >= 0:
-            watch.note_exit(None, os.waitstatus_to_exitcode(status))
-        return status
-
-    system.__module__ = "os"
-    return system
-
-
-def _killing(original: _Function) -> _Function:
-    @functools.wraps(original)
-    def kill(pid: int, number: int) -> None:
-        if number == signal.SIGTERM:
-            watch.note_kill(pid)
-        original(pid, number)
-
-    kill.__module__ = "os"
-    return kill
-
-
-class _JobsHandler:
-    """Stands in for a job's handler of SIGTERM, which may end a loop early or raise an error."""
-
-    def __init__(self, handler: _Function) -> None:
-        self.handler = handler
-
-    def __call__(self, number: int, frame: FrameType | None) -> None:
-        watch.note_handler()
-        self.handler(number, frame)
-
-
-def _as_given(handler: Any) -> Any:
-    return handler.handler if type(handler) is _JobsHandler else handler
-
-
-def _setting_handler(original: _Function) -> _Function:
-    ours = signal.getsignal(signal.SIGTERM)
-
-    @functools.wraps(original)
-    def set_handler(signalnum: int, handler: Any) -> Any:
-        if signalnum == signal.SIGTERM and callable(handler) and handler != ours:
-            handler = _JobsHandler(handler)
-        return _as_given(original(signalnum, handler))
-
-    return set_handler
-
-
-def _getting_handler(original: _Function) -> _Function:
-    @functools.wraps(original)
-    def get_handler(signalnum: int) -> Any:
-        return _as_given(original(signalnum))
-
-    return get_handler

@@ -278,12 +278,18 @@ class Allocations:
         self._listed = listed.copy()  # `hear` changes it in another thread
         active = {id for id, job in listed.items() if not job.has_ended}
         self._take_reports()
-        for id in self._state.live.keys() - active:
-            self._finish(id, None)
+        for id in list(self._state.live):
+            if id not in active or self._is_dying_of_memory(id):
+                self._finish(id, None)
         for id in set(self._reports) - active:
             del self._reports[id]
         self._finished &= active
         forget_ended(self._layout.folder("work"), active)
+
+    def _is_dying_of_memory(self, id: str) -> bool:
+        """Return True before the final state, because freeing much memory can take longer than a lease."""
+        job = self._listed.get(id)
+        return job is not None and job.state == "COMPLETING" and is_out_of_memory(None, self._log_of(id))
 
     def _take_reports(self) -> None:
         for id, (namespace, report) in list(self._reports.items()):

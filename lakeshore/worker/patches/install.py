@@ -10,6 +10,7 @@ from typing import Final
 from lakeshore.locks import RLock
 from lakeshore.patching import ImportHook, Patches, tolerating
 from lakeshore.worker import os_process
+from lakeshore.worker.disturbance import watch
 from lakeshore.worker.patches import (
     gpus,
     ipython,
@@ -18,6 +19,7 @@ from lakeshore.worker.patches import (
     lightning,
     matplotlib,
     multiprocessing,
+    processes,
     prompts,
     rich,
     streams,
@@ -49,6 +51,7 @@ _FOR_ALL_JOBS: Final[Mapping[str, _Patch]] = {
 """The patches that all jobs need, including cells, by the name of the module to patch."""
 
 _patches = Patches()
+_process_patches = Patches()
 _lock = RLock()
 _users: list[Installed] = []
 _import_hook: ImportHook | None = None
@@ -75,6 +78,7 @@ class Installed:
                     _import_hook.stop()
                     _import_hook = None
                 _patches.restore()
+                _process_patches.restore()
                 with tolerating("restore the streams of logging handlers"):
                     streams.restore_log_handlers()
 
@@ -89,9 +93,11 @@ def install_for_cells() -> None:
     if _import_hook is not None:
         _import_hook.stop()
     _patches.restore()
+    _process_patches.restore()
     ipython.disable_display()
     prompts.patch(_patches, None)
     gpus.patch(_patches)
+    processes.patch(_process_patches)
     _patch_on_import({**_FOR_ALL_JOBS, transformers.MODULE: transformers.patch})
 
 
@@ -107,6 +113,8 @@ def _install(*, shared: bool) -> None:
     shell = os_process.shell()
     prompts.patch(_patches, getattr(shell, "kernel", None))
     gpus.patch(_patches)
+    if not shared or watch.handler is not None:  # a worker within another program does not handle SIGTERM
+        processes.patch(_process_patches)
     by_module = {"matplotlib.pyplot": matplotlib.patch, **_FOR_ALL_JOBS}
     if shell is not None:
         ipython.patch_shell(_patches, shell)

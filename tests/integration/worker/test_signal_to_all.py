@@ -112,7 +112,7 @@ def job_for(case, ready):
 def test_a_disturbed_job_is_released(daemon, plane, q, tmp_path, case, pause, isolation):
     ready = tmp_path / "ready"
     id = q.submit(job_for(case, str(ready)))
-    worker = daemon("--grace", "600", "--isolation", isolation)
+    worker = daemon("--grace", "600", "--isolation", isolation, CUDA_VISIBLE_DEVICES="1")  # more patches
     wait_until(ready.exists)
     signal_all(worker, pause)
     worker.communicate(timeout=60)
