@@ -20,7 +20,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextvars import ContextVar, Token
 from pathlib import Path, PurePath
 from types import TracebackType
-from typing import Any, cast
+from typing import Any, NamedTuple, cast
 
 from lakeshore import hooks, settings
 from lakeshore.errors import ClaimLost, KeyContractError
@@ -202,10 +202,13 @@ class RunContext:
                 "Use another key."
             ) from None
         own(path, self.root)
-        self._written[full] = (str(key), path)
-        for name in self._names_of(full, str(key)):
-            self._named.setdefault(name, set()).add(full)
+        self._add_written(full, str(key), path)
         return path
+
+    def _add_written(self, full: str, key: str, path: Path) -> None:
+        self._written[full] = (key, path)
+        for name in self._names_of(full, key):
+            self._named.setdefault(name, set()).add(full)
 
     def read(self, key: str) -> Path:
         """Return the path of `key`, which must exist.
@@ -424,6 +427,32 @@ def current() -> RunContext:
     """Return the context of the current job or scope, or else a context rooted at the working directory."""
     context = _CURRENT.get()
     return RunContext(root=Path.cwd()) if context is None else context
+
+
+class WrittenKey(NamedTuple):
+    """A key that was passed to `run.write`: relative to its root, and as it was given."""
+
+    full: str
+    given: str
+    root: Path | None
+    """None for the job's own root, which may differ between attempts."""
+
+
+def written_keys() -> list[WrittenKey]:
+    """Return the keys that the current job has written."""
+    context = current()
+    keys = []
+    for full, (given, path) in context._written.copy().items():
+        root = path.parents[full.count("/")]
+        keys.append(WrittenKey(full, given, None if root == context.root else root))
+    return keys
+
+
+def inherit_keys(keys: Iterable[WrittenKey]) -> None:
+    """Count the keys of an earlier attempt as written by the current job."""
+    context = current()
+    for key in keys:
+        context._add_written(key.full, key.given, (key.root or context.root) / key.full)
 
 
 class _Run:

@@ -168,6 +168,9 @@ class VariablePickler(Pickler):
             return self._reduce_class(obj)
         if isinstance(obj, ModuleType):
             return self._reduce_named_module(obj)
+        reduce_live = self.table.reduce_live
+        if reduce_live is not None and arrays.writes_to_file(obj) and id(obj) not in self.table.numbers:
+            return reduce_live(obj)
         if arrays.is_array(obj):
             return arrays.reduce_array(obj, self.anchors)
         if self.table.shares_files and arrays.is_mapped(obj):

@@ -14,7 +14,7 @@ import json
 import os
 import time
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Set
 from pathlib import Path
 from typing import IO, Any, Final, NamedTuple
 
@@ -64,10 +64,21 @@ class Copies:
         The job's directory.
     is_users : bool
         Whether `folder` is the user's own directory, in which nothing may be replaced.
+    changed : set of str
+        The sent files that an earlier attempt of the job has changed. They stay as they are.
     """
 
-    def __init__(self, state: Path, folder: Path, manifest: Manifest, *, is_users: bool) -> None:
+    def __init__(
+        self,
+        state: Path,
+        folder: Path,
+        manifest: Manifest,
+        *,
+        is_users: bool,
+        changed: Set[str] = frozenset(),
+    ) -> None:
         self.is_users = is_users
+        self._changed = changed
         self._ledger = state / "copies.json"
         self._folder = folder
         allocation = settings.allocation()
@@ -222,7 +233,7 @@ class Copies:
             for path, file in self._files.items():
                 if not os.path.lexists(path):
                     missing.append(path)
-                elif not _has_content(path, file.content):
+                elif path not in self._changed and not _has_content(path, file.content):
                     paths_by_note[self._verdict(path, ledger.get(path))].append(path)
             replaced = paths_by_note.get(_REPLACED, [])
             busy = _paths_in(others).intersection(replaced)

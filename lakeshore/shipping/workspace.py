@@ -12,18 +12,20 @@ from collections.abc import Callable, Hashable, Iterator, Mapping
 from dataclasses import dataclass
 from importlib.util import decode_source
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from lakeshore import settings
 from lakeshore.operations.stored import WorkspaceReport
 from lakeshore.planes.place import short_id
+from lakeshore.shipping import traces
 from lakeshore.shipping.cluster_sharing import STATE
 from lakeshore.shipping.hidden import how_to_send
 from lakeshore.shipping.host_copies import Copies
 from lakeshore.shipping.job_imports import importing
 from lakeshore.shipping.manifest import HIDDEN, FileOptions, LeftFile, Manifest, OpenContent, SentModule
 from lakeshore.shipping.moved_paths import Move, moved, relocate
-from lakeshore.shipping.written_files import Snapshot, store_all
+from lakeshore.shipping.traces import JobPaths, Tracer
+from lakeshore.shipping.written_files import store_all
 from lakeshore.text import some
 from lakeshore.tracking.accesses import Access, watching
 from lakeshore.tracking.reads import MOST_FILES
@@ -57,6 +59,8 @@ class HostedJob:
         Stores a file under a key of the job, and returns whether that succeeded.
     is_forked : callable
         Returns whether this is a process that the job has forked.
+    remember, remembered : callable
+        Store a value for the job's later attempts, and return those of the earlier ones.
     """
 
     options: FileOptions
@@ -70,6 +74,8 @@ class HostedJob:
     report: Callable[[WorkspaceReport], None]
     store: Callable[[Path, str], bool]
     is_forked: Callable[[], bool]
+    remember: Callable[[Any], None]
+    remembered: Callable[[], list[Any]]
 
 
 @contextlib.contextmanager
@@ -81,15 +87,19 @@ def workspace(job: HostedJob) -> Iterator[Callable[[object], None]]:
     manifest, owner = _read(job, folder)
     state = job.root / STATE
     state.mkdir(exist_ok=True)
-    copies = Copies(state, folder, manifest, is_users=job.is_in_users_folder)
+    changed = traces.changed_copies(job.remembered())
+    copies = Copies(state, folder, manifest, is_users=job.is_in_users_folder, changed=changed)
     with copies.placed(job.open_content, job.note), _importing(manifest.modules, folder, job.mount, owner):
         _note_left(manifest.left, copies, job.note)
         accesses = _Accesses(copies, folder, manifest)
-        before = None
+        tracer = None
         # Many calls run in one directory at once, and each would store the files of all the others.
         if not job.options.get("is_call"):
             job.report(WorkspaceReport(folder=os.fsencode(folder)))
-            before = Snapshot(folder)
+            near = (f"{folder}{os.sep}", f"{job.notebook_folders.resolve()}{os.sep}")
+            paths = JobPaths(sent=accesses.sent, opened=accesses.paths, unsent=accesses.unsent)
+            tracer = Tracer(folder, near, copies, paths, job.remember)
+        traces.current.set(tracer)
         try:
             with watching(accesses.note):
                 yield lambda fn: relocate(fn, manifest.modules, move)
@@ -103,9 +113,9 @@ def workspace(job: HostedJob) -> Iterator[Callable[[object], None]]:
         finally:
             if not job.is_forked():
                 accesses.explain(job.note)
-                if before is not None:
-                    _report_found(job, folder, copies, accesses, before)
-                    _store_written(job, folder, copies, accesses, before, manifest)
+                if tracer is not None:
+                    _report_found(job, folder, copies, tracer)
+                    _store_written(job, folder, copies, tracer, manifest)
 
 
 def _read(job: HostedJob, folder: Path) -> tuple[Manifest, Hashable]:
@@ -124,24 +134,17 @@ def _read(job: HostedJob, folder: Path) -> tuple[Manifest, Hashable]:
     return manifest, tuple(owner)
 
 
-def _report_found(
-    job: HostedJob, folder: Path, copies: Copies, accesses: _Accesses, before: Snapshot
-) -> None:
+def _report_found(job: HostedJob, folder: Path, copies: Copies, tracer: Tracer) -> None:
     """Report the files that the job used, and that an earlier job has left on the host."""
-    found = sorted(filter(before.has, accesses.unsent))
+    found = sorted(tracer.found())
     if found and not copies.is_users:
-        names = [os.path.relpath(path, folder) for path in found if not copies.is_copy(path)]
+        names = [os.path.relpath(path, folder) for path in found]
         job.report(WorkspaceReport(found=[name for name in names if name.isprintable()]))
 
 
-def _store_written(
-    job: HostedJob, folder: Path, copies: Copies, accesses: _Accesses, before: Snapshot, manifest: Manifest
-) -> None:
+def _store_written(job: HostedJob, folder: Path, copies: Copies, tracer: Tracer, manifest: Manifest) -> None:
     """Store and report the files that the job wrote in or near its directory."""
-    near = (f"{folder}{os.sep}", f"{job.notebook_folders.resolve()}{os.sep}")
-    changed = before.changed(path for path in accesses.paths if path.startswith(near))
-    changed = {path: found for path, found in changed.items() if not copies.is_copy(path)}
-    written = store_all(folder, changed, job.store)
+    written = store_all(folder, tracer.written(), job.store)
     if written:
         sent = {
             each.name: manifest.files[each.name].content for each in written if each.name in manifest.files
@@ -154,10 +157,8 @@ class _Accesses:
 
     Attributes
     ----------
-    paths : set of str
-        The files that were sent, and those that the job has opened.
-    unsent : set of str
-        The paths that the job read or checked for, and that were not sent with it.
+    sent, paths, unsent : set of str
+        The fields of `JobPaths`.
     """
 
     def __init__(self, copies: Copies, folder: Path, manifest: Manifest) -> None:
@@ -168,12 +169,12 @@ class _Accesses:
         self._partial = {os.path.normpath(folder / name) for name in manifest.partial}
         if copies.is_users:  # a directory that the user has put there need not match the local one
             self._partial = set(filter(copies.has_created, self._partial))
-        self._sent = set(self.paths)
+        self.sent = set(self.paths)
         self._listed: set[str] = set()
         self._foreign: set[str] = set()
 
     def note(self, access: Access, path: str) -> None:
-        if access in ("read", "look", "append") and path not in self._sent and len(self.unsent) < MOST_FILES:
+        if access in ("read", "look", "append") and path not in self.sent and len(self.unsent) < MOST_FILES:
             self.unsent.add(path)
         if access == "read" and path in self._partial:
             self._listed.add(os.path.relpath(path, self._folder))

@@ -7,7 +7,7 @@ import os
 import stat
 import time
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Set
 from itertools import islice
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -44,15 +44,17 @@ class Snapshot:
         """Return whether a file existed before the job started."""
         return path in self._before.files
 
-    def changed(self, others: Iterable[str]) -> dict[str, os.stat_result]:
-        """Return the files that are new or modified, in the directory and among the `others`."""
+    def changed(self, others: Iterable[str], known: Set[str] = frozenset()) -> dict[str, os.stat_result]:
+        """Return the new or modified files in the directory and among the `others`, and those in `known`."""
         files = _scan(self._folder).files
-        for path in set(others) - files.keys():
+        for path in {*others, *known} - files.keys():
             with contextlib.suppress(OSError):
                 found = os.lstat(path)
                 if stat.S_ISREG(found.st_mode):
                     files[path] = found
-        return {path: found for path, found in files.items() if self._is_changed(path, found)}
+        return {
+            path: found for path, found in files.items() if path in known or self._is_changed(path, found)
+        }
 
     def _is_changed(self, path: str, now: os.stat_result) -> bool:
         before = self._before.files.get(path)

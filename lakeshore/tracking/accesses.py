@@ -12,6 +12,7 @@ import importlib.util
 import os
 import site
 import sys
+import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -34,14 +35,19 @@ they open it in C. ``outside`` is an input that is not a file: the network, anot
 ``import's setting`` does so during an import."""
 Listener = Callable[[Access, str], None]
 """Receives the kind of an access, and the path, the event or the environment variable that it concerns."""
+EventListener = Callable[[str, tuple[Any, ...]], None]
+"""Receives the name and the arguments of an audit event: https://docs.python.org/3/library/audit_events.html"""
 
 LONGEST_PATH: Final = 1024
 """A string of this length or more is not taken for a path."""
 _OUTSIDE: Final = frozenset({"socket.connect", "builtins.input", NEW_ID_EVENT})
-_COMMANDS: Final = {"subprocess.Popen": 1, "os.system": 0, "os.exec": 1, "os.posix_spawn": 1}
+COMMANDS: Final = {"subprocess.Popen": 1, "os.system": 0, "os.exec": 1, "os.posix_spawn": 1}
 """The events that start a program, each with the index of the command among its arguments."""
 _READS: Final = frozenset({"os.listdir", "os.scandir", "sqlite3.connect"})
-_EVENTS: Final = frozenset({"open", "os.rename", "os.putenv", *_OUTSIDE, *_COMMANDS, *_READS})
+_EVENTS: Final = frozenset({"open", "os.rename", "os.putenv", *_OUTSIDE, *COMMANDS, *_READS})
+_CHANGES: Final = frozenset({"os.remove", "os.rmdir", "os.mkdir", "os.truncate", "os.link", "os.symlink"})
+"""The events that only an `EventListener` receives."""
+_ALL_EVENTS: Final = _EVENTS | _CHANGES
 _IMPORTERS: Final = ("importlib", "_frozen_importlib", "pkgutil", "pkg_resources")
 """Modules that list the directories of `sys.path` to find packages. These reads are not data inputs."""
 _WRITING: Final = os.O_WRONLY | os.O_RDWR
@@ -57,6 +63,7 @@ class _Pause:
 
 
 _listeners: list[Listener] = []
+_event_listeners: list[EventListener] = []
 _pause: ContextVar[_Pause | None] = ContextVar("lakeshore_unobserved", default=None)
 
 
@@ -66,18 +73,28 @@ def _install() -> None:
         _not_the_users()  # it expands a path itself, which must not be reported
     sys.addaudithook(_audit)  # Python cannot remove it again, so it does nothing without a listener
     posix.after_fork(_listeners.clear)
+    posix.after_fork(_event_listeners.clear)
+
+
+def watching(listener: Listener) -> contextlib.AbstractContextManager[None]:
+    """Call `listener` before each access to one of the user's files, in any thread."""
+    return _listed(listener, _listeners)
+
+
+def watching_events(listener: EventListener) -> contextlib.AbstractContextManager[None]:
+    """Call `listener` with each event about any file or command, before the listeners of `watching`."""
+    return _listed(listener, _event_listeners)
 
 
 @contextlib.contextmanager
-def watching(listener: Listener) -> Iterator[None]:
-    """Call `listener` before each access to one of the user's files, in any thread."""
+def _listed(listener: Any, listeners: list[Any]) -> Iterator[None]:
     _install()
-    _listeners.append(listener)
+    listeners.append(listener)
     try:
         yield
     finally:
         with contextlib.suppress(ValueError):  # in a forked process
-            _listeners.remove(listener)
+            listeners.remove(listener)
 
 
 @contextlib.contextmanager
@@ -99,7 +116,7 @@ def unobserved() -> Iterator[None]:
 def is_watched() -> bool:
     """Return whether a listener receives this thread's accesses."""
     pause = _pause.get()
-    return bool(_listeners) and (pause is None or pause.is_over)
+    return bool(_listeners or _event_listeners) and (pause is None or pause.is_over)
 
 
 def report(access: Access, subject: str) -> None:
@@ -116,19 +133,25 @@ def is_tracking_itself(caller: FrameType) -> bool:
 
 
 def _audit(event: str, arguments: tuple[Any, ...]) -> None:
-    if not _listeners or event not in _EVENTS:  # in this order: at exit, Python sets both to None
+    # In this order: at exit, Python sets all three to None.
+    if not (_listeners or _event_listeners) or event not in _ALL_EVENTS:
         return
     with contextlib.suppress(Exception):  # an error here would be raised by the user's call
         caller = sys._getframe(1)
         if is_tracking_itself(caller) or not is_watched():
             return
+        for listener in tuple(_event_listeners):
+            with contextlib.suppress(Exception):  # the other listeners still need the event
+                listener(event, arguments)
+        if event in _CHANGES:
+            return
         if event == "os.putenv":
             _report_setting(os.fsdecode(arguments[0]))
         elif event in _OUTSIDE:
             report("outside", event)
-        elif event in _COMMANDS:
+        elif event in COMMANDS:
             report("outside", event)
-            _report_command(arguments[_COMMANDS[event]])
+            _report_command(arguments[COMMANDS[event]])
         else:
             is_import = str(caller.f_globals.get("__name__")).startswith(_IMPORTERS)
             _report_file(event, arguments, is_import=is_import)
@@ -180,6 +203,14 @@ def _report_file(event: str, arguments: tuple[Any, ...], *, is_import: bool) -> 
         report("read", path)
     if flags & _WRITING:
         report("append" if flags & os.O_APPEND else "write", path)
+
+
+def is_in_background() -> bool:
+    """Return whether this is one of lakeshore's threads, such as a worker, which run beside any statement.
+
+    Other threads may work for the statement, so their accesses count as its own.
+    """
+    return threading.current_thread().name.startswith("lakeshore-")
 
 
 def is_importing() -> bool:

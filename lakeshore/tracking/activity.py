@@ -52,8 +52,8 @@ class Activity:
             # Servers in the kernel draw ids all the time, and so do libraries while they are imported.
             if threading.get_ident() == self._thread and not accesses.is_importing():
                 self.has_entropy = True
-        elif subject != NEW_ID_EVENT and _is_in_background():  # our threads also submit the statement's jobs
-            return
+        elif subject != NEW_ID_EVENT and accesses.is_in_background():
+            return  # our threads also submit the statement's jobs
         elif access in ("write", "append"):
             self.written.add(subject)
         elif access in ("read", "outside"):
@@ -71,11 +71,3 @@ class Activity:
         """Record the files that these strings name as read, since C code opens files without an event."""
         for path in accesses.named_in(texts) - self.read.keys() - self.written:
             self.read[path] = stamp_of(path, hashed_bytes=_HASHED_BYTES)
-
-
-def _is_in_background() -> bool:
-    """Return whether this is one of lakeshore's threads, such as a worker, which run beside any statement.
-
-    Other threads may work for the statement, so their accesses count as its own.
-    """
-    return threading.current_thread().name.startswith("lakeshore-")

@@ -6,7 +6,7 @@ import os
 import threading
 from collections.abc import Callable, Iterable
 from itertools import islice
-from typing import Final
+from typing import Final, NamedTuple
 
 from lakeshore.locks import Lock
 from lakeshore.tracking import accesses
@@ -22,6 +22,16 @@ TOO_MANY: Final = ""
 _SENT_AT_ONCE: Final = 100
 """The number of files that are each sent without delay. Later ones are sent together."""
 _SEND_SECONDS: Final = 1.0
+
+
+class Recorded(NamedTuple):
+    """What an attempt has recorded, for the attempt that continues it. The fields are those of `Reads`."""
+
+    read: dict[str, Stamp | None]
+    written: dict[str, Access]
+    looked_at: set[str]
+    named: dict[str, Stamp | None]
+    set_by_imports: set[str]
 
 
 class Reads:
@@ -117,6 +127,30 @@ class Reads:
             self._timer = None
         if unsent:
             self._send(unsent)
+
+    def recorded(self) -> Recorded:
+        """Return a copy of what has been recorded so far."""
+        return Recorded(
+            read=self._read.copy(),
+            written=self._written.copy(),
+            looked_at=self._looked_at.copy(),
+            named=self._named.copy(),
+            set_by_imports=self.set_by_imports.copy(),
+        )
+
+    def inherit(self, earlier: Recorded) -> None:
+        """Continue the record of an earlier attempt, and send it again, since a reader sees only the last."""
+        # A named file that did not exist at first is one that the job has written since.
+        self._named = earlier.named
+        self._read |= earlier.read
+        self._written |= earlier.written
+        self._looked_at |= earlier.looked_at
+        self.set_by_imports |= earlier.set_by_imports
+        with self._lock:
+            for path, stamp in earlier.read.items():
+                is_changing = path in self._written
+                self._unsent[path] = FileUse("changing") if is_changing else FileUse("read", stamp)
+        self._flush()
 
     def rest(self) -> dict[str, FileUse]:
         """Return the uses that have not been sent, including those that are only known at the end."""

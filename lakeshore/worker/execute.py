@@ -223,6 +223,8 @@ class _Run:
             report=lambda facts: self._sink.variables(workspace_frames(facts)),
             store=store,
             is_forked=self._is_forked,
+            remember=self._sink.remember,
+            remembered=self._sink.remembered if claimed.fence > 1 else list,
         )
         with workspace(job) as relocate:
             return self._call(mount, relocate)

@@ -22,6 +22,8 @@ class Session(Protocol):
     ----------
     job : str
         The id of the job.
+    inputs : list
+        The objects that the cell has received from the notebook.
     depth : int
         The number of loops around the point that is being saved.
     serial : int
@@ -36,6 +38,7 @@ class Session(Protocol):
     cell: Cell
     job: str
     namespace: dict[str, Any]
+    inputs: list[Any]
     reads: Reads
     depth: int
     serial: int

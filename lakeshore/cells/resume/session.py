@@ -15,6 +15,10 @@ from lakeshore.cells.resident.group_parcels import read_parcel
 from lakeshore.cells.resident.stay import Stay
 from lakeshore.cells.resume import position, snapshots, variables
 from lakeshore.cells.resume.aspects import Aspect
+from lakeshore.cells.resume.files.contents import FileContents
+from lakeshore.cells.resume.files.handles import OpenFiles
+from lakeshore.cells.resume.files.log_handlers import LogHandlers
+from lakeshore.cells.resume.files.records import FileRecords
 from lakeshore.cells.resume.flow import Flow, Point, line_in_cell, where
 from lakeshore.cells.resume.frameworks import Frameworks, KerasObjects
 from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
@@ -42,6 +46,10 @@ from lakeshore.worker.output import Sink
 
 _ASPECTS: Final[tuple[type[Aspect], ...]] = (
     Surroundings,
+    FileContents,
+    FileRecords,
+    OpenFiles,
+    LogHandlers,
     LibrarySettings,
     Trackers,
     Attributes,
@@ -75,6 +83,7 @@ class Session:
         self.cell = cell
         self.job = run.invocation_id or ""
         self.namespace = stay.table.namespace
+        self.inputs = stay.table.objects
         self.reads = reads
         self.depth = 0
         self.serial = 0 if earlier is None else earlier["serial"]

@@ -1,0 +1,235 @@
+"""`FileContents`: give a resumed cell its files as they were at the snapshot."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import json
+import os
+import pkgutil
+import shutil
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any, Final, TypedDict
+
+from lakeshore import settings
+from lakeshore.cells.resume.aspects import Aspect, Rebuild, Session
+from lakeshore.cells.resume.files import native, paths
+from lakeshore.cells.resume.files.events import Observer
+from lakeshore.cells.resume.files.memory_maps import MemoryMaps
+from lakeshore.cells.resume.files.remains import Remains, StoredRemains
+from lakeshore.cells.resume.files.rollback import Output, Rollback
+from lakeshore.cells.resume.files.undo_log import Change, UndoLog
+from lakeshore.cells.resume.obstacles import CannotResume
+from lakeshore.context import run
+from lakeshore.patching import Patches
+from lakeshore.shipping import traces
+from lakeshore.shipping.cluster_sharing import STATE
+from lakeshore.tracking import accesses
+
+_MOST_SYNCED: Final = 100
+"""The number of files for which a snapshot waits until they are on the disk."""
+_ABANDONED_SECONDS: Final = 7 * 24 * 3600
+"""The age at which the backups of a job that was killed for good are deleted."""
+
+
+class _Facts(TypedDict):
+    """What a snapshot knows about files. It is stored as JSON, which also takes names that are not Unicode.
+
+    Attributes
+    ----------
+    tag : str
+        The key of the values that are remembered after this snapshot.
+    outputs : dict
+        The fields of each `Output`, by path.
+    mapped : list of str
+        The files that are mapped for writing.
+    """
+
+    tag: str
+    outputs: dict[str, tuple[Any, ...]]
+    mapped: list[str]
+    remains: StoredRemains
+
+
+class _Remembered(TypedDict, total=False):
+    """The fields of a `Change`, or what was left when an attempt had undone all changes before."""
+
+    change: tuple[Any, ...]
+    undone: StoredRemains
+
+
+class FileContents(Aspect):
+    """The files that the cell writes. The package describes how they are restored."""
+
+    def __init__(self, session: Session) -> None:
+        super().__init__(session)
+        self._remains = Remains(session)
+        self._observer = Observer(self._remains)
+        self._exits = contextlib.ExitStack()
+        self._started_ns = time.time_ns()
+        self._n_tags = 0
+        self._tag = ""
+        self._synced: dict[str, Output] = {}
+        self._maps = MemoryMaps(self._started_ns)
+        self._mapped: list[str] = []
+
+    @contextlib.contextmanager
+    def watching(self) -> Iterator[None]:
+        """Follow the cell's changes to files."""
+        observer = self._observer
+        with self._exits, accesses.watching_events(observer.on_event), native.reporting(observer.on_event):
+            try:
+                yield
+            finally:
+                observer.writers.release()
+                if observer.log is not None:
+                    observer.log = None
+                    self._finish()
+
+    def _finish(self) -> None:
+        self._remains.explain()
+        with accesses.unobserved():
+            shutil.rmtree(self._backups(), ignore_errors=True)
+
+    def reduce(self, obj: Any) -> Rebuild | None:
+        """Rebuild a writable memory map."""
+        return self._maps.reduce(obj)
+
+    def facts(self) -> str:
+        """Flush all files, and return the versions of those that the job has written."""
+        self._mapped = self._maps.take(self.session.inputs)
+        self._observer.writers.flush()
+        self._add_named()
+        outputs = self._outputs()
+        self._sync(outputs)
+        self._n_tags += 1
+        self._tag = f"files-{run.fence}-{self._n_tags}"
+        remains = self._remains.to_stored()
+        return json.dumps(_Facts(tag=self._tag, outputs=dict(outputs), mapped=self._mapped, remains=remains))
+
+    def _add_named(self) -> None:
+        """Add the files that the cell names and that have changed, since C code writes without an event."""
+        for named in accesses.named_in(self.session.cell["texts"]):
+            path = paths.target_of(named)
+            version = paths.version_of(path)
+            if version is not None and version.modified_ns > self._started_ns:
+                self._observer.written.setdefault(path, False)
+
+    def _outputs(self) -> dict[str, Output]:
+        written = self._observer.written
+        outputs = {}
+        with self._observer.lock:
+            for path, is_appended in list(written.items()):
+                version = paths.version_of(path)
+                if version is None:
+                    del written[path]
+                else:
+                    outputs[path] = Output(version.size_bytes, version.modified_ns, is_appended)
+        return outputs
+
+    def _sync(self, outputs: dict[str, Output]) -> None:
+        """Put new data on the disk, so that a crash of the machine does not make the snapshot useless."""
+        new = [path for path, output in outputs.items() if output != self._synced.get(path)]
+        self._synced = outputs
+        for path in [path for path in new if outputs[path].size_bytes][:_MOST_SYNCED]:
+            with contextlib.suppress(OSError):  # a resuming job checks the size
+                descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
+                try:
+                    os.fsync(descriptor)
+                finally:
+                    os.close(descriptor)
+
+    def stored(self) -> None:
+        """Start a new undo log."""
+        backups = self._backups()
+        remember = functools.partial(self._remember_change, self._tag)
+        with self._observer.lock, accesses.unobserved():
+            if self._observer.log is None:
+                _delete_abandoned(backups.parent)
+            shutil.rmtree(backups, ignore_errors=True)
+            # The backups of an attempt that has lost its claim must not mix with those of the next.
+            self._observer.log = UndoLog(backups / f"{run.fence}-{self._tag}", remember)
+        for path in self._mapped:
+            self._observer.before_mapping(path)
+
+    def _backups(self) -> Path:
+        if settings.allocation() is None:
+            return settings.read().home / "backups" / self.session.job
+        return run.root / STATE / "backups" / self.session.job  # the next attempt may run on another node
+
+    def _remember_change(self, tag: str, change: Change) -> None:
+        self.session.sink.remember({tag: json.dumps(_Remembered(change=change))})
+
+    def prepare(self, facts: str) -> None:
+        """Undo what the lost part did to the files."""
+        saved: _Facts = json.loads(facts)
+        self._tag = saved["tag"]
+        outputs = {path: Output(*fields) for path, fields in saved["outputs"].items()}
+        self._remains.inherit(saved["remains"])
+        rollback = Rollback(self._remains)
+        with accesses.unobserved():
+            rollback.undo(self._lost_changes())
+            rollback.check(outputs)
+        spoiled = self._remains.spoiled.intersection(saved["mapped"])
+        if spoiled:
+            raise CannotResume(f"it had mapped {paths.shown(spoiled)}, which has changed since")
+        for note in rollback.notes():
+            self.session.note(note)
+        self.session.sink.remember({self._tag: json.dumps(_Remembered(undone=self._remains.to_stored()))})
+        self._observer.written |= {path: output.is_appended for path, output in outputs.items()}
+        tracer = traces.current.get()
+        if tracer is not None:
+            tracer.add_written(self._remains.leftovers)
+        self._synced = outputs
+        self._mapped = saved["mapped"]
+
+    def _lost_changes(self) -> list[Change]:
+        """Return the changes after the snapshot that no attempt has undone yet."""
+        changes = []
+        for value in self.session.sink.remembered():
+            if type(value) is not dict or self._tag not in value:
+                continue
+            remembered: _Remembered = json.loads(value[self._tag])
+            if "change" in remembered:
+                changes.append(Change(*remembered["change"]))
+            else:
+                changes.clear()
+                self._remains.inherit(remembered["undone"])
+        return changes
+
+    def restore(self, objects: Any) -> None:
+        """Follow the files that have been opened again, and what the cell does with the remains."""
+        observer = self._observer
+        self.stored()
+        observer.writers.search()
+        if self._remains:
+            self._exits.enter_context(accesses.watching(observer.on_access))
+        if self._remains.leftovers:
+            patches = Patches()
+            self._exits.callback(patches.restore)
+            patches.add(lambda: os, "mkdir", functools.partial(_MakeFolder, observer))
+
+
+class _MakeFolder:
+    """A wrapper for `os.mkdir` that succeeds once for each directory which the lost part has created."""
+
+    def __init__(self, observer: Observer, mkdir: Callable[..., None]) -> None:
+        functools.update_wrapper(self, mkdir)
+        self._observer = observer
+        self._mkdir = mkdir
+
+    def __call__(self, path: Any, mode: int = 0o777, *, dir_fd: int | None = None) -> None:
+        if not self._observer.has_made_folder(path, dir_fd):
+            self._mkdir(path, mode, dir_fd=dir_fd)
+
+    def __reduce__(self) -> Any:
+        return pkgutil.resolve_name, ("os:mkdir",)
+
+
+def _delete_abandoned(folder: Path) -> None:
+    with contextlib.suppress(OSError):  # there are none, or another job is deleting them
+        for of_job in folder.iterdir():
+            if time.time() - of_job.stat().st_mtime > _ABANDONED_SECONDS:
+                shutil.rmtree(of_job, ignore_errors=True)

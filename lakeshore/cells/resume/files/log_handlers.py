@@ -1,0 +1,57 @@
+"""`LogHandlers`: carry over the handlers of `logging` that write to files.
+
+The settings of a cell describe only a plain `logging.FileHandler`, and create a new one. A rotating handler
+would be lost, and a variable would no longer be the handler of its logger.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+from pathlib import Path
+
+from lakeshore.analysis.modules import is_users_definition
+from lakeshore.cells.resume.aspects import Aspect
+
+_Handlers = dict[str, list[logging.FileHandler]]
+
+
+class LogHandlers(Aspect):
+    """The file handlers of each logger. They are pickled with their open files."""
+
+    def objects(self) -> _Handlers:
+        """Return the handlers by the name of their logger."""
+        return _file_handlers()
+
+    def restore(self, objects: _Handlers) -> None:
+        """Replace the handlers that the notebook's settings have created."""
+        for name, handlers in _file_handlers().items():
+            for handler in handlers:
+                logging.getLogger(name).removeHandler(handler)
+        for name, handlers in objects.items():
+            for handler in handlers:
+                logging.getLogger(name).addHandler(handler)
+
+
+def _file_handlers() -> _Handlers:
+    found = {}
+    for name, logger in {"": logging.root, **logging.root.manager.loggerDict}.items():
+        if isinstance(logger, logging.Logger):
+            of_files = [each for each in logger.handlers if isinstance(each, logging.FileHandler)]
+            handlers = list(filter(_is_carried, of_files))
+            if handlers:
+                found[name] = handlers
+    return found
+
+
+def _is_carried(handler: logging.FileHandler) -> bool:
+    """Return whether a handler is not a library's own, and has not lost its file."""
+    kind = type(handler)
+    if kind.__module__ not in ("logging", "logging.handlers") and not is_users_definition(kind):
+        return False
+    if handler.stream is None:
+        return True
+    try:
+        return os.path.samestat(os.fstat(handler.stream.fileno()), Path(handler.baseFilename).stat())
+    except (OSError, ValueError):
+        return False

@@ -1,0 +1,88 @@
+"""Name files in one way, whatever path or descriptor the cell has used."""
+
+from __future__ import annotations
+
+import os
+import stat
+import sys
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from lakeshore.text import some
+
+_PATH_BYTES: Final = 1024
+"""The size of the buffer for ``F_GETPATH``, which is ``MAXPATHLEN`` on macOS."""
+
+
+class Version(NamedTuple):
+    """The state of a directory entry. Both numbers are 0 for a directory."""
+
+    size_bytes: int
+    modified_ns: int
+
+
+def version_of(path: str | Path) -> Version | None:
+    """Return the version of a file, link or directory, or None if there is none."""
+    try:
+        found = os.lstat(path)
+    except OSError:
+        return None
+    if stat.S_ISDIR(found.st_mode):
+        return Version(0, 0)
+    return Version(found.st_size, found.st_mtime_ns)
+
+
+def is_folder(path: str) -> bool:
+    """Return whether a path is a directory, and not a link to one."""
+    return stat.S_ISDIR(_mode_of(path))
+
+
+def is_special(path: str) -> bool:
+    """Return whether a path is a pipe, a socket or a device."""
+    return stat.S_IFMT(_mode_of(path)) not in (0, stat.S_IFREG, stat.S_IFDIR, stat.S_IFLNK)
+
+
+def _mode_of(path: str) -> int:
+    try:
+        return os.lstat(path).st_mode
+    except OSError:
+        return 0
+
+
+def path_of(descriptor: int) -> str:
+    """Return the present path of an open file or directory."""
+    if sys.platform != "darwin":
+        return os.readlink(f"/proc/self/fd/{descriptor}")  # noqa: PTH115 - this runs for each write
+    import fcntl  # Windows has none
+
+    found = fcntl.fcntl(descriptor, fcntl.F_GETPATH, bytes(_PATH_BYTES))
+    return os.fsdecode(found.rstrip(b"\0"))
+
+
+def target_of(given: Any) -> str:
+    """Return the file that opening a path or a descriptor leads to."""
+    if isinstance(given, int):
+        return path_of(given)
+    return os.path.realpath(os.fsdecode(given))
+
+
+def entry_of(given: Any, folder_descriptor: int | None = None) -> str:
+    """Return the directory entry that a path names. Unlike with `target_of`, it may be a link."""
+    path = Path(os.fsdecode(given))
+    if folder_descriptor is not None and folder_descriptor >= 0:
+        path = path_of(folder_descriptor) / path
+    return os.path.normpath(Path(os.path.realpath(path.parent), path.name))
+
+
+def entries_under(folder: str) -> Iterator[str]:
+    """Yield all that a directory contains, each subdirectory after its contents."""
+    for parent, folders, files in os.walk(folder, topdown=False):
+        for name in (*files, *folders):
+            yield str(Path(parent, name))
+
+
+def shown(paths: Iterable[str]) -> str:
+    """Format paths for a message, relative to the working directory if they are in it."""
+    here = os.path.realpath(os.curdir) + os.sep
+    return some([f"`{path.removeprefix(here)}`" for path in sorted(paths)])

@@ -1,0 +1,205 @@
+"""`Remains`: the traces of the lost part that were not undone, and what happens when the cell meets them."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from types import FrameType
+from typing import TypedDict
+
+from lakeshore.analysis.bytecode import identifiers
+from lakeshore.analysis.modules import is_standard_or_ours, names_installed_module
+from lakeshore.cells.resume.aspects import Session
+from lakeshore.cells.resume.files.paths import entries_under, is_folder, shown, version_of
+
+
+class StoredRemains(TypedDict):
+    """The attributes of `Remains`, for a later attempt."""
+
+    leftovers: list[str]
+    first_lines: dict[str, list[str]]
+    spoiled: list[str]
+    absent: list[str]
+    doubtful: list[str]
+
+
+class Remains:
+    """The paths that are not as they were at the snapshot. Each is forgotten once the cell writes it anew.
+
+    Attributes
+    ----------
+    leftovers : set of str
+        What the lost part has created.
+    first_lines : dict
+        For each leftover that was created by appending and is empty again, the first two lines that it had.
+    spoiled : set of str
+        The files that have been overwritten or removed, and had no backup.
+    absent : set of str
+        The temporary files that this machine lacks. Most are caches of libraries.
+    doubtful : set of str
+        The files that a program or a database has changed. Starting again would not restore them either.
+    """
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        self.leftovers: set[str] = set()
+        self.first_lines: dict[str, list[str]] = {}
+        self.spoiled: set[str] = set()
+        self.absent: set[str] = set()
+        self.doubtful: set[str] = set()
+        self._noticed: set[str] = set()
+        self._has_warned = False
+
+    def __bool__(self) -> bool:
+        return bool(self.leftovers or self.spoiled or self.absent or self.doubtful)
+
+    def to_stored(self) -> StoredRemains:
+        """Return the stored form."""
+        return StoredRemains(
+            leftovers=list(self.leftovers),
+            first_lines=dict(self.first_lines),
+            spoiled=list(self.spoiled),
+            absent=list(self.absent),
+            doubtful=list(self.doubtful),
+        )
+
+    def inherit(self, stored: StoredRemains) -> None:
+        """Add what an earlier attempt had not yet met."""
+        self.leftovers.update(stored["leftovers"])
+        self.first_lines.update(stored["first_lines"])
+        self.spoiled.update(stored["spoiled"])
+        self.absent.update(stored["absent"])
+        self.doubtful.update(stored["doubtful"])
+
+    def forget(self, path: str) -> None:
+        """Learn that the old content of a file no longer matters."""
+        for paths in (self.leftovers, self.spoiled, self.absent, self.doubtful):
+            paths.discard(path)
+
+    def before_read(self, path: str) -> None:
+        """React to a use of a file's content, or of the names in a directory."""
+        self._need(path)
+        if path in self.doubtful:
+            self.doubtful.discard(path)
+            self._session.note(
+                f"{shown([path])} was changed after the cell's snapshot and could not be restored, so the "
+                "cell may repeat a change to it"
+            )
+        elif not is_folder(path):
+            if path in self.leftovers:
+                self._warn_of(path)
+        elif _is_called_by_user():
+            inside = [each for each in self.leftovers if os.path.dirname(each) == path]  # noqa: PTH120 - fast
+            for each in filter(_has_content, inside):
+                self._warn_of(each)
+
+    def before_look(self, path: str) -> None:
+        """React to a check whether a file exists. An empty one is taken for a marker."""
+        if version_of(path) is None:
+            self._need(path)
+        elif path in self.first_lines:
+            self._noticed.add(path)
+        elif path in self.leftovers and _has_content(path) and _is_called_by_user():
+            self._warn_of(path)
+
+    def before_append(self, path: str) -> None:
+        """React to the opening of a file for appending."""
+        self.absent.discard(path)
+        self._need(path)
+        self.leftovers.discard(path)
+
+    def before_removal(self, path: str, *, is_of_folder: bool) -> None:
+        """Let the cell remove what is already gone."""
+        if (path in self.spoiled or path in self.absent) and version_of(path) is None:
+            if is_of_folder:
+                Path(path).mkdir(parents=True)
+            else:
+                Path(path).parent.mkdir(parents=True, exist_ok=True)
+                Path(path).touch()
+        self.forget(path)
+
+    def may_create(self, path: str) -> bool:
+        """Return whether creating a leftover should succeed. Code that expects it to exist gets its error."""
+        if path not in self.leftovers:
+            return False
+        for frame in _callers():
+            if not _is_of_library(frame):
+                return "FileExistsError" not in identifiers(frame.f_code)
+        return True
+
+    def make_room(self, path: str) -> None:
+        """Remove a leftover that is in the way of a call which creates it again."""
+        if not self.may_create(path):
+            return
+        if is_folder(path):
+            self.leftovers.difference_update(entries_under(path))
+            shutil.rmtree(path)
+        else:
+            Path(path).unlink(missing_ok=True)
+
+    def missing_header(self, path: str, data: bytes) -> bytes:
+        """Return what the first write to an emptied file lacks, because the cell saw that the file exists."""
+        first, second = (line.encode("latin-1") for line in self.first_lines.pop(path))
+        if data.startswith(first):
+            return b""
+        if second and data.startswith(second):
+            return first
+        if path in self._noticed:
+            self._warn_of(path)
+        return b""
+
+    def explain(self) -> None:
+        """Name the files that the cell has not written again by its end."""
+        wrong = self.spoiled | self.doubtful
+        if wrong:
+            self._session.note(
+                f"{shown(wrong)} changed after the cell's snapshot, and could not be restored when it resumed"
+            )
+
+    def _need(self, path: str) -> None:
+        if path in self.spoiled or path in self.absent:
+            self._session.start_again(
+                f"it needs {shown([path])}, which is no longer as it was at the snapshot"
+            )
+
+    def _warn_of(self, path: str) -> None:
+        if not self._has_warned:
+            self._has_warned = True
+            self._session.note(
+                f"the cell found {shown([path])}, which it had created after its snapshot. An uninterrupted "
+                "run would not have found it yet, so the result may differ"
+            )
+
+
+def _has_content(path: str) -> bool:
+    if is_folder(path):
+        return any(map(_size_of, entries_under(path)))
+    return _size_of(path) > 0
+
+
+def _size_of(path: str) -> int:
+    version = version_of(path)
+    return 0 if version is None else version.size_bytes
+
+
+def _callers() -> Iterator[FrameType]:
+    """Yield the frames of the running call from the inside, without the standard library and lakeshore."""
+    frame: FrameType | None = sys._getframe()
+    while frame is not None:
+        if not is_standard_or_ours(str(frame.f_globals.get("__name__"))):
+            yield frame
+        frame = frame.f_back
+
+
+def _is_of_library(frame: FrameType) -> bool:
+    name = frame.f_globals.get("__name__")
+    return name != "__main__" and names_installed_module(name)
+
+
+def _is_called_by_user() -> bool:
+    """Return whether the user's code is asking. Libraries check many paths before they write them."""
+    caller = next(_callers(), None)
+    return caller is not None and not _is_of_library(caller)

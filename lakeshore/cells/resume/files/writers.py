@@ -1,0 +1,129 @@
+"""`Writers`: find the file objects that are open for writing, observe their writes and flush them.
+
+Python has no audit event for a write. But buffers call the methods of their `io.FileIO` by name, so an
+attribute of that object sees everything that reaches the file.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import gc
+import io
+import os
+import weakref
+from collections.abc import Callable, Iterable
+from typing import Any, Final
+
+from lakeshore.cells.resume.files import text_files
+
+_HOOKS: Final = ("write", "fileno")
+_BUFFERS: Final = (io.BufferedWriter, io.BufferedRandom)
+_LAST_STANDARD_STREAM: Final = 2
+_GENERATIONS: Final = 3
+
+
+class Writers:
+    """The open files of the process.
+
+    Parameters
+    ----------
+    before_write : callable
+        Receives a file and the data that is about to be written to it.
+    before_escape : callable
+        Receives a file whose descriptor is asked for. Writes through the descriptor are not observed.
+    """
+
+    def __init__(
+        self, before_write: Callable[[io.FileIO, Any], None], before_escape: Callable[[io.FileIO], None]
+    ) -> None:
+        self._before_write = before_write
+        self._before_escape = before_escape
+        self._files: weakref.WeakSet[io.FileIO] = weakref.WeakSet()
+        self._searched: weakref.WeakSet[io.FileIO] = weakref.WeakSet()
+        self._wrappers: weakref.WeakSet[Any] = weakref.WeakSet()
+        self._has_searched = False
+
+    def adopt_opening(self) -> None:
+        """Observe the file whose audit event is running.
+
+        The event does not include the object. It is the young one that has no name yet. Patching `open`
+        instead would miss each module that has imported the function.
+        """
+        for generation in range(_GENERATIONS):
+            files = [obj for obj in gc.get_objects(generation) if type(obj) is io.FileIO]
+            opening = [file for file in files if not hasattr(file, "name") and file not in self._files]
+            for file in opening:
+                self._adopt(file)
+            if opening:
+                return
+
+    def search(self) -> None:
+        """Observe all files that are open for writing, and find their buffers. This reads the whole heap."""
+        self._has_searched = True
+        kinds = {io.FileIO, io.TextIOWrapper, *_BUFFERS}
+        for obj in [obj for obj in gc.get_objects() if type(obj) in kinds]:
+            raw = _raw_of(obj)
+            if raw is None:
+                continue
+            if obj is raw:
+                self._adopt(raw)
+                self._searched.add(raw)
+            else:
+                self._wrappers.add(obj)
+
+    def flush(self) -> None:
+        """Write all buffered data to the files."""
+        if not self._has_searched or any(file not in self._searched for file in self.open_files()):
+            self.search()
+        for wrapper in list(self._wrappers):
+            if _raw_of(wrapper) is not None:
+                with contextlib.suppress(OSError):  # the cell gets the error when it flushes or closes
+                    _flush(wrapper)
+
+    def open_files(self) -> Iterable[io.FileIO]:
+        """Return the observed files that are still open."""
+        return [file for file in list(self._files) if _raw_of(file) is not None]
+
+    def release(self) -> None:
+        """Stop observing."""
+        for file in list(self._files):
+            for name in _HOOKS:
+                vars(file).pop(name, None)
+        self._files.clear()
+
+    def _adopt(self, file: io.FileIO) -> None:
+        def write(data: Any, /) -> int | None:
+            self._before_write(file, data)
+            return io.FileIO.write(file, data)
+
+        def fileno() -> int:
+            self._before_escape(file)
+            return descriptor_of(file)
+
+        self._files.add(file)
+        vars(file).update(write=write, fileno=fileno)
+
+
+def descriptor_of(file: io.FileIO) -> int:
+    """Return the descriptor of a file, without counting that as a use by the cell."""
+    return io.FileIO.fileno(file)
+
+
+def _raw_of(obj: Any) -> io.FileIO | None:
+    """Return the file below an object, if that is a regular file which is open for writing."""
+    with contextlib.suppress(OSError, ValueError):  # it is closed or detached
+        if type(obj) is io.TextIOWrapper:
+            obj = obj.buffer
+        if type(obj) in _BUFFERS:
+            obj = obj.raw
+        if type(obj) is io.FileIO and obj.writable():
+            descriptor = descriptor_of(obj)
+            if descriptor > _LAST_STANDARD_STREAM and os.path.isfile(descriptor):  # noqa: PTH113 - no path
+                return obj
+    return None
+
+
+def _flush(wrapper: Any) -> None:
+    if type(wrapper) is io.TextIOWrapper:
+        text_files.position_of(wrapper)  # within a `for` loop, a plain flush would make `tell` wrong
+    wrapper.flush()
