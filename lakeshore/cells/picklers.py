@@ -206,6 +206,10 @@ class VariablePickler(Pickler):
         _, passes = self._tried[key]
         return passes
 
+    def _is_standard_stream(self, obj: object) -> bool:
+        # While a cell runs, `redirect_stdout` may have put one of its variables there.
+        return self.table.reduce_live is None and super()._is_standard_stream(obj)
+
     def _traveling_file(self, file: str) -> str:
         return file
 
@@ -241,6 +245,8 @@ class VariablePickler(Pickler):
         return rebuild.function, made, state, None, None, rebuild.set_attributes
 
     def _reduce_class(self, cls: type) -> Any:
+        if _is_renamed(cls):
+            return rebuild.module_global, (cls.__module__, cls.__name__, type(cls).__name__)
         reduced = super().reducer_override(cls)
         if isinstance(reduced, tuple) and len(reduced) > 2:
             self.by_value.add(id(cls))
@@ -344,6 +350,15 @@ class _Trial(VariablePickler):
         if libraries.is_active_bar(obj) and self.table.reduce_live is None:
             raise Culprit("a progress bar cannot be loaded")
         return super().reducer_override(obj)
+
+
+def _is_renamed(cls: type) -> bool:
+    """Return whether a library exports a class only under a new ``__name__``, like PyTorch's `SDPBackend`."""
+    if "." in cls.__qualname__ or cls.__qualname__ == cls.__name__:
+        return False
+    if loaded_class(cls.__module__, cls.__qualname__) is cls:
+        return False
+    return loaded_class(cls.__module__, cls.__name__) is cls and names_installed_module(cls.__module__)
 
 
 def _has_plain_state(kind: type) -> bool:

@@ -128,7 +128,7 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             if isinstance(obj, BodyWrapper):
                 named = by_reference(cast("Callable[..., Any]", obj)) is not None
                 return NotImplemented if named else obj.by_parts()
-            if obj is sys.stdout or obj is sys.stderr:
+            if self._is_standard_stream(obj):
                 return getattr, (sys, "stdout" if obj is sys.stdout else "stderr")
             if kind.__module__ == "IPython.core.autocall":  # a kernel's own `exit` and `quit`
                 return getattr, (sys, "exit")
@@ -163,6 +163,10 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         if sum(view.nbytes for view in finer.buffers if view.nbytes < LARGE) < LARGE:
             return data, self.buffers
         return bundles.bundled(file.getvalue(), finer.buffers)
+
+    def _is_standard_stream(self, obj: object) -> bool:
+        """Return whether an object stands for the stream with the same name in the other process."""
+        return obj is sys.stdout or obj is sys.stderr
 
     def _traveling_file(self, file: str) -> str:
         """Return the name that a source file has in the pickle."""

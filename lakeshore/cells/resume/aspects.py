@@ -82,10 +82,18 @@ class Session(Protocol):
 
 
 class Rebuild(NamedTuple):
-    """The call that makes an object anew in a resuming job. The arguments are pickled with the variables."""
+    """The call that makes an object anew in a resuming job. The arguments are pickled with the variables.
+
+    Attributes
+    ----------
+    state, set_state
+        Parts that may refer to the object itself, and the function that gets the new object and these parts.
+    """
 
     function: Callable[..., Any]
     arguments: tuple[Any, ...]
+    state: Any = None
+    set_state: Callable[[Any, Any], object] | None = None
 
 
 class Aspect:

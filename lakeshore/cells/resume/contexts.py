@@ -1,58 +1,105 @@
-"""Continue a ``with`` block that was running when the cell was saved.
+"""Decide whether a ``with`` block that is running can be continued in another process.
 
 The block's manager is pickled with the variables. Its ``__enter__`` has run before the snapshot, like any
-earlier statement, so it is not called again, unless it changes state that a snapshot lacks.
+earlier statement, so it is not called again. That is only right if the snapshot has all that it has changed.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any, Final, NoReturn
+import contextlib
+import sys
+from types import MethodType
+from typing import Any, Final
 
-from lakeshore.analysis.modules import is_users_definition
+from lakeshore.analysis.modules import MAIN_MODULES, is_own, is_users_definition
 from lakeshore.cells import libraries
 from lakeshore.cells.resume.obstacles import Obstacle
 
-_STILL_ENTERED: Final = (
-    ("contextlib", "suppress"),
+_CLASSES: Final = (
+    # These change only objects.
+    ("contextlib", "closing"),
     ("contextlib", "nullcontext"),
+    ("contextlib", "suppress"),
     ("io", "IOBase"),
     ("tqdm.std", "tqdm"),
-    ("torch", "no_grad"),
+    # These change the settings that are sent with every cell, or the working directory.
+    ("contextlib", "chdir"),
+    ("numpy", "errstate"),
+    ("pandas", "option_context"),
     ("torch", "enable_grad"),
+    ("torch", "no_grad"),
     ("torch", "set_grad_enabled"),
+    ("warnings", "catch_warnings"),
+    # These change what `lakeshore.cells.resume.modes` saves.
+    ("contextlib", "redirect_stderr"),
+    ("contextlib", "redirect_stdout"),
+    ("joblib", "parallel_config"),
+    ("threadpoolctl", "_ThreadpoolLimiter"),
+    ("torch", "autocast"),
+    ("torch", "inference_mode"),
 )
-_ENTERED_AGAIN: Final = (("torch", "autocast"),)
+_FUNCTIONS: Final = frozenset(
+    {
+        ("accelerate", "Accelerator.accumulate"),
+        ("accelerate", "Accelerator.autocast"),
+        ("accelerate", "Accelerator.no_sync"),
+        ("matplotlib", "context"),
+        ("matplotlib", "rc_context"),
+        ("pandas", "option_context"),
+        ("sklearn", "config_context"),
+        ("torch", "fork_rng"),
+        ("torch", "sdpa_kernel"),
+    }
+)
+"""The package and the name of each such manager that is written with `contextlib.contextmanager`."""
 
 
-def _is_among(manager: object, kinds: tuple[tuple[str, str], ...]) -> bool:
-    return any(libraries.is_instance(manager, *kind) for kind in kinds)
-
-
-def check(manager: object, where: str) -> None:
+def check(manager: Any, where: str) -> None:
     """Raise `Obstacle` unless a block with this manager can be continued."""
-    if is_users_definition(type(manager)) or _is_among(manager, _STILL_ENTERED + _ENTERED_AGAIN):
+    if type(manager) is contextlib.ExitStack:
+        for _, callback in vars(manager)["_exit_callbacks"]:
+            if type(callback) is MethodType:
+                check(callback.__self__, where)
         return
-    raise Obstacle(
-        f"the `with` block at {where} has a {type(manager).__name__}, which cannot be continued in another "
-        "process. Move the block into the loop"
-    )
+    name = type(manager).__name__
+    if libraries.is_instance(manager, "contextlib", "_GeneratorContextManager"):
+        # The blocks within the generator are checked when it is pickled.
+        name = manager.gen.__qualname__
+        is_known = _is_known_function(manager.gen)
+    else:
+        is_known = _is_known_class(manager)
+    if not is_known:
+        raise Obstacle(
+            f"the `with` block at {where} has a `{name}`, which cannot be continued in another process. "
+            "Move the block into the loop"
+        )
+
+
+def _is_known_function(generator: Any) -> bool:
+    module = generator.gi_frame.f_globals.get("__name__", "")
+    package, _, _ = module.partition(".")
+    is_users = module in MAIN_MODULES or is_own(sys.modules.get(module))
+    return is_users or (package, generator.__qualname__) in _FUNCTIONS
+
+
+def _is_known_class(manager: Any) -> bool:
+    if libraries.is_instance(manager, "warnings", "catch_warnings") and manager._record:
+        return False  # its list would no longer receive the warnings
+    if any(libraries.is_instance(manager, *kind) for kind in _CLASSES):
+        return True
+    # A user's subclass of a library's manager still changes what that manager does.
+    owners = (owner for owner in type(manager).__mro__ if "__exit__" in vars(owner))
+    return all(owner is contextlib.AbstractContextManager or is_users_definition(owner) for owner in owners)
 
 
 class Continued:
     """The manager of a block that a resuming cell enters on its way to the saved position."""
 
-    def __init__(self, manager: Any, on_failure: Callable[[str], NoReturn]) -> None:
+    def __init__(self, manager: Any) -> None:
         self._manager = manager
-        self._on_failure = on_failure
 
     def __enter__(self) -> None:
-        if not _is_among(self._manager, _ENTERED_AGAIN):
-            return
-        try:
-            self._manager.__enter__()
-        except Exception as error:  # noqa: BLE001 - the cell's own handlers must not see it
-            self._on_failure(f"a `with` block could not be entered again ({type(error).__name__}: {error})")
+        pass
 
     def __exit__(self, *exc_info: Any) -> Any:
         return self._manager.__exit__(*exc_info)

@@ -32,6 +32,7 @@ from lakeshore.cells.resume.rewrite import (
     rewrite,
     timed_magic,
 )
+from lakeshore.cells.resume.started import Started
 
 _MOST_CALLS: Final = 1000
 """After this many calls by one statement, the loop around it has enough save points of its own."""
@@ -107,16 +108,6 @@ class Callees(Protocol):
     def resumed_callee(self, point: Point) -> Callable[[], Any]:
         """Return a function that continues the call in which the cell was saved."""
         ...
-
-
-class _Started:
-    """Gives out an iterator without calling its ``__iter__``, which may start it again."""
-
-    def __init__(self, iterator: Iterator[Any]) -> None:
-        self._iterator = iterator
-
-    def __iter__(self) -> Iterator[Any]:
-        return self._iterator
 
 
 class Flow:
@@ -224,7 +215,7 @@ class Flow:
         for slot in rewritten.resumes_at.slots:
             value = activation.held.pop(slot.name)
             if slot.kind == "iterator":
-                value = itertools.islice(_Started(value), None)
+                value = itertools.islice(Started(value), None)
             self.held[slot.key] = value
 
     def save(self, key: int) -> None:
@@ -247,7 +238,7 @@ class Flow:
 
     def reopened(self, manager: Any) -> Any:
         """Return the manager with which to enter a ``with`` block that was running."""
-        return contexts.Continued(manager, self._on_failure)
+        return contexts.Continued(manager)
 
     def callee(self, key: int, function: Any) -> Any:
         """Return a copy of a user's function that has save points, or else the same object."""

@@ -1,6 +1,6 @@
 """Objects that only a resuming job may rebuild, since doing so reopens a file or starts a process.
 
-Snapshots refer to `rebuild` by name.
+Snapshots refer to `rebuild` and `complete` by name.
 """
 
 from __future__ import annotations
@@ -9,6 +9,8 @@ import contextlib
 from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from typing import Any
+
+from lakeshore.cells.resume.aspects import Rebuild
 
 _is_resuming: ContextVar[bool] = ContextVar("lakeshore_resuming", default=False)
 
@@ -33,8 +35,23 @@ def resuming() -> Iterator[None]:
         _is_resuming.reset(token)
 
 
+def reduction(obj: object, how: Rebuild) -> tuple[Any, ...]:
+    """Return what an object is pickled as, in the form of ``__reduce__``."""
+    arguments = (type(obj).__name__, how.function, how.arguments)
+    if how.set_state is None:
+        return rebuild, arguments
+    return rebuild, arguments, (how.set_state, how.state), None, None, complete
+
+
 def rebuild(type_name: str, function: Callable[..., Any], arguments: tuple[Any, ...]) -> Any:
     """Return the object, or a placeholder if the snapshot is only inspected."""
     if _is_resuming.get():
         return function(*arguments)
     return LeftInJob(type_name)
+
+
+def complete(obj: object, saved: tuple[Callable[[Any, Any], object], Any]) -> None:
+    """Give the result of `rebuild` its state, unless it is a placeholder."""
+    set_state, state = saved
+    if _is_resuming.get():
+        set_state(obj, state)

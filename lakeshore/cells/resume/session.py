@@ -21,6 +21,8 @@ from lakeshore.cells.resume.files.log_handlers import LogHandlers
 from lakeshore.cells.resume.files.records import FileRecords
 from lakeshore.cells.resume.flow import Flow, Point, line_in_cell, where
 from lakeshore.cells.resume.frameworks import Frameworks, KerasObjects
+from lakeshore.cells.resume.iterators import Iterators
+from lakeshore.cells.resume.modes import Modes
 from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
 from lakeshore.cells.resume.pace import DEPTHS, Pace
 from lakeshore.cells.resume.process.activity import Activity
@@ -46,6 +48,8 @@ from lakeshore.worker.output import Sink
 
 _ASPECTS: Final[tuple[type[Aspect], ...]] = (
     Surroundings,
+    Modes,
+    Iterators,  # the workers of a data loader get a copy of all that the later aspects restore
     FileContents,
     FileRecords,
     OpenFiles,

@@ -31,7 +31,7 @@ def pack(
             if type(rebuild) is tuple:
                 return rebuild
             if rebuild is not None:
-                return live.rebuild, (type(obj).__name__, *rebuild)
+                return live.reduction(obj, rebuild)
         return None
 
     table = stay.table.fork(reduce)

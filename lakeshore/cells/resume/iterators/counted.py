@@ -1,0 +1,89 @@
+"""Save the generators of libraries that read Arrow data, whose position is hidden in compiled code.
+
+They have no side effects and their data is immutable, so it is enough to count their items.
+"""
+
+from __future__ import annotations
+
+import functools
+import importlib
+from collections.abc import Callable, Iterator
+from types import ModuleType
+from typing import Any, Final, NamedTuple
+
+from lakeshore.analysis import suspended
+from lakeshore.cells.resume.aspects import Rebuild
+from lakeshore.cells.resume.iterators.wrappers import advanced
+from lakeshore.patching import Patches
+
+
+class _Source(NamedTuple):
+    """A generator function of a library. `kind` is the name of its class, if it is a method."""
+
+    module: str
+    kind: str | None
+    name: str
+
+    def owner(self, module: ModuleType) -> Any:
+        return module if self.kind is None else getattr(module, self.kind)
+
+
+class _Call(NamedTuple):
+    source: _Source
+    args: tuple[Any, ...]
+    kwargs: dict[str, Any]
+
+
+_SOURCES: Final = (
+    # Since pandas 3, this is how text is stored, including the names of columns.
+    _Source("pandas.core.arrays.arrow.array", "ArrowExtensionArray", "__iter__"),
+    # This is below the transforms of a `Dataset`, which may be random.
+    _Source("datasets.arrow_dataset", None, "table_iter"),
+)
+
+
+def actions(patches: Patches) -> dict[str, Callable[[ModuleType], None]]:
+    """Return the function that patches each module, for an `ImportHook`."""
+    return {source.module: functools.partial(_patch, patches, source) for source in _SOURCES}
+
+
+def _patch(patches: Patches, source: _Source, module: ModuleType) -> None:
+    def replace(original: Callable[..., Iterator[Any]]) -> Callable[..., Iterator[Any]]:
+        @functools.wraps(original)
+        def start(*args: Any, **kwargs: Any) -> Iterator[Any]:
+            return _counting(original, _Call(source, args, kwargs))
+
+        return start
+
+    patches.add(lambda: source.owner(module), source.name, replace)
+
+
+def _counting(original: Callable[..., Iterator[Any]], call: _Call) -> Iterator[Any]:
+    items = original(*call.args, **call.kwargs)
+    if call.source.kind is not None:
+        # Assigning to an item gives the array other data, while the generator keeps reading the old data.
+        array, *others = call.args
+        frozen = object.__new__(type(array))
+        vars(frozen).update(vars(array))
+        call = call._replace(args=(frozen, *others))
+    taken = 0
+    for item in items:
+        taken += 1  # noqa: SIM113 - `reduce` reads it
+        yield item
+
+
+def is_counted(generator: Any) -> bool:
+    """Return whether a generator comes from one of the patched functions."""
+    return generator.gi_code is _counting.__code__
+
+
+def reduce(generator: Any) -> Rebuild:
+    """Reduce such a generator to the call that has made it, and the number of items to skip."""
+    variables = suspended.read(generator).variables
+    return Rebuild(_call_again, (variables["call"], variables.get("taken", 0)))
+
+
+def _call_again(call: _Call, taken: int) -> Iterator[Any]:
+    module = importlib.import_module(call.source.module)
+    function = getattr(call.source.owner(module), call.source.name)
+    return advanced(function(*call.args, **call.kwargs), taken)
