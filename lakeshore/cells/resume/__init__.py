@@ -2,7 +2,6 @@
 
 ===============  ====================================================================================
 `rewrite`        Adds save points to a syntax tree, and the jumps that skip to one of them.
-`functions`      Compiles rewritten copies of the user's functions.
 `flow`           What the rewritten code calls while it runs.
 `position`       Where the cell is: its active functions, loops and ``with`` blocks.
 `pace`           When the next snapshot is due.

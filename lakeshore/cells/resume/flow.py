@@ -14,10 +14,11 @@ from dataclasses import dataclass, field
 from types import CellType, CodeType, FrameType, FunctionType, MethodType
 from typing import Any, Final, NamedTuple, NoReturn, Protocol
 
+from lakeshore.analysis import function_copies
+from lakeshore.analysis.function_copies import Definition
 from lakeshore.analysis.modules import is_own
 from lakeshore.analysis.parsing import compile_tree
-from lakeshore.cells.resume import contexts, functions
-from lakeshore.cells.resume.functions import Definition
+from lakeshore.cells.resume import contexts
 from lakeshore.cells.resume.rewrite import (
     CELL_MAGIC,
     DUE,
@@ -52,7 +53,7 @@ class Body:
     original, code : CodeType or None
         The code of the function and of its copy.
     cells_key : int
-        See `functions.compile_copy`.
+        The key of the slot for `function_copies.compile_copy`.
     """
 
     rewritten: Rewritten
@@ -254,8 +255,7 @@ class Flow:
         if site.n_calls >= _MOST_CALLS:
             self._open.discard(key)
         assert body.code is not None
-        cells = dict(zip(plain.__code__.co_freevars, plain.__closure__ or (), strict=True))
-        copy = _function_of(body.code, plain.__globals__, cells)
+        copy = function_copies.function_of(body.code, plain.__globals__, function_copies.cells_of(plain))
         copy.__defaults__ = plain.__defaults__
         copy.__kwdefaults__ = plain.__kwdefaults__
         return copy if plain is function else MethodType(copy, function.__self__)
@@ -268,13 +268,15 @@ class Flow:
             return self._libraries.resumed_callee(self._sites[key].point)
         activation = self._activations.pop(0)
         assert activation.definition is not None
-        definition = functions.for_resuming(activation.definition, activation.variables, activation.cells)
+        definition = function_copies.for_resuming(
+            activation.definition, activation.variables, activation.cells
+        )
         try:
             body = self._compile(self._sites[key], definition, activation)
         except SyntaxError as error:
             self._on_failure(f"`{definition.code.co_name}` could not be continued ({error.msg})")
         assert body.code is not None
-        copy = _function_of(body.code, activation.names, activation.cells)
+        copy = function_copies.function_of(body.code, activation.names, activation.cells)
         self.held[body.cells_key] = list(activation.variables.values())  # unlike arguments, it frees them
         return functools.partial(
             copy, *(activation.variables[each.arg] for each in definition.node.args.args)
@@ -285,7 +287,7 @@ class Flow:
         if code not in site.bodies:
             site.bodies[code] = None
             if self._is_users(function.__globals__) and not _is_recursive(site, code):
-                definition = functions.definition_of(code, function.__globals__)
+                definition = function_copies.definition_of(code, function.__globals__)
                 if definition is not None and can_be_saved(definition.node.body, site.point.place.depth):
                     with contextlib.suppress(SyntaxError):
                         site.bodies[code] = self._compile(site, definition, None)
@@ -296,7 +298,8 @@ class Flow:
         rewritten = self._rewrite(definition.node.body, depth, activation)
         body = Body(rewritten, site, definition.code, cells_key=next(self._keys))
         restored = () if activation is None else (activation.variables, activation.cells)
-        body.code = functions.compile_copy(definition, rewritten.statements, body.cells_key, *restored)
+        slot = f"{HELD}[{body.cells_key}]"
+        body.code = function_copies.compile_copy(definition, rewritten.statements, slot, *restored)
         self._register(body, activation)
         return body
 
@@ -380,7 +383,3 @@ def _is_recursive(site: Site | None, code: CodeType) -> bool:
             return True
         site = site.point.body.caller
     return False
-
-
-def _function_of(code: CodeType, names: dict[str, Any], cells: dict[str, CellType]) -> FunctionType:
-    return FunctionType(code, names, closure=tuple(cells[name] for name in code.co_freevars))

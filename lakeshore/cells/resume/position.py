@@ -10,7 +10,8 @@ from dataclasses import dataclass, field
 from types import FrameType
 from typing import Any, TypedDict
 
-from lakeshore.cells.resume import contexts, functions
+from lakeshore.analysis import function_copies
+from lakeshore.cells.resume import contexts
 from lakeshore.cells.resume.flow import Activation, Flow, Point, where
 from lakeshore.cells.resume.obstacles import CannotResume
 from lakeshore.cells.resume.rewrite import Slot, Target
@@ -110,22 +111,12 @@ def _inside(items: itertools.islice[Any]) -> Any:
 
 def _add_locals(position: Position, frame: FrameType, with_cells: Any) -> None:
     stored = position.frames[-1]
-    cells = dict(zip(with_cells.__code__.co_freevars, with_cells.__closure__ or (), strict=True))
+    cells = function_copies.cells_of(with_cells)
     stored["cells"] += cells
-    variables = _locals_of(frame)
+    variables = function_copies.locals_of(frame)
     stored["variables"] += [name for name in variables if name not in cells]
     for name, value in (variables | cells).items():
         position.add(name, value, f"`{name}` in `{frame.f_code.co_name}`")
-
-
-def _locals_of(frame: FrameType) -> dict[str, Any]:
-    live = frame.f_locals
-    # A debugger, or `exec` before Python 3.13, may have added other names.
-    variables = {name: live[name] for name in frame.f_code.co_varnames if name in live}
-    if type(live) is dict and sys.gettrace() is None:
-        for name in (*variables, *frame.f_code.co_cellvars, *frame.f_code.co_freevars):
-            live.pop(name, None)  # before Python 3.13, this copy would keep the values alive
-    return variables
 
 
 def activations(
@@ -148,7 +139,7 @@ def _activation(
     if code is None:  # the cell itself, or the code under `%time`
         return activation
     activation.names = namespace if stored["module"] is None else vars(sys.modules[stored["module"]])
-    activation.definition = functions.definition_of(code, activation.names)
+    activation.definition = function_copies.definition_of(code, activation.names)
     if activation.definition is None:
         raise CannotResume(f"`{code.co_name}` has been edited since the cell was saved")
     activation.variables = chosen(stored["variables"])

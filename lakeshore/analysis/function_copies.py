@@ -1,4 +1,4 @@
-"""Compile copies of a user's function with other statements. The function itself is never modified."""
+"""Compiles copies of a user's function with other statements, and reads the variables of their frames."""
 
 from __future__ import annotations
 import __future__
@@ -9,13 +9,13 @@ import functools
 import inspect
 import linecache
 import operator
+import sys
 import warnings
-from collections.abc import Collection, Iterator
-from types import CodeType
+from collections.abc import Collection, Iterator, Mapping
+from types import CellType, CodeType, FrameType, FunctionType
 from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis.parsing import compile_tree, parse_source
-from lakeshore.cells.resume.rewrite import HELD
 
 _SUSPENDS: Final = inspect.CO_GENERATOR | inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR
 _FUTURES: Final = __future__.annotations.compiler_flag
@@ -128,18 +128,18 @@ def _without_values(given: ast.arguments) -> ast.arguments:
 def compile_copy(
     definition: Definition,
     statements: list[ast.stmt],
-    cells_key: int,
+    slot: str,
     variables: Collection[str] = (),
     shared: Collection[str] = (),
 ) -> CodeType:
     """Return the code of a copy with these statements. It may raise `SyntaxError` if they nest too deeply.
 
-    While the copy runs, ``HELD[cells_key]`` is a function whose closure has the cells of its frame.
-
     Parameters
     ----------
+    slot : str
+        An assignment target. While the copy runs, it has a function whose `cells_of` are those of the frame.
     variables : collection of str
-        The local variables that the copy first assigns, from the list in ``HELD[cells_key]``.
+        The local variables that the copy first assigns, from the list in `slot`.
     shared : collection of str
         The variables that become free ones. Functions that an earlier attempt has defined in this call
         refer to their cells.
@@ -147,7 +147,7 @@ def compile_copy(
     code = definition.code
     captured = ", ".join((*code.co_cellvars, *code.co_freevars))
     declaration = f"nonlocal {', '.join(shared)}" if shared else "pass"
-    assignment = f"[{', '.join(variables)}] = {HELD}[{cells_key}]" if variables else "pass"
+    assignment = f"[{', '.join(variables)}] = {slot}" if variables else "pass"
     # The outer function provides the free variables. Declaring the copy as a global, under a name that need
     # not be an identifier, gives the functions that it defines their usual qualified names.
     outer: Any = ast.parse(
@@ -156,9 +156,9 @@ def compile_copy(
         " def copy():\n"
         f"  {declaration}\n"
         f"  {assignment}\n"
-        f"  {HELD}[{cells_key}] = lambda: ({captured})\n"
+        f"  {slot} = lambda: ({captured})\n"
         "  try: pass\n"
-        f"  finally: {HELD}[{cells_key}] = None"
+        f"  finally: {slot} = None"
     ).body[0]
     declared, function = outer.body
     function.args = _without_values(definition.node.args)
@@ -176,3 +176,25 @@ def compile_copy(
     compiled = _compile([outer], code)
     found = next(each for each in _codes_in(compiled) if each.co_name == code.co_qualname)
     return found.replace(co_name=code.co_name, co_qualname=code.co_qualname)
+
+
+def cells_of(function: FunctionType) -> dict[str, CellType]:
+    """Return the cells of a function's closure, by name."""
+    return dict(zip(function.__code__.co_freevars, function.__closure__ or (), strict=True))
+
+
+def function_of(code: CodeType, names: dict[str, Any], cells: Mapping[str, CellType]) -> FunctionType:
+    """Return a function with the globals `names`, and with those of the `cells` that its code needs."""
+    return FunctionType(code, names, closure=tuple(cells[name] for name in code.co_freevars))
+
+
+def locals_of(frame: FrameType) -> dict[str, Any]:
+    """Return the parameters and local variables of a running function that are set."""
+    code = frame.f_code
+    live = frame.f_locals
+    # A debugger, or `exec` before Python 3.13, may have added other names.
+    variables = {name: live[name] for name in code.co_varnames if name in live}
+    if type(live) is dict and sys.gettrace() is None:
+        for name in (*variables, *code.co_cellvars, *code.co_freevars):
+            live.pop(name, None)  # before Python 3.13, this copy would keep the values alive
+    return variables
