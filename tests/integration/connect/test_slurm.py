@@ -403,7 +403,7 @@ def test_the_array_script_works_with_a_time_limit_of_one_minute(lab, home, tmp_p
 
 
 TRAINING = r'''
-import os, re, sys
+import os, re
 from pathlib import Path
 from running import Kernel
 
@@ -443,8 +443,8 @@ try:
     weights = kernel.ok(WEIGHTS)
     kernel.ok("import lakeshore\nplane = lakeshore.connect(slurm='--time=1')", START, "pause = 0.3")
     job = kernel.run("%%lakeshore run gpu" + LOOP)
-    print(job.text[-1500:], kernel.ok("allocations"), kernel.ok(CURVES))
-    assert job.error is None and "died" not in job.text
+    print("allocations:", kernel.ok("sorted(allocations)"))
+    assert job.error is None and "died" not in job.text, job.text
     assert re.findall("epoch .*\n", job.text) == re.findall("epoch .*\n", plain.text)
     assert kernel.ok(WEIGHTS) == weights
     assert int(kernel.ok("len(allocations)")) >= 4
@@ -455,9 +455,22 @@ finally:
 '''
 
 
-@pytest.mark.skipif(not os.environ.get("LONG_TESTS"), reason="takes five minutes: LONG_TESTS=1")
+@pytest.mark.skipif(not os.environ.get("LONG_TESTS"), reason="takes six minutes: LONG_TESTS=1")
 def test_an_unchanged_pytorch_loop_finishes_in_several_allocations(lab, home, tmp_path):
     pytest.importorskip("torch")
     # The notebook runs on the cluster, so that PyTorch need not be installed there.
     command = [*lab.inside(), f"PYTHONPATH={ROOT / 'tests'}", sys.executable, "-c", TRAINING]
     subprocess.run(command, cwd=tmp_path, check=True, timeout=800)
+
+
+@pytest.mark.skipif(not os.environ.get("LONG_TESTS"), reason="takes two minutes: LONG_TESTS=1")
+def test_a_suspension_does_not_count_towards_the_time_limit(lab, queue):
+    q = queue("--time=1")
+    id = q.submit(where("awake"))
+    until(lambda: is_running(q, id))
+    first = allocation_of(lab, q)
+    time.sleep(3)  # for the allocation to learn its time limit
+    lab.admin(f"scontrol suspend {first}; sleep 65; scontrol resume {first}; sleep 5")
+    (lab.home / "awake").touch()
+    assert q.result(id, timeout=SECONDS)[1] == first
+    assert q.plane.get(id)["fence"] == 1
