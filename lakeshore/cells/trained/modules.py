@@ -56,6 +56,8 @@ def reduce_module(module: Any, can_send: CanSend) -> Any:
     changed: dict[str, Any] = {}
     if libraries.is_instance(module, "torch.nn.parallel.data_parallel", "DataParallel"):
         changed |= _parallel_devices(state)
+    if state.get("_metric_attributes"):  # Lightning's cache of the names of metrics, by their addresses
+        changed["_metric_attributes"] = None
     for name in _OMITTED:
         value = attributes.get(name)
         if value is not None and state.get(name) is None and can_send(value):

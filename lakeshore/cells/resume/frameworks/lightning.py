@@ -11,6 +11,7 @@ import contextlib
 import importlib
 import inspect
 import os
+import sys
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -111,11 +112,12 @@ class LightningTraining(Training):
 
     @contextlib.contextmanager
     def picklable(self) -> Iterator[None]:
-        """Leave out the iterators of the loaders and the columns of a progress bar."""
+        """Leave out the iterators of the loaders and what a progress bar sets up."""
         with contextlib.ExitStack() as stack:
             stack.enter_context(replaced(self._combined_iterator(), iterators=[]))
             for bar in self._callbacks("RichProgressBar"):
                 stack.enter_context(replaced(bar, _metric_component=None))
+                stack.enter_context(replaced(sys, stdout=_beneath(sys.stdout), stderr=_beneath(sys.stderr)))
             yield
 
     def run(self) -> Any:
@@ -254,3 +256,8 @@ class LightningTraining(Training):
                     f"Lightning's best checkpoint, {best}, was written by an earlier attempt and no "
                     "longer exists"
                 )
+
+
+def _beneath(stream: Any) -> Any:
+    """Return the stream that Rich has replaced while it draws a bar."""
+    return stream.rich_proxied_file if libraries.is_instance(stream, "rich.file_proxy", "FileProxy") else stream
