@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import dis
 import functools
+import itertools
+import sys
 from collections.abc import Iterator, Sequence
 from types import CodeType
 from typing import Final, NamedTuple
@@ -151,12 +153,21 @@ def _bare_calls(steps: Sequence[dis.Instruction], reads: Sequence[_Read]) -> Ite
     for index, step in enumerate(steps):
         if step.opname != "POP_TOP" or steps[index - 1].opname not in _CALLS:
             continue
-        if any(step.offset in loop for loop in loops):
+        if any(step.offset in loop for loop in loops) or _leaves_block(steps, index):
             continue
         start = _start_of_operands(steps, index, 1)
-        names = [read.name for read in reads if start <= read.start < index]
-        if names:
+        if steps[start].opname == "PUSH_NULL":
+            start += 1
+        within = [read for read in reads if start <= read.start < index]
+        if within and within[0].start == start:
+            names = [read.name for read in within]
             yield BareCall(names[0], tuple(names[1:]), _line_of(step))
+
+
+def _leaves_block(steps: Sequence[dis.Instruction], index: int) -> bool:
+    """Return whether a discarded result is that of ``__exit__(None, None, None)``."""
+    before = [step for step in steps[max(0, index - 5) : index - 1] if step.opname != "PRECALL"]
+    return [(step.opname, step.argval) for step in before[-3:]] == 3 * [("LOAD_CONST", None)]
 
 
 def _line_of(step: dis.Instruction) -> int:
@@ -165,8 +176,10 @@ def _line_of(step: dis.Instruction) -> int:
 
 def _loops(steps: Sequence[dis.Instruction]) -> list[range]:
     """Return the offsets of the instructions in each loop."""
+    if sys.version_info >= (3, 12):  # exception handlers are at the end, and jump back from there
+        steps = list(itertools.takewhile(lambda step: step.opname != "PUSH_EXC_INFO", steps))
     jumps = [step for step in steps if "JUMP_BACKWARD" in step.opname]
-    # That kind of jump waits for a coroutine, or returns from an exception handler.
+    # That kind of jump waits for a coroutine.
     return [range(jump.argval, jump.offset) for jump in jumps if not jump.opname.endswith("NO_INTERRUPT")]
 
 

@@ -177,6 +177,9 @@ class _Handler(NamedTuple):
     style: str
 
 
+_OF_ONE_RUN: Final = "wandb"
+"""This logger has a handler for each active run, whose format only works with that handler's filter."""
+
 _Loggers = dict[str, tuple[int, bool, list[tuple[Any, ...]]]]
 """The level, the propagation flag and each `_Handler` as a plain tuple, by the name of the logger."""
 
@@ -189,7 +192,7 @@ def _loggers(logging: Any) -> dict[str, Any]:
 def _get_logging(logging: Any) -> _Loggers:
     configured: _Loggers = {}
     for name, logger in _loggers(logging).items():
-        if (logger.level or logger.handlers) and name not in KERNEL_LOGGERS:
+        if (logger.level or logger.handlers) and name not in KERNEL_LOGGERS and name != _OF_ONE_RUN:
             forms = [_form_of(logging, handler) for handler in logger.handlers]
             configured[name] = (logger.level, logger.propagate, [tuple(form) for form in forms if form])
     return configured

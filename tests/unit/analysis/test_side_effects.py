@@ -31,7 +31,8 @@ def test_containers_with_new_items_are_found(effects):
 
 
 def test_only_calls_outside_loops_whose_result_is_discarded_are_bare(effects):
-    found = effects("a.b(1, c=d.e)\nx = f()\nfor n in g():\n    h()\nwhile i():\n    j()\nk(*l)")
+    loops = "for n in g():\n    h()\nwhile i():\n    j()\n"
+    found = effects(f"a.b(1, c=d.e)\nx = f()\n{loops}with m():\n    ''.join(o)\nk(*l)")
     calls = [(str(call.function), list(map(str, call.arguments))) for call in found.calls]
     assert calls == [("a.b", ["d.e"]), ("k", ["l"])]
 

@@ -16,6 +16,8 @@ from lakeshore.cells.resume.process.user_code import UserCode
 
 _OF_A_SERVICE: Final = ("WANDB_SERVICE",)
 """Variables with the address of a program that ends with this process."""
+_OF_MLFLOW: Final = ("MLFLOW_TRACKING_URI", "MLFLOW_EXPERIMENT_ID")
+"""Variables that MLflow sets to long values, which are no credentials unless a URL has a user or a query."""
 
 
 class _Source(TypedDict, total=False):
@@ -53,7 +55,8 @@ class Surroundings(Aspect):
     def facts(self) -> _Facts:
         """Return the other changes."""
         changed = environment.changes(self._environ, {*self.session.reads.set_by_imports, *_OF_A_SERVICE})
-        stored, private = environment.split(changed, self.session.cell["environment"])
+        plain = [name for name in _OF_MLFLOW if {"@", "?"}.isdisjoint(changed.get(name) or "")]
+        stored, private = environment.split(changed, {*self.session.cell["environment"], *plain})
         return _Facts(
             environment=stored,
             private={name: self._source_of(name, value or "") for name, value in private.items()},

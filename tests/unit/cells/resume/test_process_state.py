@@ -110,7 +110,8 @@ THREAD = "import threading\ngo = threading.Event()\nlater(go.set)\n"
         ),
         (
             (
-                "import subprocess, sys\nchild = subprocess.Popen([sys.executable, '-c', 'input()'], stdin=-1)\n"
+                "import subprocess, sys\n"
+                "child = subprocess.Popen([sys.executable, '-c', 'input()'], stdin=-1)\n"
                 "later(child.communicate, b'\\n')"
             ),
             "another program",
