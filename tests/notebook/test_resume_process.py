@@ -43,6 +43,7 @@ def extend(kind):
     setattr(kind, "unit", "m")
 extend(fractions.Fraction)
 colorsys.ONE_THIRD = 0.25
+colorsys.__all__.append('extra')
 suffix_map[".a"] = ".b"
 plain_ascii = ascii
 builtins.ascii = lambda value: plain_ascii(value) + "?"
@@ -61,7 +62,8 @@ for step in range(4):
     signal.raise_signal(signal.SIGUSR1)
     half = fractions.Fraction(1, 2)
     seen += [own.tick(), textwrap.dedent(" x"), dedent(" y"), half.twice, half.unit, ascii(1)]
-    seen += [colorsys.ONE_THIRD, sys.modules["mimetypes"].suffix_map[".a"], os.environ["SERVICE_TOKEN"]]
+    seen += [colorsys.ONE_THIRD, colorsys.__all__[-1]]
+    seen += [sys.modules["mimetypes"].suffix_map[".a"], os.environ["SERVICE_TOKEN"]]
     seen += [plt.get_fignums(), len(plt.gca().lines), hash('word') == first_hash]
     reached(step, 2)
 builtins.ascii = plain_ascii

@@ -26,6 +26,7 @@ from lakeshore.cells.resume.process.addresses import ABSENT, Address, address_of
 from lakeshore.cells.resume.process.survey import Finding, Survey, signature_of
 from lakeshore.cells.resume.process.user_code import Code, UserCode, home_of, ignoring_errors, is_users
 from lakeshore.cells.table import Table
+from lakeshore.cells.updates import set_items
 from lakeshore.functions.capture import type_name
 from lakeshore.functions.reference import reference_of
 from lakeshore.text import some
@@ -44,11 +45,11 @@ class _Suspect(NamedTuple):
 
 @dataclass(slots=True)
 class _Saved:
-    """The attributes in a snapshot, the items of libraries' dicts, and the variables that are such dicts."""
+    """The attributes in a snapshot, the items of libraries' containers, and the variables for those."""
 
     assigned: dict[Address, Any] = field(default_factory=dict)
     suspects: dict[Address, _Suspect] = field(default_factory=dict)
-    items: dict[Address, list[tuple[Any, Any]]] = field(default_factory=dict)
+    items: dict[Address, list[Any]] = field(default_factory=dict)
     aliases: dict[str, Address] = field(default_factory=dict)
 
 
@@ -125,11 +126,12 @@ class Attributes(Aspect):
 
     def _add_items(self, saved: _Saved, address: Address) -> None:
         container = address.read()
-        if not issubclass(type(container), dict) or is_own(sys.modules.get(address.module)):
+        if not issubclass(type(container), (dict, list, set)) or is_own(sys.modules.get(address.module)):
             return
-        if container is sys.modules or libraries.is_instance(container, "matplotlib", "RcParams"):
+        # These are among the surroundings, or belong to the process.
+        if address.module == "sys" or libraries.is_instance(container, "matplotlib", "RcParams"):
             return
-        items = list(dict.items(container))
+        items = list(dict.items(container) if isinstance(container, dict) else container)
         if not self._can_pickle(items):
             raise Obstacle(f"an item of `{address}` cannot be pickled. Use `run.checkpoint` instead")
         saved.items[address] = items
@@ -154,9 +156,7 @@ class Attributes(Aspect):
                 address.write(value)
         for address, items in objects.items.items():
             with _restoring(address):
-                container = address.follow()
-                container.clear()
-                container.update(items)
+                set_items(address.follow(), items)
         for name, address in objects.aliases.items():
             self.session.namespace[name] = address.follow()
 
@@ -193,7 +193,9 @@ def _assigned_by(code: UserCode) -> Iterator[Address]:
 
 def _containers_changed_by(code: UserCode) -> Iterator[Address]:
     for each in code.codes:
-        for name in each.effects.with_new_items:
+        methods = [call.function for call in each.effects.calls if call.function.attributes]
+        receivers = [method._replace(attributes=method.attributes[:-1]) for method in methods]
+        for name in (*each.effects.with_new_items, *receivers):
             address = address_of(name, each) if name.attributes else _imported_as(name, each)
             if address is not None:
                 yield address
@@ -224,6 +226,8 @@ def _has_own_attributes(address: Address) -> bool:
 
 
 def _is_credential(address: Address, value: object) -> bool:
+    if is_own(sys.modules.get(address.module)):  # its globals are stored like variables
+        return False
     return type(value) is str and environment.is_private(str(address.steps[-1]), value)
 
 

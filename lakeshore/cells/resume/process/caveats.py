@@ -12,7 +12,7 @@ from typing import Any, Final, TypedDict
 from blake3 import blake3
 
 from lakeshore.analysis.modules import is_own
-from lakeshore.analysis.primitives import ATOMS
+from lakeshore.analysis.primitives import ATOMS, PLAIN_TYPES
 from lakeshore.analysis.side_effects import BareCall
 from lakeshore.cells import libraries
 from lakeshore.cells.resume.aspects import Aspect, Session
@@ -184,7 +184,8 @@ def _library_function(call: BareCall, code: Code) -> str | None:
     start = code.variable(call.function)
     address = address_of(call.function, code)
     if address is not None and call.function.attributes:
-        return None if is_own(sys.modules.get(address.module)) else str(address)
+        is_saved = is_own(sys.modules.get(address.module)) or type(address.parent.follow()) in PLAIN_TYPES
+        return None if is_saved else str(address)
     if call.function.attributes or not callable(start) or is_users(start):
         return None
     # It was imported by name. Its module may be a private one of its library.

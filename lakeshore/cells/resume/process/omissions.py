@@ -14,6 +14,7 @@ from lakeshore.cells.ending import variables_in
 from lakeshore.cells.resume.aspects import Aspect
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.cells.resume.process.user_code import Code, UserCode, ignoring_errors, is_users, layers_of
+from lakeshore.cells.trained.reducers import reducer_for
 from lakeshore.functions.capture import type_name
 
 _GENERATORS: Final = (
@@ -71,7 +72,7 @@ def _check_pickles(instances: list[Any]) -> None:
         )
     methods = [vars(base).get(name) for base in kind.__mro__[:-1] for name in _PICKLING_METHODS]
     methods = [method for method in methods if method is not None]
-    if not methods or issubclass(kind, type):
+    if not methods or issubclass(kind, type) or reducer_for(kind) is not None:
         return
     # Libraries omit many caches that they compute again, but a generator cannot be.
     matters = _is_data if any(map(is_users, methods)) else _is_generator
