@@ -8,6 +8,7 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
+from lakeshore.analysis import bytecode
 from lakeshore.analysis.primitives import ATOMS, PLAIN_TYPES
 from lakeshore.cells import arrays, libraries
 from lakeshore.cells.ending import variables_in
@@ -45,7 +46,7 @@ class Omissions(Aspect):
         code = UserCode.of_cell(self.session)
         for cached in code.caches:
             _check_cache(cached)
-        if any("id" in each.code.co_names and "id" not in each.names for each in code.codes):
+        if any("id" in bytecode.globals_read(each.code) and "id" not in each.names for each in code.codes):
             self._check_ids(objects)
 
     def _check_ids(self, objects: Sequence[Any]) -> None:
