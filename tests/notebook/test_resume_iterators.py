@@ -2,7 +2,7 @@
 
 import pytest
 from resuming import ALWAYS, same_as_plain, times_run
-from running import project
+from running import RUN, project
 
 
 @pytest.fixture(scope="module")
@@ -53,6 +53,13 @@ seen += [modes(), bar.n, finished.n]
     assert times_run(notebook, (1, 0)) == 1
     assert "after" in shown.text
     assert "6/6" in shown.text
+
+
+def test_a_block_that_cannot_be_continued_is_named(notebook):
+    notebook.ok("import threading")
+    shown = notebook.run(RUN + "with threading.Condition():\n    for step in range(2):\n        pass")
+    assert shown.error is None
+    assert "`Condition`" in shown.text
 
 
 def test_training_continues_within_an_epoch_and_within_the_modes_of_pytorch(notebook):

@@ -20,8 +20,12 @@ _CLASSES: Final = (
     ("contextlib", "closing"),
     ("contextlib", "nullcontext"),
     ("contextlib", "suppress"),
-    ("io", "IOBase"),
     ("tqdm.std", "tqdm"),
+    # `lakeshore.cells.resume.files` opens these again.
+    ("io", "IOBase"),
+    ("tempfile", "TemporaryDirectory"),
+    ("tempfile", "_TemporaryFileWrapper"),
+    ("torch.utils.tensorboard.writer", "SummaryWriter"),
     # These change the settings that are sent with every cell, or the working directory.
     ("contextlib", "chdir"),
     ("numpy", "errstate"),

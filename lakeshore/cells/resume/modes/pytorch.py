@@ -16,7 +16,7 @@ from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.patching import Patches, tolerating
 
 MODULE: Final = "torch.autograd.grad_mode"
-_DEVICES: Final = ("cpu", "cuda", "mps", "xpu")
+_DEVICES: Final = ("cpu", "cuda", "hpu", "mps", "xla", "xpu")
 _KERNELS: Final = ("cudnn", "flash", "math", "mem_efficient", "overrideable")
 
 
@@ -105,7 +105,9 @@ def read() -> Saved | None:
 
 
 def _read_autograd(torch: Any) -> _Autograd:
-    devices = _DEVICES if hasattr(torch, "get_autocast_dtype") else ()  # since PyTorch 2.4
+    devices: list[str] = []
+    if hasattr(torch, "get_autocast_dtype"):  # since PyTorch 2.4
+        devices = [*_DEVICES, torch._C._get_privateuse1_backend_name()]
     autocasts = [
         _Autocast(device, torch.is_autocast_enabled(device), torch.get_autocast_dtype(device))
         for device in devices
