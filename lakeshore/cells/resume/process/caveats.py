@@ -26,7 +26,7 @@ _WITHOUT_LOST_STATE: Final = (
     "json.", "pickle.", "pprint.", "urllib.", "asyncio.", "IPython.", "rich.", "tqdm.", "PIL.", "joblib.",
     "nltk.download", "datasets.", "huggingface_hub.", "lakeshore.", "torch.save", "torch.serialization.save",
     "torch.cuda.", "torch.mps.", "torch.accelerator.", "torch.compiler.", "torch._dynamo.", "torch.testing.",
-    "torch.onnx.", "torchvision.", "dotenv.",
+    "torch.onnx.", "torchvision.", "dotenv.", "safetensors.", "h5py.", "pyarrow.", "cv2.imwrite",
     # A snapshot has their state.
     "random.", "numpy.", "pandas.", "matplotlib.", "seaborn.", "sklearn.", "logging.", "warnings.",
     "signal.signal", "torch.set_", "torch.manual_seed", "torch.random.", "torch.use_deterministic_algorithms",
