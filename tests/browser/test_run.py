@@ -182,8 +182,28 @@ def test_an_interrupt_detaches_and_the_button_cancels(project: Project) -> None:
 
     output.get_by_role("button", name="Cancel").click()
     output.locator(STATUS, has_text="cancelled on this machine").wait_for()
-    output.get_by_role("button").wait_for(state="hidden")
+    expect_buttons(output, "Load variables")
     assert project.states() == ["cancelled"]
+
+
+def test_the_buttons_of_a_detached_cell_and_of_its_panel_load_its_snapshot(project: Project) -> None:
+    lab = project.front
+    cell = "%%lakeshore run gpu\nlosses = []\nfor n in range(3):\n    losses.append(n)\npause()"
+    project.open("%env LAKESHORE_SNAPSHOT_EVERY=0", cell)
+    output = lab.output(2)
+    lab.run_all()
+    project.await_pause()
+    output.locator(STATUS, has_text=re.compile(r"saved \d+ s ago")).wait_for()
+    lab.command("notebook:interrupt-kernel")
+    output.get_by_role("button", name="Load variables").click()
+    output.locator(STATUS, has_text="as of its snapshot").wait_for()
+    assert lab.execute("print(losses); del losses") == "[0, 1, 2]\n"
+
+    panel = lab.cell("%lakeshore stream _lakeshore")
+    panel.get_by_role("button", name="Load variables").click()
+    panel.get_by_text("as of its snapshot").wait_for()
+    assert lab.execute("print(losses)") == "[0, 1, 2]\n"
+    project.go()
 
 
 def test_the_panel_of_a_cell_loads_its_variables_also_in_a_later_kernel(project: Project) -> None:
