@@ -38,6 +38,8 @@ class Saving:
     def note(self, report: SavingReport | None) -> None:
         """Record the result of a read of the job's journal, even if it found nothing new."""
         now = time.time()
+        if not _is_report(report):  # any worker can write to the journal
+            report = None
         self.report = report
         if report is not None and report["saved_at"] not in (None, self._reported_at):
             self._reported_at = report["saved_at"]
@@ -52,11 +54,14 @@ class Saving:
         return within_job(self._saved_at, row)
 
     def text(self, row: Mapping[str, Any], *, is_lasting: bool = False) -> str:
-        """Return "saved 2 min ago", or "". A text that `is_lasting` is never updated, so it has the time."""
+        """Return "saved 2 min ago (14:02)", or "". A text that `is_lasting` has a date instead of an age."""
         saved_at = self.saved_at(row)
         if saved_at is None:
             return ""
-        text = f"saved at {timestamp(saved_at)}" if is_lasting else f"saved {ago(saved_at)}"
+        if is_lasting:
+            text = f"saved at {timestamp(saved_at)}"
+        else:  # a notebook may be saved at any moment, and then keeps the text
+            text = f"saved {ago(saved_at)} ({time.strftime('%H:%M', time.localtime(saved_at))})"
         if row["state"] == State.QUEUED or absence(row, time.time()):
             text += ", and will resume from there"
         return text
@@ -80,10 +85,18 @@ class Saving:
 
     def read(self, facts: StoredFacts) -> None:
         """Read whatever is new in the job's journal."""
-        # Any worker can write to the journal, and a damaged one must not keep a job from being shown.
+        # A damaged journal must not keep a job from being shown.
         with contextlib.suppress(WireError, LookupError, TypeError, ValueError):
             facts.read(until_ending=True)
             self.note(facts.saving)
+
+
+def _is_report(value: Any) -> bool:
+    match value:
+        case {"saved_at": float() | None, "obstacle": str() | None, "notes": list(), "remarks": list()}:
+            is_time = math.isfinite(value["saved_at"] or 0.0)
+            return is_time and all(type(text) is str for text in value["notes"] + value["remarks"])
+    return False
 
 
 def may_have_snapshots(row: Mapping[str, Any]) -> bool:

@@ -54,12 +54,17 @@ def laptop(start, far):
     return start(LAKESHORE_URL=far.url, LAKESHORE_LARGE_VARIABLE="1M", **ALWAYS)
 
 
+def await_status(kernel, text):
+    while text not in str(kernel.client.get_iopub_msg(timeout=90)["content"].get("data")):
+        pass
+
+
 def interrupted(kernel, cell, once=None):
     """Run a cell, and detach from it once it has paused and its status line has the text `once`."""
 
     def interrupt():
-        while once and once not in str(kernel.client.get_iopub_msg(timeout=90)["content"].get("data")):
-            pass
+        if once is not None:
+            await_status(kernel, once)
         kernel.manager.interrupt_kernel()
 
     seen = kernel.run(cell, then=interrupt)
@@ -90,7 +95,7 @@ def test_the_model_can_be_loaded_while_it_trains(k, other):
 
 
 def test_a_cell_warns_of_a_second_job_if_a_loaded_variable_was_changed(k):
-    interrupted(k, RUN + TRAINING + " # again\ndone = True")
+    interrupted(k, RUN + TRAINING + "\ndone = True")
     k.ok("first = _lakeshore", "%lakeshore load first --now", "model.clear(); model.append(-1)")
     (k.folder / "go").touch()
     seen = k.run(RUN + TRAINING + "\ndone = True")
@@ -128,11 +133,27 @@ def test_the_note_of_a_resumed_cell_appears_under_auto_and_in_a_later_kernel(k, 
 
 
 def test_a_job_that_is_killed_for_good_leaves_the_variables_of_its_snapshot(k, other):
-    seen = k.run(RUN + TRAINING.replace("pause()", "kill()"))
+    files = "log = open('log.txt', 'w'); logs = [log]\n"
+    seen = k.run(RUN + files + TRAINING.replace("pause()", "kill()"))
     assert seen.error == "InvocationFailed"
     assert "the notebook has those of its snapshot of 20" in seen.text
-    assert k.ok("alias, epoch") == "([0, 1, 2, 3], 4)"
+    assert "`log` could not be returned" in seen.text
+    assert "`logs` lacks" in seen.text
+    assert k.ok("alias, epoch, 'log' in dir()") == "([0, 1, 2, 3], 4, False)"
     assert other.ok(f"%lakeshore load {k.ok('_lakeshore')}", "model") == "[0, 1, 2, 3]"
+
+
+def test_a_job_that_waits_to_resume_says_so_and_has_variables_if_it_is_cancelled(k, other):
+    def cancel_between_attempts():
+        other.ok("%lakeshore pause q")
+        (k.folder / "go").touch()
+        await_status(k, "and will resume")
+        assert other.ok("%lakeshore load waiting --now", "model") == "[0, 1, 2, 3]"
+        other.ok("%lakeshore cancel waiting", "%lakeshore resume q")
+
+    cell = f"%%lakeshore run q --retries 1 --name waiting\n{TRAINING}; kill()"
+    assert k.run(cell, then=cancel_between_attempts).error == "InvocationCancelled"
+    assert k.ok("alias") == "[0, 1, 2, 3]"
 
 
 def test_a_snapshot_replaces_the_held_groups_that_it_has_dissolved(k):
