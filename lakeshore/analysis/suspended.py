@@ -14,7 +14,7 @@ import functools
 import gc
 import inspect
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from types import CellType, CodeType, FunctionType, GeneratorType
 from typing import Any, Final, NamedTuple
 
@@ -57,7 +57,7 @@ class Position(NamedTuple):
 class Frame(NamedTuple):
     """The state of a suspended generator. A variable that inner functions share is given as its cell."""
 
-    function: FunctionType
+    function: Callable[..., Any]
     position: Position
     variables: dict[str, Any]
     stack: list[Any]
@@ -226,7 +226,9 @@ class _Values:
     items: list[Any]
 
     def __iter__(self) -> Iterator[Any]:
-        return iter(vars(self).pop("items"))
+        items = self.items
+        del self.items
+        return iter(items)
 
 
 def _count_of_values(position: Position) -> int:

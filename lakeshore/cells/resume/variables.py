@@ -10,7 +10,7 @@ from lakeshore.cells.ending import apply, variables_in
 from lakeshore.cells.parcel import Packer, Parcel, unpack
 from lakeshore.cells.resident.stay import Preview, Stay
 from lakeshore.cells.resume import live
-from lakeshore.cells.resume.aspects import Aspect
+from lakeshore.cells.resume.aspects import Aspect, Rebuild
 from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
 from lakeshore.cells.table import Table
 from lakeshore.operations.stored import Ending
@@ -28,10 +28,10 @@ def pack(
     def reduce(obj: object) -> Any:
         for aspect in aspects:
             rebuild = aspect.reduce(obj)
-            if type(rebuild) is tuple:
-                return rebuild
-            if rebuild is not None:
+            if isinstance(rebuild, Rebuild):
                 return live.reduction(obj, rebuild)
+            if rebuild is not None:
+                return rebuild
         return None
 
     table = stay.table.fork(reduce)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import importlib.util
 import inspect
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from types import BuiltinMethodType, FunctionType, MethodDescriptorType, MethodType, ModuleType
 from typing import Any, Final
 
@@ -63,7 +63,7 @@ def _drop_listings(variables: dict[str, Any]) -> None:
             variables[name] = None
 
 
-def _home_of(function: FunctionType, namespace: dict[str, Any]) -> Any:
+def _home_of(function: Callable[..., Any], namespace: dict[str, Any]) -> Any:
     """Return the object whose pickle leads to a function's globals."""
     names = function.__globals__
     if names is namespace:

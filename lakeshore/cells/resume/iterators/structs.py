@@ -104,7 +104,7 @@ def _reduce_batched(obj: Any) -> Rebuild:
     if not _field(obj, "source"):
         return _EXHAUSTED
     (source,) = _parts(obj)
-    options = {}
+    options: dict[str, bool] = {}
     if sys.version_info >= (3, 13):
         options["strict"] = _flag(obj, "is_strict")
     return Rebuild(_call, (type(obj), (Started(source), _field(obj, "size")), options))

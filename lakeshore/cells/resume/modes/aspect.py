@@ -86,7 +86,7 @@ class Modes(Aspect):
         if objects.torch is not None:
             pytorch.write(objects.torch)
         if objects.joblib is not None:
-            importlib.import_module("joblib.parallel")._backend.config = objects.joblib
+            sys.modules["joblib.parallel"]._backend.config = objects.joblib
         if self._threads is not None:
             importlib.import_module("threadpoolctl").threadpool_limits(self._threads)
         for name, stream in objects.streams.items():

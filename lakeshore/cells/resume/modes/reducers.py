@@ -59,7 +59,7 @@ def _reduce_joblib_default(sentinel: Any) -> Rebuild | None:
 
 
 def _joblib_default(name: str) -> Any:
-    return importlib.import_module("joblib.parallel").default_parallel_config[name]
+    return sys.modules["joblib.parallel"].default_parallel_config[name]
 
 
 def _reduce_limiter(limiter: Any) -> Rebuild:
