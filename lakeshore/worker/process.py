@@ -62,7 +62,7 @@ from lakeshore import posix, settings, wire
 from lakeshore.errors import ClaimLost, DispatchError
 from lakeshore.locks import Lock
 from lakeshore.planes.contract import Claimed, Plane
-from lakeshore.worker import pipe
+from lakeshore.worker import crashes, pipe
 from lakeshore.worker.child_process import ChildProcess
 from lakeshore.worker.disturbance import DRAIN_WAIT, wait_for
 from lakeshore.worker.heartbeat import RunningJob
@@ -349,6 +349,8 @@ class _Conversation:
         self._frames = 0
         self._is_finishing = False
         self._is_leaving = False
+        self._has_new_snapshot = False  # whether the job's checkpoint is a snapshot of this attempt
+        self._has_resumed_snapshot = False
         self._holdings: Holdings | None = None
         self._refusal: Failed | None = None  # set if a piece of a large result or a notification is rejected
 
@@ -430,6 +432,7 @@ class _Conversation:
         elif kind == "has_own_checkpoints":
             self._answer(lambda: journals.has_own_checkpoints)
         elif kind == "rewind":
+            self._has_resumed_snapshot = True
             self._child.drain(self._print, is_waiting=True)
             self._answer(journals.rewind)
         elif kind == "start_over":
@@ -478,6 +481,11 @@ class _Conversation:
             if self._saves is not None:
                 self._saves.note_frames(frames)
             is_stored = self._journals.checkpoint(frames, more=more, wait=wait, is_snapshot=is_snapshot)
+            if not is_snapshot:
+                self._has_new_snapshot = False
+                self._has_resumed_snapshot = False
+            elif is_stored:
+                self._has_new_snapshot = True
             if self._saves is not None and is_stored:
                 self._saves.note_stored()
         finally:
@@ -589,7 +597,20 @@ class _Conversation:
         how = how_ended(code, child.memory_kills, self._journals.usage)
         if lived:
             how = "closed its connection to the worker (did it close all file descriptors?) and was killed"
-        return Failed("ProcessDied", f"the job's process {how}{output}", frames=self._frames)
+        elif code < 0 and self._may_resume() and crashes.forgive(self._journals, how):
+            return Stopped("release", None, self._frames)
+        advice = ""
+        if self._has_new_snapshot or self._has_resumed_snapshot:
+            advice = (
+                f". To continue from the cell's snapshot, run: %lakeshore requeue {self._name[0]} --resume"
+            )
+        return Failed("ProcessDied", f"the job's process {how}{advice}{output}", frames=self._frames)
+
+    def _may_resume(self) -> bool:
+        """Return whether a cell that was killed has got further, and did not run out of memory."""
+        usage = self._journals.usage
+        lacks_memory = self._child.memory_kills.has_risen() or (usage is not None and usage.is_near_limit)
+        return self._has_new_snapshot and not lacks_memory
 
 
 def _is_internal(line: str) -> bool:

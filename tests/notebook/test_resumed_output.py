@@ -5,8 +5,8 @@ import subprocess
 import sys
 
 import pytest
-from resuming import ALWAYS, CRASH, RETRIED
-from running import project
+from resuming import ALWAYS, CRASH, RETRIED, times_run
+from running import RUN, project
 
 from lakeshore import Dispatch
 from lakeshore.operations.metrics import JobMetrics
@@ -99,3 +99,26 @@ del fragile
     seen = notebook.run(RETRIED + cell)
     assert "started again" in seen.text
     assert left_in_cell(seen) == ("0\n1\n2\n", [])
+
+
+def test_a_cell_resumes_after_a_crash_of_its_process_unless_the_crash_repeats(start):
+    cell = """
+for step in range(4):
+    print(step)
+    if step == 2 and not os.path.exists("repaired"):
+        os.kill(os.getpid(), signal.SIGSEGV)
+    reached(f"crash {step}", "crash 1")
+"""
+    notebook = start(**ALWAYS)
+    notebook.ok(CRASH)
+    seen = notebook.run(RUN + cell)
+    assert seen.error == "InvocationFailed"
+    assert "the job ran again, because its process was killed by SIGSEGV" in seen.text
+    assert [times_run(notebook, f"crash {step}") for step in range(3)] == [1, 2, 0]
+
+    (notebook.folder / "repaired").mkdir()
+    notebook.ok(re.search(r"%lakeshore requeue \w+ --resume", seen.text)[0])
+    job = re.search(r"job (\w{26})", seen.text)[1]
+    seen = notebook.run(RUN.replace("\n", f" --attach {job}\n") + cell)
+    assert seen.error is None, seen.text
+    assert left_in_cell(seen) == ("0\n1\n2\n3\n", [])

@@ -8,6 +8,7 @@ from typing import Final
 from lakeshore.errors import DispatchError
 from lakeshore.locks import RLock
 from lakeshore.operations.stored import SavingReport, saving_frames
+from lakeshore.worker.crashes import crashes_in
 from lakeshore.worker.output import Sink
 
 _OBSTACLE: Final = "obstacle"
@@ -34,6 +35,13 @@ class Report:
             if type(value) is dict and _OBSTACLE in value:
                 why = f"it could not be saved: {value[_OBSTACLE]}"
         self.notes.append(f"the cell started again from its first line, because {why}")
+
+    def note_crashes(self) -> None:
+        """Warn of the crashes of earlier attempts, which have not failed the job."""
+        for how in crashes_in(self._sink.remembered()):
+            note = f"the job ran again, because its process {how}"
+            if note not in self.notes:
+                self.notes.append(note)
 
     def note_obstacle(self, obstacle: str) -> None:
         """Report why the cell cannot be saved, also to the next attempt."""

@@ -102,6 +102,7 @@ class Session:
         self._report = Report(sink)
         if earlier is not None:
             self._report.notes += earlier["notes"]
+            self._report.note_crashes()
         elif run.fence > 1:
             self._report.note_restart()
         self._pace = self._new_pace()

@@ -12,7 +12,7 @@ from lakeshore import HttpDispatch, SyncQueue, WaitTimeout, run, thunk, wire
 from lakeshore.errors import DispatchError, NotSupported
 from lakeshore.notebook.panels.job_feeds import JobFeed
 from lakeshore.operations.metrics import JobMetrics
-from lakeshore.worker import checkpoints, log_buffer, output
+from lakeshore.worker import checkpoints, crashes, log_buffer, output
 from lakeshore.worker.heartbeat import RunningJob
 from lakeshore.worker.journals import Flusher, Journals
 
@@ -59,10 +59,10 @@ def training():
     return steps
 
 
-def play(plane, id, steps, crashes=(), look=bool):
-    """Run the steps. For each crash (saved, reached), lose the steps from `saved` up to `reached`."""
+def play(plane, id, steps, losses=(), look=bool):
+    """Run the steps. For each loss (saved, reached), lose the steps from `saved` up to `reached`."""
     plane.submit("gpu", b"e", id=id)
-    for saved, reached in [*crashes, (None, len(steps))]:
+    for saved, reached in [*losses, (None, len(steps))]:
         sink = attempt(plane)
         found = sink.snapshot(checkpoints.read)
         if found is not None:
@@ -304,3 +304,11 @@ def test_a_job_that_raised_resumes_its_logged_curve_and_its_run_time(q, plane, i
     metrics.poll()
     assert list(metrics.goals) == ["size"]
     assert metrics.earlier_seconds > 0
+
+
+def test_a_job_resumes_from_a_limited_number_of_crashes(plane):
+    plane.submit("gpu", b"e", id="job")
+    for _ in range(crashes.MOST_CRASHES):
+        assert crashes.forgive(attempt(plane), "was killed")
+        plane.release("job", "w")
+    assert not crashes.forgive(attempt(plane), "was killed")
