@@ -23,6 +23,7 @@ from lakeshore.cells.request import FORMATS, HELD_FORMAT, Cell, sources_of
 from lakeshore.cells.resident import residence
 from lakeshore.cells.resident.request import Residency, without_residency
 from lakeshore.cells.resident.stay import Stay, defining
+from lakeshore.cells.resume.files import backups
 from lakeshore.cells.resume.session import Session, latest_snapshot
 from lakeshore.cells.resume.snapshots import Snapshot
 from lakeshore.cells.shell import JobShell, apply_settings, job_shell, read_settings, register_sources
@@ -78,6 +79,7 @@ def run_cell(parts: list[Any], *, cell: Cell) -> None:
     may_run_again = error is not None and (cell["may_retry"] or isinstance(error, JobCancelled))
     if not may_run_again:
         environment.discard(run.invocation_id or "")
+        backups.discard(run.invocation_id or "")
     if error is not None:
         from_the_cell_on = error.__traceback__ and error.__traceback__.tb_next
         raise error.with_traceback(from_the_cell_on)

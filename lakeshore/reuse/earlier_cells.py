@@ -12,6 +12,7 @@ from lakeshore.cells import surroundings
 from lakeshore.cells.parcel import PROGRESS_BAR
 from lakeshore.cells.request import Cell, GeneratorIdentity, VariableIdentity, cell_of
 from lakeshore.errors import UnpackError
+from lakeshore.operations.metrics import status_of
 from lakeshore.operations.stored import StoredFacts
 from lakeshore.operations.summary import run_time
 from lakeshore.planes.contract import JobRow, Plane
@@ -72,10 +73,17 @@ class Earlier:
         return "same"
 
     @property
+    def seconds(self) -> float:
+        """How long the job has run. The last attempt of a cell that has resumed is only a part of that."""
+        seconds = run_time(self.row, time.time()) or 0.0
+        if self.row["fence"] > 1:
+            seconds += status_of(self.plane, self.row["id"]).earlier_seconds
+        return seconds
+
+    @property
     def is_worth_asking(self) -> bool:
         """Whether running the cell again would cost more than a question."""
-        seconds = run_time(self.row, time.time()) or 0.0
-        return self.row["state"] not in TERMINAL or seconds >= WORTH_ASKING_SECONDS
+        return self.row["state"] not in TERMINAL or self.seconds >= WORTH_ASKING_SECONDS
 
 
 def find(
@@ -210,9 +218,8 @@ def _compare_journal(earlier: Earlier, cell: Cell, jobs: KernelJobs) -> None:
     if earlier.row["state"] == State.SUCCEEDED and stored.ending is None:
         found.changed.append("the job's stored data")
     if earlier.envelope.cfg.get("process") != jobs.process and earlier.row["state"] == State.SUCCEEDED:
-        seconds = run_time(earlier.row, time.time()) or 0.0
         longest = set_up.LONGEST_SECONDS if cell["own_imports"] else WORTH_ASKING_SECONDS
-        earlier.is_repeatable = seconds < longest and set_up.can_repeat(stored)
+        earlier.is_repeatable = earlier.seconds < longest and set_up.can_repeat(stored)
         if not earlier.is_worth_asking:
             earlier.unstored = _unstored(stored)
     found.unsure += _differing_generators(earlier.cell, cell, stored)

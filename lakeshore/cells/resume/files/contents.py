@@ -7,15 +7,12 @@ import functools
 import json
 import os
 import pkgutil
-import shutil
 import time
 from collections.abc import Callable, Iterator
-from pathlib import Path
 from typing import Any, Final, TypedDict
 
-from lakeshore import settings
 from lakeshore.cells.resume.aspects import Aspect, Rebuild, Session
-from lakeshore.cells.resume.files import native, paths
+from lakeshore.cells.resume.files import backups, native, paths
 from lakeshore.cells.resume.files.events import Observer
 from lakeshore.cells.resume.files.memory_maps import MemoryMaps
 from lakeshore.cells.resume.files.remains import Remains, StoredRemains
@@ -25,13 +22,11 @@ from lakeshore.cells.resume.obstacles import CannotResume
 from lakeshore.context import run
 from lakeshore.patching import Patches
 from lakeshore.shipping import traces
-from lakeshore.shipping.cluster_sharing import STATE
 from lakeshore.tracking import accesses
+from lakeshore.worker.os_process import process_token
 
 _MOST_SYNCED: Final = 100
 """The number of files for which a snapshot waits until they are on the disk."""
-_ABANDONED_SECONDS: Final = 7 * 24 * 3600
-"""The age at which the backups of a job that was killed for good are deleted."""
 
 
 class _Facts(TypedDict):
@@ -83,15 +78,10 @@ class FileContents(Aspect):
             try:
                 yield
             finally:
+                if observer.log is not None and self.session.sink.process == process_token():
+                    observer.writers.flush()  # if the cell has failed, a retry has to undo this data too
+                    self._remains.explain()
                 observer.writers.release()
-                if observer.log is not None:
-                    observer.log = None
-                    self._finish()
-
-    def _finish(self) -> None:
-        self._remains.explain()
-        with accesses.unobserved():
-            shutil.rmtree(self._backups(), ignore_errors=True)
 
     def reduce(self, obj: Any) -> Rebuild | None:
         """Rebuild a writable memory map."""
@@ -143,21 +133,16 @@ class FileContents(Aspect):
 
     def stored(self) -> None:
         """Start a new undo log."""
-        backups = self._backups()
+        job = self.session.job
         remember = functools.partial(self._remember_change, self._tag)
         with self._observer.lock, accesses.unobserved():
             if self._observer.log is None:
-                _delete_abandoned(backups.parent)
-            shutil.rmtree(backups, ignore_errors=True)
+                backups.discard_abandoned(job)
+            backups.discard(job)
             # The backups of an attempt that has lost its claim must not mix with those of the next.
-            self._observer.log = UndoLog(backups / f"{run.fence}-{self._tag}", remember)
+            self._observer.log = UndoLog(backups.folder_of(job) / f"{run.fence}-{self._tag}", remember)
         for path in self._mapped:
             self._observer.before_mapping(path)
-
-    def _backups(self) -> Path:
-        if settings.allocation() is None:
-            return settings.read().home / "backups" / self.session.job
-        return run.root / STATE / "backups" / self.session.job  # the next attempt may run on another node
 
     def _remember_change(self, tag: str, change: Change) -> None:
         self.session.sink.remember({tag: json.dumps(_Remembered(change=change))})
@@ -226,10 +211,3 @@ class _MakeFolder:
 
     def __reduce__(self) -> Any:
         return pkgutil.resolve_name, ("os:mkdir",)
-
-
-def _delete_abandoned(folder: Path) -> None:
-    with contextlib.suppress(OSError):  # there are none, or another job is deleting them
-        for of_job in folder.iterdir():
-            if time.time() - of_job.stat().st_mtime > _ABANDONED_SECONDS:
-                shutil.rmtree(of_job, ignore_errors=True)

@@ -11,7 +11,7 @@ from types import FrameType
 from typing import TypedDict
 
 from lakeshore.analysis.bytecode import identifiers
-from lakeshore.analysis.modules import is_standard_or_ours, names_installed_module
+from lakeshore.analysis.modules import is_fixed_path, is_standard_or_ours
 from lakeshore.cells.resume.aspects import Session
 from lakeshore.cells.resume.files.paths import entries_under, is_folder, shown, version_of
 
@@ -195,8 +195,7 @@ def _callers() -> Iterator[FrameType]:
 
 
 def _is_of_library(frame: FrameType) -> bool:
-    name = frame.f_globals.get("__name__")
-    return name != "__main__" and names_installed_module(name)
+    return is_fixed_path(frame.f_code.co_filename)
 
 
 def _is_called_by_user() -> bool:
