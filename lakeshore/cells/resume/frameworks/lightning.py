@@ -260,4 +260,6 @@ class LightningTraining(Training):
 
 def _beneath(stream: Any) -> Any:
     """Return the stream that Rich has replaced while it draws a bar."""
-    return stream.rich_proxied_file if libraries.is_instance(stream, "rich.file_proxy", "FileProxy") else stream
+    return (
+        stream.rich_proxied_file if libraries.is_instance(stream, "rich.file_proxy", "FileProxy") else stream
+    )

@@ -291,7 +291,7 @@ def rebuilt(value):
     class Pickler(pickle.Pickler):
         def reducer_override(self, obj):
             rebuild = aspect.reduce(obj)
-            return NotImplemented if rebuild is None else tuple(rebuild)
+            return NotImplemented if rebuild is None else (rebuild.function, rebuild.arguments)
 
     data = io.BytesIO()
     Pickler(data).dump(value)
@@ -338,17 +338,17 @@ def test_the_stream_of_the_job_is_rebuilt_while_the_cell_redirects_it():
     stream = sys.stdout
     aspect = OpenFiles(None)
     with contextlib.redirect_stdout(io.StringIO()):
-        function, arguments = aspect.reduce(stream)
-        assert function(*arguments) is stream
+        rebuild = aspect.reduce(stream)
+        assert rebuild.function(*rebuild.arguments) is stream
 
 
 def test_a_reader_does_not_continue_in_a_file_that_has_changed(job):
     Path("data").write_text("old")
     with open("data", "rb", buffering=0) as file:
-        function, arguments = OpenFiles(None).reduce(file)
+        rebuild = OpenFiles(None).reduce(file)
     Path("data").write_text("newer")
     with pytest.raises(CannotResume, match="`data`"):
-        function(*arguments)
+        rebuild.function(*rebuild.arguments)
 
 
 @pytest.mark.parametrize("opener", [tempfile.TemporaryFile, lambda: gzip.open("log.gz", "wt")])
