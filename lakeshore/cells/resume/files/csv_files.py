@@ -13,8 +13,8 @@ from typing import Any, Final
 
 from lakeshore.cells.resume.aspects import Rebuild
 
-_READER: Final = type(csv.reader([]))
-_WRITER: Final = type(csv.writer(io.StringIO()))
+_READER: Final[Any] = type(csv.reader([]))
+_WRITER: Final[Any] = type(csv.writer(io.StringIO()))
 _FORMAT: Final = (
     "delimiter", "doublequote", "escapechar", "lineterminator", "quotechar", "quoting", "skipinitialspace",
     "strict",

@@ -10,7 +10,7 @@ import threading
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
-from lakeshore.cells.resume.files import paths
+from lakeshore.cells.resume.files import native, paths
 from lakeshore.cells.resume.files.remains import Remains
 from lakeshore.cells.resume.files.undo_log import UndoLog
 from lakeshore.cells.resume.files.writers import Writers, descriptor_of
@@ -42,6 +42,7 @@ class Observer:
         self.writers = Writers(self._before_write, self._before_escape)
         self.lock = RLock()
         self._remains = remains
+        self._redirected: set[str] = set()  # the files to which a running command appends
         self._process = os.getpid()
         self._handler: int | None = None  # the thread that holds the lock to handle an event
         self._handlers: dict[str, Callable[..., None]] = {
@@ -54,6 +55,7 @@ class Observer:
             "os.symlink": self._symlink,
             "os.truncate": self._truncate,
             "sqlite3.connect": self._connect,
+            native.COMMAND_ENDED: self._end_command,
         }
 
     def on_event(self, event: str, arguments: tuple[Any, ...]) -> None:
@@ -251,6 +253,7 @@ class Observer:
                 continue
             if match["operator"] == ">>" or "-a" in match["operator"]:
                 self._append(path)
+                self._redirected.add(path)
             elif self.log is None or paths.version_of(path) is None or path in self._remains.leftovers:
                 self._create(path)
             else:  # the sign may be quoted, so the file must stay as it is
@@ -260,6 +263,12 @@ class Observer:
         if self.log is not None:
             for path in accesses.named_in(texts):
                 self.log.before_exposure(paths.target_of(path))
+
+    def _end_command(self) -> None:
+        while self._redirected:
+            path = self._redirected.pop()
+            if self.log is not None:
+                self.log.resume_counting(path)
 
     def _before_write(self, file: io.FileIO, data: Any) -> None:
         # A snapshot is not observed, but the data that it flushes is the cell's.

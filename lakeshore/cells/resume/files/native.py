@@ -1,4 +1,4 @@
-"""Patch the library functions that write a file or start a program without raising an audit event."""
+"""Patch the functions that write a file, or start or await a program, without raising an audit event."""
 
 from __future__ import annotations
 
@@ -11,6 +11,9 @@ from typing import Any, Final, NamedTuple
 
 from lakeshore.patching import ImportHook, Patches
 from lakeshore.tracking.accesses import EventListener
+
+COMMAND_ENDED: Final = "lakeshore.command_ended"
+"""The event for the end of any program that the cell has started. It has no arguments."""
 
 _Event = tuple[str, tuple[Any, ...]]
 _OVERWRITE: Final = os.O_WRONLY | os.O_CREAT | os.O_TRUNC
@@ -37,49 +40,69 @@ def _spawn(child: Any, command: str, args: Any = (), *_: Any, **__: Any) -> _Eve
     return "os.system", ([command, *args],)
 
 
-class _Site(NamedTuple):
-    """A function, and a function with the same parameters that returns the equivalent audit event.
+def _before(describe: Callable[..., _Event], listener: EventListener, original: Any) -> Any:
+    """Wrap a function. `describe` has the same parameters, and returns the equivalent audit event."""
 
-    They are inner functions, because the cell may already have imported the public ones by name.
-    """
+    @functools.wraps(original)
+    def replacement(*args: Any, **kwargs: Any) -> Any:
+        with contextlib.suppress(Exception):  # it is given a buffer, or reports an invalid argument itself
+            listener(*describe(*args, **kwargs))
+        return original(*args, **kwargs)
+
+    return replacement
+
+
+def _after_exit(listener: EventListener, original: Any) -> Any:
+    """Wrap a method that returns False or None once its program has ended."""
+
+    @functools.wraps(original)
+    def replacement(*args: Any, **kwargs: Any) -> Any:
+        is_running = original(*args, **kwargs)
+        if not is_running:
+            listener(COMMAND_ENDED, ())
+        return is_running
+
+    return replacement
+
+
+class _Site(NamedTuple):
+    """A function to wrap. It is an inner one, since the cell may have imported the public one by name."""
 
     name: str
-    describe: Callable[..., _Event]
+    wrap: Callable[[EventListener, Any], Any]
     class_name: str | None = None
 
 
 _SITES: Final = {
-    "torch.serialization": _Site("_open_zipfile_writer", _torch_save),
-    "safetensors.torch": _Site("serialize_file", _safetensors_save),
-    "safetensors.numpy": _Site("serialize_file", _safetensors_save),
-    "h5py._hl.files": _Site("make_fid", _hdf5_open),
-    "pexpect.pty_spawn": _Site("_spawn", _spawn, class_name="spawn"),  # IPython's `!command`
+    "torch.serialization": [_Site("_open_zipfile_writer", functools.partial(_before, _torch_save))],
+    "safetensors.torch": [_Site("serialize_file", functools.partial(_before, _safetensors_save))],
+    "safetensors.numpy": [_Site("serialize_file", functools.partial(_before, _safetensors_save))],
+    "h5py._hl.files": [_Site("make_fid", functools.partial(_before, _hdf5_open))],
+    "pexpect.pty_spawn": [  # IPython's `!command`
+        _Site("_spawn", functools.partial(_before, _spawn), class_name="spawn"),
+        _Site("isalive", _after_exit, class_name="spawn"),
+    ],
+    "subprocess": [_Site("_handle_exitstatus", _after_exit, class_name="Popen")],
 }
 
 
 @contextlib.contextmanager
 def reporting(listener: EventListener) -> Iterator[None]:
-    """Give `listener` an audit event before each call of these functions in the block."""
+    """Give `listener` an audit event for each call of these functions in the block."""
     patches = Patches()
 
     def patch(site: _Site, module: ModuleType) -> None:
         owner = module if site.class_name is None else getattr(module, site.class_name)
-        patches.add(lambda: owner, site.name, functools.partial(_announcing, site, listener))
+        patches.add(lambda: owner, site.name, functools.partial(site.wrap, listener))
 
-    hook = ImportHook({module: functools.partial(patch, site) for module, site in _SITES.items()})
+    def patch_all(sites: list[_Site], module: ModuleType) -> None:
+        for site in sites:
+            patch(site, module)
+
+    hook = ImportHook({module: functools.partial(patch_all, sites) for module, sites in _SITES.items()})
     hook.start()
     try:
         yield
     finally:
         hook.stop()
         patches.restore()
-
-
-def _announcing(site: _Site, listener: EventListener, original: Callable[..., Any]) -> Callable[..., Any]:
-    @functools.wraps(original)
-    def replacement(*args: Any, **kwargs: Any) -> Any:
-        with contextlib.suppress(Exception):  # it is given a buffer, or reports an invalid argument itself
-            listener(*site.describe(*args, **kwargs))
-        return original(*args, **kwargs)
-
-    return replacement

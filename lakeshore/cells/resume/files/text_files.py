@@ -34,7 +34,8 @@ def position_of(file: io.TextIOWrapper) -> int:
     """
     with contextlib.suppress(OSError):
         return file.tell()
-    end = file.buffer.tell()
+    buffer: Any = file.buffer
+    end = buffer.tell()
     start = _start_of_window(file, end)
     with _ending_at(file, end):
         n_ahead = _count_characters(file)
@@ -52,7 +53,7 @@ def position_of(file: io.TextIOWrapper) -> int:
 
 def _start_of_window(file: io.TextIOWrapper, end: int) -> int:
     """Return a position well before `end` from which the file can be decoded, without changing the file."""
-    buffer = file.buffer
+    buffer: Any = file.buffer
     start = 0
     try:
         if codecs.lookup(file.encoding).name.startswith(_STATELESS):

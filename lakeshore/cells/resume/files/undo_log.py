@@ -171,6 +171,13 @@ class UndoLog:
             file.limit = ANY_SIZE
             write_limit(str(self.folder), file.number, file.limit)
 
+    def resume_counting(self, path: str) -> None:
+        """Attribute a file's present size to the job, but no further growth that is not announced."""
+        file = self._files.get(path)
+        if file is not None and file.limit == ANY_SIZE:
+            file.limit = _size_of(path)
+            write_limit(str(self.folder), file.number, file.limit)
+
     def _file(self, path: str) -> _File | None:
         """Return what is known about a file, or None if the log has no room for it."""
         if path in self._files:

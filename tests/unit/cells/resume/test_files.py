@@ -108,7 +108,7 @@ def test_a_cell_that_was_never_saved_records_nothing(job):
     assert not backups.folder_of("job").exists()
 
 
-@pytest.mark.parametrize("moment", ["between its lines", "after its last line"])
+@pytest.mark.parametrize("moment", ["between its lines", "after its last line", "after a command"])
 def test_a_file_that_another_process_has_extended_is_kept_and_named(job, moment):
     with job.attempt():
         append("shared", "1")
@@ -116,6 +116,8 @@ def test_a_file_that_another_process_has_extended_is_kept_and_named(job, moment)
         job.save()
         append("own", "2")
         append("shared", "2")
+        if moment == "after a command":
+            subprocess.run("echo 3 >> shared; echo 3 >> own", shell=True, check=True)
         append_as_other_process("shared", "x")
         if moment == "between its lines":
             append("shared", "3")
