@@ -37,6 +37,7 @@ for logger in map(logging.getLogger, ("earlier", "own")):
 shutil.rmtree("out")
 os.mkdir("out")
 logging.getLogger("earlier").addHandler(logging.FileHandler("out/earlier.log"))
+given_streams = [sys.stdout]
 def files():
     paths = sorted(pathlib.Path("out").rglob("*"))
     return {str(path): path.is_file() and path.read_bytes() for path in paths}
@@ -66,6 +67,7 @@ with open("out/block.txt", "a") as block:
             is_new = not os.path.exists("out/late.csv")
             with open("out/late.csv", "a") as late:
                 late.write("n\\n" * is_new + f"{n}\\n")
+        print(n, file=given_streams[0])
         reached(n, 2, 4)
 for file in (kept, table, streams["numbers"], handler):
     file.close()
@@ -73,8 +75,8 @@ logging.getLogger("own").removeHandler(handler)
 is_removed = not logging.getLogger("own").handlers
 del rows, streams, handler, file
 """
-    seen = same_as_plain(notebook, START, cell, "files(), is_removed")
-    assert [times_run(notebook, step) for step in range(6)] == [1, 1, 2, 1, 2, 1]
+    seen = same_as_plain(notebook, START, cell, "files(), is_removed, given_streams == [sys.stdout]")
+    assert [times_run(notebook, step) for step in range(6)] == [1, 1, 2, 1, 2, 1], seen.text
     assert "may " not in seen.text
 
 

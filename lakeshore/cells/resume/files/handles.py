@@ -35,7 +35,7 @@ class OpenFiles(Aspect):
     def reduce(self, obj: Any) -> Rebuild | None:
         """Return how to open a file again, or how to rebuild an object that has one."""
         for name, stream in _job_streams.items():
-            if obj is stream and obj is not getattr(sys, name):  # any pickle has the current streams
+            if obj is stream:
                 return Rebuild(_job_stream, (name,))
         kind = type(obj)
         reduce = _BY_TYPE.get(kind)
