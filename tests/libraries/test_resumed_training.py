@@ -101,7 +101,8 @@ def summary(trainer):
     state = trainer.state
     n_callbacks = len(trainer.callback_handler.callbacks)
     logs = list(map(timeless, state.log_history))
-    return weights(trainer.model), logs, state.best_model_checkpoint, n_callbacks, sorted(vars(trainer)), files()
+    rest = state.best_model_checkpoint, n_callbacks
+    return weights(trainer.model), logs, rest, sorted(vars(trainer)), files()
 """
 
 

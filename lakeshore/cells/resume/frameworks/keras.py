@@ -125,7 +125,7 @@ class KerasTraining(Training):
             return original(data)
 
     def _begin_training(self, original: Callable[..., Any], callbacks: Any, *args: Any, **kwargs: Any) -> Any:
-        if callbacks._model is not self._model:
+        if not self._is_own(callbacks):
             return original(callbacks, *args, **kwargs)
         self._callbacks = callbacks.callbacks
         saved = self.saved
@@ -144,6 +144,9 @@ class KerasTraining(Training):
         self.saved = None
         return None
 
+    def _is_own(self, callbacks: Any) -> bool:
+        return vars(callbacks).get("_model") is self._model  # a list that the user has made may have none
+
     def _load(self, checkpoint: Checkpoint) -> None:
         for variable, value in zip(self._variables(), checkpoint.values, strict=True):
             variable.assign(value)
@@ -160,10 +163,12 @@ class KerasTraining(Training):
                 "differ from those of an uninterrupted run"
             )
 
-    def _begin_epoch(self, original: Callable[..., Any], callbacks: Any, epoch: int, *args: Any) -> Any:
-        if callbacks._model is self._model:
+    def _begin_epoch(
+        self, original: Callable[..., Any], callbacks: Any, epoch: int, *args: Any, **kwargs: Any
+    ) -> Any:
+        if self._is_own(callbacks):
             has_trained = self._epoch is not None
             self._epoch = epoch
             if has_trained:
                 self.listener.between_epochs()
-        return original(callbacks, epoch, *args)
+        return original(callbacks, epoch, *args, **kwargs)

@@ -56,7 +56,7 @@ class Saver:
         """Make the call, and return its result."""
         __tracebackhide__ = True
         training = self.training
-        obstacle = training.obstacle()
+        obstacle = self._obstacle()
         if obstacle is not None:
             self._session.expect_obstacle(obstacle)
             return training.call()
@@ -70,6 +70,12 @@ class Saver:
         finally:
             training.release()
             self._drop_checkpoint()
+
+    def _obstacle(self) -> str | None:
+        try:
+            return self.training.obstacle()
+        except Exception:  # noqa: BLE001 - the call itself must still work, or raise its own error
+            return f"{self._name} cannot be saved with this version of the library. Use its own checkpoints"
 
     def _drop_checkpoint(self) -> None:
         """Leave this call's checkpoint out of the next snapshot."""

@@ -269,9 +269,11 @@ class TransformersTraining(Training):
         self._state = trainer.state
         return original(handler, trainer.args, trainer.state, trainer.control, **kwargs)
 
-    def _begin_step(self, original: Callable[..., Any], trainer: Any, batches: Any, *args: Any) -> Any:
+    def _begin_step(
+        self, original: Callable[..., Any], trainer: Any, batches: Any, *args: Any, **kwargs: Any
+    ) -> Any:
         if trainer is not self._trainer:
-            return original(trainer, batches, *args)
+            return original(trainer, batches, *args, **kwargs)
         saved = self.saved
         if saved is not None:
             self._arrive()
@@ -280,7 +282,7 @@ class TransformersTraining(Training):
         if self._step > self._first_step:
             self.listener.between_steps()
         self._step += 1
-        samples = original(trainer, self._batches, *args)
+        samples = original(trainer, self._batches, *args, **kwargs)
         if saved is not None and saved.iterators is None:  # skipping the earlier batches has drawn numbers
             saved.restore_random_states()
         return samples
