@@ -166,3 +166,35 @@ for i in range(5):
         notebook.ok("[len(each) for each in stamps], len(set.intersection(*stamps))")
         == "([2, 2, 2, 2, 2], 1)"
     )
+
+
+def test_closed_resources_and_a_tee_are_no_obstacles_and_a_timer_is_mentioned(notebook):
+    start = """
+import sys, time
+from concurrent.futures import ThreadPoolExecutor
+class Tee:
+    def __init__(self, path):
+        self.file, self.out = open(path, "w"), sys.stdout
+    def write(self, text):
+        self.file.write(text)
+        self.out.write(text)
+    def flush(self):
+        self.file.flush()
+def score(n):
+    for i in range(n):
+        with ThreadPoolExecutor(1) as inner:
+            print(inner.submit(abs, i).result())
+        reached(i, 2)
+"""
+    cell = """
+began = time.time()
+with ThreadPoolExecutor(1) as pool:
+    n = pool.submit(abs, -4).result()
+sys.stdout = tee = Tee("tee.log")
+score(n)
+sys.stdout = tee.out
+tee.file.close()
+"""
+    seen = same_as_plain(notebook, start, cell, "open('tee.log').read()")
+    assert times_run(notebook, 1) == 1, seen.text
+    assert "timers and deadlines also count" in seen.text

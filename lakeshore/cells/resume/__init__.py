@@ -7,7 +7,9 @@
 `pace`           When the next snapshot is due.
 `snapshots`      The stored format.
 `session`        Takes and restores the snapshots of one attempt.
+`inspection`     Reads a snapshot in another process.
 `aspects`        The interface for all state that ordinary pickles of the variables do not carry.
+                 `files`, `frameworks`, `iterators`, `modes` and `process` implement it.
 ===============  ====================================================================================
 
 A resumed cell must give the result of an uninterrupted run. State that cannot be carried is an `Obstacle`.

@@ -76,6 +76,10 @@ class Session(Protocol):
         """Warn the user, below the status line, of a way in which the resumed cell may differ."""
         ...
 
+    def remark(self, text: str) -> None:
+        """Tell the user something that needs no attention."""
+        ...
+
     def start_again(self, reason: str) -> NoReturn:
         """End this process, and let the next attempt start at the first line. `reason` follows "because"."""
         ...

@@ -255,6 +255,7 @@ class Flow:
         if site.n_calls >= _MOST_CALLS:
             self._open.discard(key)
         assert body.code is not None
+        assert type(plain) is FunctionType
         copy = function_copies.function_of(body.code, plain.__globals__, function_copies.cells_of(plain))
         copy.__defaults__ = plain.__defaults__
         copy.__kwdefaults__ = plain.__kwdefaults__

@@ -11,6 +11,7 @@ from types import FrameType
 from typing import Any, TypedDict
 
 from lakeshore.analysis import function_copies
+from lakeshore.analysis.closed_names import closed_names
 from lakeshore.cells.resume import contexts
 from lakeshore.cells.resume.flow import Activation, Flow, Point, where
 from lakeshore.cells.resume.obstacles import CannotResume
@@ -51,11 +52,14 @@ class Position:
         The cell, followed by the functions that it has called.
     values, subjects : dict
         The values of the frames, and what messages call each, by their names in a parcel.
+    dispensable : set of str
+        The variables that may be left out if they cannot be pickled, since their ``with`` blocks have ended.
     """
 
     frames: list[StoredFrame] = field(default_factory=list)
     values: dict[str, Any] = field(default_factory=dict)
     subjects: dict[str, str] = field(default_factory=dict)
+    dispensable: set[str] = field(default_factory=set)
 
     def add(self, label: str, value: object, subject: str) -> None:
         """Add a value of the last frame."""
@@ -82,8 +86,11 @@ def capture(flow: Flow, point: Point, namespace: dict[str, Any], *, is_in_call: 
         position.frames.append(stored)
         for slot in place.slots:
             _add_slot(position, slot, flow.held[slot.key], where(body, slot.line))
+        closed = closed_names(body.rewritten.original, place.statement)
         if body.original is None:
+            position.dispensable |= closed
             continue
+        position.dispensable.update(_name_of(len(position.frames) - 1, name) for name in closed)
         if frames[body].f_globals is not namespace:
             stored["module"] = frames[body].f_globals["__name__"]
         position.add("the code", body.original, f"`{body.original.co_name}`")
@@ -130,7 +137,8 @@ def _activation(
     frames: list[StoredFrame], index: int, values: Mapping[str, Any], namespace: dict[str, Any]
 ) -> Activation:
     def chosen(labels: list[str]) -> dict[str, Any]:
-        return {label: values[_name_of(index, label)] for label in labels}
+        names = {label: _name_of(index, label) for label in labels}
+        return {label: values[name] for label, name in names.items() if name in values}
 
     stored = frames[index]
     target = Target(stored["statement"], stored["is_in_call"])

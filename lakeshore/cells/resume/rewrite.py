@@ -92,6 +92,8 @@ class Rewritten:
 
     Attributes
     ----------
+    original, statements : list
+        The statements before and after.
     points, sites : dict
         The places of the save points and of the calls that may get a rewritten function, by their keys.
     places : list of Place
@@ -100,6 +102,7 @@ class Rewritten:
         The place of the target.
     """
 
+    original: list[ast.stmt] = field(default_factory=list)
     statements: list[ast.stmt] = field(default_factory=list)
     points: dict[int, Place] = field(default_factory=dict)
     sites: dict[int, Place] = field(default_factory=dict)
@@ -196,7 +199,7 @@ def _call_in(statement: ast.stmt, depth: int) -> ast.Call | None:
 
 class _Rewriter:
     def __init__(self, statements: list[ast.stmt], keys: Iterator[int], target: Target | None) -> None:
-        self.result = Rewritten()
+        self.result = Rewritten(statements)
         self._keys = keys
         self._target = target
         self._numbers: dict[ast.stmt, int] = {}

@@ -41,7 +41,6 @@ from lakeshore.errors import ClaimLost
 from lakeshore.text import first_line, timestamp
 from lakeshore.tracking import accesses
 from lakeshore.tracking.reads import Reads
-from lakeshore.wire.parcel_records import Kind
 from lakeshore.worker.disturbance import watch
 from lakeshore.worker.os_process import process_token
 from lakeshore.worker.output import Sink
@@ -158,18 +157,19 @@ class Session:
         self._report.saved_at = self._earlier["saved_at"]
         self._report.line = state["line"]
         when = timestamp(self._report.saved_at)
-        self._report.remarks.append(f"the cell resumed at line {state['line']} from its snapshot of {when}")
+        resumed = f"the cell resumed at line {state['line']} from its snapshot of {when}"
+        self._report.remarks.insert(0, resumed)
 
     @accesses.unobserved()
     def _load(self, state: State) -> None:
         for aspect in self._aspects:
-            aspect.prepare(state["facts"][_label(aspect)])
+            aspect.prepare(state["facts"][variables.name_of(aspect)])
         parcel = read_parcel(state["index"], self.sink.content.open)
         with without_collections():
             values = variables.restore(self._stay, state["ending"], parcel)
         self.flow.resume(position.activations(state["frames"], values, self.namespace))
         for aspect in reversed(self._aspects):
-            aspect.restore(values[Kind.CELL.name_for(_label(aspect))])
+            aspect.restore(values[variables.name_of(aspect)])
 
     def start_again(self, reason: str) -> NoReturn:
         """End this process, and let the next attempt start at the first line."""
@@ -185,6 +185,10 @@ class Session:
         if text not in self._report.notes:
             self._report.notes.append(text)
             self._report.send()
+
+    def remark(self, text: str) -> None:
+        """Tell the user something that needs no attention."""
+        self._report.remarks.append(text)
 
     def _is_due(self, depth: int) -> bool:
         if self._has_given_up or self._is_saving or self.sink.has_own_checkpoints:
@@ -302,13 +306,7 @@ class Session:
         began = time.monotonic()
         self.depth = depth
         at = position.capture(self.flow, point, self.namespace, is_in_call=is_in_call)
-        values = dict(at.values)
-        subjects = dict(at.subjects)
-        for aspect in self._aspects:
-            name = Kind.CELL.name_for(_label(aspect))
-            values[name] = aspect.objects()
-            subjects[name] = "the state of the process"
-        preview = variables.pack(self._stay, self._aspects, values, subjects)
+        preview = variables.pack(self._stay, self._aspects, at)
         if self._pace.postpones(preview.parcel.size, time.monotonic() - began):
             return False
 
@@ -320,7 +318,7 @@ class Session:
             gone=preview.gone,
             index="",
             contents=[],
-            facts={_label(aspect): aspect.facts() for aspect in self._aspects},
+            facts={variables.name_of(aspect): aspect.facts() for aspect in self._aspects},
         )
         self._writer.put(preview.parcel, state)
         snapshot = self._snapshot(state)
@@ -347,10 +345,6 @@ class Session:
             state=state,
             checkpoint=self.checkpoint,
         )
-
-
-def _label(aspect: Aspect) -> str:
-    return type(aspect).__name__
 
 
 def _described(error: Exception) -> str:

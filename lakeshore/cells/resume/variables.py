@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 from lakeshore.cells.changes import names_holding
@@ -12,17 +12,19 @@ from lakeshore.cells.resident.stay import Preview, Stay
 from lakeshore.cells.resume import live
 from lakeshore.cells.resume.aspects import Aspect, Rebuild
 from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
+from lakeshore.cells.resume.position import Position
 from lakeshore.cells.table import Table
 from lakeshore.operations.stored import Ending
 from lakeshore.wire.parcel_records import UPDATES, Kind, label_of
 
 
-def pack(
-    stay: Stay, aspects: Sequence[Aspect], values: Mapping[str, Any], subjects: Mapping[str, str]
-) -> Preview:
-    """Pickle the cell's changes so far with further `values`. Raise `Obstacle` if anything would be missing.
+def pack(stay: Stay, aspects: Sequence[Aspect], position: Position) -> Preview:
+    """Pickle the cell's changes so far, its position, and the objects of the aspects.
 
-    `subjects` has what a message calls each of those values.
+    Raises
+    ------
+    Obstacle
+        If anything would be missing.
     """
 
     def reduce(obj: object) -> Any:
@@ -34,12 +36,13 @@ def pack(
                 return rebuild
         return None
 
+    values = position.values | {name_of(aspect): aspect.objects() for aspect in aspects}
     table = stay.table.fork(reduce)
     preview = stay.preview(table, values)
     ending = preview.ending
     for name, why in ending["refused"].items():
-        subject = subjects.get(name, f"`{name}`")
-        raise Obstacle(_explained(subject, why.replace(name, label_of(name))))
+        if name not in position.dispensable:
+            raise Obstacle(_explained(_subject(name, position), why.replace(name, label_of(name))))
     if ending["lost"]:
         raise Obstacle(_lost_change(ending["lost"], table))
     for note in ending["notes"]:
@@ -47,6 +50,17 @@ def pack(
     for aspect in aspects:
         aspect.check(table.objects)
     return preview
+
+
+def name_of(aspect: Aspect) -> str:
+    """Return the name of an aspect's objects in the parcel, and of its facts in the snapshot."""
+    return Kind.CELL.name_for(type(aspect).__name__)
+
+
+def _subject(name: str, position: Position) -> str:
+    if Kind.VARIABLE.includes(name):
+        return f"`{name}`"
+    return position.subjects.get(name, "the state of the process")
 
 
 def _explained(subject: str, why: str) -> str:

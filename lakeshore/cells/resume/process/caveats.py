@@ -11,6 +11,7 @@ from typing import Any, Final, TypedDict
 
 from blake3 import blake3
 
+from lakeshore.analysis import bytecode
 from lakeshore.analysis.modules import is_own
 from lakeshore.analysis.primitives import ATOMS, PLAIN_TYPES
 from lakeshore.analysis.side_effects import BareCall
@@ -18,7 +19,7 @@ from lakeshore.cells import libraries
 from lakeshore.cells.resume.aspects import Aspect, Session
 from lakeshore.cells.resume.process.addresses import address_of
 from lakeshore.cells.resume.process.user_code import Code, UserCode, home_of, ignoring_errors, is_users
-from lakeshore.text import some
+from lakeshore.text import duration, some
 
 _WITHOUT_LOST_STATE: Final = (
     # They show or write something, wait, or free memory.
@@ -38,6 +39,7 @@ _WITHOUT_LOST_STATE: Final = (
 """The beginnings of the names of library functions whose calls need not be repeated."""
 _SETS_UP: Final = re.compile(r"seed|^set|config|register|enable|disable|patch", re.IGNORECASE)
 _CLOCKS: Final = frozenset({"perf_counter", "perf_counter_ns", "monotonic", "monotonic_ns", "default_timer"})
+_ALL_CLOCKS: Final = _CLOCKS | {"time", "time_ns", "now", "utcnow"}
 _PROCESS_CLOCKS: Final = frozenset({"process_time", "process_time_ns", "thread_time", "thread_time_ns"})
 _SAME_CLOCK_SECONDS: Final = 2.0
 _BOOSTERS: Final = (("xgboost.core", "Booster"), ("lightgbm.basic", "Booster"))
@@ -48,6 +50,8 @@ class _Facts(TypedDict):
 
     Attributes
     ----------
+    timed_at : float or None
+        The time of the snapshot, if the cell reads any clock.
     clock_origin : float or None
         The time at which the monotonic clock was 0, if the cell reads that clock.
     orders : dict
@@ -55,6 +59,7 @@ class _Facts(TypedDict):
     """
 
     notes: list[str]
+    timed_at: float | None
     clock_origin: float | None
     orders: dict[str, bytes | None]
 
@@ -92,6 +97,7 @@ class Caveats(Aspect):
             notes.append("the cell resumed in a new process, so its measurements of CPU time are wrong")
         return _Facts(
             notes=notes,
+            timed_at=time.time() if _reads_clock(code) else None,
             clock_origin=None if _CLOCKS.isdisjoint(code.identifiers) else _clock_origin(),
             orders={name: _order_of(self.session.namespace[name]) for name in self._sets_in_use(code)},
         )
@@ -121,6 +127,9 @@ class Caveats(Aspect):
         """Warn the user."""
         for note in facts["notes"]:
             self.session.note(note)
+        if facts["timed_at"] is not None:
+            pause = duration(time.time() - facts["timed_at"])
+            self.session.remark(f"the cell's own timers and deadlines also count the {pause} since then")
         origin = facts["clock_origin"]
         if origin is not None and abs(origin - _clock_origin()) > _SAME_CLOCK_SECONDS:
             self.session.note(
@@ -142,6 +151,15 @@ def _has_tensorflow_seed() -> bool:
     """Return whether ``tf.random.set_seed`` was called. Without a seed, no two runs are equal anyway."""
     with ignoring_errors():
         return libraries.loaded("tensorflow.python.eager.context").global_seed() is not None
+    return False
+
+
+def _reads_clock(code: UserCode) -> bool:
+    for each in code.codes:
+        for read in bytecode.dotted_reads(each.code):
+            is_module = read == ("time",) and each.names.get("time") is time
+            if read[-1] in _ALL_CLOCKS and not is_module:
+                return True
     return False
 
 

@@ -36,6 +36,7 @@ class Session:
         self.depth = depth
         self.notes = []
         self.note = self.notes.append
+        self.remark = [].append
 
     def start_again(self, reason):
         raise StartedAgain(reason)
