@@ -314,7 +314,7 @@ FIT = """model.fit(
 
 def test_keras_is_exact_and_its_history_is_complete(kernel):
     start = KERAS + "model = build()[0]"
-    result = "values(model), losses, seen"
+    result = "values(model), losses, model.history.epoch, seen"
     assert is_exact(resumed(kernel, start, f"losses = {FIT}.history", result))
     assert times_run(kernel, 1) == 1
 
