@@ -154,7 +154,10 @@ def large_variable_bytes() -> int:
 
 def snapshot_every() -> float | None:
     """Return LAKESHORE_SNAPSHOT_EVERY in seconds, or None if unset. Raise `ValueError` if it is invalid."""
-    return _parsed("LAKESHORE_SNAPSHOT_EVERY", parse_duration, None)
+    try:
+        return _parsed("LAKESHORE_SNAPSHOT_EVERY", parse_duration, None)
+    except ValueError as exc:
+        raise ValueError(f"{str(exc).rstrip('.')}. To take no snapshots, pass --no-resume") from None
 
 
 def max_payload() -> int:

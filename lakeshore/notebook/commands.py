@@ -758,6 +758,8 @@ def parse(command: str, words: list[str]) -> argparse.Namespace:
     if unknown:
         word = unknown[0].partition("=")[0]
         hint = nearest(word, flags(command))
+        if hasattr(namespace, "no_resume") and word.startswith(("--resume", "--snapshot", "--checkpoint")):
+            hint = " Cells resume by default. LAKESHORE_SNAPSHOT_EVERY sets how often they are saved."
         if getattr(namespace, "slurm", None) is not None:
             hint = ' Put all options of sbatch in one pair of quotes: --slurm "--gres=gpu:1 --time=8:00:00"'
         if not hint and not word.startswith("-"):

@@ -61,9 +61,9 @@ def load_into(
     line = f"loaded {listed(loaded.values) or 'no variables'} from job {id}"
     if loaded.snapshot is not None:
         line += f", as of its {loaded.snapshot}"
-        # Running the cell again should attach to the job, although these inputs now differ from the job's.
-        digests = {name: digest_of(value, namespace) for name, value in loaded.values.items()}
-        session_of(shell).jobs.inspected.setdefault(id, {}).update(digests)
+    jobs = session_of(shell).jobs
+    if loaded.snapshot is not None or jobs.is_detached(id):
+        jobs.note_loaded(id, {name: digest_of(value, namespace) for name, value in loaded.values.items()})
     lines = [line, *loaded.notes]
     lines += [f"`{name}` is not available: {why}" for name, why in loaded.missing.items()]
     return lines + old_holders(replaced, namespace, "was replaced by the object loaded from the job")

@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -31,7 +31,7 @@ class KernelJobs:
     on_host : dict
         The files that the finished jobs wrote on the host of an agent, by their paths there.
     inspected : dict
-        For each job whose snapshot the user has loaded, the digest of each loaded variable.
+        For each job that the user has loaded without running its cell, the digest of each loaded variable.
     """
 
     def __init__(self) -> None:
@@ -47,6 +47,15 @@ class KernelJobs:
         """Record that the user has stopped waiting for a job, which may change these variables."""
         self._detached.add(id)
         self._unmentioned[id] = set(variables)
+
+    def is_detached(self, id: str) -> bool:
+        """Return whether the user has stopped waiting for a job, and has not attached to it again."""
+        return id in self._detached
+
+    def note_loaded(self, id: str, digests: Mapping[str, bytes | None]) -> None:
+        """Record variables that the user has loaded, so that running the cell still attaches to the job."""
+        self.inspected.setdefault(id, {}).update(digests)
+        self._unmentioned.get(id, set()).difference_update(digests)
 
     def take_detached(self, variables: Iterable[str]) -> dict[str, list[str]]:
         """Return those of the variables that each detached job may change. A job is returned only once."""

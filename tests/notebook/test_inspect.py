@@ -94,6 +94,16 @@ def test_the_model_can_be_loaded_while_it_trains(k, other):
     assert other.ok("%lakeshore load training --now", "len(model)") == "9"
 
 
+def test_a_cell_attaches_to_its_interrupted_job_whose_result_was_loaded(k):
+    cell = RUN + TRAINING + "\nloaded = True"
+    interrupted(k, cell)
+    (k.folder / "go").touch()
+    k.ok("%lakeshore load _lakeshore")
+    seen = k.run(cell)
+    assert "attached to job" in seen.text
+    assert k.ok("len(model)") == "9"
+
+
 def test_a_cell_warns_of_a_second_job_if_a_loaded_variable_was_changed(k):
     interrupted(k, RUN + TRAINING + "\ndone = True")
     k.ok("first = _lakeshore", "%lakeshore load first --now", "model.clear(); model.append(-1)")

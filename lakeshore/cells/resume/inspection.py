@@ -147,7 +147,10 @@ def why_none(plane: Plane, row: Mapping[str, Any], cell: Cell | None) -> str:
         return "; ".join(warnings)
     if checkpoints.last_attempt(plane, row["id"]):
         return "the cell saves checkpoints of its own"
-    return "it has not been saved yet. To save cells more often, set LAKESHORE_SNAPSHOT_EVERY"
+    return (
+        "it has not been saved yet. By default, the first snapshot is taken after a minute. To save later "
+        "jobs sooner, set LAKESHORE_SNAPSHOT_EVERY"
+    )
 
 
 def drop_live(applied: Applied, variables: dict[str, Any]) -> None:
