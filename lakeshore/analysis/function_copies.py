@@ -129,6 +129,7 @@ def compile_copy(
     definition: Definition,
     statements: list[ast.stmt],
     slot: str,
+    releasing: str,
     variables: Collection[str] = (),
     shared: Collection[str] = (),
 ) -> CodeType:
@@ -138,6 +139,8 @@ def compile_copy(
     ----------
     slot : str
         An assignment target. While the copy runs, it has a function whose `cells_of` are those of the frame.
+    releasing : str
+        An expression for a context manager that frees `slot`.
     variables : collection of str
         The local variables that the copy first assigns, from the list in `slot`.
     shared : collection of str
@@ -157,8 +160,7 @@ def compile_copy(
         f"  {declaration}\n"
         f"  {assignment}\n"
         f"  {slot} = lambda: ({captured})\n"
-        "  try: pass\n"
-        f"  finally: {slot} = None"
+        f"  with {releasing}: pass"
     ).body[0]
     declared, function = outer.body
     function.args = _without_values(definition.node.args)

@@ -23,7 +23,9 @@ from lakeshore.cells.request import FORMATS, HELD_FORMAT, Cell, sources_of
 from lakeshore.cells.resident import residence
 from lakeshore.cells.resident.request import Residency, without_residency
 from lakeshore.cells.resident.stay import Stay, defining
+from lakeshore.cells.resume import snapshots
 from lakeshore.cells.resume.files import backups
+from lakeshore.cells.resume.process.sources import Sources, edited_among
 from lakeshore.cells.resume.session import Session, latest_snapshot
 from lakeshore.cells.resume.snapshots import Snapshot
 from lakeshore.cells.shell import JobShell, apply_settings, job_shell, read_settings, register_sources
@@ -66,7 +68,7 @@ def run_cell(parts: list[Any], *, cell: Cell) -> None:
     sink.on_release(residence.current.release)
     snapshot = latest_snapshot(cell, sink)
     # The patches also cover loading and storing, since a variable may hold one of the patched functions.
-    with _surroundings(cell, sink) as notes, _own_modules(request), reporting_looks():
+    with _surroundings(cell, sink, snapshot) as notes, _own_modules(request), reporting_looks():
         shell = job_shell()
         with shell.fresh_names() as namespace:
             table = Table(namespace, shares_files=_is_beside_kernel(cell))
@@ -91,15 +93,17 @@ def _is_beside_kernel(cell: Cell) -> bool:
 
 
 @contextlib.contextmanager
-def _surroundings(cell: Cell, sink: Sink) -> Iterator[list[str]]:
+def _surroundings(cell: Cell, sink: Sink, snapshot: Snapshot | None) -> Iterator[list[str]]:
     """Set the environment and the import path, which libraries read when they are imported. Yield notes."""
     notes = []
     path: list[str] = []
     modules = cell["modules"]
+    saved: Sources = {}
     if _is_beside_kernel(cell):
         environment.take_over(run.invocation_id or "", take_all=sink.is_automatic)
         path = cell["path"]
         modules = {}
+        saved = snapshots.sources_of(snapshot, sink.content.open)
         if not Path(cell["folder"]).is_dir():
             notes.append(f"the directory {cell['folder']} no longer exists, so the cell ran in {Path.cwd()}")
     if cell["python"] != sys.prefix:  # the kernel's packages may be incompatible with this interpreter
@@ -115,7 +119,7 @@ def _surroundings(cell: Cell, sink: Sink) -> Iterator[list[str]]:
             f"{', '.join(withheld)}. Set them in the worker's environment, or store them with the job by "
             f"adding {flags}\n"
         )
-    with importing(path, modules):
+    with edited_among(saved) as edited, importing(path, modules | edited):
         yield notes
 
 

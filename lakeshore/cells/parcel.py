@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import importlib
 import io
 import math
 import pickle
@@ -297,7 +298,9 @@ class _Loader(Unpickler):
     def _is_by_value(self, cls: type) -> bool:
         return super()._is_by_value(cls) or id(cls) in self._table.numbers
 
-    def persistent_load(self, number: int) -> Any:
+    def persistent_load(self, number: int | str) -> Any:
+        if isinstance(number, str):
+            return importlib.import_module(number).nan
         obj = self._table.objects[number]
         if obj is MISSING:
             raise pickle.UnpicklingError(

@@ -119,7 +119,9 @@ class VariablePickler(Pickler):
     def persistent_id(self, obj: object) -> object:
         """Return the number of an object of the table; called by the pickler for each object."""
         kind = type(obj)
-        return None if kind is float or kind is int else self.table.numbers.get(id(obj))
+        if kind is float:  # a NaN is only ever found by its identity. Only readers of snapshots know its name
+            return None if self.table.reduce_live is None or obj == obj else _module_of_nan(obj)
+        return None if kind is int else self.table.numbers.get(id(obj))
 
     def reduction(self, obj: Any) -> Any:
         """Return what an object is pickled as, in the form of ``__reduce__``."""
@@ -290,6 +292,8 @@ class VariablePickler(Pickler):
         reduce = reducer_for(kind)
         if reduce is not None and kind not in self.dispatch_table:
             return reduce(obj)
+        if issubclass(kind, dict) and libraries.attributes_of(obj) is obj:
+            return rebuild.attribute_dict, (kind,), None, None, iter(dict.items(obj))
         name = self.table.shared_attributes(obj)
         if name is not None:
             return rebuild.sharing_instance, (kind, name), dict(vars(obj))
@@ -318,6 +322,14 @@ class VariablePickler(Pickler):
         ):
             self.table.ordinary.add(kind)
         return reduced
+
+
+def _module_of_nan(value: object) -> str | None:
+    """Return the module whose ``nan`` is this very object, or None."""
+    for name in ("math", "numpy"):
+        if libraries.attributes_of(sys.modules.get(name)).get("nan") is value:
+            return name
+    return None
 
 
 class _Discard:

@@ -101,6 +101,13 @@ def sharing_instance(kind: Any, name: str) -> Any:
     return obj
 
 
+def attribute_dict(kind: Any) -> Any:
+    """Make an empty dict whose items are its attributes, as after ``self.__dict__ = self``."""
+    obj = dict.__new__(kind)
+    object.__setattr__(obj, "__dict__", obj)
+    return obj
+
+
 def lock(reentrant: bool) -> Any:
     """Create a lock to replace one that was not held when it was pickled."""
     return _thread.RLock() if reentrant else _thread.allocate_lock()

@@ -36,6 +36,18 @@ class ShownWarnings:
             self._registries = list(_valid_registries())
 
 
+@contextlib.contextmanager
+def keeping_shown() -> Iterator[None]:
+    """Let the block touch and restore the filters, without making a running cell repeat its warnings."""
+    registries = list(_valid_registries())
+    try:
+        yield
+    finally:
+        version = _version_of_filters()
+        for registry in registries:
+            registry["version"] = version
+
+
 def _valid_registries() -> Iterator[dict[Any, Any]]:
     version = _version_of_filters()
     for module in list(sys.modules.values()):

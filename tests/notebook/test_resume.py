@@ -198,3 +198,50 @@ tee.file.close()
     seen = same_as_plain(notebook, start, cell, "open('tee.log').read()")
     assert times_run(notebook, 1) == 1, seen.text
     assert "timers and deadlines also count" in seen.text
+
+
+def test_what_ordinary_pickles_would_change_stays_as_it_is(notebook):
+    start = """
+import types, warnings, numpy as np, pandas as pd
+pd.DataFrame({"a": range(7)}).to_csv("chunks.csv")
+class Config(dict):
+    def __init__(self, **values):
+        super().__init__(**values)
+        self.__dict__ = self
+class History(dict):
+    def __setitem__(self, key, value):
+        super().__setitem__(key, [*self.get(key, ()), value])
+given, seen = Config(n=0), []
+"""
+    cell = """
+config, history, counts = Config(lr=1.0), History(), {np.nan: 0}
+data = np.arange(4.0)
+masked, proxy = np.ma.array(data, mask=data > 2), types.MappingProxyType(counts)
+for i, chunk in enumerate(pd.read_csv("chunks.csv", chunksize=2)):
+    config.lr /= 2
+    given.n += 1
+    history["loss"] = i
+    counts[np.nan] += 1
+    data += 1
+    seen.append(repr((config["lr"], given["n"], history, proxy, masked.sum(), chunk.a.to_dict())))
+    if i >= 2:
+        warnings.warn("careful")
+    reached(i, 1)
+del proxy
+"""
+    seen = same_as_plain(notebook, start, cell, "seen, given.n, given['n']")
+    assert times_run(notebook, 0) == 1, seen.text
+    assert seen.text.count("UserWarning: careful") == 1
+
+
+def test_an_edit_of_a_module_does_not_reach_a_job_that_resumes(notebook):
+    source = "def run(edit, reached):\n    total = 0\n    for i in range(4):\n        total += i\n"
+    source += "        edit(i)\n        reached(i, 2)\n    return total"
+    (notebook.folder / "edited.py").write_text(source)
+    edit = (
+        f"def edit(i):\n    if i == 1: open('edited.py', 'w').write({source.replace('+= i', '+= 10 * i')!r})"
+    )
+    forget_steps(notebook)
+    notebook.ok(CRASH, edit, "import edited", RETRIED + "total = edited.run(edit, reached)")
+    assert (notebook.ok("total"), times_run(notebook, 1), times_run(notebook, 2)) == ("6", 1, 2)
+    assert notebook.ok(RUN + "edited.run(abs, max)") == "60"

@@ -23,6 +23,7 @@ _CLASSES: Final = (
     ("tqdm.std", "tqdm"),
     # `lakeshore.cells.resume.files` opens these again.
     ("io", "IOBase"),
+    ("pandas.io.parsers.readers", "TextFileReader"),
     ("tempfile", "TemporaryDirectory"),
     ("tempfile", "_TemporaryFileWrapper"),
     ("torch.utils.tensorboard.writer", "SummaryWriter"),

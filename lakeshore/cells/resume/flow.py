@@ -111,6 +111,23 @@ class Callees(Protocol):
         ...
 
 
+class _Releasing:
+    """Frees some slots at the end of a block."""
+
+    __slots__ = ("_held", "_keys")
+
+    def __init__(self, held: dict[int, Any], keys: tuple[int, ...]) -> None:
+        self._held = held
+        self._keys = keys
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, *exc_info: object) -> None:
+        for key in self._keys:
+            self._held.pop(key, None)
+
+
 class Flow:
     """The rewritten code of one attempt. That code calls the methods from `save` to `resumed_callee`.
 
@@ -232,6 +249,10 @@ class Flow:
         self.held[key] = value
         return value
 
+    def releasing(self, *keys: int) -> _Releasing:
+        """Return a context that frees these slots."""
+        return _Releasing(self.held, keys)
+
     @staticmethod
     def with_current(items: Iterator[Any]) -> Iterator[Any]:
         """Return the remaining items of a loop, preceded by one for the iteration that was running."""
@@ -300,7 +321,8 @@ class Flow:
         body = Body(rewritten, site, definition.code, cells_key=next(self._keys))
         restored = () if activation is None else (activation.variables, activation.cells)
         slot = f"{HELD}[{body.cells_key}]"
-        body.code = function_copies.compile_copy(definition, rewritten.statements, slot, *restored)
+        releasing = f"{FLOW}.releasing({body.cells_key})"
+        body.code = function_copies.compile_copy(definition, rewritten.statements, slot, releasing, *restored)
         self._register(body, activation)
         return body
 

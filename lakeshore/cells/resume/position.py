@@ -8,7 +8,7 @@ import sys
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from types import FrameType
-from typing import Any, TypedDict
+from typing import Any, Final, TypedDict
 
 from lakeshore.analysis import function_copies
 from lakeshore.analysis.closed_names import closed_names
@@ -17,6 +17,9 @@ from lakeshore.cells.resume.flow import Activation, Flow, Point, where
 from lakeshore.cells.resume.obstacles import CannotResume
 from lakeshore.cells.resume.rewrite import Slot, Target
 from lakeshore.wire.parcel_records import Kind
+
+ITERATOR: Final = "the iterator of the loop"
+"""The beginning of the subject of an iterator."""
 
 
 class StoredFrame(TypedDict):
@@ -103,7 +106,7 @@ def _add_slot(position: Position, slot: Slot, value: Any, line: str) -> None:
     subject = f"the statement at {line}"
     if slot.kind == "iterator":
         value = _inside(value)
-        subject = f"the iterator of the loop at {line}"
+        subject = f"{ITERATOR} at {line}"
     elif slot.kind == "manager":
         contexts.check(value, line)
         subject = f"the `with` block at {line}"

@@ -30,7 +30,7 @@ class Report:
 
     def note_restart(self) -> None:
         """Record that the cell starts at its first line again, since it had not been saved."""
-        why = "it had not been saved yet"
+        why = "it had no snapshot"
         for value in self._sink.remembered():
             if type(value) is dict and _OBSTACLE in value:
                 why = f"it could not be saved: {value[_OBSTACLE]}"

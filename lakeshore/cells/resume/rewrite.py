@@ -392,8 +392,9 @@ def _unless_skipping(statements: list[ast.stmt], like: ast.AST) -> list[ast.stmt
 
 def _releasing(slots: list[Slot], statements: list[ast.stmt], like: ast.AST) -> ast.stmt:
     """Return a statement that frees the slots as early as the interpreter would free their values."""
-    release = ast.Assign([_held(slot.key, ast.Store) for slot in slots], ast.Constant(None))
-    return _at(like, ast.Try(statements, [], [], [release]))
+    # After a `finally` block, the frame would point at that block instead of the line that has raised.
+    release = _flow("releasing", *(ast.Constant(slot.key) for slot in slots))
+    return _at(like, ast.With([ast.withitem(release)], statements))
 
 
 def _changed(node: Node, **fields: Any) -> Node:

@@ -22,6 +22,7 @@ from lakeshore.cells.resume.files.records import FileRecords
 from lakeshore.cells.resume.flow import Flow, Point, line_in_cell, where
 from lakeshore.cells.resume.frameworks import Frameworks, KerasObjects
 from lakeshore.cells.resume.iterators import Iterators
+from lakeshore.cells.resume.lossy import LossyPickles
 from lakeshore.cells.resume.modes import Modes
 from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
 from lakeshore.cells.resume.pace import DEPTHS, Pace
@@ -32,10 +33,12 @@ from lakeshore.cells.resume.process.figures import Figures
 from lakeshore.cells.resume.process.graphs import Graphs
 from lakeshore.cells.resume.process.library_settings import LibrarySettings
 from lakeshore.cells.resume.process.omissions import Omissions
+from lakeshore.cells.resume.process.sources import SourceReader
 from lakeshore.cells.resume.process.surroundings import Surroundings
 from lakeshore.cells.resume.process.trackers import Trackers
 from lakeshore.cells.resume.report import Report
 from lakeshore.cells.resume.snapshots import Checkpoint, Snapshot, State
+from lakeshore.cells.shown_warnings import keeping_shown
 from lakeshore.cells.table import without_collections
 from lakeshore.errors import ClaimLost
 from lakeshore.text import first_line, timestamp
@@ -60,6 +63,7 @@ _ASPECTS: Final[tuple[type[Aspect], ...]] = (
     Figures,
     Graphs,
     Omissions,
+    LossyPickles,
     Caveats,
     KerasObjects,
     Frameworks,
@@ -98,6 +102,7 @@ class Session:
         # If one snapshot could not be used, the next would fail too, and the job might never end.
         self._has_given_up = earlier is not None and not self.is_resumed and self.checkpoint is None
         self._writer = snapshots.Writer(sink, run.attempt, snapshots.contents_of(earlier))
+        self._sources = SourceReader(snapshots.sources_of(earlier, sink.content.open))
         self._report = Report(sink)
         if earlier is not None:
             self._report.notes += earlier["notes"]
@@ -134,7 +139,8 @@ class Session:
                 self.sink.start_over()
             elif self.checkpoint is not None:
                 self.sink.rewind()
-            self._tick()
+            self._set_flags()
+            self._report.send()
             stack.callback(self._report.send)
             stack.enter_context(watch.alerting(self._set_flags))
             stack.enter_context(_ticking(self._tick))
@@ -173,8 +179,9 @@ class Session:
 
     def start_again(self, reason: str) -> NoReturn:
         """End this process, and let the next attempt start at the first line."""
-        note = f"the cell started again from its first line, because {reason}. It is no longer saved"
-        self._report.notes = [note]
+        self._report.notes = [
+            f"the cell started again from its first line, because {reason}. This job takes no more snapshots"
+        ]
         self.checkpoint = None
         with contextlib.suppress(Obstacle):  # the next attempt then gets here too
             self._writer.commit(self._snapshot(None))
@@ -205,6 +212,7 @@ class Session:
 
     def _tick(self) -> None:
         self._set_flags()
+        self._sources.read_new()
         if self._is_due(1):
             self._report_delay()
         self._report.send()
@@ -246,7 +254,7 @@ class Session:
         is_stored = False
         self._is_saving = True
         try:
-            with accesses.unobserved(), without_collections():
+            with accesses.unobserved(), without_collections(), keeping_shown():
                 is_stored = save()
         except ClaimLost:
             self._has_given_up = True  # the worker is about to stop the cell
@@ -318,9 +326,11 @@ class Session:
             gone=preview.gone,
             index="",
             contents=[],
+            sources="",
             facts={variables.name_of(aspect): aspect.facts() for aspect in self._aspects},
         )
-        self._writer.put(preview.parcel, state)
+        self._sources.read_new()
+        self._writer.put_state(preview.parcel, self._sources.sources, state)
         snapshot = self._snapshot(state)
         self._commit(snapshot)
         self._state = state

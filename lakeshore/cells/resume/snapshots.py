@@ -10,12 +10,14 @@ from typing import Any, Final, TypedDict
 
 from lakeshore import wire
 from lakeshore.cells.parcel import Parcel
-from lakeshore.cells.resident.group_parcels import split_off
+from lakeshore.cells.resident.group_parcels import Opener, split_off
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.cells.resume.position import StoredFrame
-from lakeshore.errors import ClaimLost, DispatchError
+from lakeshore.cells.resume.process.sources import Sources
+from lakeshore.errors import ClaimLost, ContentError, DispatchError
 from lakeshore.operations.stored import Ending
 from lakeshore.wire.content import Split
+from lakeshore.wire.large import Source
 from lakeshore.worker import checkpoints
 from lakeshore.worker.output import Sink
 
@@ -36,6 +38,8 @@ class State(TypedDict):
         The versions of those groups, and their variables that the snapshot lacks.
     index, contents
         The name of the parcel's index, and the names of all its content.
+    sources : str
+        The name of the content that has the `Sources` of the user's modules.
     facts : dict
         The facts of each aspect, by the name of its class.
     """
@@ -47,6 +51,7 @@ class State(TypedDict):
     gone: list[str]
     index: str
     contents: list[str]
+    sources: str
     facts: dict[str, Any]
 
 
@@ -106,6 +111,17 @@ def read(frames: Iterable[bytes]) -> Snapshot | None:
     return snapshot
 
 
+def sources_of(snapshot: Snapshot | None, open_content: Opener) -> Sources:
+    """Return the source of the user's modules as the saved attempt ran them."""
+    if snapshot is None or snapshot["state"] is None:
+        return {}
+    try:
+        sources: Sources = wire.unpack(bytes(open_content(snapshot["state"]["sources"])))
+    except ContentError:
+        return {}  # restoring the snapshot then fails too, with the reason
+    return sources
+
+
 class Writer:
     """Stores the snapshots of one attempt, and frees the content of each when it is replaced.
 
@@ -120,12 +136,19 @@ class Writer:
         self._attempt = attempt
         self._contents = contents
 
-    def put(self, parcel: Parcel, state: State | Checkpoint) -> None:
-        """Store a parcel, and enter its names in `state`."""
+    def put_state(self, parcel: Parcel, sources: Sources, state: State) -> None:
+        """Store the content of a state, and enter its names there."""
+        split = Split(self._sink.content.is_possible)
+        state["sources"] = split.add(Source.of(wire.pack(sources)), sources)
+        self.put(parcel, state, split)
+        state["contents"].append(state["sources"])
+
+    def put(self, parcel: Parcel, state: State | Checkpoint, split: Split | None = None) -> None:
+        """Store a parcel and the content in `split`, and enter the parcel's names in `state`."""
         content = self._sink.content
         if not content.is_possible():
             raise Obstacle("the control plane cannot store large values. Upgrade lakeshore on it")
-        split = Split(content.is_possible)
+        split = split or Split(content.is_possible)
         state["index"], state["contents"] = split_off(parcel, split)
         try:
             content.put("checkpoint", split)

@@ -12,7 +12,7 @@ from lakeshore.cells.resident.stay import Preview, Stay
 from lakeshore.cells.resume import live
 from lakeshore.cells.resume.aspects import Aspect, Rebuild
 from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
-from lakeshore.cells.resume.position import Position
+from lakeshore.cells.resume.position import ITERATOR, Position
 from lakeshore.cells.table import Table
 from lakeshore.operations.stored import Ending
 from lakeshore.wire.parcel_records import UPDATES, Kind, label_of
@@ -66,7 +66,10 @@ def _subject(name: str, position: Position) -> str:
 def _explained(subject: str, why: str) -> str:
     if ". " in why:  # an aspect's own obstacle, which gives its fix
         return f"{subject}: {why}"
-    return f"{subject} cannot be saved: {why}. Create it within the loop, and delete it after each use"
+    fix = "Create it within the loop, and delete it after each use"
+    if subject.startswith(ITERATOR):
+        fix = "Loop over a list of its items, or over a range of their indexes"
+    return f"{subject} cannot be saved: {why}. {fix}"
 
 
 def _lost_change(numbers: list[int], table: Table) -> str:

@@ -35,6 +35,12 @@ def _put_threads(torch: Any, value: list[int]) -> None:
         torch.set_num_threads(threads)
 
 
+def _get_umask(module: Any) -> int:
+    mask: int = module.umask(0o077)  # it can only be read by setting it
+    module.umask(mask)
+    return mask
+
+
 def _get_gpu(cuda: Any) -> int:
     return int(cuda.current_device()) if cuda.is_initialized() else 0  # asking would initialize CUDA
 
@@ -77,6 +83,7 @@ _SETTINGS: Final[Mapping[str, Setting]] = {
         lambda m: [m.is_anomaly_enabled(), m.is_anomaly_check_nan_enabled()],
         lambda m, value: m.set_anomaly_enabled(*value),
     ),
+    "umask": Setting("os", _get_umask, lambda m, mask: m.umask(mask)),
     "current GPU": Setting("torch.cuda", _get_gpu, lambda m, index: m.set_device(index)),
     "JAX options": Setting("jax", _get_jax, _put_jax),
     "Keras float type": Setting("keras", lambda m: m.config.floatx(), lambda m, v: m.config.set_floatx(v)),

@@ -119,7 +119,8 @@ def test_a_traceback_has_the_same_frames_and_positions():
         with pytest.raises(FileNotFoundError) as raised:
             run()
         found = [each for each in traceback.extract_tb(raised.tb) if each.filename.startswith("<generated")]
-        return [(each.name, each.lineno, each.colno, each.end_colno) for each in found]
+        lines = [frame.f_lineno for frame, _ in traceback.walk_tb(raised.tb)]  # IPython may show these
+        return [(each.name, each.lineno, each.colno, each.end_colno) for each in found], lines[-2:]
 
     assert frames(lambda: Attempt(names).run(cell)) == frames(lambda: define(cell, names))
 

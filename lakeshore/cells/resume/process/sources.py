@@ -1,0 +1,71 @@
+"""Let a resumed cell run the user's modules as they were, although their files have been edited since.
+
+A job on another machine is sent with its modules. One beside the kernel imports them from their files.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import importlib.util
+import linecache
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+from lakeshore.analysis.modules import loaded_own_modules
+from lakeshore.shipping.manifest import SentModule, modules_in
+from lakeshore.shipping.module_sources import sources_of
+from lakeshore.tracking import accesses
+
+Sources = dict[str, list[Any]]
+"""The fields of a `SentModule`, by the name of the module."""
+
+
+class SourceReader:
+    """Reads each of the user's modules soon after its import, which is before the user can edit it.
+
+    Attributes
+    ----------
+    sources : Sources
+        What has been read, including in earlier attempts. It is replaced rather than modified.
+    """
+
+    def __init__(self, earlier: Sources) -> None:
+        self.sources = earlier
+        self._n_modules = 0
+
+    @accesses.unobserved()
+    def read_new(self) -> None:
+        """Read the modules that have been imported since the last call. Any thread may call this."""
+        n_modules = len(sys.modules)
+        if n_modules == self._n_modules:
+            return
+        with contextlib.suppress(KeyError):  # an import has just failed, and the next call tries again
+            names = [name for name in loaded_own_modules() if name not in self.sources]
+            self.sources = sources_of(names) | self.sources
+            self._n_modules = n_modules
+
+
+@contextlib.contextmanager
+def edited_among(sources: Sources) -> Iterator[Sources]:
+    """Yield the modules whose files now differ. In the block, tracebacks and `inspect` show their old text."""
+    edited = {name: module for name, module in modules_in(sources).items() if _is_edited(module)}
+    files = {module.file: bytes(module.source) for module in edited.values() if module.file is not None}
+    for file, source in files.items():
+        lines = importlib.util.decode_source(source).splitlines(keepends=True)
+        linecache.cache[file] = (len(source), None, lines, file)
+    try:
+        yield {name: sources[name] for name in edited}
+    finally:
+        for file in files:
+            linecache.cache.pop(file, None)
+
+
+def _is_edited(module: SentModule) -> bool:
+    if module.file is None:  # a namespace package
+        return False
+    try:
+        return Path(module.file).read_bytes() != module.source
+    except OSError:
+        return True
