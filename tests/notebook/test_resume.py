@@ -1,6 +1,7 @@
 """Unchanged cells continue after their job is killed."""
 
 import contextlib
+import re
 
 import pytest
 from far_plane import FAR, FarPlane
@@ -202,7 +203,7 @@ tee.file.close()
 
 def test_what_ordinary_pickles_would_change_stays_as_it_is(notebook):
     start = """
-import types, warnings, numpy as np, pandas as pd
+import types, numpy as np, pandas as pd
 pd.DataFrame({"a": range(7)}).to_csv("chunks.csv")
 class Config(dict):
     def __init__(self, **values):
@@ -224,14 +225,19 @@ for i, chunk in enumerate(pd.read_csv("chunks.csv", chunksize=2)):
     counts[np.nan] += 1
     data += 1
     seen.append(repr((config["lr"], given["n"], history, proxy, masked.sum(), chunk.a.to_dict())))
-    if i >= 2:
-        warnings.warn("careful")
     reached(i, 1)
 del proxy
 """
     seen = same_as_plain(notebook, start, cell, "seen, given.n, given['n']")
     assert times_run(notebook, 0) == 1, seen.text
+
+
+def test_a_snapshot_does_not_repeat_a_warning_and_an_error_shows_its_own_line(notebook):
+    seen = notebook.run(
+        RUN + "import warnings\nfor i in range(4):\n    warnings.warn('careful')\n    1 / (3 - i)"
+    )
     assert seen.text.count("UserWarning: careful") == 1
+    assert "----> 5" in re.sub(r"\x1b\[[\d;]*m", "", seen.text)
 
 
 def test_an_edit_of_a_module_does_not_reach_a_job_that_resumes(notebook):
