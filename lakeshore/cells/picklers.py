@@ -292,7 +292,7 @@ class VariablePickler(Pickler):
         reduce = reducer_for(kind)
         if reduce is not None and kind not in self.dispatch_table:
             return reduce(obj)
-        if issubclass(kind, dict) and libraries.attributes_of(obj) is obj:
+        if issubclass(kind, dict) and id(libraries.attributes_of(obj)) == id(obj):
             return rebuild.attribute_dict, (kind,), None, None, iter(dict.items(obj))
         name = self.table.shared_attributes(obj)
         if name is not None:

@@ -46,7 +46,7 @@ class LossyPickles(Aspect):
 
 
 def _processes_items(kind: type) -> bool:
-    """Return whether a user's subclass of `dict` or `list` would process its items again when it is loaded."""
+    """Return whether a user's subclass of `dict` or `list` would process its items again on loading."""
     own = [base for base in kind.__mro__ if base not in (dict, list, object)]
     names = {name for base in own for name in vars(base)}
     if names.isdisjoint(_FILLING) or not names.isdisjoint(_PICKLING):

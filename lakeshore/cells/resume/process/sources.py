@@ -49,7 +49,7 @@ class SourceReader:
 
 @contextlib.contextmanager
 def edited_among(sources: Sources) -> Iterator[Sources]:
-    """Yield the modules whose files now differ. In the block, tracebacks and `inspect` show their old text."""
+    """Yield the modules whose files now differ. In the block, tracebacks show their old text."""
     edited = {name: module for name, module in modules_in(sources).items() if _is_edited(module)}
     files = {module.file: bytes(module.source) for module in edited.values() if module.file is not None}
     for file, source in files.items():
