@@ -114,6 +114,10 @@ class JobShell(InteractiveShell):  # type: ignore[misc]
         tree: ast.Module = super().transform_ast(node)
         return tree if self.rewrite is None else self.rewrite(tree)
 
+    def _tee(self, channel: str) -> contextlib.AbstractContextManager[None]:
+        """Keep no history of the output. IPython would patch the user's object if a snapshot has set one."""
+        return contextlib.nullcontext()
+
     def ask_exit(self) -> None:
         """Stop the cell without exiting the worker's process."""
         raise SystemExit

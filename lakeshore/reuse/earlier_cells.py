@@ -97,7 +97,7 @@ def find(
         return None
     best = None
     for row in plane.invocations(queue, tags=[key.tag], limit=MOST_JOBS):
-        if not jobs.is_candidate(key, row["id"]):
+        if not jobs.is_candidate(key, row):
             continue
         earlier = compare(plane, row, cell, jobs)
         if earlier is None:

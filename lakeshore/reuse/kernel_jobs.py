@@ -10,8 +10,11 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
+from lakeshore.states import State
+
 if TYPE_CHECKING:
     from lakeshore.operations.stored import StoredFacts, Written
+    from lakeshore.planes.contract import JobRow
 
 
 class CellKey(NamedTuple):
@@ -40,6 +43,7 @@ class KernelJobs:
         self.inspected: dict[str, dict[str, bytes | None]] = {}
         self._finished_cells: set[CellKey] = set()
         self._finished: set[str] = set()
+        self._unsuccessful: dict[CellKey, JobRow] = {}  # the last job of a cell, which the user may requeue
         self._detached: set[str] = set()
         self._unmentioned: dict[str, set[str]] = {}
 
@@ -65,10 +69,13 @@ class KernelJobs:
             del self._unmentioned[id]
         return found
 
-    def note_finished(self, key: CellKey, stored: StoredFacts) -> None:
+    def note_finished(self, key: CellKey, row: JobRow, stored: StoredFacts) -> None:
         """Record that a cell's job has finished, and the files that it wrote."""
         self._finished_cells.add(key)
         self._finished.add(stored.id)
+        self._unsuccessful.pop(key, None)
+        if row["state"] != State.SUCCEEDED:
+            self._unsuccessful[key] = row
         self._detached.discard(stored.id)
         self._unmentioned.pop(stored.id, None)
         for file in stored.written:
@@ -77,10 +84,14 @@ class KernelJobs:
 
     def may_have_candidates(self, key: CellKey) -> bool:
         """Return whether `is_candidate` may accept any job, so that listing the jobs is worthwhile."""
-        return key not in self._finished_cells or bool(self._detached)
+        return key not in self._finished_cells or key in self._unsuccessful or bool(self._detached)
 
-    def is_candidate(self, key: CellKey, id: str) -> bool:
+    def is_candidate(self, key: CellKey, row: JobRow) -> bool:
         """Return whether a cell may use a job of the same code, if their inputs match."""
+        id = row["id"]
+        seen = self._unsuccessful.get(key)
+        if seen is not None and seen["id"] == id and seen["finished_at"] != row["finished_at"]:
+            return True  # it has been requeued
         if key in self._finished_cells:  # the user runs it again in order to get a new result
             return id in self._detached
         return id not in self._finished

@@ -602,7 +602,8 @@ class _Conversation:
         advice = ""
         if self._has_new_snapshot or self._has_resumed_snapshot:
             advice = (
-                f". To continue from the cell's snapshot, run: %lakeshore requeue {self._name[0]} --resume"
+                f". To continue from the cell's snapshot, run %lakeshore requeue {self._name[0]} --resume "
+                "and then the cell"
             )
         return Failed("ProcessDied", f"the job's process {how}{advice}{output}", frames=self._frames)
 

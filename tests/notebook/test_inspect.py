@@ -142,6 +142,16 @@ def test_the_note_of_a_resumed_cell_appears_under_auto_and_in_a_later_kernel(k, 
     assert "resumed at line" in seen.text
 
 
+def test_a_cell_attaches_to_its_killed_job_once_that_is_requeued(k):
+    cell = RUN + TRAINING.replace("pause()", "os.path.exists('go') or kill()") + "\nrequeued = True"
+    k.ok("import os")
+    assert k.run(cell).error == "InvocationFailed"
+    (k.folder / "go").touch()
+    k.ok("%lakeshore requeue _lakeshore --resume")
+    assert "attached to job" in k.run(cell).text
+    assert k.ok("model == list(range(9))") == "True"
+
+
 def test_a_job_that_is_killed_for_good_leaves_the_variables_of_its_snapshot(k, other):
     files = "log = open('log.txt', 'w'); logs = [log]\n"
     seen = k.run(RUN + files + TRAINING.replace("pause()", "kill()"))

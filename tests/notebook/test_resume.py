@@ -185,7 +185,7 @@ def score(n):
     for i in range(n):
         with ThreadPoolExecutor(1) as inner:
             print(inner.submit(abs, i).result())
-        reached(i, 2)
+        reached(i, 1, 3)
 """
     cell = """
 began = time.time()
@@ -197,7 +197,7 @@ sys.stdout = tee.out
 tee.file.close()
 """
     seen = same_as_plain(notebook, start, cell, "open('tee.log').read()")
-    assert times_run(notebook, 1) == 1, seen.text
+    assert [times_run(notebook, step) for step in (0, 2)] == [1, 1], seen.text
     assert "timers and deadlines also count" in seen.text
 
 
@@ -244,9 +244,8 @@ def test_an_edit_of_a_module_does_not_reach_a_job_that_resumes(notebook):
     source = "def run(edit, reached):\n    total = 0\n    for i in range(4):\n        total += i\n"
     source += "        edit(i)\n        reached(i, 2)\n    return total"
     (notebook.folder / "edited.py").write_text(source)
-    edit = (
-        f"def edit(i):\n    if i == 1: open('edited.py', 'w').write({source.replace('+= i', '+= 10 * i')!r})"
-    )
+    new = source.replace("+= i", "+= 10 * i")
+    edit = f"def edit(i):\n    if i == 1: open('edited.py', 'w').write({new!r})"
     forget_steps(notebook)
     notebook.ok(CRASH, edit, "import edited", RETRIED + "total = edited.run(edit, reached)")
     assert (notebook.ok("total"), times_run(notebook, 1), times_run(notebook, 2)) == ("6", 1, 2)

@@ -17,6 +17,7 @@ from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells import environment
 from lakeshore.cells.ending import Applied
 from lakeshore.cells.parcel import Parcel
+from lakeshore.cells.picklers import digest_of
 from lakeshore.cells.request import sources_of
 from lakeshore.cells.resume import snapshots
 from lakeshore.cells.resume.inspection import incomplete_notes
@@ -142,7 +143,7 @@ class Run:
         status.hides_if_short = is_automatic
         status.is_attached = earlier is not None
         row, stored = self._follow(id, status, earlier, _changeable(code, inputs))
-        self._session.jobs.note_finished(key, stored)
+        self._session.jobs.note_finished(key, row, stored)
         environment.discard(id)
         self._notes += map(Remark, fetch.describe(stored))
         if inputs.shipment is not None:
@@ -236,6 +237,9 @@ class Run:
             else:
                 changed = {name: shell.user_ns.get(name) for name in ending["descriptions"]}
                 self._notes += incomplete_notes(changed, shell.user_ns)
+                # If the user requeues the job, the cell should attach to it although these have changed.
+                digests = {name: digest_of(value, shell.user_ns) for name, value in changed.items()}
+                self._session.jobs.note_loaded(id, digests)
                 self._notes += arrival.record_snapshot(result.snapshot["superseded"], applied)
         lineage.imports |= dict.fromkeys(name for name in cell["own_imports"] if name in sys.modules)
         lineage.note_job(id, applied.assigned, inputs.names)
