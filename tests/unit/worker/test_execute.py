@@ -126,14 +126,14 @@ def test_a_prefix_outside_the_root_is_refused(plane, q, drain, tmp_path, prefix)
 
 
 @pytest.mark.parametrize("allocation", ["", "4711"])
-def test_only_in_an_allocation_three_losses_point_to_the_time_limit(q, drain, monkeypatch, allocation):
+def test_only_in_an_allocation_three_losses_point_to_its_logs(q, drain, monkeypatch, allocation):
     monkeypatch.setenv("LAKESHORE_ALLOCATION", allocation)
     job = q.submit(thunk(lambda: 1))
     for _ in range(3):
         q.claim(lease=0)
     drain()
     error = q.status(job)["error"]
-    assert error.startswith("PoisonPill") and ("--time" in error) == bool(allocation)
+    assert error.startswith("PoisonPill") and ("SLURM" in error) == bool(allocation)
 
 
 def test_a_job_that_killed_three_workers_is_not_run_again(plane, q, drain):
