@@ -41,6 +41,7 @@ report += f" of {{sum(steps) / len(steps):.2f}} s; pauses: {{pauses}}"
 _ = open("report", "w").write(report)
 """
 ARITHMETIC = "total = 0\nfor i in range(20_000_000):\n    total += i"
+NESTED = "import math\nfor i in range(3_000_000):\n    for j in range(3):\n        x = math.sqrt(i)"
 CALLS = "import math\nfor i in range(10_000_000):\n    x = math.sqrt(i)"
 
 
@@ -71,6 +72,7 @@ def main() -> None:
             milliseconds(client, "%load_ext lakeshore")
             _compare_loop(client, "a loop of additions", ARITHMETIC)
             _compare_loop(client, "a loop of calls", CALLS)
+            _compare_loop(client, "nested loops of calls", NESTED)
             milliseconds(client, IMPORTS)
             milliseconds(client, f"{MAGIC}\n{BUILD}")
             _train(client, folder, "--no-resume", 30)

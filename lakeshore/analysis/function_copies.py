@@ -10,12 +10,11 @@ import inspect
 import linecache
 import operator
 import sys
-import warnings
 from collections.abc import Collection, Iterator, Mapping
 from types import CellType, CodeType, FrameType, FunctionType
 from typing import Any, Final, NamedTuple
 
-from lakeshore.analysis.parsing import compile_tree, parse_source
+from lakeshore.analysis.parsing import compile_tree, parse_source, without_warnings
 
 _SUSPENDS: Final = inspect.CO_GENERATOR | inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR
 _FUTURES: Final = __future__.annotations.compiler_flag
@@ -78,7 +77,7 @@ def _compiles_to(statements: list[ast.stmt], code: CodeType) -> bool:
 
 
 def _compile(statements: list[ast.stmt], like: CodeType) -> CodeType:
-    with warnings.catch_warnings(action="ignore"):  # they were shown when the function was defined
+    with without_warnings():  # they were shown when the function was defined
         return compile_tree(ast.Module(statements, []), like.co_flags & _FUTURES, like.co_filename)
 
 

@@ -4,12 +4,14 @@ from __future__ import annotations
 import __future__
 
 import ast
+import contextlib
 import functools
 import keyword
 import re
 import warnings
+from collections.abc import Iterator
 from types import CodeType
-from typing import Final, TypeGuard
+from typing import Any, Final, TypeGuard
 
 WORD: Final = re.compile(r"[^\W\d]\w*")
 """Matches what may be a name in a text that is not Python."""
@@ -19,10 +21,23 @@ _OTHER_LANGUAGE: Final = re.compile(r"\s*%%(?!time\b|capture\b|prun\b|lakeshore 
 _QUOTED: Final = re.compile(r"""["']([^"'\n]{1,200})["']""")
 
 
+@contextlib.contextmanager
+def without_warnings() -> Iterator[None]:
+    """Ignore warnings in the block. `warnings.catch_warnings` would make all earlier ones appear again."""
+    filters: Any = warnings.filters
+    ignore_all = ("ignore", None, Warning, None, 0)
+    filters.insert(0, ignore_all)
+    try:
+        yield
+    finally:
+        with contextlib.suppress(ValueError):  # another thread has reset the filters
+            filters.remove(ignore_all)
+
+
 def parse_source(source: str | bytes) -> ast.Module | None:
     """Return the syntax tree of Python source, or None if it is invalid."""
     try:
-        with warnings.catch_warnings(action="ignore"):  # they are shown when the code runs
+        with without_warnings():  # they are shown when the code runs
             return ast.parse(source)
     except _INVALID:
         return None
@@ -32,7 +47,7 @@ def parse_source(source: str | bytes) -> ast.Module | None:
 def compile_source(source: str | bytes) -> CodeType | None:
     """Return the code of a module or a cell without magics, or None if it is invalid."""
     try:
-        with warnings.catch_warnings(action="ignore"):
+        with without_warnings():
             code: CodeType = compile(
                 source, "<source>", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT, dont_inherit=True
             )

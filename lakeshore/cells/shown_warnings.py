@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from lakeshore.analysis.modules import namespace_of
+from lakeshore.analysis.parsing import without_warnings
 
 
 class ShownWarnings:
@@ -59,11 +60,6 @@ def _valid_registries() -> Iterator[dict[Any, Any]]:
 def _version_of_filters() -> object:
     """Return the version that a warning writes into its registry. Python has no function that returns it."""
     registry: dict[Any, Any] = {}
-    filters: Any = warnings.filters
-    ignore_all = ("ignore", None, Warning, None, 0)
-    filters.insert(0, ignore_all)  # `simplefilter` would change the version
-    try:
+    with without_warnings():
         warnings.warn_explicit("", UserWarning, __file__, 0, registry=registry)
-    finally:
-        filters.remove(ignore_all)
     return registry.get("version")

@@ -7,8 +7,10 @@ import builtins
 import contextlib
 import functools
 import itertools
+import math
 import sys
-import warnings
+import time
+from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from types import CellType, CodeType, FrameType, FunctionType, MethodType
@@ -17,7 +19,7 @@ from typing import Any, Final, NamedTuple, NoReturn, Protocol
 from lakeshore.analysis import function_copies
 from lakeshore.analysis.function_copies import Definition
 from lakeshore.analysis.modules import is_own
-from lakeshore.analysis.parsing import compile_tree
+from lakeshore.analysis.parsing import compile_tree, without_warnings
 from lakeshore.cells.resume import contexts
 from lakeshore.cells.resume.rewrite import (
     CELL_MAGIC,
@@ -35,8 +37,9 @@ from lakeshore.cells.resume.rewrite import (
 )
 from lakeshore.cells.resume.started import Started
 
-_MOST_CALLS: Final = 1000
-"""After this many calls by one statement, the loop around it has enough save points of its own."""
+_BUSY_RUNS: Final = 1000
+_BUSY_SECONDS: Final = 10.0
+"""A statement that runs this often within this time needs no save points, since its loop has enough."""
 _TIMED_FILES: Final = ("<timed exec>", "<timed eval>")
 
 
@@ -75,7 +78,6 @@ class Site:
     """A statement that calls a function, and the bodies of the functions that it has called."""
 
     point: Point
-    n_calls: int = 0
     bodies: dict[CodeType, Body | None] = field(default_factory=dict)
 
 
@@ -172,6 +174,8 @@ class Flow:
         self._points: dict[int, Point] = {}
         self._sites: dict[int, Site] = {}
         self._open: set[int] = set()
+        self._runs: Counter[int] = Counter()
+        self._counted_at: dict[int, float] = {}
         self._activations: list[Activation] = []
 
     @contextlib.contextmanager
@@ -223,7 +227,7 @@ class Flow:
         rewritten = body.rewritten
         self._points.update((key, Point(body, place)) for key, place in rewritten.points.items())
         self._sites.update((key, Site(Point(body, place))) for key, place in rewritten.sites.items())
-        self._open.update(rewritten.sites)
+        self._open.update(rewritten.gates)
         if body.code is not None:
             self._bodies[id(body.code)] = body
         if activation is None:
@@ -251,7 +255,18 @@ class Flow:
 
     def releasing(self, *keys: int) -> _Releasing:
         """Return a context that frees these slots."""
+        self._note_run(keys[0])
         return _Releasing(self.held, keys)
+
+    def _note_run(self, key: int) -> None:
+        """Close the gate of a statement that runs so often that its rewritten form would slow the cell."""
+        self._runs[key] += 1
+        if self._runs[key] % _BUSY_RUNS != 1:
+            return
+        now = time.monotonic()
+        if now < self._counted_at.get(key, -math.inf) + _BUSY_SECONDS:
+            self._open.discard(key)
+        self._counted_at[key] = now
 
     @staticmethod
     def with_current(items: Iterator[Any]) -> Iterator[Any]:
@@ -267,14 +282,12 @@ class Flow:
         site = self._sites[key]
         plain = function.__func__ if type(function) is MethodType else function
         body = self._body_for(site, plain) if type(plain) is FunctionType else None
-        site.n_calls += 1
         if body is None:
             wrapper = self._libraries.callee(site.point, function) if self._libraries else function
             if wrapper is function:
                 self._open.discard(key)
             return wrapper
-        if site.n_calls >= _MOST_CALLS:
-            self._open.discard(key)
+        self._note_run(key)
         assert body.code is not None
         assert type(plain) is FunctionType
         copy = function_copies.function_of(body.code, plain.__globals__, function_copies.cells_of(plain))
@@ -393,7 +406,7 @@ def _lines_of(statement: ast.stmt) -> range:
 def _compiles(tree: ast.Module) -> bool:
     """Return False if the added blocks exceed the interpreter's limit on nesting."""
     try:
-        with warnings.catch_warnings(action="ignore"):
+        with without_warnings():
             compile_tree(tree, 0)
     except SyntaxError:
         return False

@@ -9,7 +9,8 @@ In outline, with the names that `lakeshore.cells.resume.flow` puts into `builtin
                                             else: work(x)
 
 A loop only tests a flag until a snapshot is due. Its iterator is kept in ``HELD`` rather than in a variable,
-so that the user's namespaces stay as they are. `itertools.islice` calls ``__iter__`` exactly once.
+so that the user's namespaces stay as they are. `itertools.islice` calls ``__iter__`` exactly once. A
+statement within a loop returns to its original form if it turns out to be too short for save points.
 
 The code of a resuming attempt also tests ``FLOW.is_skipping`` in the statements that lead to its target.
 The original nodes are never modified.
@@ -96,6 +97,8 @@ class Rewritten:
         The statements before and after.
     points, sites : dict
         The places of the save points and of the calls that may get a rewritten function, by their keys.
+    gates : list of int
+        The keys of the statements that are only rewritten while the key is in ``OPEN``.
     places : list of Place
         All statements before which the code can resume.
     resumes_at : Place or None
@@ -106,6 +109,7 @@ class Rewritten:
     statements: list[ast.stmt] = field(default_factory=list)
     points: dict[int, Place] = field(default_factory=dict)
     sites: dict[int, Place] = field(default_factory=dict)
+    gates: list[int] = field(default_factory=list)
     places: list[Place] = field(default_factory=list)
     resumes_at: Place | None = None
 
@@ -256,18 +260,18 @@ class _Rewriter:
         if not can_be_saved([statement], scope.depth):
             return [statement]
         if isinstance(statement, ast.For):
-            return [self._for(statement, scope)]
+            return self._for(statement, scope)
         if isinstance(statement, ast.While):
             return [self._while(statement, scope)]
         if isinstance(statement, ast.If):
             return [self._if(statement, scope)]
         if isinstance(statement, ast.With):
-            return [self._with(statement, scope)]
+            return self._with(statement, scope)
         if isinstance(statement, ast.Try):
             return [_changed(statement, body=self.block(statement.body, scope))]
         return self._site(place)
 
-    def _for(self, loop: ast.For, scope: _Scope) -> ast.stmt:
+    def _for(self, loop: ast.For, scope: _Scope) -> list[ast.stmt]:
         slot = self._slot(loop, "iterator")
         iterator = ast.Call(_name(ISLICE), [loop.iter, ast.Constant(None)], [])
         start: list[ast.stmt] = [_at(loop.iter, ast.Assign([_held(slot.key, ast.Store)], iterator))]
@@ -279,7 +283,7 @@ class _Rewriter:
             items = ast.IfExp(_skipping(), _flow("with_current", _held(slot.key)), items)
             target, body = self._binding_later(target, body)
         new = _changed(loop, target=_at(loop.target, target), iter=_at(loop.iter, items), body=body)
-        return _releasing([slot], [*start, new], loop)
+        return self._gated(slot.key, [_releasing([slot], [*start, new], loop)], loop, scope.depth)
 
     def _binding_later(self, target: ast.expr, body: list[ast.stmt]) -> tuple[ast.expr, list[ast.stmt]]:
         """Return a target and a body that keep the restored value of the real target while skipping."""
@@ -301,7 +305,7 @@ class _Rewriter:
         body = self.block(choice.body, scope)
         return _changed(choice, test=test, body=body, orelse=self.block(choice.orelse, scope))
 
-    def _with(self, statement: ast.With, scope: _Scope) -> ast.stmt:
+    def _with(self, statement: ast.With, scope: _Scope) -> list[ast.stmt]:
         slots = [self._slot(statement, "manager", index) for index in range(len(statement.items))]
         body = self.block(statement.body, scope.inside(*slots))
         for item, slot in reversed(list(zip(statement.items, slots, strict=True))):
@@ -313,7 +317,7 @@ class _Rewriter:
                     target, body = self._binding_later(target, body)
             entered = ast.withitem(_at(item.context_expr, manager), target)
             body = [_at(statement, ast.With([entered], body))]
-        return _releasing(slots, body, statement)
+        return self._gated(slots[0].key, [_releasing(slots, body, statement)], statement, scope.depth)
 
     def _site(self, place: Place) -> list[ast.stmt]:
         """Return statements that let `Flow` choose the function that a statement calls."""
@@ -342,10 +346,15 @@ class _Rewriter:
         self.result.sites[key] = place
         if is_target:
             self.result.resumes_at = place
-        if place.depth == 0:  # it runs once, and the cell's last expression must remain an expression
+        return self._gated(key, block, statement, place.depth)
+
+    def _gated(self, key: int, block: list[ast.stmt], original: ast.stmt, depth: int) -> list[ast.stmt]:
+        """Return statements that run the original instead of the block once `Flow` has closed the gate."""
+        if depth == 0:  # it runs once, and the cell's last expression must remain an expression
             return block
+        self.result.gates.append(key)
         is_open = ast.Compare(ast.Constant(key), [ast.In()], [_name(OPEN)])
-        return [_at(statement, ast.If(is_open, block, [statement]))]
+        return [_at(original, ast.If(is_open, block, [original]))]
 
 
 def _with_operand(statement: Any, value: ast.expr, slot: Slot, *, is_target: bool) -> list[ast.stmt]:

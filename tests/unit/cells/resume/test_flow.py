@@ -159,3 +159,9 @@ def test_a_function_keeps_its_name_locals_and_recursion():
 def test_a_cell_that_nests_as_deeply_as_python_allows_still_runs():
     cell = "".join(f"{' ' * depth}for _ in [1]:\n" for depth in range(19)) + " " * 19 + "x = abs(-1)"
     assert Attempt(fresh()).run(cell).names["x"] == 1
+
+
+def test_a_short_inner_loop_loses_its_save_points_so_that_it_runs_at_full_speed():
+    attempt = Attempt(fresh()).run("x = 0\nfor i in range(1500):\n    for j in [-1]:\n        x += abs(j)")
+    assert attempt.names["x"] == attempt.lines.count(3) == 1500
+    assert attempt.lines.count(4) == 1001
