@@ -57,7 +57,7 @@ def _compare_loop(client: Any, label: str, code: str) -> None:
     cells = (f"{MAGIC} --no-resume\n{code}", f"{MAGIC}\n{code}")
     rounds = [[milliseconds(client, cell) for cell in cells] for _ in range(3)]
     without, saved = map(min, zip(*rounds, strict=True))
-    print(f"{label}: {without:.0f} ms with --no-resume, {saved:.0f} ms without; {saved / without:.2f}x")
+    print(f"{label}: {without:.0f} ms with --no-resume, {saved:.0f} ms by default; {saved / without:.2f}x")
 
 
 def main() -> None:

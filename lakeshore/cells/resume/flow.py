@@ -34,6 +34,7 @@ from lakeshore.cells.resume.rewrite import (
     can_be_saved,
     rewrite,
     timed_magic,
+    with_fast_flags,
 )
 from lakeshore.cells.resume.started import Started
 
@@ -213,7 +214,7 @@ class Flow:
             body = self._timed = Body(Rewritten(), Site(point))
         activation = self._activations.pop(0) if self.is_skipping else None
         rewritten = self._rewrite(tree.body, 0, activation)
-        new = ast.Module(rewritten.statements, [])
+        new = ast.Module(list(map(with_fast_flags, rewritten.statements)), [])
         if _compiles(new):
             body.rewritten = rewritten
             tree = new

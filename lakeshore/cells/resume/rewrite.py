@@ -130,6 +130,22 @@ def rewrite(statements: list[ast.stmt], depth: int, keys: Iterator[int], target:
     return result
 
 
+def with_fast_flags(statement: ast.stmt) -> ast.stmt:
+    """Return a top-level statement that reads the flags as globals, which Python does several times as fast.
+
+    IPython compiles each statement by itself, and ``%%time`` all together. Only a declaration within a
+    function is allowed in both cases, and it applies to the module too.
+    """
+    if not isinstance(statement, (ast.While, ast.With, ast.If, ast.Try)):
+        return statement
+    wrapper: Any = ast.parse(f"if True:\n if False:\n  def _(): global {OPEN}, {', '.join(DUE)}").body[0]
+    for node in ast.walk(wrapper):
+        ast.copy_location(node, statement)
+    wrapper.body.append(statement)
+    result: ast.stmt = wrapper
+    return result
+
+
 def can_be_saved(statements: list[ast.stmt], depth: int) -> bool:
     """Return whether statements have a loop with a save point, or a call that may lead to one."""
     for statement in statements:
