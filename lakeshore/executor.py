@@ -8,10 +8,11 @@ import inspect
 import sys
 import time
 from collections import deque
-from collections.abc import Callable, Generator, Iterable, Iterator
-from itertools import islice
-from typing import Any, Final, Self, TypeVar
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from itertools import chain, islice, repeat
+from typing import Any, Final, NamedTuple, Self, TypeVar
 
+from lakeshore.analysis.primitives import ATOMS
 from lakeshore.errors import Detached, JobCancelled, UnknownInvocation
 from lakeshore.functions.reference import by_reference
 from lakeshore.functions.source import kind_of, label_of
@@ -20,8 +21,9 @@ from lakeshore.ids import new_id
 from lakeshore.planes.contract import Plane, check_id, check_whole
 from lakeshore.pools import outcomes
 from lakeshore.pools.batch import Batch, on_copies
-from lakeshore.pools.calls import are_constants, pooled
+from lakeshore.pools.calls import pooled
 from lakeshore.pools.futures import Future, Watcher
+from lakeshore.pools.items import Arguments, read_ahead
 from lakeshore.pools.mapped import has_mapped
 from lakeshore.queues.sync import SyncQueue
 
@@ -30,7 +32,14 @@ __all__ = ["Executor", "Future"]
 T = TypeVar("T")
 
 MAP_JOBS: Final = 250
-"""The maximum number of jobs that `Executor.map` creates if `chunksize` is not given."""
+"""The number of jobs above which `Executor.map` groups calls, if `chunksize` is not given."""
+
+
+class _MapJob(NamedTuple):
+    """A job of `Executor.map`. The result of a batch is the list of the results of its calls."""
+
+    future: Future[Any]
+    is_batch: bool
 
 
 class Executor(concurrent.futures.Executor):
@@ -129,6 +138,7 @@ class Executor(concurrent.futures.Executor):
             The function. It receives one argument from each iterable.
         *iterables : iterable
             The arguments. As with the built-in `map`, the shortest iterable determines the number of calls.
+            Each call receives its items as they were when the iterables produced them.
         timeout : float, optional
             Seconds after this call at which the iterator raises `TimeoutError` if a result is not ready. By
             default there is no limit.
@@ -144,53 +154,71 @@ class Executor(concurrent.futures.Executor):
             raise TypeError("buffersize must be an integer or None")
         if buffersize is not None and buffersize < 1:
             raise ValueError("buffersize must be None or > 0")
-        calls: Iterator[tuple[Any, ...]] = zip(*iterables, strict=False)
-        are_apart = False
-        if chunksize is None and buffersize is None:
-            listed = list(calls)
-            calls, chunksize = iter(listed), self._chunksize(fn, listed)
+        if chunksize is not None:
+            check_whole(chunksize, "chunksize", 1)
+        self._check_open()
+        if buffersize is None:
+            submitted = self._submit_all(fn, read_ahead(iterables, None), chunksize)
+        else:
+            submitted = self._submit_all(fn, read_ahead(iterables, chunksize or 1), chunksize or 1)
+        jobs: deque[_MapJob] = deque()
+        try:
+            jobs.extend(islice(submitted, buffersize))
+        except Exception:
+            _cancel(jobs)  # the caller gets no iterator that would do this
+            raise
+        return _each(jobs, submitted, deadline, self.queue)
+
+    def _submit_all(
+        self, fn: Callable[..., Any], lists: Iterator[list[Arguments]], chunksize: int | None
+    ) -> Iterator[_MapJob]:
+        """Submit each list of calls in one transaction, and yield the jobs."""
+        n_calls = 0
+        for calls in lists:
+            n_calls += len(calls)
+            are_simple = ATOMS.issuperset(map(type, chain.from_iterable(calls)))
+            size = chunksize or self._chunksize(fn, calls[0], n_calls)
             # Automatically batched calls get copies of mutable objects, as separate jobs would. A copy of a
             # memory map would lose writes, so those calls are not batched.
-            are_apart = chunksize > 1 and not (_is_stateless(fn) and are_constants([listed]))
-            if are_apart and (has_mapped(fn) or has_mapped(listed)):
-                chunksize = 1
-        size = 1 if chunksize is None else check_whole(chunksize, "chunksize", 1)
-        chunks = iter(lambda: list(islice(calls, size)), [])
-        submit = functools.partial(self._submit_chunks, fn, are_batches=size > 1, are_apart=are_apart)
-        futures = deque(submit(list(islice(chunks, buffersize))))
-        more = iter(()) if buffersize is None else (submit([chunk])[0] for chunk in chunks)
-        return _each(futures, more, deadline, self.queue if size > 1 else None)
+            are_apart = chunksize is None and size > 1 and not (are_simple and _is_stateless(fn))
+            if are_apart and (has_mapped(fn) or has_mapped(calls)):
+                size = 1
+            if size == 1:
+                thunks = [thunk(fn, *args) for args in calls]
+            else:
+                thunks = self._batches(fn, calls, size, are_apart=are_apart)
+            is_plain = not has_mapped(fn)
+            plane = self.queue.plane
+            thunks = [
+                pooled(call, plane, self._id, is_plain_function=is_plain, is_simple=are_simple)
+                for call in thunks
+            ]
+            sent = outcomes.Sent(
+                [(fn, () if are_simple else chain.from_iterable(calls), {})],
+                is_streamed=size == 1 and kind_of(fn) == "asyncgen",
+            )
+            futures = self._submit_many(thunks, sent)
+            del calls, thunks  # this generator must not keep the arguments alive while it is suspended
+            yield from [_MapJob(future, is_batch=size > 1) for future in futures]
 
-    def _chunksize(self, fn: Callable[..., Any], calls: list[tuple[Any, ...]]) -> int:
+    def _chunksize(self, fn: Callable[..., Any], first: Arguments, n_calls: int) -> int:
         """Return the default number of calls per job."""
-        if len(calls) <= MAP_JOBS:
+        if n_calls <= MAP_JOBS:
             return 1
         # A batch is sent by value, and the workers of an untrusted plane may reject pickles.
         is_refused = not self.queue.plane.trusted and by_reference(fn) is not None
-        is_one = is_refused or thunk(fn, *calls[0]).options.timeout is not None or kind_of(fn) != "sync"
-        return 1 if is_one else -(-len(calls) // MAP_JOBS)
+        is_one = is_refused or thunk(fn, *first).options.timeout is not None or kind_of(fn) != "sync"
+        return 1 if is_one else -(-n_calls // MAP_JOBS)
 
-    def _submit_chunks(
-        self,
-        fn: Callable[..., Any],
-        chunks: list[list[tuple[Any, ...]]],
-        *,
-        are_batches: bool,
-        are_apart: bool,
-    ) -> list[Future[Any]]:
-        """Submit one job for each list of calls."""
-        if are_batches and chunks:
-            options = thunk(fn, *chunks[0][0]).options
-            each = functools.partial(_call_each, functools.partial(on_copies, fn) if are_apart else fn)
-            options = options.updated(name=options.name or label_of(fn), transport="pickle")
-            calls = [Thunk(each, (chunk,), options=options) for chunk in chunks]
-        else:
-            calls = [thunk(fn, *chunk[0]) for chunk in chunks]
-        is_plain, is_streamed = not has_mapped(fn), not are_batches and kind_of(fn) == "asyncgen"
-        return self._submit_many(
-            [pooled(call, self.queue.plane, self._id, is_plain_function=is_plain) for call in calls],
-            outcomes.Sent(((fn, args, {}) for chunk in chunks for args in chunk), is_streamed=is_streamed),
-        )
+    def _batches(
+        self, fn: Callable[..., Any], calls: list[Arguments], size: int, *, are_apart: bool
+    ) -> list[Thunk]:
+        """Return one job for each `size` calls."""
+        options = thunk(fn, *calls[0]).options
+        retries = self._retries if options.retries is None else options.retries
+        options = options.updated(name=options.name or label_of(fn), transport="pickle", retries=retries)
+        each = functools.partial(_call_each, functools.partial(on_copies, fn) if are_apart else fn)
+        return [Thunk(each, (calls[at : at + size],), options=options) for at in range(0, len(calls), size)]
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
         """Stop accepting new calls.
@@ -224,9 +252,12 @@ class Executor(concurrent.futures.Executor):
     def __exit__(self, kind: type[BaseException] | None, error: object, trace: object) -> None:
         self.shutdown(wait=kind is None or not issubclass(kind, KeyboardInterrupt))
 
-    def _submit_many(self, calls: list[Thunk], sent: outcomes.Sent) -> list[Future[Any]]:
+    def _check_open(self) -> None:
         if self._is_shut_down:
             raise RuntimeError("cannot schedule new futures after shutdown")
+
+    def _submit_many(self, calls: list[Thunk], sent: outcomes.Sent) -> list[Future[Any]]:
+        self._check_open()
         calls = [
             call if call.options.retries is not None else call.with_options(retries=self._retries)
             for call in calls
@@ -236,20 +267,25 @@ class Executor(concurrent.futures.Executor):
         return [self._watcher.follow(id, sent) for id in ids]
 
 
+def _cancel(jobs: deque[_MapJob]) -> None:
+    for job in reversed(jobs):  # newest first, so that a freed worker cannot start one
+        job.future.cancel()
+
+
 def _is_stateless(fn: object) -> bool:
     """Return whether a callable is a plain function or a class, which copying would leave unchanged."""
     is_builtin = inspect.isbuiltin(fn) and inspect.ismodule(fn.__self__)
     return is_builtin or inspect.isfunction(fn) or inspect.isclass(fn)
 
 
-def _call_each(fn: Callable[..., T], calls: list[tuple[Any, ...]]) -> Generator[list[T], None, list[T]]:
+def _call_each(fn: Callable[..., T], calls: list[Sequence[Any]]) -> Generator[list[T], None, list[T]]:
     """Run the calls and return their results. If one raises, first yield the results so far.
 
     Stored jobs refer to this function by name.
     """
     batch = Batch()
     try:
-        return batch.run((fn, args, {}) for args in calls)
+        return batch.run(zip(repeat(fn), calls, repeat({})))
     except JobCancelled:
         raise
     except BaseException:
@@ -258,37 +294,35 @@ def _call_each(fn: Callable[..., T], calls: list[tuple[Any, ...]]) -> Generator[
 
 
 def _each(
-    open: deque[Future[Any]],
-    more: Iterator[Future[Any]],
-    deadline: float | None,
-    batches_of: SyncQueue | None,
+    open: deque[_MapJob], more: Iterator[_MapJob], deadline: float | None, queue: SyncQueue
 ) -> Iterator[Any]:
-    """Yield the results of the futures in order, flattening batches.
+    """Yield the results of the jobs in order, flattening batches.
 
-    Each time a future is read, one more job from `more` is submitted.
+    Each time a job is read, one more job from `more` is submitted.
     """
     try:
         while open:
             open.extend(islice(more, 1))
+            future, is_batch = open[0]
             try:
-                result = open[0].result(None if deadline is None else max(0.0, deadline - time.monotonic()))
+                result = future.result(None if deadline is None else max(0.0, deadline - time.monotonic()))
             except Detached:
                 raise
             except BaseException:
-                if batches_of is not None and open[0].done():
-                    before = [each for each in outcomes.yielded(batches_of, open[0].id) if type(each) is list]
+                if is_batch and future.done():
+                    before = [each for each in outcomes.yielded(queue, future.id) if type(each) is list]
                     yield from before[-1] if before else ()
+                del future  # the traceback keeps this frame alive
                 raise
-            id = open.popleft().id
-            results = [result] if batches_of is None else outcomes.of_batch(result, id)
-            del result
+            open.popleft()
+            results = outcomes.of_batch(result, future.id) if is_batch else [result]
+            del result, future
             results.reverse()
             while results:
                 yield results.pop()
     except (Exception, GeneratorExit):
         if not sys.is_finalizing():  # when the process exits, the jobs stay in the queue
-            for future in reversed(open):
-                future.cancel()
+            _cancel(open)
         raise
     finally:
         open.clear()  # a traceback may keep this frame alive, and must not keep the results alive too

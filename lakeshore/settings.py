@@ -19,6 +19,7 @@ MAX_BYTES: Final = 900_000_000
 """The maximum size of an envelope, result or frame, in bytes. It is just below SQLite's limit for a value."""
 _CACHE_BYTES: Final = 20 * 1024**3
 _LARGE_VARIABLE_BYTES: Final = 32 * 1024**2
+_SPACE_WAIT_SECONDS: Final = 86400.0
 RUNTIME_POLICIES: Final = ("strict", "minor", "off")
 _SECRET_BYTES: Final = 4096
 _SURELY_SECONDS: Final = 3600.0
@@ -58,6 +59,7 @@ class Settings:
     hold: float | None = (
         None  # LAKESHORE_HOLD: the seconds for which a worker keeps an idle notebook's objects
     )
+    space_wait: float = _SPACE_WAIT_SECONDS  # LAKESHORE_SPACE_WAIT: how long a result waits for disk space
 
     @property
     def database(self) -> Path:
@@ -160,6 +162,11 @@ def snapshot_every() -> float | None:
         raise ValueError(f"{str(exc).rstrip('.')}. To take no snapshots, pass --no-resume") from None
 
 
+def uses_inotify() -> bool:
+    """Return whether cells may observe files through inotify, which LAKESHORE_NO_INOTIFY forbids."""
+    return os.environ.get("LAKESHORE_NO_INOTIFY", "") in ("", "0")
+
+
 def max_payload() -> int:
     """Return the maximum size in bytes of a value that is not stored as content."""
     return min(payload_limit() or MAX_BYTES, MAX_BYTES)
@@ -246,6 +253,7 @@ def read() -> Settings:
         root=_text("LAKESHORE_ROOT"),
         runtime_policy=_parsed("LAKESHORE_RUNTIME_POLICY", _parse_policy, "minor"),
         notify=_text(_NOTIFY),
+        space_wait=_parsed("LAKESHORE_SPACE_WAIT", parse_duration, _SPACE_WAIT_SECONDS),
         hold=_parsed(HOLD, parse_duration, None),
         keep=_parsed("LAKESHORE_KEEP", _parse_keep, None),
         allow_network_fs=_parsed("LAKESHORE_ALLOW_NETWORK_FS", parse_switch, False),

@@ -50,14 +50,17 @@ class Kernel:
         self.client.wait_for_ready(60)
         self.ok("%load_ext lakeshore")
 
-    def run(self, code, *, then=None, answer=None):
-        """Run a cell. Call `then` once its job has counted itself, and give a question the `answer`."""
+    def run(self, code, *, then=None, answer=None, once=None):
+        """Run a cell, and give a question the `answer`.
+
+        Call `then` when its job has counted itself, or else whenever the cell has shown the text `once`.
+        """
         seen = Seen()
         request = self.client.execute(code, allow_stdin=answer is not None, stop_on_error=False)
         if answer is not None:
             seen.text += self.client.get_stdin_msg(timeout=90)["content"]["prompt"]
             self.client.input(answer)
-        if then is not None:
+        if then is not None and once is None:
             self.wait_for("runs")
             then()
         while True:
@@ -66,6 +69,8 @@ class Kernel:
                 if message["content"].get("execution_state") == "idle":
                     break
                 seen.note(message)
+                if once is not None and once in seen.text:
+                    then()
         while (reply := self.client.get_shell_msg(timeout=60))["parent_header"].get("msg_id") != request:
             pass
         seen.error = reply["content"].get("ename")

@@ -21,6 +21,7 @@ from typing import Any, Final
 from lakeshore.agent import frameworks, ownership
 from lakeshore.agent.control import GATE_SIGNALS, LOST_RACE, STOP_ALL, kill_workers
 from lakeshore.agent.environments import Environments
+from lakeshore.agent.job_files import job_file_routes
 from lakeshore.agent.layout import Layout
 from lakeshore.agent.logins import Logins
 from lakeshore.agent.ownership import Owner
@@ -94,6 +95,7 @@ class Agent:
         app.routes.append(app.context.route(protocol.REGISTER, self._register, answers={}))
         app.routes.append(app.context.route(protocol.CHECK, self._check, answers={}))
         app.routes.append(app.context.route(REPORT, self._report, answers={}))
+        app.routes.extend(job_file_routes(app.context))
         self._server = run.server_of(app)
         self._stops_workers = False
         self._done = threading.Event()

@@ -123,6 +123,42 @@ def dotted_reads(code: CodeType) -> tuple[tuple[str, ...], ...]:
     return tuple(dict.fromkeys(map(tuple, reads)))
 
 
+def operands_after(code: CodeType, name: str) -> set[str]:
+    """Return the strings and names that directly follow a name, as in ``name[x]`` or ``name.get(x)``."""
+    found: set[str] = set()
+    for each in all_codes(code):
+        steps = instructions(each) if name in each.co_names else ()
+        for index, step in enumerate(steps):
+            if step.argument == name:
+                following = steps[index + 1 : index + 3]
+                found.update(later.argument for later in following if type(later.argument) is str)
+    return found
+
+
+def only_indexes_result(code: CodeType, function: str) -> bool:
+    """Return whether a global function is only used as in ``f().get``, ``f()[key]`` or ``key in f()``."""
+    for each in all_codes(code):
+        steps = [step for step in instructions(each) if step.name not in ("PUSH_NULL", "PRECALL")]
+        for index, step in enumerate(steps):
+            if step.name in GLOBAL_LOADS and step.argument == function and not _indexes(steps[index + 1 :]):
+                return False
+    return True
+
+
+def _indexes(steps: list[Instruction]) -> bool:
+    """Return whether instructions call a function without arguments, and look up one key in its result."""
+    if steps[0].name != "CALL":
+        return False
+    first = steps[1]
+    if first.name == "CONTAINS_OP" or (
+        first.name in ("LOAD_ATTR", "LOAD_METHOD") and first.argument == "get"
+    ):
+        return True
+    if not first.name.startswith(("LOAD_CONST", *_VARIABLE_LOADS)):
+        return False
+    return steps[2].name == "BINARY_SUBSCR" or (steps[2].name, steps[2].argument) == ("BINARY_OP", "[]")
+
+
 def last_line(code: CodeType) -> int:
     """Return the highest line number that an instruction of `code` itself has."""
     return max(line or 0 for _, _, line in code.co_lines())

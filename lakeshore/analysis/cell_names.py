@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import ast
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from lakeshore.analysis.dynamic import REACHES_NAMES, RUNS_TEXT
 from lakeshore.analysis.name_flow import free_names, required_names
-from lakeshore.analysis.parsing import WORD, parse_source
+from lakeshore.analysis.parsing import WORD
 from lakeshore.analysis.scopes import bindings, loads
 
 _LISTING_MAGICS: Final = frozenset({"who", "whos", "who_ls"})
@@ -17,9 +17,6 @@ _CODE_MAGICS: Final = frozenset({"time", "timeit", "prun", "capture"})
 _OPTIONS: Final = re.compile(r"^(\s*(-[nrps]\s*\d+|--?[a-z][\w-]*)(?=\s|$))*\s*")
 """The options of a timer, which precede the statement that it runs."""
 _EXPANDED: Final = re.compile(r"\{([^{}]+)\}|\$([^\W\d]\w*)")
-_LOCAL_NAME: Final = re.compile(r"@([^\W\d]\w*)")
-_OPERATOR: Final = re.compile(r"[-+*/<>=&|~(]")
-_LONGEST_FORMULA: Final = 1000
 
 
 class Magic(NamedTuple):
@@ -63,7 +60,7 @@ class CellNames:
     reads : dict
         The names that the cell may read before it assigns them, each with its line number.
     mentions : set of str
-        Names in strings that a library may evaluate, as in ``df.query("a > @limit")``.
+        The words in the arguments of its magics, which may name variables.
     deletes : set of str
         Names that it only deletes.
     reads_any : bool
@@ -121,7 +118,6 @@ class CellNames:
         magic = magic_of(call)
         if magic is None:
             self.reads_any |= _reads_any(call)
-            self.mentions.update(_evaluated_names(call))
             return
         self.magics.append(magic)
         self.reads_any |= magic.reads_any
@@ -160,16 +156,3 @@ def _reads_any(call: ast.Call) -> bool:
     if call.args:  # `vars(x)` and `dir(x)` only look at their argument
         return call.func.id in RUNS_TEXT
     return call.func.id in REACHES_NAMES
-
-
-def _evaluated_names(call: ast.Call) -> Iterator[str]:
-    """Yield the names in a call's string arguments that look like an expression or a formula."""
-    for text in _strings([*call.args, *(keyword.value for keyword in call.keywords)]):
-        if len(text) >= _LONGEST_FORMULA:
-            continue
-        yield from _LOCAL_NAME.findall(text)
-        if _OPERATOR.search(text) and "\\" not in text:
-            # pandas marks variables with "@", and a formula separates its sides with "~".
-            tree = parse_source(text.replace("@", "").replace("~", "+").strip())
-            if tree is not None:
-                yield from loads(tree)

@@ -10,6 +10,7 @@ from collections.abc import Collection, Iterable, Mapping
 from typing import Any, Final, NamedTuple
 
 from lakeshore.cells import arrays
+from lakeshore.cells.bulks.watching import Batch, batches_of
 from lakeshore.cells.picklers import Probe
 from lakeshore.cells.states import Differ, State, can_change, is_same
 from lakeshore.cells.table import Table
@@ -56,11 +57,20 @@ class Watch:
         self._changed: dict[int, Update | None] = {}
         self._lost: list[int] = []
         self._before: dict[int, State] = {}
+        self._batches: list[Batch] = []
+        numbers: Iterable[int] = range(len(table.objects))
+        if not portable:
+            for bulk in table.bulks:
+                self._batches += batches_of(table.objects, bulk)
+            containers = {bulk.start for bulk in table.bulks}
+            numbers = (n for n in table.without_parts() if n not in containers)
         with warnings.catch_warnings(action="ignore"):
-            for n, obj in enumerate(table.objects):
-                if n in self._outdated:
-                    self._before[n] = self._unread_state(obj)
-                elif n > 0 and can_change(obj):  # number 0 is the namespace, which is compared by name
+            for n in self._outdated:
+                self._before[n] = self._unread_state(table.objects[n])
+            for n in numbers:
+                obj = table.objects[n]
+                # Number 0 is the namespace, which is compared by name.
+                if n > 0 and n not in self._outdated and can_change(obj):
                     self._before[n] = self._differ.state(obj)
 
     def fork(self, table: Table) -> Watch:
@@ -84,6 +94,9 @@ class Watch:
             table = own
         self._differ = Differ(table, portable=self._portable)
         with warnings.catch_warnings(action="ignore"):
+            for batch in self._batches:
+                for n in batch.changed():
+                    self._before.setdefault(n, _unread_part(batch.kind))
             for n, before in self._before.items():
                 obj = table.objects[n]
                 is_shared = table is not own and obj is own.objects[n]  # such as a module
@@ -146,7 +159,8 @@ class Watch:
                 differ.anchors = table.anchors()
             for n in holders[number] - replaced - set(self._lost):
                 holder = table.objects[n]
-                self._changed[n] = differ.update(holder, self._before[n], differ.state(holder))
+                before = self._before.get(n) or _unread_part(type(holder))
+                self._changed[n] = differ.update(holder, before, differ.state(holder))
                 if self._changed[n] is None:
                     replaced.add(n)
                     todo.append(n)
@@ -154,10 +168,15 @@ class Watch:
     def holders(self) -> dict[int, set[int]]:
         """Map each object's number to the numbers of the objects that refer to it directly."""
         holders: dict[int, set[int]] = collections.defaultdict(set)
-        for n in self._before:
+        for n in set(self._before).union(*(batch.numbers for batch in self._batches)):
             for part in self._differ.parts(self._differ.table.objects[n]):
                 holders[part].add(n)
         return holders
+
+
+def _unread_part(kind: type) -> State:
+    """Return the former state of an object of a bulk that had this type."""
+    return State(_UNREAD, None if kind is collections.OrderedDict else kind)
 
 
 def in_update_order(objects: Mapping[int, object]) -> list[int]:

@@ -228,7 +228,8 @@ def apply(ending: Ending, parcel: Parcel, table: Table, into: dict[str, Any]) ->
             into[name] = value
             applied.assigned.append(name)
         else:
-            applied.missing[name] = first_line(f"loading it raised {type(error).__name__}: {error}", 200)
+            why = first_line(f"loading it raised {type(error).__name__}: {error}", 200)
+            applied.missing.setdefault(name, why)  # the ending explains a value that was left out
     for name in (*ending["deleted"], *applied.missing):
         into.pop(name, None)
     return applied

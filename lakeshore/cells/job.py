@@ -10,25 +10,33 @@ import os
 import sys
 import weakref
 from collections.abc import Iterator
+from functools import partial
 from itertools import chain
 from pathlib import Path
 from typing import Any
 
-from lakeshore.cells import environment, surroundings
+from lakeshore.cells import early_settings, environment, surroundings
+from lakeshore.cells.clues import clues_of
 from lakeshore.cells.devices import idle_gpu
 from lakeshore.cells.hardware import hardware
+from lakeshore.cells.lookups import LookupWatch
+from lakeshore.cells.module_use import ModuleUse
+from lakeshore.cells.opened import hdf5
 from lakeshore.cells.parcel import Parcel, unpack
 from lakeshore.cells.picklers import digest_of
-from lakeshore.cells.request import FORMATS, HELD_FORMAT, Cell, sources_of
+from lakeshore.cells.request import FORMATS, HELD_FORMAT, Cell, has_module_places, sources_of
 from lakeshore.cells.resident import residence
 from lakeshore.cells.resident.request import Residency, without_residency
 from lakeshore.cells.resident.stay import Stay, defining
+from lakeshore.cells.resident.unstored import keep_unstored
 from lakeshore.cells.resume import snapshots
 from lakeshore.cells.resume.files import backups
 from lakeshore.cells.resume.process.sources import Sources, edited_among
 from lakeshore.cells.resume.session import Session, latest_snapshot
 from lakeshore.cells.resume.snapshots import Snapshot
+from lakeshore.cells.set_up.recorder import recording
 from lakeshore.cells.shell import JobShell, apply_settings, job_shell, read_settings, register_sources
+from lakeshore.cells.shortfall import Process
 from lakeshore.cells.stored import write_ending
 from lakeshore.cells.table import Table, without_collections
 from lakeshore.context import run
@@ -38,12 +46,14 @@ from lakeshore.operations.stored import Ending, files_frames, hardware_frames
 from lakeshore.patching import tolerating
 from lakeshore.planes.place import machine_id
 from lakeshore.shipping.job_imports import importing
-from lakeshore.tracking import accesses
+from lakeshore.shipping.moved_values import with_paths_of_host
+from lakeshore.tracking import accesses, network
+from lakeshore.tracking.observer import observing
 from lakeshore.tracking.patches import reporting_looks
 from lakeshore.tracking.reads import Reads
 from lakeshore.tracking.stamps import FileUse
 from lakeshore.wire.content import Split
-from lakeshore.wire.parcel_records import ERROR, SHELL, VALUE, Kind, label_of
+from lakeshore.wire.parcel_records import ERROR, MODULES, SHELL, VALUE, Kind, label_of
 from lakeshore.worker import os_process, output
 from lakeshore.worker.output import Sink
 
@@ -70,8 +80,10 @@ def run_cell(parts: list[Any], *, cell: Cell) -> None:
     # The patches also cover loading and storing, since a variable may hold one of the patched functions.
     with _surroundings(cell, sink, snapshot) as notes, _own_modules(request), reporting_looks():
         shell = job_shell()
-        with shell.fresh_names() as namespace:
+        with shell.fresh_names() as namespace, recording(shell, is_kernel=False):
             table = Table(namespace, shares_files=_is_beside_kernel(cell))
+            table.is_for_old_kernel = "resident" not in cell
+            table.has_module_places = has_module_places(cell)
             stay = Stay(residence.current, request, table, run.invocation_id or "", sink.content.open)
             notes += _load(shell, cell, Parcel.read(cell["records"], parts), stay, sink, snapshot)
             error = _execute(shell, cell, stay, sink, notes, snapshot)
@@ -102,8 +114,8 @@ def _surroundings(cell: Cell, sink: Sink, snapshot: Snapshot | None) -> Iterator
     if _is_beside_kernel(cell):
         environment.take_over(run.invocation_id or "", take_all=sink.is_automatic)
         path = cell["path"]
+        saved = snapshots.sources_of(snapshot, sink.content.open) | modules
         modules = {}
-        saved = snapshots.sources_of(snapshot, sink.content.open)
         if not Path(cell["folder"]).is_dir():
             notes.append(f"the directory {cell['folder']} no longer exists, so the cell ran in {Path.cwd()}")
     if cell["python"] != sys.prefix:  # the kernel's packages may be incompatible with this interpreter
@@ -143,9 +155,11 @@ def _load(
 ) -> list[str]:
     """Repeat the notebook's imports and load its variables and settings. Return a note for each problem."""
     table = stay.table
+    hdf5.close_outdated()
     surroundings.import_all(cell["imports"])
     register_sources(shell, sources_of(cell))
     table.namespace.update(dict.fromkeys(cell["deletes"]))
+    early_settings.apply(parcel)
     live = stay.live_inputs() or []
     is_live = {unpacked.name for unpacked in live}
     rest = parcel.only(lambda record: record.name not in is_live and not Kind.BESIDE.includes(record.name))
@@ -219,9 +233,21 @@ def _execute(
         for text in idle_gpu.warnings_for(table.namespace, cell.get("assigned_here", {})):
             sys.stderr.write(f"lakeshore: {text}\n")
     before = _Before(shell, table)
-    reads = Reads(write_uses, cell["texts"])
+    modules = ModuleUse(cell, table, sink)
+    lookups = LookupWatch(cell.get("lookups"), table.namespace)
+    with accesses.unobserved():
+        clues = clues_of(cell, table.namespace)
+        reads = Reads(write_uses, clues.places.files | clues.places.missing, uses_times=clues.uses_times)
+    for host in clues.hosts:
+        reads.note_unverified(network.phrase_for(host))
     # A cancellation during the restoration stores nothing, since only some variables may have been restored.
-    with accesses.watching(reads.note), _resumable(shell, cell, stay, sink, reads, snapshot):
+    with (
+        with_paths_of_host(shell),
+        observing(reads, clues.places),
+        _resumable(shell, cell, stay, sink, reads, snapshot),
+        lookups.watching(),
+        modules.watching(shell),
+    ):
         try:
             error = shell.execute(cell)
             os_process.exit_if_forked(sink.process, error)
@@ -235,11 +261,16 @@ def _execute(
         if found != given:
             sink.variables(hardware_frames(found))
     others = _changed_settings(shell, before, table.namespace)
+    returned_modules = modules.to_return()
+    if returned_modules:
+        others[MODULES] = returned_modules
+    notes += modules.notes()
     if shell.values:
         others[VALUE] = shell.values[0]
     if error is not None and not isinstance(error, JobCancelled):
         others[ERROR] = error
-    split = Split(sink.content.is_possible)
+    # A kernel of an earlier release cannot assemble content from pieces.
+    split = Split(sink.content.is_possible, sink.content.folder if "resident" in cell else None)
     with without_collections():
         ending, parcel = stay.finish(others, cell["count"], sink.holder, split)
     has_stored_groups = any(group["index"] is not None for group in ending["resided"]["groups"])
@@ -253,16 +284,22 @@ def _execute(
             f"the cell set {', '.join(private)}, which may contain credentials. These environment variables "
             "were not stored with the job, and were not set in the notebook's kernel"
         )
+    ending["missed"] = lookups.missed
+    if snapshot is None:  # otherwise an earlier attempt may have used them
+        ending["unused"] = lookups.unused
     ending["notes"] += notes
     ending["traceback"] = [_without_surrogates(line) for line in shell.traceback]
     ending["has_value"] = bool(shell.values)
     ending["imported"] = [name for name in cell["own_imports"] if name in sys.modules]
     if _is_beside_kernel(cell):
         _add_paths(ending, before)
-    write_uses(reads.rest())
-    write_ending(sink, ending, parcel, split)
+    ending["is_observed"] = True
+    with accesses.unobserved():
+        write_uses(reads.rest())
+    process = Process(len(table.objects), partial(keep_unstored, residence.current, table))
+    write_ending(sink, ending, parcel, split, process)
 
-    for obj in table.objects:
+    for obj in map(table.objects.__getitem__, table.without_parts()):
         if type(obj) is weakref.finalize:  # the notebook now owns the resource, such as a temporary directory
             obj.detach()
     return error

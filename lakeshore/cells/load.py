@@ -28,6 +28,7 @@ from lakeshore.operations.saving import may_have_snapshots
 from lakeshore.operations.stored import Ending
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import JobRow, Plane
+from lakeshore.planes.space import check_variables
 from lakeshore.states import TERMINAL, State
 from lakeshore.text import nearest
 from lakeshore.warning import warn_user
@@ -104,6 +105,7 @@ def is_input(record: Record) -> bool:
 def _read(plane: Plane, id: str, *, now: bool) -> _Source:
     """Return the final variables of a job, or else its latest snapshot. Raise if it has neither."""
     row = _row(plane, id)
+    check_variables(row)
     if row["state"] in TERMINAL:
         return _read_finished(plane, row)
     if not now:
@@ -191,7 +193,8 @@ def load(
     if cell is not None:  # under `run`, a job stores only its changes to the inputs
         surroundings.import_all(cell["imports"])
         values = variables_in(inputs_of(plane, envelope, cell, table, is_input))
-    applied = apply(ending, source.parcel(), table, values)
+    with rebuild.keeping_modules():
+        applied = apply(ending, source.parcel(), table, values)
     inspection.drop_live(applied, values)
     updated = list(ending.get("changed", ()))
     for group in _groups_of(ending, cell, table):
@@ -246,7 +249,8 @@ def _apply_group(plane: Plane, group: _Group, table: Table, values: dict[str, An
     names = [name for name in description["variables"] if not is_value_name(name)]
     parcel = read_parcel(description["index"], partial(store.load, label=", ".join(names) or "variables"))
     loaded: dict[str, Any] = {}
-    result = apply_group(description, parcel, table_of(group.base, table), loaded)
+    with rebuild.keeping_modules():
+        result = apply_group(description, parcel, table_of(group.base, table), loaded)
     values.update((name, loaded[name]) for name in names if name in loaded)
     applied.missing |= result.missing
     applied.stale += group.numbers([number - 1 for number in result.stale], table)

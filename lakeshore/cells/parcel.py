@@ -6,6 +6,7 @@ parcels in either direction, refer to those objects by number. Large buffers are
 
 from __future__ import annotations
 
+import array
 import contextlib
 import functools
 import importlib
@@ -21,16 +22,24 @@ from typing import Any, Final, NamedTuple
 from blake3 import blake3
 
 from lakeshore import wire
+from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells import arrays, libraries
+from lakeshore.cells.bulks.reading import Bulk
+from lakeshore.cells.bulks.transfer import Loaded
+from lakeshore.cells.input_digests import InputProbe
 from lakeshore.cells.picklers import Hasher, Probe, TooLarge, VariablePickler
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.cells.table import MISSING, Table
-from lakeshore.functions import capture
+from lakeshore.cells.trained.reductions import Call
+from lakeshore.errors import DispatchError
+from lakeshore.functions import capture, columns
 from lakeshore.functions.pickler import Culprit, Unpickler
-from lakeshore.planes.contract import Plane, linked
+from lakeshore.planes.base import capabilities
+from lakeshore.planes.contract import Plane
 from lakeshore.text import first_line, size
 from lakeshore.wire.codecs import Buffer
 from lakeshore.wire.parcel_records import Kind, Record, StoredRecords, label_of, records_from_stored
+from lakeshore.wire.pieces import Segmented
 
 _CODE: Final = (type, FunctionType, ModuleType)
 
@@ -93,14 +102,26 @@ class Parcel:
         parts = []
         for label, part in zip(self.labels(), self.parts, strict=True):
             if type(part) is wire.Stored:
-                part = wire.unpack(linked(plane, wire.pack(part), label))
+                part = wire.unpack(wire.pack(part), functools.partial(_read, plane, label))
             parts.append(part)
         return Parcel(self.records, parts)
 
     def mapped(self, open_content: Callable[[str], memoryview]) -> Parcel:
         """Return the parcel with its content opened by a job."""
-        parts = [open_content(part.names[0]) if type(part) is wire.Stored else part for part in self.parts]
+        parts = [
+            wire.unpack(wire.pack(part), open_content) if type(part) is wire.Stored else part
+            for part in self.parts
+        ]
         return Parcel(self.records, parts)
+
+
+def _read(plane: Plane, label: str, name: str) -> memoryview:
+    """Read content into new memory. An earlier version, which this machine has sent, is not downloaded."""
+    store = capabilities(plane).content_store
+    assert store is not None
+    with contextlib.suppress(OSError, DispatchError):
+        return memoryview(bytearray(store.folder.open(name)))
+    return store.load(name, label)
 
 
 class _Attributes:
@@ -116,13 +137,26 @@ class _Attributes:
 _BY_NAME: Final = (*_CODE, _Attributes)
 
 
+class _PartsPickler(VariablePickler):
+    """Also gives each column of plain Python objects its own buffer. Digests do not depend on this."""
+
+    def reducer_override(self, obj: Any) -> Any:
+        if not columns.has_objects(obj) or self.table.is_for_old_kernel:
+            return super().reducer_override(obj)
+        lines: list[Any] = columns.lines_of(obj)
+        for place, line in enumerate(lines):
+            if ATOMS.issuperset(map(type, line)):
+                lines[place] = Call(*columns.reduce_atoms(line))
+        return columns.reduce_objects(obj, lines)
+
+
 class Packer:
     """Collect values and pack those that can be pickled.
 
     Parameters
     ----------
-    hasher : callable
-        Makes the hasher of each probe.
+    hasher : callable, optional
+        Makes the hasher of each probe. By default, the digests are those of `input_digest`.
 
     Attributes
     ----------
@@ -130,9 +164,11 @@ class Packer:
         The probe of each accepted value, by name.
     refused : dict
         For each rejected value, the reason.
+    references : dict
+        For each packed value, a digest of which objects of earlier values it refers to.
     """
 
-    def __init__(self, table: Table, hasher: Callable[[], Hasher] = blake3) -> None:
+    def __init__(self, table: Table, hasher: Callable[[], Hasher] | None = None) -> None:
         self._table = table
         self._hasher = hasher
         self._anchors = table.anchors()
@@ -140,6 +176,7 @@ class Packer:
         self._loose: set[str] = set()
         self.probes: dict[str, Probe] = {}
         self.refused: dict[str, str] = {}
+        self.references: dict[str, bytes] = {}
 
     @functools.cached_property
     def _owners(self) -> dict[int, object]:
@@ -162,7 +199,7 @@ class Packer:
             return None
         if type(value) is dict and not loose and id(value) in self._owners:
             value = _Attributes(self._owners[id(value)])
-        probe = Probe(self._table, self._anchors, limit, self._hasher())
+        probe = self._new_probe(limit)
         try:
             with warnings.catch_warnings(action="ignore"):
                 probe.dump(value)
@@ -178,6 +215,11 @@ class Packer:
         if loose:
             self._loose.add(name)
         return probe
+
+    def _new_probe(self, limit: float) -> Probe:
+        if self._hasher is None:
+            return InputProbe(self._table, self._anchors, limit)
+        return Probe(self._table, self._anchors, limit, self._hasher())
 
     @property
     def left_behind(self) -> list[str]:
@@ -207,7 +249,7 @@ class Packer:
         carriers = {id(anchor) for anchor in chosen}
         parcel = Parcel()
 
-        def place(name: str) -> tuple[bool | str, ...]:
+        def place(name: str) -> tuple[int | str, ...]:
             # Loading an object may run its methods, which may need the modules and functions of the notebook.
             kind = type(self._values[name])
             return (
@@ -217,6 +259,8 @@ class Packer:
                 not issubclass(kind, ModuleType),
                 name not in first,
                 not issubclass(kind, (type, FunctionType)),
+                # A bulk is pickled object by object if an earlier value has one of its parts.
+                -sum(len(bulk.parts) for bulk in self.probes[name].bulks.values()),
                 name,
             )
 
@@ -230,13 +274,14 @@ class Packer:
         is_loose = name in self._loose
         if is_loose:  # it can be loaded by itself, so it must not be a view of an anchor that is new
             anchors = self._anchors
-        file = io.BytesIO()
+        file = Segmented()
         buffers: list[pickle.PickleBuffer] = []
-        pickler = VariablePickler(file, self._table, anchors, buffers.append)
+        pickler = _PartsPickler(file, self._table, anchors, buffers.append)
+        pickler.bulks = {key: bulk for key, bulk in self.probes[name].bulks.items() if self._is_whole(bulk)}
         try:
             with warnings.catch_warnings(action="ignore"):
                 pickler.dump(value)
-            parts = [memoryview(file.getvalue()), *(buffer.raw() for buffer in buffers)]
+            parts = [memoryview(file), *map(pickler.columns.view_of, buffers)]
         except Exception as error:  # noqa: BLE001 - a user's object may raise anything
             self.refused[name] = _reason(name, value, pickler.last, error)
             del self.probes[name]
@@ -244,12 +289,34 @@ class Packer:
         added: dict[int, Any] = {}
         if not is_loose:
             added = _lasting(pickler, self.probes[name], carriers)
-        for obj in added.values():
-            self._table.add(obj)
-        type_names = " ".join(type(obj).__name__ for obj in added.values())
-        shape = blake3(type_names.encode()).digest(8)
-        parcel.records.append(Record(name, [part.nbytes for part in parts], list(added), shape))
+        slots = []
+        type_names = []
+        for slot, obj in added.items():
+            slots.append(slot)
+            if type(obj) is Bulk:
+                self._add_bulk(obj)
+                type_names += [type(obj.root).__name__, *obj.layout]
+                if obj.parts:
+                    slots.append(-len(obj.parts))
+            else:
+                self._table.add(obj)
+                type_names.append(type(obj).__name__)
+        shape = blake3(" ".join(type_names).encode()).digest(8)
+        parcel.records.append(Record(name, [part.nbytes for part in parts], slots, shape))
         parcel.parts += parts
+        self.references[name] = blake3(array.array("q", pickler.references).tobytes()).digest(8)
+
+    def _is_whole(self, bulk: Bulk) -> bool:
+        """Return whether a bulk is as it was read, and nothing pickled with or before it has its parts."""
+        if bulk.is_shared or len(bulk.root) != bulk.length:
+            return False
+        return self._table.numbers.keys().isdisjoint(bulk.ids)
+
+    def _add_bulk(self, bulk: Bulk) -> None:
+        table = self._table
+        if not bulk.parts:
+            table.summaries[len(table.objects)] = bulk.summary
+        table.add_bulk(bulk.root, bulk.parts, bulk.ids)
 
 
 def _lasting(pickler: VariablePickler, probe: Probe, carriers: set[int]) -> dict[int, Any]:
@@ -259,7 +326,7 @@ def _lasting(pickler: VariablePickler, probe: Probe, carriers: set[int]) -> dict
     """
     lasting = {}
     for key, (slot, obj) in pickler.memo.copy().items():
-        if key not in probe.seen and key not in carriers:
+        if key not in probe.seen and key not in carriers and type(obj) is not Bulk:
             continue
         # What is pickled by name already exists in the other process, and is not that process's copy.
         if key in pickler.by_value or not issubclass(type(obj), _BY_NAME):
@@ -298,7 +365,9 @@ class _Loader(Unpickler):
     def _is_by_value(self, cls: type) -> bool:
         return super()._is_by_value(cls) or id(cls) in self._table.numbers
 
-    def persistent_load(self, number: int | str) -> Any:
+    def persistent_load(self, number: int | str | Loaded) -> Any:
+        if isinstance(number, Loaded):
+            return number.root
         if isinstance(number, str):
             return importlib.import_module(number).nan
         obj = self._table.objects[number]
@@ -337,5 +406,11 @@ def unpack(parcel: Parcel, table: Table) -> Iterator[Unpacked]:
         except Exception as error:  # noqa: BLE001 - loading runs the user's code, which may raise anything
             failure = error
         for slot in record.slots:  # also after a failure, so that later objects keep their numbers
-            table.add(memo.get(slot, MISSING))
+            obj = memo.get(slot, MISSING)
+            if type(obj) is Loaded:
+                table.add_bulk(obj.root, obj.parts, map(id, obj.parts))
+            elif slot >= 0:
+                table.add(obj)
+            elif failure is not None:
+                table.objects += [MISSING] * -slot
         yield Unpacked(record.name, value, failure)

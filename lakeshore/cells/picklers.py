@@ -7,17 +7,15 @@ of the process that loads it. That process imports the user's modules and restor
 from __future__ import annotations
 
 import _thread
+import builtins
 import gc
-import io
 import math
 import operator
-import pickle
 import sys
 import threading
 import weakref
 from collections import OrderedDict
 from collections.abc import Callable
-from itertools import chain
 from types import BuiltinFunctionType, CellType, CodeType, FunctionType, ModuleType
 from typing import Any, Final, Protocol
 
@@ -25,10 +23,16 @@ from blake3 import blake3
 
 from lakeshore.analysis.code_objects import function_content
 from lakeshore.analysis.modules import is_own, loaded_class, names_installed_module
-from lakeshore.analysis.primitives import ATOMS, PLAIN_TYPES
-from lakeshore.cells import arrays, libraries, rebuild
+from lakeshore.analysis.primitives import ATOMS
+from lakeshore.cells import arrays, libraries, rebuild, views
+from lakeshore.cells.bulks.reading import LEAST_ITEMS, ROOTS, Bulk, Seen, read_bulk
+from lakeshore.cells.bulks.transfer import reduce_bulk
 from lakeshore.cells.devices import reducers as device_reducers
-from lakeshore.cells.table import LONG_TEXT, Table
+from lakeshore.cells.module_globals import reduce_with_globals
+from lakeshore.cells.module_origins import is_as_imported, is_replacement
+from lakeshore.cells.module_state import imported_function, reduce_module
+from lakeshore.cells.opened import reducers as opened
+from lakeshore.cells.table import LONG_TEXT, LONG_TUPLE, Table, named_nans
 from lakeshore.cells.trained import compiled, modules
 from lakeshore.cells.trained.left_behind import LeftBehind, Unsent
 from lakeshore.cells.trained.reducers import reducer_for
@@ -42,12 +46,9 @@ from lakeshore.functions.uses import module_of
 CLASS_CACHES: Final = frozenset({"__slotnames__", "__firstlineno__", "__annotations_cache__"})
 """Class attributes that do not affect the behavior of the class."""
 _LOCKS: Final = (_thread.LockType, _thread.RLock)
-_FILES: Final = (io.TextIOWrapper, io.BufferedReader, io.BufferedWriter, io.BufferedRandom)
 _DISPLAYS: Final = ("IPython.core.display", "IPython.lib.display", "IPython.utils.")
 """IPython modules whose objects are plain values rather than parts of a kernel."""
 _VIEWS: Final[tuple[type, ...]] = (type({}.keys()), type({}.values()), type({}.items()))
-_LONG_TUPLE: Final = 64
-_LONG_CONTAINER: Final = 1000
 _HEAP_TYPE: Final = 1 << 9
 _STATE_HOOKS: Final = frozenset(
     {"__reduce__", "__reduce_ex__", "__getstate__", "__setstate__", "__slots__", "__new__"}
@@ -65,21 +66,6 @@ class Copy:
         self.original = original
 
 
-def module_data(module: ModuleType) -> dict[str, Any]:
-    """Return the globals of a user's module that are data, which may have changed since the import."""
-
-    def is_data(value: Any) -> bool:
-        if isinstance(value, ModuleType):
-            return is_own(value)
-        if type(value) in PLAIN_TYPES or arrays.is_array(value):
-            return True
-        # An instance without attributes may be a sentinel, which must remain the module's own.
-        is_users = is_own(sys.modules.get(type(value).__module__))
-        return is_users and not isinstance(value, type) and bool(getattr(value, "__dict__", None))
-
-    return {name: value for name, value in vars(module).items() if name[:2] != "__" and is_data(value)}
-
-
 class VariablePickler(Pickler):
     """Pickles one value, and refers to the objects of a table by number.
 
@@ -90,11 +76,15 @@ class VariablePickler(Pickler):
     modules : set of str
         The user's own modules that it refers to.
     files : set of str
-        The files that it maps into memory.
+        The files that it has open or maps into memory.
     by_value : set of int
         The `id` of each function, class and module that is pickled by value rather than by name.
     left_behind : set of str
         The labels of the attributes and hooks of PyTorch modules that it omits since they cannot be pickled.
+    bulks : dict
+        The large containers that it pickles in one call, by `id`.
+    references : list of int
+        The numbers by which it has referred to objects of the table, in order.
     """
 
     def __init__(
@@ -108,6 +98,8 @@ class VariablePickler(Pickler):
         self.files: set[str] = set()
         self.by_value: set[int] = set()
         self.left_behind: set[str] = set()
+        self.bulks: dict[int, Bulk] = {}
+        self.references: list[int] = []
         self._root: object = None
         self._tried: dict[int, tuple[object, bool]] = {}
 
@@ -117,11 +109,18 @@ class VariablePickler(Pickler):
         super().dump(obj)
 
     def persistent_id(self, obj: object) -> object:
-        """Return the number of an object of the table; called by the pickler for each object."""
+        """Return the number of an object of the table, or a bulk; called by the pickler for each object."""
         kind = type(obj)
-        if kind is float:  # a NaN is only ever found by its identity. Only readers of snapshots know its name
-            return None if self.table.reduce_live is None or obj == obj else _module_of_nan(obj)
-        return None if kind is int else self.table.numbers.get(id(obj))
+        if kind is float:  # a NaN is only ever found by its identity
+            return None if obj == obj or self.table.is_for_old_kernel else _module_of_nan(obj)
+        if kind is int:
+            return None
+        key = id(obj)
+        number = self.table.numbers.get(key)
+        if number is None:
+            return self.bulks.get(key)
+        self.references.append(number)
+        return number
 
     def reduction(self, obj: Any) -> Any:
         """Return what an object is pickled as, in the form of ``__reduce__``."""
@@ -142,6 +141,8 @@ class VariablePickler(Pickler):
             return self._reduce_ordered(obj, reserves_ids=True)
         if kind is Call:
             return obj.function, obj.arguments
+        if kind is Bulk:
+            return reduce_bulk(obj)
         if kind is Unsent:
             self.left_behind.add(obj.label)
             return LeftBehind, tuple(obj)
@@ -199,7 +200,7 @@ class VariablePickler(Pickler):
         return OrderedDict, (), None, None, items
 
     def _can_send(self, value: object) -> bool:
-        """Return whether an attribute or a hook of a PyTorch module can be pickled."""
+        """Return whether a part that may stay behind, such as a hook of a PyTorch module, can be pickled."""
         key = id(value)
         if key in self.table.numbers:
             return True
@@ -228,7 +229,9 @@ class VariablePickler(Pickler):
         if not is_notebooks and is_installed_global(function):
             return NotImplemented
         self._is_local(function)
-        if not is_notebooks and reference_of(function) is not None:
+        if self.table.has_module_places and is_as_imported(function):
+            return imported_function, (function.__module__, function.__qualname__)
+        if not is_notebooks and reference_of(function) is not None and not is_replacement(function):
             return super().reducer_override(function)
         self.by_value.add(id(function))
         if (reduced := compiled.reduce_function(function)) is not None:
@@ -241,6 +244,8 @@ class VariablePickler(Pickler):
             if home is None or vars(home) is not names or home.__name__ == "__main__":
                 return super().reducer_override(function)  # with a copy of the globals that it reads
             names = home.__name__
+            if is_own(home):  # after `functools.wraps`, it is not the function's ``__module__``
+                self.modules.add(names)
         made = function.__code__, names, function.__name__, function.__closure__
         state = {name: getattr(function, name) for name in rebuild.FUNCTION_ATTRIBUTES}
         state |= {"__annotations__": dict(annotations_of(function)), "__dict__": dict(vars(function))}
@@ -249,6 +254,9 @@ class VariablePickler(Pickler):
     def _reduce_class(self, cls: type) -> Any:
         if _is_renamed(cls):
             return rebuild.module_global, (cls.__module__, cls.__name__, type(cls).__name__)
+        home = _module_that_exports(cls)
+        if home is not None:
+            return rebuild.module_global, (home, cls.__name__, type(cls).__name__)
         reduced = super().reducer_override(cls)
         if isinstance(reduced, tuple) and len(reduced) > 2:
             self.by_value.add(id(cls))
@@ -261,17 +269,11 @@ class VariablePickler(Pickler):
     def _reduce_named_module(self, module: ModuleType) -> Any:
         if is_own(module):
             self.by_value.add(id(module))
-            data = {name: value for name, value in module_data(module).items() if self._travels(value)}
-            return rebuild.module, (module.__name__,), data, None, None, rebuild.set_attributes
-        if sys.modules.get(module.__name__) is module:
-            return rebuild.module, (module.__name__,)
-        return super().reducer_override(module)
-
-    def _travels(self, value: object) -> bool:
-        """Return whether a module global can be pickled. If not, it keeps its value from the import."""
-        if type(value) in ATOMS or isinstance(value, ModuleType) or id(value) in self.table.numbers:
-            return True
-        return can_pickle(value, self.table)
+            self.modules.add(module.__name__)
+            if not self.table.has_module_places:
+                return reduce_with_globals(module, self._can_send)
+        reduced = reduce_module(module, self._can_send, is_near=self.table.shares_files)
+        return reduced or super().reducer_override(module)
 
     def _reduce_instance(self, obj: Any, kind: type) -> Any:
         self.last = obj
@@ -297,13 +299,11 @@ class VariablePickler(Pickler):
         name = self.table.shared_attributes(obj)
         if name is not None:
             return rebuild.sharing_instance, (kind, name), dict(vars(obj))
-        if _is_pandas_table(obj):
-            # pandas lets tables share memory until one is written to, and a pickle cannot say so.
-            return obj.copy(deep=True).__reduce_ex__(5)
+        exact = views.reduce(obj) or opened.reduce(obj, self.files, shares_files=self.table.shares_files)
+        if exact is not None:
+            return exact
         if kind is weakref.ref:
             return rebuild.weak, (obj(),)
-        if kind in _FILES and obj.closed:
-            return rebuild.closed_file, (obj.name, getattr(obj, "mode", "r"), getattr(obj, "encoding", None))
         if kind in _LOCKS:
             # A lock in a variable is for threads that stay in this process. One within an object is rebuilt.
             if obj is self._root or not _is_free(obj):
@@ -326,10 +326,7 @@ class VariablePickler(Pickler):
 
 def _module_of_nan(value: object) -> str | None:
     """Return the module whose ``nan`` is this very object, or None."""
-    for name in ("math", "numpy"):
-        if libraries.attributes_of(sys.modules.get(name)).get("nan") is value:
-            return name
-    return None
+    return next((module for module, nan in named_nans().items() if nan is value), None)
 
 
 class _Discard:
@@ -357,7 +354,7 @@ class _Trial(VariablePickler):
         kind = type(obj)
         # Modules, tensors and tables of hooks try their own parts when they are pickled.
         has_own_trials = modules.is_module(kind) or (kind is OrderedDict and modules.is_hook_table(obj))
-        if has_own_trials or arrays.is_array(obj) or arrays.is_tensor(obj):
+        if has_own_trials or is_own(obj) or arrays.is_array(obj) or arrays.is_tensor(obj):
             return tuple, ()
         if libraries.is_active_bar(obj) and self.table.reduce_live is None:
             raise Culprit("a progress bar cannot be loaded")
@@ -373,16 +370,19 @@ def _is_renamed(cls: type) -> bool:
     return loaded_class(cls.__module__, cls.__name__) is cls and names_installed_module(cls.__module__)
 
 
+def _module_that_exports(cls: type) -> str | None:
+    """Find an extension class that declares no module, like `safetensors.safe_open`."""
+    if cls.__module__ != "builtins" or not cls.__flags__ & _HEAP_TYPE or hasattr(builtins, cls.__name__):
+        return None
+    homes = [name for name in list(sys.modules) if loaded_class(name, cls.__name__) is cls]
+    return min(filter(names_installed_module, homes), key=len, default=None)
+
+
 def _has_plain_state(kind: type) -> bool:
     """Return whether the ``__dict__`` is all the state of an instance, and all that its pickle contains."""
     own = {name for owner in kind.__mro__[:-1] for name in vars(owner)}
     is_python = all(owner.__flags__ & _HEAP_TYPE for owner in kind.__mro__[:-1])
     return is_python and "__dict__" in own and own.isdisjoint(_STATE_HOOKS)
-
-
-def _is_pandas_table(obj: object) -> bool:
-    tables = (loaded_class("pandas", "DataFrame"), loaded_class("pandas", "Series"))
-    return any(table is not None and isinstance(obj, table) for table in tables)
 
 
 def _is_free(lock: Any) -> bool:
@@ -394,20 +394,6 @@ def _is_free(lock: Any) -> bool:
 
 def _is_plain(value: object) -> bool:
     return type(value) in ATOMS or (type(value) is tuple and all(map(_is_plain, value)))
-
-
-def _is_flat(container: list[Any] | dict[Any, Any]) -> bool:
-    """Return whether a container holds only short atoms, or short tuples of them, like a vocabulary."""
-    items = container
-    if type(container) is dict:
-        items = [*container, *container.values()]
-    kinds = set(map(type, items))
-    if kinds == {tuple} and max(map(len, items)) <= _LONG_TUPLE:
-        items = list(chain.from_iterable(items))
-        kinds = set(map(type, items))
-    if not kinds <= ATOMS:
-        return False
-    return kinds.isdisjoint((str, bytes)) or max(map(operator.length_hint, items)) < LONG_TEXT
 
 
 class Hasher(Protocol):
@@ -432,10 +418,13 @@ class _Hash:
 
     def write(self, data: Any) -> None:
         view = data.raw() if hasattr(data, "raw") else memoryview(data)
-        self.size += view.nbytes
+        self.count(view.nbytes)
+        self.hash.update(view)
+
+    def count(self, size_bytes: int) -> None:
+        self.size += size_bytes
         if self.size > self._limit:
             raise TooLarge
-        self.hash.update(view)
 
 
 class Probe(VariablePickler):
@@ -449,13 +438,14 @@ class Probe(VariablePickler):
     limit : float
         Raise `TooLarge` if the value exceeds this number of bytes.
     hasher : Hasher, optional
-        Used instead of BLAKE3, for a digest that is not stored. Such a digest is also computed in a faster
-        way, so it can only be compared with another one that had a `hasher`.
+        Used instead of BLAKE3. The probe then reads large containers as bulks, so its digest can only be
+        compared with another one that had a `hasher`.
 
     Attributes
     ----------
     seen : dict
-        The objects in the value whose identity matters and that are not numbered, by `id`.
+        The objects in the value whose identity matters and that are not numbered, by `id`, each after an
+        index. The parts of a bulk have the index 0, and the `Bulk` in place of the object.
     arrays : list
         The arrays among them, and the memory of tensors.
     numbered : set of int
@@ -468,11 +458,11 @@ class Probe(VariablePickler):
         self._hash = _Hash(limit, hasher or blake3())
         super().__init__(self._hash, table, anchors, self._hash.write)
         self.fast = True  # no memo: `persistent_id` detects repeated objects
-        self.seen: dict[int, tuple[int, object]] = {}
+        self.seen: Seen = {}
         self.arrays: list[Any] = []
         self.numbered: set[int] = set()
         self._attributes: set[int] = set()
-        self._is_stored = hasher is None
+        self._reads_bulks = hasher is not None and not table.is_for_old_kernel
 
     @property
     def digest(self) -> bytes:
@@ -497,26 +487,45 @@ class Probe(VariablePickler):
             self.numbered.add(number)
             return number
         if (seen := self.seen.get(key)) is not None:
-            return -seen[0]
-        if kind is tuple and len(obj) <= _LONG_TUPLE:
+            return self._seen_again(key, *seen)
+        if kind is tuple and len(obj) <= LONG_TUPLE:
             return None
         is_long = kind is tuple or kind in ATOMS
-        if (is_long or not self.table.is_constant(kind)) and key not in self._attributes:
-            self.seen[key] = len(self.seen) + 1, obj
-        if (kind is list or kind is dict) and len(obj) > _LONG_CONTAINER:
-            return self._read_at_once(obj)
+        if key not in self._attributes:
+            if is_long or not self.table.is_constant(kind):
+                self.seen[key] = len(self.seen) + 1, obj
+            if kind in ROOTS and len(obj) >= LEAST_ITEMS and (bulk := self.read_bulk(obj)) is not None:
+                return bulk.summary
         if (kind is set or kind is frozenset) and all(map(_is_plain, obj)):
             return kind.__name__, *sorted(obj, key=repr)
         return None
 
-    def _read_at_once(self, container: list[Any] | dict[Any, Any]) -> str | None:
-        """Hash a flat container without a Python call for each item, and return a placeholder. Else None."""
-        if self._is_stored or not _is_flat(container):
+    def _seen_again(self, key: int, index: int, found: Any) -> object:
+        if index == 0:
+            found.is_shared = True
+            return found.root, found.positions[key]
+        bulk = self.bulks.get(key)
+        if bulk is not None and not bulk.is_shared:  # one of the objects outside may lead back to it
+            bulk.is_shared = bool(bulk.outside)
+        return -index
+
+    def read_bulk(self, container: Any) -> Bulk | None:
+        """Read a container as a bulk, apart from `Bulk.summary`. Return None if it is not one."""
+        if not self._reads_bulks:
             return None
-        pickler = pickle.Pickler(self._hash, 5)
-        pickler.fast = True
-        pickler.dump(container)
-        return "flat"
+        key = id(container)
+        self.seen.setdefault(key, (len(self.seen) + 1, container))
+        bulk = read_bulk(container, self.seen, self.table.numbers, self._is_ordinary)
+        if bulk is not None:
+            self.bulks[key] = bulk
+            self._hash.count(bulk.size_bytes)
+        return bulk
+
+    def _is_ordinary(self, obj: object) -> bool:
+        kind = type(obj)
+        if not names_installed_module(kind.__module__) and _has_plain_state(kind):
+            self.reducer_override(obj)  # it finds out
+        return kind in self.table.ordinary
 
     def reducer_override(self, obj: Any) -> Any:
         """Return the parts of `obj` that the digest covers."""
@@ -557,5 +566,15 @@ def digest_of(value: object, namespace: dict[str, Any], limit: float = math.inf)
     """Return the digest of a value, or None if it cannot be pickled or is larger than `limit` bytes."""
     try:
         return probe(value, Table(namespace), limit=limit).digest
+    except Exception:  # noqa: BLE001 - as above
+        return None
+
+
+def call_digest(part: object, namespace: dict[str, Any]) -> bytes | None:
+    """Return `digest_of` a part of a call. Such digests are stored, so modules keep their earlier form."""
+    table = Table(namespace)
+    table.has_module_places = False
+    try:
+        return probe(part, table).digest
     except Exception:  # noqa: BLE001 - as above
         return None

@@ -30,12 +30,12 @@ def function(code: CodeType, names: Any, name: str, closure: tuple[CellType, ...
 
 
 def set_attributes(obj: object, attributes: dict[str, Any]) -> None:
-    """Set attributes of a function or a module."""
+    """Set attributes of a function, or of a module in the pickles of earlier releases."""
     is_module = isinstance(obj, ModuleType)
-    if is_module and _keeps_modules.get():
+    if is_module and is_keeping_modules():
         return
     for name, value in attributes.items():
-        if is_module and _is_moved(value, vars(obj).get(name)):
+        if is_module and is_moved(value, vars(obj).get(name)):
             continue
         setattr(obj, name, value)
 
@@ -46,7 +46,7 @@ def set_dict(obj: object, attributes: dict[str, Any]) -> None:
     vars(obj).update(attributes)
 
 
-def _is_moved(sent: object, own: object) -> bool:
+def is_moved(sent: object, own: object) -> bool:
     """Return whether a module has computed the host's counterpart of a path, typically from ``__file__``."""
     move = moved.get()
     if move is None or type(sent) is not str or type(own) is not str or not sent.startswith(os.sep):
@@ -62,6 +62,11 @@ def keeping_modules() -> Iterator[None]:
         yield
     finally:
         _keeps_modules.reset(token)
+
+
+def is_keeping_modules() -> bool:
+    """Return whether this is within `keeping_modules`."""
+    return _keeps_modules.get()
 
 
 def cell() -> CellType:

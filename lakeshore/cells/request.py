@@ -42,7 +42,11 @@ class VariableIdentity(TypedDict):
     Attributes
     ----------
     origin, history : bytes
-        Those of `lakeshore.reuse.derivations.Entry`.
+        Those of its `lakeshore.reuse.derivations.Entry` and `Trace`.
+    files : dict
+        The files that it may have been computed from; see `lakeshore.reuse.read_files`. Old kernels omit it.
+    shapes : bytes
+        A digest of `Trace.shapes`. Old kernels omit it too.
     drawn : bool
         Whether it depends on unseeded random numbers, and on nothing else that was not recorded.
     held : bytes
@@ -52,12 +56,14 @@ class VariableIdentity(TypedDict):
     content: bytes
     origin: NotRequired[bytes]
     history: NotRequired[bytes]
+    files: NotRequired[dict[str, list[Any]]]
+    shapes: NotRequired[bytes]
     drawn: NotRequired[bool]
     held: NotRequired[bytes]
 
 
 class CellIdentity(TypedDict):
-    """The inputs of a cell as `lakeshore.reuse` compares them. The worker does not read this.
+    """The inputs of a cell as `lakeshore.reuse` compares them. The worker only reads the modules' names.
 
     Attributes
     ----------
@@ -69,12 +75,26 @@ class CellIdentity(TypedDict):
         The values of environment variables. A possible credential has a digest instead.
     modules, versions : dict
         The digest of the source of each of the user's modules, and the version of each imported package.
+    used_modules : dict
+        For each module that the cell's code leads to, a digest of its source without comments.
+    other_modules : dict
+        A digest of the source and the state of each other one. It counts if the job reports that it used it.
+    set_ups : dict
+        For each other one, the digest of the code by which its import may set up a library.
     settings : dict
         The digest of each library setting that counts as an input.
     generators : dict
         A `GeneratorIdentity` for each library.
     beside : dict
         The origin of each variable that is stored only because it shares random numbers with the inputs.
+    related : dict
+        The identities of those variables. Old kernels omit this and the next two.
+    uses_date : bool
+        Whether the cell uses the date or the time for more than measuring durations.
+    timers : list of str
+        The variables that hold a reading of a clock, from which the cell only measures durations.
+    references : dict
+        `Packer.references`. It tells ``rows[0]`` from ``rows[1]`` if they are equal. Old kernels omit it.
     shipment : dict
         The files that are sent to the host of an agent.
     """
@@ -83,10 +103,17 @@ class CellIdentity(TypedDict):
     sources: dict[str, bytes]
     environment: dict[str, str | bytes | None]
     modules: dict[str, bytes]
+    used_modules: NotRequired[dict[str, bytes]]
+    other_modules: NotRequired[dict[str, bytes]]
+    set_ups: NotRequired[dict[str, bytes]]
     versions: dict[str, str]
     settings: dict[str, bytes]
     generators: dict[str, list[Any]]
     beside: dict[str, bytes]
+    related: NotRequired[dict[str, VariableIdentity]]
+    uses_date: NotRequired[bool]
+    timers: NotRequired[list[str]]
+    references: NotRequired[dict[str, bytes]]
     shipment: NotRequired[SentFiles]
 
 
@@ -100,6 +127,24 @@ class Snapshots(TypedDict):
     """
 
     every: float | None
+
+
+class Lookups(TypedDict):
+    """The variables whose lookups a job records. See `lakeshore.cells.lookups`.
+
+    Attributes
+    ----------
+    spare : list of str
+        Those that are sent only because the cell may look them up by name.
+    unsent : list of str
+        Those that the notebook has and the job lacks.
+    are_likely : bool
+        Whether anything suggests that the cell looks up names.
+    """
+
+    spare: list[str]
+    unsent: list[str]
+    are_likely: bool
 
 
 class Cell(TypedDict):
@@ -122,10 +167,14 @@ class Cell(TypedDict):
         A `CellSource` by file name, for tracebacks and `inspect`.
     texts : list of str
         Strings in the cell and its variables, which may name files.
+    own_files : list of str
+        The prefixes of the paths of the plane's store, which may be in the project. Old kernels omit it.
     imports : list of str
         The modules that the notebook has imported.
     modules : dict
-        A `SentModule` for each of the user's modules, for a worker on another machine.
+        A `SentModule` for the user's modules. Beside the kernel, it only replaces a file that was edited.
+    unsent_modules : list of str
+        The modules that the cell does not seem to use, and whose changes are too large to send just in case.
     environment : dict
         The environment variables that the notebook has set, with None for those that it has removed.
     private : list of str
@@ -148,6 +197,8 @@ class Cell(TypedDict):
         Its held groups and live objects. Old kernels omit it.
     snapshots : Snapshots
         The job takes no snapshots without it. Old kernels and ``--no-resume`` omit it.
+    lookups : Lookups
+        Old kernels omit it.
     """
 
     format: int
@@ -158,8 +209,10 @@ class Cell(TypedDict):
     deletes: list[str]
     sources: dict[str, list[Any]]
     texts: list[str]
+    own_files: NotRequired[list[str]]
     imports: list[str]
     modules: dict[str, list[Any]]
+    unsent_modules: NotRequired[list[str]]
     environment: dict[str, str | None]
     private: list[str]
     machine: str | None
@@ -177,6 +230,12 @@ class Cell(TypedDict):
     may_retry: bool
     resident: NotRequired[Residency]
     snapshots: NotRequired[Snapshots]
+    lookups: NotRequired[Lookups]
+
+
+def has_module_places(cell: Cell) -> bool:
+    """Return whether a cell's kernel sends and loads the whole state of modules, unlike earlier releases."""
+    return "used_modules" in cell["identity"]
 
 
 def cell_of(envelope: wire.Envelope) -> Cell | None:

@@ -12,9 +12,11 @@ from itertools import chain
 from types import CellType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
+from lakeshore.analysis.modules import is_own
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells import arrays, libraries, rebuild, updates
-from lakeshore.cells.picklers import CLASS_CACHES, Copy, Probe, can_pickle, module_data, probe
+from lakeshore.cells.opened import reducers as opened
+from lakeshore.cells.picklers import CLASS_CACHES, Copy, Probe, can_pickle, probe
 from lakeshore.cells.table import MISSING, Table
 from lakeshore.cells.updates import Update
 
@@ -96,7 +98,7 @@ class Differ:
             if not self._are_known(attributes.values()):
                 return None
             return [kind, *attributes, *attributes.values()]
-        elif issubclass(kind, NAMESPACES):
+        elif issubclass(kind, type):
             return list(chain.from_iterable(names_of(obj).items()))
         else:
             return None
@@ -113,7 +115,10 @@ class Differ:
         try:
             items = None if self._portable else self._known_items(obj)
             if items is None:
+                was_ordinary = type(obj) in self.table.ordinary
                 digest = probe(content_of(obj), self.table, self.anchors).digest
+                if not was_ordinary and type(obj) in self.table.ordinary:  # later states have that form too
+                    return self.state(obj)
                 return State(digest, self.form(obj))
         except Exception:  # noqa: BLE001 - a user's object may raise anything when pickled
             return State(None)
@@ -149,7 +154,7 @@ class Differ:
             return updates.set_items, obj, content_of(obj)
         if kind in self.table.ordinary and before.form is kind:
             return updates.set_vars, obj, dict(vars(obj))
-        if issubclass(kind, NAMESPACES):
+        if issubclass(kind, type):
             return self._update_names(obj, before)
         if arrays.is_tensor(obj):
             return updates.set_tensor, obj, Copy(obj)
@@ -177,7 +182,7 @@ class Differ:
             return None
         if reduced.setter is not None:
             # Any other setter may expect a blank object.
-            if kind is FunctionType or reduced.setter is rebuild.set_dict:
+            if kind is FunctionType or is_own(obj) or reduced.setter in (rebuild.set_dict, opened.seek):
                 return reduced.setter, obj, reduced.state
             return None
         if type(kind).__module__.startswith(_BINDINGS):
@@ -190,7 +195,7 @@ class Differ:
         return updates.set_state, obj, reduced.state, items, reduced.make in _BLANK_MAKERS
 
     def _update_names(self, owner: Any, before: State) -> Update:
-        """Return the update of a class or a module, which sets only the attributes that may have changed."""
+        """Return the update of a class, which sets only the attributes that may have changed."""
         old = {}
         if isinstance(before.content, list):  # names and values alternate
             old = dict(zip(before.content[::2], before.content[1::2], strict=True))
@@ -224,15 +229,13 @@ def content_of(obj: Any) -> Any:
     kind = type(obj)
     if kind in _CONTAINERS:
         return kind(obj)
-    if issubclass(kind, NAMESPACES):
+    if issubclass(kind, type):
         return names_of(obj)
     return Copy(obj)
 
 
-def names_of(owner: type | ModuleType) -> dict[str, Any]:
-    """Return the attributes that are the state of a class or a module."""
-    if isinstance(owner, ModuleType):
-        return module_data(owner)
+def names_of(owner: type) -> dict[str, Any]:
+    """Return the attributes that are the state of a class."""
     hidden = (*CLASS_CACHES, "__dict__", "__weakref__", "__annotations__", "_abc_impl")
     return {name: value for name, value in vars(owner).items() if name not in hidden}
 

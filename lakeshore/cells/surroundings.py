@@ -2,26 +2,27 @@
 
 A setting is only read if its library is already loaded. Settings are sent to the job and back to the kernel.
 Their values are pickled and hashed, so they consist of plain tuples, lists and dicts.
+What the user's statements have changed in any other library is a setting too: see `lakeshore.cells.set_up`.
 """
 
 from __future__ import annotations
 
 import contextlib
 import importlib
-import os
 import sys
 import warnings
-from collections.abc import Callable, Mapping
-from pathlib import Path
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
-from lakeshore.cells import libraries
+from lakeshore.cells import framework_settings, libraries, loggers, polars_settings
 from lakeshore.cells.devices import default_device
 from lakeshore.cells.generators import GENERATORS
-from lakeshore.functions.logs import KERNEL_LOGGERS
-from lakeshore.patching import tolerating
+from lakeshore.patching import ImportHook, Patches, tolerating
 
 INLINE_BACKEND: Final = "module://matplotlib_inline.backend_inline"
+SET_UP: Final = "set-up of libraries"
+"""The name in `SETTINGS` of the changes that statements have made to libraries. Without any, it is absent."""
+_RECORD: Final = "lakeshore.cells.set_up.record"
 
 
 class Setting(NamedTuple):
@@ -32,12 +33,18 @@ class Setting(NamedTuple):
     is_input : bool
         Whether a different value prevents reusing a job. False for state that changes whenever the library
         is used.
+    affects_results : bool
+        Whether a different value starts a new job. Otherwise it is ambiguous, as a display setting is.
+    is_early : bool
+        Whether loading a variable may depend on it, so that it is also applied before that.
     """
 
     module: str
     get: Callable[[Any], Any]
     put: Callable[[Any, Any], object]
     is_input: bool = True
+    affects_results: bool = False
+    is_early: bool = False
 
 
 def is_equal(first: Any, second: Any) -> bool:
@@ -115,9 +122,15 @@ def _get_torch(torch: Any) -> dict[str, Any]:
         "deterministic": torch.are_deterministic_algorithms_enabled(),
         "warn_only": torch.is_deterministic_algorithms_warn_only_enabled(),
         "cudnn": (torch.backends.cudnn.deterministic, torch.backends.cudnn.benchmark),
-        "matmul": torch.get_float32_matmul_precision(),
+        "matmul": _matmul_precision(torch),
         "print": dict(vars(torch._tensor_str.PRINT_OPTS)),
     }
+
+
+def _matmul_precision(torch: Any) -> str | None:
+    with contextlib.suppress(RuntimeError):  # `fp32_precision` was used instead, which is among the flags
+        return str(torch.get_float32_matmul_precision())
+    return None
 
 
 def _put_torch(torch: Any, value: dict[str, Any]) -> None:
@@ -128,7 +141,7 @@ def _put_torch(torch: Any, value: dict[str, Any]) -> None:
     # These setters have side effects even if the value does not change.
     if (value["deterministic"], value["warn_only"]) != (now["deterministic"], now["warn_only"]):
         torch.use_deterministic_algorithms(value["deterministic"], warn_only=value["warn_only"])
-    if value["matmul"] != now["matmul"]:
+    if value["matmul"] not in (now["matmul"], None):
         torch.set_float32_matmul_precision(value["matmul"])
     torch.backends.cudnn.deterministic, torch.backends.cudnn.benchmark = value["cudnn"]
     vars(torch._tensor_str.PRINT_OPTS).update(value["print"])
@@ -167,101 +180,6 @@ def _class_named(module: str, name: str) -> Any:
     return None
 
 
-class _Handler(NamedTuple):
-    """A standard handler of `logging`. `target` is "stdout", "stderr" or the path of a file."""
-
-    target: str
-    level: int
-    format: str | None
-    date_format: str | None
-    style: str
-
-
-_OF_ONE_RUN: Final = "wandb"
-"""This logger has a handler for each active run, whose format only works with that handler's filter."""
-
-_Loggers = dict[str, tuple[int, bool, list[tuple[Any, ...]]]]
-"""The level, the propagation flag and each `_Handler` as a plain tuple, by the name of the logger."""
-
-
-def _loggers(logging: Any) -> dict[str, Any]:
-    known = {"": logging.root, **logging.root.manager.loggerDict}
-    return {name: each for name, each in known.items() if issubclass(type(each), logging.Logger)}
-
-
-def _get_logging(logging: Any) -> _Loggers:
-    configured: _Loggers = {}
-    for name, logger in _loggers(logging).items():
-        if (logger.level or logger.handlers) and name not in KERNEL_LOGGERS and name != _OF_ONE_RUN:
-            forms = [_form_of(logging, handler) for handler in logger.handlers]
-            configured[name] = (logger.level, logger.propagate, [tuple(form) for form in forms if form])
-    return configured
-
-
-def _form_of(logging: Any, handler: Any) -> _Handler | None:
-    """Describe a standard handler. Return None for any other, since a library sets up its own subclasses."""
-    if type(handler) is logging.FileHandler:
-        target = handler.baseFilename
-    elif type(handler) is logging.StreamHandler:
-        target = "stdout" if handler.stream is sys.stdout else "stderr"
-    else:
-        return None
-    formatter = handler.formatter
-    if "_style" not in libraries.attributes_of(formatter):  # None, or any object with a method `format`
-        formatter = logging.Formatter()
-    styles = {logging.StrFormatStyle: "{", logging.StringTemplateStyle: "$"}
-    style = styles.get(type(formatter._style), "%")
-    return _Handler(target, handler.level, formatter._fmt, formatter.datefmt, style)
-
-
-def _put_logging(logging: Any, loggers: _Loggers) -> None:
-    for name, (level, propagates, forms) in loggers.items():
-        logger = logging.getLogger(name)
-        if logger.level != level:  # setting it clears the caches of all loggers
-            logger.setLevel(level)
-        logger.propagate = propagates
-        _put_handlers(logging, logger, [_Handler(*form) for form in forms])
-
-
-def _put_handlers(logging: Any, logger: Any, wanted: list[_Handler]) -> None:
-    """Give a logger these standard handlers. One that it already has for a target is kept and adjusted."""
-    own = {}
-    for handler in logger.handlers:
-        form = _form_of(logging, handler)
-        if form is not None:
-            own[form.target] = handler
-    for target in own.keys() - {form.target for form in wanted}:
-        logger.removeHandler(own[target])
-    for form in wanted:
-        handler = own.get(form.target) or _new_handler(logging, form.target)
-        if handler is None:
-            continue
-        if _form_of(logging, handler) != form:
-            handler.setLevel(form.level)
-            handler.setFormatter(logging.Formatter(form.format, form.date_format, form.style))
-        logger.addHandler(handler)
-
-
-def _new_handler(logging: Any, target: str) -> Any:
-    """Return a handler for a target, or None if this machine lacks the directory of its file."""
-    if target in ("stdout", "stderr"):
-        return logging.StreamHandler(getattr(sys, target))
-    if Path(target).parent.is_dir():
-        return logging.FileHandler(target, delay=True)
-    return None
-
-
-def follow_log_files() -> None:
-    """Seek the file handlers of `logging` to the end, since a job may have appended to their files."""
-    logging = importlib.import_module("logging")
-    with tolerating("follow the files of logging"):
-        for logger in _loggers(logging).values():
-            for handler in logger.handlers:
-                if type(handler) is logging.FileHandler and handler.stream is not None:
-                    with contextlib.suppress(OSError, ValueError):  # it is closed, or not a regular file
-                        handler.stream.seek(0, os.SEEK_END)
-
-
 def _put_dict(target: dict[str, Any], value: dict[str, Any]) -> None:
     target.clear()
     target.update(value)
@@ -288,6 +206,13 @@ def generator_label(module: str) -> str:
 
 
 SETTINGS: Final[Mapping[str, Setting]] = {
+    SET_UP: Setting(_RECORD, lambda m: m.current.read(), lambda m, v: m.current.write(v)),
+    "omitted set-up of libraries": Setting(
+        _RECORD,
+        lambda m: m.current.read_omissions(),
+        lambda m, v: m.current.write_omissions(v),
+        is_input=False,
+    ),
     **{
         generator_label(name): Setting(name, each.get, each.put, is_input=False)
         for name, each in GENERATORS.items()
@@ -295,28 +220,71 @@ SETTINGS: Final[Mapping[str, Setting]] = {
     "NumPy settings": Setting("numpy", _get_numpy, _put_numpy),
     "pandas options": Setting("pandas", _get_pandas, _put_pandas),
     "matplotlib rcParams": Setting("matplotlib", _get_rc, _put_rc),
-    "PyTorch settings": Setting("torch", _get_torch, _put_torch),
+    "PyTorch settings": Setting("torch", _get_torch, _put_torch, affects_results=True),
+    "PyTorch flags": Setting(
+        "torch", framework_settings.get_torch, framework_settings.put_torch, affects_results=True
+    ),
     "number of PyTorch's next hook": Setting(
         "torch.utils.hooks",
         lambda m: m.RemovableHandle.next_id,
         _put_next_hook,
         is_input=False,
     ),
-    "scikit-learn settings": Setting("sklearn", lambda m: m.get_config(), lambda m, v: m.set_config(**v)),
+    # Without ``jax_enable_x64``, for example, loading would round the arrays.
+    "JAX options": Setting(
+        "jax", framework_settings.get_jax, framework_settings.put_jax, affects_results=True, is_early=True
+    ),
+    "Keras settings": Setting(
+        "keras",
+        framework_settings.get_keras,
+        framework_settings.put_keras,
+        affects_results=True,
+        is_early=True,
+    ),
+    "counters of Keras": Setting(
+        "keras", framework_settings.get_counters, framework_settings.put_counters, is_input=False
+    ),
+    "polars settings": Setting(
+        "polars", polars_settings.get_config, polars_settings.put_config, is_early=True
+    ),
+    "polars generator": Setting("polars", polars_settings.get_generator, polars_settings.put_generator),
+    "scikit-learn settings": Setting(
+        "sklearn", lambda m: m.get_config(), lambda m, v: m.set_config(**v), affects_results=True
+    ),
     "SymPy printing": Setting(
         "sympy.printing.printer",
         lambda m: dict(m.Printer._global_settings),
         lambda m, value: _put_dict(m.Printer._global_settings, value),
     ),
-    "mpmath precision": Setting("mpmath", lambda m: m.mp.prec, lambda m, v: setattr(m.mp, "prec", v)),
-    "decimal context": Setting("decimal", _get_decimal, _put_decimal),
-    "logging set-up": Setting("logging", _get_logging, _put_logging, is_input=False),
+    "mpmath precision": Setting(
+        "mpmath", lambda m: m.mp.prec, lambda m, v: setattr(m.mp, "prec", v), affects_results=True
+    ),
+    "decimal context": Setting("decimal", _get_decimal, _put_decimal, affects_results=True),
+    "logging set-up": Setting("logging", loggers.read, loggers.write, is_input=False),
     "warning filters": Setting("warnings", _get_filters, _put_filters, is_input=False),
     "recursion limit": Setting(
         "sys", lambda m: m.getrecursionlimit(), lambda m, v: m.setrecursionlimit(v), is_input=False
     ),
 }
 """The settings, by the name that messages display. The names are also stored with jobs."""
+
+
+@contextlib.contextmanager
+def watching() -> Iterator[None]:
+    """Record the settings that libraries do not reveal afterwards, while the block runs."""
+    patches = Patches()
+    hook = ImportHook(
+        {
+            "torch": framework_settings.threads.note_default,
+            "polars": lambda _: polars_settings.remember_seeds(patches),
+        }
+    )
+    hook.start()
+    try:
+        yield
+    finally:
+        hook.stop()
+        patches.restore()
 
 
 def read() -> dict[str, Any]:
@@ -326,7 +294,7 @@ def read() -> dict[str, Any]:
         module = libraries.loaded(setting.module)
         if module is None:
             continue
-        # Another version of the library may store it elsewhere. The other process then uses its default.
+        # It may be unset, or another version may store it elsewhere. The other process keeps its default.
         with tolerating(f"read the {name}"), contextlib.suppress(AttributeError, KeyError, RuntimeError):
             values[name] = setting.get(module)
     return values
@@ -335,9 +303,9 @@ def read() -> dict[str, Any]:
 def write(values: Mapping[str, Any]) -> list[str]:
     """Apply the settings of the installed libraries. Return a note for each failure."""
     problems = []
-    for name, value in values.items():
+    for name in sorted(values, key=lambda name: name != SET_UP):  # its calls may change the other settings
         try:
-            _put(SETTINGS[name], value)
+            _put(SETTINGS[name], values[name])
         except ImportError:
             continue
         except Exception as error:  # noqa: BLE001 - another version of the library may raise anything

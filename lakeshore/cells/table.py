@@ -12,18 +12,22 @@ import gc
 import pathlib
 import pickle
 import re
+import sys
 import types
 import weakref
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from itertools import chain, count
 from typing import Any, Final
 
 from lakeshore.analysis.modules import loaded_class
 from lakeshore.analysis.primitives import ATOMS
-from lakeshore.cells import arrays
+from lakeshore.cells import arrays, libraries
 from lakeshore.cells.devices import passes, shadows
 
 LONG_TEXT: Final = 64 * 1024
 """Strings and bytes of at least this length are numbered too, so that they are sent only once."""
+LONG_TUPLE: Final = 64
+"""So are tuples with more items than this."""
 MISSING: Final = object()
 """The placeholder for an object whose variable could not be loaded."""
 
@@ -51,6 +55,12 @@ def without_collections() -> Iterator[None]:
             gc.enable()
 
 
+def named_nans() -> dict[str, float]:
+    """Return the ``nan`` of each module that has one. Code finds these by identity, as in ``x is np.nan``."""
+    nans = {name: libraries.attributes_of(sys.modules.get(name)).get("nan") for name in ("math", "numpy")}
+    return {name: nan for name, nan in nans.items() if type(nan) is float}
+
+
 class Table:
     """Numbered objects; number 0 is the namespace of the cell.
 
@@ -60,6 +70,14 @@ class Table:
         The objects, indexed by number.
     numbers : dict
         The number of each object, by its `id`.
+    bulks : list of range
+        The numbers of each bulk: that of the container, and then those of its parts.
+    summaries : dict
+        The `Bulk.summary` of each bulk without parts at the time that it was packed, by number.
+    has_module_places : bool
+        Whether the user's modules are pickled with their whole state, which earlier releases cannot load.
+    is_for_old_kernel : bool
+        Whether the other process is of a release that can load neither bulks nor the `named_nans`.
     shares_files : bool
         Whether the other process is on this machine, so that a memory map can be sent as a file name.
     ordinary : set of type
@@ -73,6 +91,10 @@ class Table:
         self.shares_files = shares_files
         self.objects: list[Any] = []
         self.numbers: dict[int, int] = {}
+        self.bulks: list[range] = []
+        self.summaries: dict[int, tuple[Any, ...]] = {}
+        self.has_module_places = True
+        self.is_for_old_kernel = False
         self.ordinary: set[type] = set()
         self.reduce_live: Callable[[object], Any] | None = None
         self._constant: dict[type, bool] = {}
@@ -86,24 +108,45 @@ class Table:
             self.numbers.setdefault(id(obj), len(self.objects))
         self.objects.append(obj)
 
+    def add_bulk(self, root: object, parts: list[Any], ids: Iterable[int]) -> None:
+        """Number a bulk's container and its parts, which have these `ids`."""
+        first = len(self.objects)
+        self.add(root)
+        self.objects += parts
+        self.numbers.update(zip(ids, count(first + 1)))
+        self.bulks.append(range(first, len(self.objects)))
+
+    def without_parts(self) -> Iterator[int]:
+        """Return the numbers of all objects but the parts of bulks, of which there may be millions."""
+        starts = [0, *(bulk.stop for bulk in self.bulks)]
+        stops = [*(bulk.start + 1 for bulk in self.bulks), len(self.objects)]
+        return chain.from_iterable(map(range, starts, stops))
+
     def fork(self, reduce_live: Callable[[object], Any] | None = None) -> Table:
         """Return a table of the same objects, which can gain and lose objects without affecting this one."""
         table = copy.copy(self)
         table.objects = list(self.objects)
         table.numbers = dict(self.numbers)
+        table.bulks = list(self.bulks)
+        table.summaries = {}
         table.reduce_live = reduce_live
         table._globals = {}  # the cell may have imported more, or assigned to a module
         return table
 
     def truncate(self, length: int) -> None:
         """Forget the objects that were added since the table had this length."""
+        if length == len(self.objects):
+            return
         del self.objects[length:]
+        self.bulks = [bulk for bulk in self.bulks if bulk.stop <= length]
+        self.summaries = {}
         self.numbers = {key: number for key, number in self.numbers.items() if number < length}
 
     def anchors(self) -> arrays.Anchors:
         """Return the numbered arrays that other arrays may be views of, with the devices' current data."""
-        numbered = (self.objects[number] for number in self.numbers.values())
-        found = list(filter(arrays.is_array, numbered))
+        numbers = self.without_parts() if self.bulks else self.numbers.values()
+        candidates = filter(arrays.is_array, map(self.objects.__getitem__, numbers))
+        found = [array for array in candidates if id(array) in self.numbers]
         for array in found:
             arrays.leave_freed_memory(array)
         anchors = arrays.Anchors(found)

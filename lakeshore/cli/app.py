@@ -11,7 +11,7 @@ import typer
 from typer import Option
 from typer.core import TyperGroup
 
-from lakeshore.cli import connect, jobs, notebook, queues, store, submit
+from lakeshore.cli import connect, jobs, notebook, queues, space, store, submit
 from lakeshore.cli.demo import demo
 from lakeshore.cli.open import open_page
 from lakeshore.cli.output import FAILED, INTERRUPTED, UNREACHABLE, USAGE, explain, to_json
@@ -35,6 +35,7 @@ _SECTIONS: Final[dict[str, dict[str, Callable[..., object]]]] = {
     "Run jobs": {"submit": submit.submit, "run": notebook.run, "put": submit.put, "demo": demo},
     "Inspect jobs": {
         "ls": jobs.list_jobs,
+        "status": space.status,
         "show": jobs.show,
         "why": jobs.why,
         "result": jobs.result,
@@ -48,6 +49,7 @@ _SECTIONS: Final[dict[str, dict[str, Callable[..., object]]]] = {
         "cancel": jobs.cancel,
         "requeue": jobs.requeue,
         "tag": jobs.tag,
+        "delete": space.delete,
         "queues": queues.list_queues,
         "pause": queues.pause,
         "resume": queues.resume,
@@ -64,7 +66,7 @@ _SECTIONS: Final[dict[str, dict[str, Callable[..., object]]]] = {
     },
     "Maintain the store": {
         "doctor": store.doctor,
-        "prune": jobs.prune,
+        "prune": space.prune,
         "backup": store.backup,
         "migrate": store.migrate,
         "db": store.db_app,

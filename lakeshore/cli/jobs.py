@@ -33,7 +33,7 @@ from lakeshore.cli.options import (
 from lakeshore.cli.output import FAILED, answer, progress_bar
 from lakeshore.errors import DispatchError, NotSupported, UnknownInvocation, WaitTimeout
 from lakeshore.operations import actions, wait
-from lakeshore.operations.find import find_ids, queue_not_found, rows_of
+from lakeshore.operations.find import MAX_NAMES, find_ids, queue_not_found, rows_of
 from lakeshore.operations.metrics import status_of
 from lakeshore.operations.mismatch import inventories_of
 from lakeshore.operations.status import limits_of, limits_text
@@ -46,12 +46,9 @@ from lakeshore.planes.workers import is_gone, none_for
 from lakeshore.queues.stream import Stream, decode
 from lakeshore.states import TERMINAL, State, parse_states
 from lakeshore.text import (
-    parse_age,
     parse_argument,
     parse_duration,
     parse_moment,
-    plural,
-    size,
     visible,
 )
 
@@ -106,7 +103,7 @@ def list_jobs(
 ) -> None:
     """List jobs, newest first."""
     queue = queue or queue_option
-    states = _states(state, tuple(State))
+    states = read_states(state, tuple(State))
     search: dict[str, Any] = {
         "tags": tag,
         "name": name,
@@ -448,19 +445,23 @@ def _choose(
             # If several jobs have this name, select the ones that the command can change.
             ids += [id for id in named if (row := plane.get(id)) and row["state"] in sources] or named[:1]
     else:
-        ids = actions.select(plane, queue, _states(state, sources) or sources)
+        ids = actions.select(plane, queue, read_states(state, sources) or sources)
         if not ids:
             _say_if_unknown(plane, queue)
     ids = list(dict.fromkeys(ids))
     if len(ids) > max(1, len(refs or ())) and not yes:
-        try:
-            matching = f" that match {visible(', '.join(refs))}, in any queue" if refs else ""
-            typer.confirm(f"{verb} all {len(ids)} jobs{matching}?", abort=True, err=True)
-        except typer.Abort:
-            raise typer.BadParameter(
-                f"nothing was changed. To {verb} {len(ids)} jobs without a confirmation prompt, pass --yes."
-            ) from None
+        confirm(verb, len(ids), f" that match {visible(', '.join(refs))}, in any queue" if refs else "")
     return ids
+
+
+def confirm(verb: str, n_jobs: int, matching: str) -> None:
+    """Ask whether to change several jobs, and raise unless the user agrees."""
+    try:
+        typer.confirm(f"{verb} all {n_jobs} jobs{matching}?", abort=True, err=True)
+    except typer.Abort:
+        raise typer.BadParameter(
+            f"nothing was changed. To {verb} {n_jobs} jobs without a confirmation prompt, pass --yes."
+        ) from None
 
 
 def _answer_changed(changed: dict[str, bool], done: str, reasons: dict[str, str], *, json: bool) -> None:
@@ -519,46 +520,7 @@ def list_workers(
     )
 
 
-@with_plane
-def prune(
-    plane: Plane,
-    older_than: Annotated[
-        str | None,
-        Option(
-            metavar="AGE",
-            help="Delete jobs that finished more than AGE ago. Examples: 30d, 12h, 90m, 45s.",
-            show_default="30d with --dry-run, otherwise required",
-        ),
-    ] = None,
-    state: States = None,
-    dry_run: Annotated[bool, Option("--dry-run", help="Count the jobs without deleting them.")] = False,
-    json: Json = False,
-) -> None:
-    """Delete old finished jobs, including their values and logs."""
-    states = _states(state, TERMINAL)
-    if older_than is None and not dry_run:
-        raise typer.BadParameter("the prune command requires --older-than, for example --older-than 30d.")
-    age = read_value(parse_age, older_than or "30d", "--older-than")
-    with progress_bar("counting" if dry_run else "deleting", quiet=json) as show_progress:
-
-        def on_progress(count: int) -> None:
-            show_progress(count, None, f"{count:,} jobs")
-
-        if dry_run:
-            count = actions.count_prunable(plane, age, states, on_progress)
-            default = "" if older_than else " (finished more than 30d ago)"
-            data = {"deleted": 0, "would_delete": count}
-            text = f"{count} {plural(count, 'job')} would be deleted{default}"
-        else:
-            deleted, freed = actions.prune(plane, age, states, on_progress)
-            data, text = {"deleted": deleted}, f"{deleted} {plural(deleted, 'job')} deleted"
-            if freed:
-                data["freed_bytes"] = freed
-                text += f"; {size(freed)} of large data freed"
-    answer(data, text, json=json)
-
-
-def _states(texts: list[str] | None, allowed: Collection[State]) -> list[State] | None:
+def read_states(texts: list[str] | None, allowed: Collection[State]) -> list[State] | None:
     """Parse `--state`. Return None if the option is not given."""
     return read_value(lambda text: parse_states(text, allowed), ",".join(texts), "--state") if texts else None
 
@@ -567,6 +529,14 @@ def _find(plane: Plane, ref: str) -> list[str]:
     if ids := find_ids(plane, ref):
         return ids
     raise _not_found(ref)
+
+
+def find_all(plane: Plane, ref: str) -> list[str]:
+    """Return the ids of the jobs that `ref` refers to, however many have that name."""
+    ids = _find(plane, ref)
+    if len(ids) < MAX_NAMES:
+        return ids
+    return [row["id"] for row in rows_of(plane, name=ref, limit=sys.maxsize)]
 
 
 def _not_found(ref: str) -> UnknownInvocation:

@@ -139,7 +139,7 @@ class _OwnWorker:
     def start(self) -> None:
         """Start the worker, unless it is already running or the queue has a long-running worker."""
         path = capabilities(self._queue.plane).path
-        if path is None or path.name != settings.read().database.name:  # the worker opens the default name
+        if path is None:
             return
         if self._process is not None:
             code = self._process.poll()
@@ -156,7 +156,7 @@ class _OwnWorker:
             return
         self._due = time.monotonic() + self._pauses.next_pause()  # it exits at once if the queue is paused
         self._process = subprocess.Popen(  # noqa: S603 - our own interpreter and module
-            launch.Daemon(once=True, queue=self._queue.name).command(),
+            launch.Daemon(once=True, queue=self._queue.name, file=path).command(),
             env=launch.file_variables(self._queue.plane),
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,

@@ -47,6 +47,11 @@ from lakeshore.planes.store.engine import MADE, RESERVED
 from lakeshore.planes.workers import is_gone
 from lakeshore.text import one_line, parse_duration
 
+AllowMissing = Annotated[
+    bool,
+    Option("--allow-missing", help="If large data is missing or damaged, copy the rest instead of failing."),
+]
+
 
 def _postgres(module: str) -> ModuleType:
     """Import a module of `lakeshore.planes.postgres`, whose driver is an optional dependency."""
@@ -184,6 +189,7 @@ def migrate(
             "required if TARGET is empty but once contained jobs.",
         ),
     ] = False,
+    allow_missing: AllowMissing = False,
     dry_run: Annotated[bool, Option("--dry-run", help="Only check whether the move is possible.")] = False,
     json: Json = False,
 ) -> None:
@@ -211,6 +217,10 @@ def migrate(
             data: dict[str, Any] = {"source": from_store.shown, "target": to_store.shown}
             if dry_run:
                 busy, counts, already = transfer.survey(from_store, to_store, ns=namespace, again=again)
+                if not already:
+                    with _progress(quiet=json) as show:
+                        lost = from_store.check_content(namespace, show, allow_missing=allow_missing)
+                    data |= _lost(lost, "the target")
                 workers = [worker for worker in busy.workers if not is_gone(worker)]
                 busy = transfer.EndpointBusy(busy.running, workers)
                 data |= {
@@ -236,6 +246,7 @@ def migrate(
                     lapse=running == "lapse",
                     wait=seconds,
                     again=again,
+                    allow_missing=allow_missing,
                     is_gone=is_gone,
                     show=show,
                     switching=_delay_interrupt,
@@ -372,6 +383,7 @@ def _summary(source: str, target: str, moved: transfer.Transferred) -> str:
 def backup(
     options: PlaneOptions,
     target: Annotated[Path, Argument(metavar="FILE", help="The backup file to create.")],
+    allow_missing: AllowMissing = False,
     json: Json = False,
 ) -> None:
     """Back up a SQLite store, even while it is in use."""
@@ -381,11 +393,18 @@ def backup(
             "file, run `lakeshore backup FILE --plane PATH` on the machine that has the file. To back up "
             "PostgreSQL, run: pg_dump --schema=lakeshore --format=custom --file=FILE"
         )
-    with options.opened() as plane, progress_bar("copying", quiet=json) as show:
+    with (
+        handling_signals(
+            lambda number, _: sys.exit(128 + number), signal.SIGTERM
+        ),  # removes the partial copy
+        options.opened() as plane,
+        progress_bar("copying", quiet=json) as show,
+    ):
         assert isinstance(plane, Dispatch)
         size, lost = back_up(
             plane,
             target,
+            allow_missing=allow_missing,
             progress=lambda done, total: show(done, total, "and verifying" if done == total else None),
         )
     data = {"file": str(target.expanduser().absolute()), "bytes": size, "verified": True}

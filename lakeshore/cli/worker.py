@@ -175,7 +175,7 @@ def _daemon_arguments(arguments: list[str], command: Any = None) -> list[str]:
             raise typer.BadParameter(f"No such option: {name}.{nearest(name, known)}")
     url, file = PlaneOptions(plane=own.plane, store_file=own.store_file, url=own.url).address
     if file is not None:
-        os.environ["LAKESHORE_HOME"] = str(_home_of(file))
+        arguments += _select_file(file)
         os.environ.pop("LAKESHORE_URL", None)
     elif url is not None and is_postgres(url):
         os.environ["LAKESHORE_URL"] = url
@@ -197,15 +197,16 @@ def _daemon_arguments(arguments: list[str], command: Any = None) -> list[str]:
     return arguments
 
 
-def _home_of(file: str) -> Path:
-    """Return the directory of a worker's SQLite file. Neither has to exist yet."""
-    path = Path(file.removeprefix("sqlite:///")).expanduser().absolute()
-    name = settings.read().database.name
-    if path.name == name:
-        return path.parent
-    if path.is_file() or path.suffix:
+def _select_file(address: str) -> list[str]:
+    """Make workers use a SQLite file, or the default file in a directory. Return any arguments for that."""
+    path = Path(address.removeprefix("sqlite:///")).expanduser().absolute()
+    if path.name == settings.read().database.name:
+        path = path.parent
+    elif path.is_file():
+        return [f"--file={path}"]
+    elif path.suffix and not path.is_dir():
         raise typer.BadParameter(
-            f"--plane {file!r}: expected a directory, or a file named {name}. Pass the directory that "
-            "contains the store."
+            f"--plane {address!r}: file not found. Correct the path, or pass a directory for a new store."
         )
-    return path
+    os.environ["LAKESHORE_HOME"] = str(path)
+    return []

@@ -1,4 +1,4 @@
-"""Combines the small buffers of a pickle into one buffer that is large enough to be stored as content."""
+"""Combines the small buffers of a pickle into one buffer that may be large enough to be stored as content."""
 
 from __future__ import annotations
 
@@ -8,7 +8,10 @@ from typing import Any, Final
 
 from lakeshore.wire.codecs import load_pickle
 from lakeshore.wire.large import LARGE
+from lakeshore.wire.pieces import Segmented
 
+LEAST_BYTES: Final = LARGE // 8
+"""Less than this of a large value may be stored again with each job."""
 _ALIGNMENT: Final = 64
 
 
@@ -21,21 +24,26 @@ class _Bundled:
 
 
 def bundled(data: bytes, buffers: list[memoryview]) -> tuple[bytes, list[memoryview]]:
-    """Return a pickle equivalent to `data` with `buffers`, and its own buffers, all of which are large."""
-    bundle = bytearray()
+    """Return a pickle equivalent to `data` with `buffers`, and its own buffers."""
+    bundle = Segmented()
     places = list[Any]()
     for view in buffers:
         if view.nbytes >= LARGE:
             places.append(pickle.PickleBuffer(view))
         else:
             bundle += bytes(-len(bundle) % _ALIGNMENT)
+            bundle.cuts.append(len(bundle))
             places.append((len(bundle), view.nbytes))
             bundle += view
-    outside: list[pickle.PickleBuffer] = []
+    outside = [view for view in buffers if view.nbytes >= LARGE]
+    if len(bundle) >= LEAST_BYTES:
+        outside.insert(0, memoryview(bundle))
     outer = pickle.dumps(
-        _Bundled((data, pickle.PickleBuffer(bundle), places)), 5, buffer_callback=outside.append
+        _Bundled((data, pickle.PickleBuffer(bundle), places)),
+        5,
+        buffer_callback=lambda buffer: buffer.raw().nbytes < LEAST_BYTES,
     )
-    return outer, [buffer.raw() for buffer in outside]
+    return outer, outside
 
 
 def load_bundled(data: bytes, bundle: Any, places: list[Any]) -> Any:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import copyreg
 import functools
 import io
@@ -10,7 +11,7 @@ import sys
 from abc import ABCMeta
 from collections.abc import Callable, Iterable, Sequence
 from types import CellType, CodeType, FunctionType, MemberDescriptorType, ModuleType
-from typing import Any, cast
+from typing import Any, Self, cast
 
 import cloudpickle
 from cloudpickle import cloudpickle as engine
@@ -20,10 +21,14 @@ from lakeshore.analysis.modules import is_installed
 from lakeshore.errors import TransportError
 from lakeshore.functions import bundles, capture, reducers
 from lakeshore.functions.body import BodyWrapper
+from lakeshore.functions.branches import heavy_branches
+from lakeshore.functions.columns import Columns
 from lakeshore.functions.reference import by_reference
+from lakeshore.functions.separate import Entangled, SeparatingPickler
 from lakeshore.functions.source import Block, annotations_of, block_of, extra_globals, traveling_file
 from lakeshore.functions.uses import module_of
 from lakeshore.wire.large import LARGE
+from lakeshore.wire.memo import Memo
 
 PROTOCOL = 5
 """The pickle protocol that every supported Python reads."""
@@ -42,6 +47,24 @@ _PLAIN_MODULES = frozenset((
 
 class Culprit(Exception):
     """Raised for an object that must not be sent to a worker, even if it can be pickled."""
+
+
+class _Full(Exception):
+    """Ends the pickling of a value that is better pickled in parts."""
+
+
+class SmallFile(io.BytesIO):
+    """The file for `Pickler.apart`. It stops the pickler as soon as the value turns out to be large."""
+
+    is_too_large: Callable[[int], bool] | None = None
+    is_full = False
+
+    def write(self, data: Any) -> int:
+        """Append bytes, unless the file would become too large."""
+        if self.is_too_large is not None and self.is_too_large(self.tell() + memoryview(data).nbytes):
+            self.is_full = True
+            raise _Full
+        return super().write(data)
 
 
 class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
@@ -73,6 +96,8 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
     """
 
     dispatch_table = cloudpickle.Pickler.dispatch_table.new_child(reducers.BY_TYPE)
+    is_for_any_release = False
+    """Whether earlier releases must be able to load the pickle."""
 
     def __init__(
         self,
@@ -84,8 +109,10 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         least_bytes: int = LARGE,
     ) -> None:
         self.buffers: list[memoryview] = []
+        self.columns = Columns()
         if splits is not None:
-            buffer_callback = functools.partial(_keep_inside, self.buffers, splits, least_bytes)
+            buffer_callback = functools.partial(_keep_inside, self.buffers, self.columns, splits, least_bytes)
+        self._buffer_callback = buffer_callback
         super().__init__(file, protocol=PROTOCOL, buffer_callback=buffer_callback)
         self._splits = splits
         self._least_bytes = least_bytes
@@ -136,6 +163,8 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
                 return copyreg.__newobj__, (kind, *obj.args), vars(obj)  # type: ignore[attr-defined]
             if (kind.__module__, kind.__name__) == ("sqlite3", "Row"):
                 return reducers.make_row, (obj.keys(), tuple(obj))
+            if kind.__name__ == "BlockManager" and kind.__module__.startswith("pandas."):
+                self.columns.note(obj)
             self.last = obj
             if capture.is_refused(kind):
                 raise Culprit(f"a {capture.type_name(obj)} cannot be sent to another process")
@@ -149,20 +178,50 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             return NotImplemented
         return super().reducer_override(obj)
 
-    def apart(self, value: object, data: bytes, label: str = "") -> tuple[bytes, list[memoryview]]:
-        """Return the final pickle and buffers for a value that was just dumped as `data`.
+    def apart(
+        self, value: object, file: SmallFile, memo: Memo[Any] | None = None
+    ) -> tuple[Self, bytes, list[memoryview]]:
+        """Pickle a value into this pickler's `file`. Return the final pickler, the pickle and its buffers.
 
-        If the pickle is large because of many small arrays, such as the trees of a random forest, they are
-        combined into one extra buffer. Pickles that differ elsewhere, say in an argument, then share it.
+        A large value is pickled in parts: its data is in buffers, which pickles that differ elsewhere share.
+        Small buffers, such as the trees of a random forest, are combined. `memo` has earlier parts.
         """
-        if len(data) < LARGE or self._splits is None or not self._splits():
-            return data, self.buffers
+        file.is_too_large = self._needs_parts
+        try:
+            with contextlib.suppress(_Full):
+                self.dump(value)
+                return self, file.getvalue(), self.buffers
+        finally:
+            file.is_too_large = None  # a reference cycle would keep the value alive
+        memo = memo or Memo()
+        memo.age()
+        try:
+            finer, data = self._in_parts(value, memo)
+        except Entangled:
+            finer, data = self._in_parts(value, None)
+        if len(data) >= LARGE // 2 and not self.is_for_any_release:
+            with contextlib.suppress(Exception):  # the search reads users' objects, and only saves space
+                finer, data = self._in_parts(value, memo, heavy_branches(value))
+        return finer, *bundles.bundled(data, finer.buffers)
+
+    def _needs_parts(self, size_bytes: int) -> bool:
+        least_bytes = bundles.LEAST_BYTES if self.buffers else LARGE
+        return size_bytes >= least_bytes and self._splits is not None and self._splits()
+
+    def _in_parts(
+        self, value: object, memo: Memo[Any] | None, branches: Iterable[object] = ()
+    ) -> tuple[Self, bytes]:
         file = io.BytesIO()
-        finer = type(self)(file, label, splits=self._splits, least_bytes=_BUNDLED_BYTES)
-        finer.dump(value)
-        if sum(view.nbytes for view in finer.buffers if view.nbytes < LARGE) < LARGE:
-            return data, self.buffers
-        return bundles.bundled(file.getvalue(), finer.buffers)
+        finer = type(self)(file, self._label, splits=self._splits, least_bytes=_BUNDLED_BYTES)
+        assert finer._buffer_callback is not None
+        dumper: pickle.Pickler = finer
+        if not self.is_for_any_release:
+            dumper = SeparatingPickler(file, finer, finer._buffer_callback, memo, branches)
+        try:
+            dumper.dump(value)
+        finally:
+            self.last = finer.last
+        return finer, file.getvalue()
 
     def _is_standard_stream(self, obj: object) -> bool:
         """Return whether an object stands for the stream with the same name in the other process."""
@@ -227,9 +286,13 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
 
 
 def _keep_inside(
-    outside: list[memoryview], splits: Callable[[], bool], least_bytes: int, buffer: pickle.PickleBuffer
+    outside: list[memoryview],
+    columns: Columns,
+    splits: Callable[[], bool],
+    least_bytes: int,
+    buffer: pickle.PickleBuffer,
 ) -> bool:
-    view = buffer.raw()
+    view = columns.view_of(buffer)
     if view.nbytes < least_bytes or not splits():
         return True
     outside.append(view)
@@ -323,6 +386,10 @@ class Unpickler(pickle.Unpickler):
             "_make_skeleton_enum": lambda *args: engine._make_skeleton_enum(*args[:5], None, *args[6:]),
             "_make_typevar": lambda *args: engine._make_typevar(*args[:5], None),
         }
+
+    def persistent_load(self, loaded: Any) -> Any:
+        """Return an object of a `SeparatingPickler`, whose persistent id loads as the object itself."""
+        return loaded
 
     def find_class(self, module: str, name: str) -> Any:
         """Resolve a name in the pickle. The unpickler calls this method."""

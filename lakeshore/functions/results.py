@@ -11,12 +11,13 @@ import sys
 from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from importlib import import_module
+from itertools import islice
 from types import FunctionType
 from typing import Any, Final
 
 from lakeshore.errors import PackError
 from lakeshore.functions.capture import path_to
-from lakeshore.functions.pickler import PROTOCOL, Pickler, dumps, loads
+from lakeshore.functions.pickler import PROTOCOL, Pickler, SmallFile, dumps, loads
 from lakeshore.metrics.numbers import numbers_in
 from lakeshore.wire import Pickled, pack_apart
 
@@ -24,6 +25,7 @@ own_names: ContextVar[Mapping[str, Any]] = ContextVar("lakeshore_own_names")
 """The globals of the function for which a value is being loaded. They may include by-value classes."""
 _REMOVED: Final = "<not stored: "
 _TEXT_CHARACTERS: Final = 1000
+_SHORTENED_LEVELS: Final = 3
 _REPR: Final = reprlib.Repr()  # reads only the first items, and catches exceptions from `__repr__`
 _REPR.maxlist = _REPR.maxtuple = _REPR.maxdict = _REPR.maxset = _REPR.maxfrozenset = 20
 _REPR.maxstring = _REPR.maxother = _REPR.maxlong = _TEXT_CHARACTERS
@@ -31,6 +33,8 @@ _REPR.maxstring = _REPR.maxother = _REPR.maxlong = _TEXT_CHARACTERS
 
 class _ResultPickler(Pickler):
     """Also records the names of by-value classes, so that a reader that has the original class uses it."""
+
+    is_for_any_release = True
 
     def reducer_override(self, obj: Any) -> Any:
         is_named = isinstance(obj, type) and "<locals>" not in obj.__qualname__
@@ -77,11 +81,10 @@ def pickled(value: object, splits: Callable[[], bool] | None = None) -> Pickled:
     PackError
         If a part cannot be pickled. The message includes the path to that part.
     """
-    file = io.BytesIO()
+    file = SmallFile()
     pickler = _ResultPickler(file, "", splits=splits)
     try:
-        pickler.dump(value)
-        data, buffers = pickler.apart(value, file.getvalue())
+        _, data, buffers = pickler.apart(value, file)
     except Exception as error:  # noqa: BLE001 - as above
         reason = f"{type(error).__name__}: {error}"[:500]
         path = path_to(value, pickler.last)
@@ -109,12 +112,24 @@ def _removed(value: object) -> str:
 def shown(value: object) -> Any:
     """Return an argument as job listings display it: unchanged if it is small, else as a one-line `repr`."""
     try:
-        pack_apart(value, limit=_TEXT_CHARACTERS)
+        pack_apart(_start_of(value, _SHORTENED_LEVELS), limit=_TEXT_CHARACTERS)
     except PackError as error:
         is_data = error.too_large or hasattr(value, "__array__")  # such as a table
         kind, text = ("", "") if is_data else described(value)
         return Pickled(kind, " ".join(text.split()), b"")
     return value
+
+
+def _start_of(value: Any, levels: int) -> Any:
+    """Shorten the long containers and tables in a value to what is still too large to be shown."""
+    kind = type(value)
+    if kind is dict or kind is list or kind is tuple or kind is set:
+        items = list(islice(value.values() if kind is dict else value, _TEXT_CHARACTERS + 1))
+        if levels and len(items) <= _REPR.maxlist:
+            items = [_start_of(item, levels - 1) for item in items]
+        return dict(zip(value, items, strict=False)) if kind is dict else kind(items)
+    is_table = kind.__name__ == "DataFrame" and kind.__module__.partition(".")[0] in ("pandas", "polars")
+    return bytes(_TEXT_CHARACTERS) if is_table and len(value) > _TEXT_CHARACTERS else value
 
 
 def described(value: object) -> tuple[str, str]:

@@ -34,8 +34,9 @@ from lakeshore.planes.contract import (
 from lakeshore.planes.hosted import host_of
 from lakeshore.planes.place import working_folder
 from lakeshore.warning import warn_user
-from lakeshore.wire import WIRE_VERSION, Envelope, ResultOf, pack, pack_apart
+from lakeshore.wire import Envelope, ResultOf, pack, pack_apart
 from lakeshore.wire.content import Split
+from lakeshore.wire.readers import ACCEPTS
 from lakeshore.wire.values import whole
 
 if TYPE_CHECKING:
@@ -475,7 +476,7 @@ class Thunk:
         placement = None if plane is None else host_of(plane).placement()
         if placement is not None:
             cfg["origin"] = {"folder": working_folder(), **cfg.get("origin", {}), **placement}
-            cfg.update(self._file_options(cfg["origin"]["folder"], shared, split))
+            cfg.update(self._file_options(cfg["origin"]["folder"], plane, shared, split))
         context = active_context()
         prefix = "" if context is None else context.prefix
         if parent is None and context is not None:
@@ -483,10 +484,10 @@ class Thunk:
         content = () if split is None else tuple(split.parts)
         if "holds" in cfg:  # content that is already stored, and that the job opens by name
             content = tuple(dict.fromkeys([*content, *cfg.pop("holds")]))
-        return Envelope(id, described, args, kwargs, prefix, key, cfg, parent, 1, content, WIRE_VERSION)
+        return Envelope(id, described, args, kwargs, prefix, key, cfg, parent, 1, content, ACCEPTS)
 
     def _file_options(
-        self, folder: str | None, batch: dict[Any, Any] | None, split: Split | None
+        self, folder: str | None, plane: Plane | None, batch: dict[Any, Any] | None, split: Split | None
     ) -> FileOptions:
         """Return the options that send the call's files and modules from `folder` to a host."""
         # Only a submit to a host needs these modules.
@@ -502,7 +503,7 @@ class Thunk:
             batch = {}
         key = (CallFiles, id(self.fn), folder)
         if key not in batch:
-            batch[key] = CallFiles(Path(folder), self.fn, warn_user)
+            batch[key] = CallFiles(Path(folder), self.fn, plane, warn_user)
         files: CallFiles = batch[key]
         return files.options(self._arguments(), split)
 

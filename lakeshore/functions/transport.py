@@ -35,6 +35,7 @@ from lakeshore.functions.pickler import (
     PROTOCOL,
     Culprit,
     Pickler,
+    SmallFile,
     Unportable,
     loads,
     size_of,
@@ -50,6 +51,7 @@ from lakeshore.warning import warn_user
 from lakeshore.wire.codecs import marks_in
 from lakeshore.wire.content import Split
 from lakeshore.wire.large import LARGE, Source
+from lakeshore.wire.pieces import Assembled, is_plain_recipe, names_in
 
 if TYPE_CHECKING:
     from lakeshore.shipping.git_trees.mount import Mount
@@ -57,6 +59,8 @@ if TYPE_CHECKING:
 __all__ = ["capture_report", "describe", "resolve"]
 
 WARN_BYTES = 1 << 20
+_IN_PARTS = "pickle in parts"
+"""The `kind` of a pickle that workers of earlier releases cannot load, so they ask for an upgrade."""
 WHOLE_CELL = "_lakeshore_cell"
 """An attribute that marks a function as the wrapper of a whole cell, so that messages say "the cell"."""
 
@@ -116,31 +120,34 @@ def describe(
     if is_plain and (known := cache.look_up(body)) is not None:
         return known
     source, qualname, place = source_text(body), qualname_of(fn), where(body)
-    file = io.BytesIO()
+    file = SmallFile()
     pickler = Pickler(file, label_of(fn), splits=None if split is None else split.is_possible)
     call = functools.partial(body, *args, **kwargs) if args or kwargs else body
     try:
-        pickler.dump(call)
+        pickler, blob, buffers = pickler.apart(call, file, None if split is None else split.pickles)
     except PlaneUnavailable:  # from asking the plane whether it stores content
         raise
     except Exception as error:  # a user's object may raise anything when pickled
         raise _capture_error(body, args, kwargs, pickler.last, error) from error
-    blob = file.getvalue()
-    if pickler.risky:
+    # Loading large data takes long, so a batch tries only its first call that uses the same modules.
+    trial = frozenset(pickler.used)
+    if pickler.risky and not (file.is_full and split is not None and trial in split.trials):
         try:
-            try_load(blob, pickler.buffers)
+            try_load(blob, buffers)
         except Exception as error:  # or when unpickled
             raise _capture_error(body, args, kwargs, None, error) from error
-    size = len(blob) + sum(view.nbytes for view in pickler.buffers)
-    is_split = size >= LARGE and split is not None and split.is_possible()
+        if split is not None:
+            split.trials.add(trial)
+    size = len(blob) + sum(view.nbytes for view in buffers)
+    is_split = file.is_full or (size >= LARGE and split is not None and split.is_possible())
     if (size > WARN_BYTES and not is_split) or (capture_limit is not None and size > capture_limit):
         _check_size(body, args, kwargs, size, capture_limit)
     for name in capture.undefined(pickler.functions):
         place = f"{capture.line_of(name)}: {name.name!r} is not defined, so the job will fail at this line"
         warn_user(f"{place}.{nearest(name.name, name.user.__globals__)}", capture.UndefinedNameWarning)
     described: dict[str, Any] = {
-        "kind": "pickle",
-        **_stored(*pickler.apart(call, blob, label_of(fn)), split if is_split else None),
+        "kind": _IN_PARTS if file.is_full else "pickle",
+        **_stored(blob, buffers, split if is_split else None),
         "source": source,
         "qualname": qualname,
         "where": place,
@@ -162,10 +169,13 @@ def _stored(blob: bytes, buffers: list[memoryview], split: Split | None) -> dict
     """Return the envelope fields for a pickle. A large pickle becomes the first content, not `blob`."""
     fields: dict[str, Any] = {}
     if split is not None:
-        fields["content"] = [split.add_buffer(view) for view in buffers]
+        recipes = [split.add_buffer(view) for view in buffers]
         if len(blob) >= LARGE:
-            fields["content"].insert(0, split.add(Source.of(blob), blob))
+            recipes.insert(0, split.add_pieces(Source.of(blob), blob))
             fields["results"], blob = marks_in(blob), b""
+        fields["content"] = names_in(recipes)
+        if not all(map(is_plain_recipe, recipes)):
+            fields |= {"kind": _IN_PARTS, "recipes": recipes}
     return {"blob": blob, "hash": f"sha256:{hashlib.sha256(blob).hexdigest()}", **fields}
 
 
@@ -284,13 +294,13 @@ def resolve(
         If the pickle cannot be loaded.
     """
     kind = fn.get("kind")
-    if kind not in ("ref", "pickle"):
+    if kind not in ("ref", "pickle", _IN_PARTS):
         raise TransportError(
             "the job's function was sent in a format that this worker does not support (expected 'ref' or "
             f"'pickle', got {kind!r}). Upgrade lakeshore on the worker."
         )
     body = from_registry(registry, fn) if registry and not fn.get("bound") else None
-    if body is None and kind == "pickle":
+    if body is None and kind != "ref":
         body = _load(fn, opener, allow_pickled=allow_pickled, runtime_policy=runtime_policy)
     elif body is None:
         check_source = runtime_policy != "off"
@@ -358,7 +368,8 @@ def _load(
                 f"the pickle of {name!r} is damaged: it does not match its hash. Submit the job again."
             )
     assert isinstance(blob, bytes)
-    buffers = [] if opener is None else [opener(each) for each in fn.get("content") or ()]
+    recipes = fn.get("recipes") or [[[name]] for name in fn.get("content") or ()]
+    buffers = [] if opener is None else [Assembled(recipe, opener).whole() for recipe in recipes]
     is_small = not buffers and len(blob) <= _SMALL
     try:
         loaded = loads(buffers.pop(0) if buffers and not blob else blob, buffers)

@@ -67,6 +67,7 @@ class Recorder:
         self._progress: Progress | None = None
         self._is_stage = False
         self._usage: Usage | None = None
+        self._waiting: str | None = None
         self._goals: dict[str, float] = {}
         self._has_progress_news = self._has_usage_news = self._has_goal_news = False
         self._has_written_points = False
@@ -102,6 +103,11 @@ class Recorder:
         """Set the resource use."""
         self._usage = usage
         self._has_usage_news = True
+
+    def wait(self, text: str | None) -> None:
+        """Set why the job is waiting for disk space, or None if it is not."""
+        self._waiting = text
+        self._has_progress_news = True
 
     def _queue(self, kind: str, data: Any, size: int) -> None:
         self._events.append((kind, data))
@@ -209,6 +215,7 @@ class Recorder:
                 goals=self._goals,
                 renamed=sorted(curves.renamed),
                 earlier_seconds=self.earlier_seconds,
+                waiting=self._waiting,
             )
             if points and not self._has_written_points:
                 self._has_written_points = True

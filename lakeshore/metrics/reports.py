@@ -9,6 +9,7 @@ only the last frames. A status may also have these keys:
 - ``latest``: ``[key, axis, x, value]`` for each metric.
 - ``goals``: -1 or 1 for each metric that the job has asked to minimize or maximize.
 - ``earlier``: the seconds that the job had run until the snapshot that this attempt resumes.
+- ``waiting``: a sentence that says how much disk space the job is waiting for.
 - ``logged``: whether the job has called `run.log`, which discards the captured metrics.
 
 Four other values may precede a status. The key that marks them comes first:
@@ -38,6 +39,7 @@ _ENTRY_BYTES: Final = 36
 """The packed size of a piece or of a latest value, without its key and its points."""
 _GOAL_BYTES: Final = 4
 """The packed size of a goal, without its key."""
+_WAITING_BYTES: Final = 700
 _SMALL_BYTES: Final = 3800
 """The room for metrics in a status or an outline. `BasePlane.newest` omits frames above 4,096 bytes."""
 _LARGE_BYTES: Final = 512 * 1024
@@ -62,6 +64,7 @@ def reports_of(
     goals: Mapping[str, float],
     renamed: Sequence[str],
     earlier_seconds: float = 0.0,
+    waiting: str | None = None,
 ) -> list[dict[str, Any]]:
     """Return the values of one commit. Metrics that do not fit into one value are spread over several."""
     common = _progress_fields(progress)
@@ -76,6 +79,9 @@ def reports_of(
         of_status["earlier"] = earlier_seconds
     room = _SMALL_BYTES - len((common["note"] or "").encode())
     status_room = room - sum(len(key.encode()) + _GOAL_BYTES for key in goals)
+    if waiting:
+        of_status["waiting"] = waiting.encode("utf-8", "replace")[:_WAITING_BYTES].decode(errors="ignore")
+        status_room -= _WAITING_BYTES
 
     parts: list[dict[str, Any]] = [{"points": some} for some in _batches(points, _LARGE_BYTES)]
     if mark:
@@ -149,6 +155,8 @@ class Reported:
         The goals that the job has stated, which may also concern its yielded values and its result.
     earlier_seconds : float
         How long the job had run until the snapshot that this attempt resumes.
+    waiting : str or None
+        If a running job is waiting for disk space, a sentence that says so.
     """
 
     is_coarse: bool = False
@@ -158,6 +166,7 @@ class Reported:
     is_logged: bool = False
     goals: dict[str, Goal] = field(default_factory=dict)
     earlier_seconds: float = 0.0
+    waiting: str | None = None
 
     def take(self, report: Any) -> None:
         """Apply one value of the journal."""
@@ -179,6 +188,8 @@ class Reported:
         if "done" in report:
             self.progress = reported_progress(report)
             self.usage = _usage_in(report.get("usage")) or self.usage
+            waiting = report.get("waiting")
+            self.waiting = waiting if type(waiting) is str else None
 
     def _take_pieces(self, pieces: Any) -> None:
         for key, axis, data, is_whole in _entries(pieces):

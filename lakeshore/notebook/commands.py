@@ -663,12 +663,31 @@ def _prune(p: Parser) -> None:
     p.add_argument(
         "--older-than",
         type=_type(parse_age),
-        default=30 * 86400.0,
         metavar="AGE",
         help="minimum age of the jobs to delete, such as 12h (default: 30d)",
     )
     _state(p, TERMINAL)
-    p.add_argument("--dry-run", action="store_true", help="count the jobs without deleting them")
+    p.add_argument(
+        "--superseded",
+        action="store_true",
+        help="delete no jobs, but the large variables of cells that have run again since",
+    )
+    p.add_argument("--plane", metavar="PATH|URL", help="store or control plane to prune")
+    _deleting(p)
+
+
+def _delete(p: Parser) -> None:
+    p.add_argument(
+        "refs",
+        nargs="+",
+        metavar="REF",
+        help="job ids, unique id prefixes, keys, names of sweeps, or variables that hold job ids",
+    )
+    _deleting(p)
+
+
+def _deleting(p: Parser) -> None:
+    p.add_argument("--dry-run", action="store_true", help="report the jobs and the bytes, but delete nothing")
     p.add_argument("-y", "--yes", action="store_true", help="do not ask for confirmation")
 
 
@@ -694,7 +713,7 @@ COMMANDS: Mapping[str, tuple[Callable[[Parser], None], str]] = {
     "local": (_no_arguments, "run the cell in the kernel, even if auto is on"),
     "submit": (_submit, "submit the cell to a queue"),
     "recent": (_no_arguments, "show this notebook's recent jobs, with buttons to open, load and cancel them"),
-    "status": (_no_arguments, "show queues, workers and suggested next steps"),
+    "status": (_no_arguments, "show queues, workers, the size of the store and suggested next steps"),
     "ls": (_ls, "list jobs, newest first"),
     "stream": (_stream, "show a job's live panel"),
     "logs": (_logs, "show a job's printed output"),
@@ -710,6 +729,7 @@ COMMANDS: Mapping[str, tuple[Callable[[Parser], None], str]] = {
     "requeue": (_requeue, "run failed or cancelled jobs again"),
     "why": (_one, "explain why a job is not running, and suggest a fix"),
     "tag": (_tag, "add or remove a job's tags"),
+    "delete": (_delete, "delete finished jobs, with their variables and logs"),
     "pause": (_queue, "pause a queue; running jobs continue"),
     "resume": (_queue, "resume a paused queue"),
     "limit": (_limit, "show or set a queue's concurrency and rate limits"),
@@ -721,7 +741,7 @@ COMMANDS: Mapping[str, tuple[Callable[[Parser], None], str]] = {
     "open": (_no_arguments, "open the web page that shows queues, jobs and workers"),
     "plane": (_plane, "show or change where jobs are kept (a store or a control plane)"),
     "queues": (_no_arguments, "list queues with their job counts by state"),
-    "prune": (_prune, "delete old finished jobs"),
+    "prune": (_prune, "delete old finished jobs, or the variables of cells that have run again"),
     "doctor": (_no_arguments, "check the setup and suggest fixes"),
     "help": (_help, "list the commands, or show the help for one command"),
 }

@@ -28,6 +28,7 @@ _REFS = frozenset(
         "show",
         "cancel",
         "requeue",
+        "delete",
         "why",
     }
 )

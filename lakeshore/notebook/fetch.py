@@ -1,4 +1,4 @@
-"""`%lakeshore fetch`: download the files that a job wrote on the host of an agent."""
+"""The files that jobs wrote on the host of an agent: their automatic return, and `%lakeshore fetch`."""
 
 from __future__ import annotations
 
@@ -11,39 +11,89 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from lakeshore.cells.stored import Stored
-from lakeshore.errors import NotSupported
+from lakeshore.errors import LakeshoreError, NotSupported
 from lakeshore.keys import KeyNotFound
-from lakeshore.operations.stored import Written, key_of
-from lakeshore.planes.contract import Plane
+from lakeshore.notebook.returned.delivery import Delivery, JobFiles, names_by_reason
+from lakeshore.notebook.returned.download import download
+from lakeshore.notebook.run.notes import Remark
+from lakeshore.operations.stored import Written
+from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.default import agent_url
 from lakeshore.planes.hosted import host_of
 from lakeshore.planes.place import working_folder
 from lakeshore.planes.ssh.address import SshAddress
-from lakeshore.queues.sync import SyncQueue
-from lakeshore.shipping.manifest import FILE_BYTES, content_name
-from lakeshore.shipping.written_files import STORED_BYTES, STORED_FILES
-from lakeshore.text import size, some
+from lakeshore.shipping.manifest import FILE_BYTES
+from lakeshore.shipping.returned import Returned
+from lakeshore.shipping.shipment import SentFiles
+from lakeshore.states import TERMINAL
+from lakeshore.text import some
+from lakeshore.tracking.accesses import unobserved
 from lakeshore.tracking.stamps import Stamp, stamp_of
+from lakeshore.wire import Envelope
 
 _MOST_COMPARED: Final = 1000
+_MOST_JOBS: Final = 50
+"""The most jobs whose files come back by themselves at once. Each costs round trips, even if it has none."""
+_LEFT: Final = (
+    "used {}, which an earlier job left on the host. To start afresh, use a %%lakeshore run cell to delete "
+    "what that job left"
+)
 _SHARED: Final = (
     "another job ran in the same directory at the same time, and may have written some of these files"
 )
 
 
-def describe(stored: Stored) -> Iterator[str]:
-    """Yield the notes about a job's files for its status line."""
-    if stored.found:
-        yield (
-            f"used {some(stored.found)}, which an earlier job left on the host. To start afresh, use a "
-            "%%lakeshore run cell to delete what that job left"
-        )
-    if _is_here(stored):
-        return
-    names = [each.name for each in stored.written if each.content]
-    if names:
-        yield f"wrote {some(names)} on the host. To download: %lakeshore fetch {stored.id}"
-    yield from _limits(stored, stored.written)
+def bring_back(row: JobRow, stored: Stored, shipment: SentFiles | None = None) -> list[str]:
+    """Apply what a finished job did to its files on a host to the working directory. Return notes."""
+    folder = working_folder()
+    if stored.folder is None or folder is None:
+        return []
+    sent = shipment or SentFiles(at=row["submitted_at"], files={})
+    notes: list[str] = []
+    with unobserved():
+        found = [name for name in stored.found if not os.path.lexists(name)]
+        if found:
+            notes.append(Remark(_LEFT.format(some(found))))
+        is_untouched = stored.has_listed_files and not (stored.written or stored.removed or stored.created)
+        if is_untouched or _is_here(stored):
+            return notes
+        try:
+            job = JobFiles(row, stored, Returned(Path(folder)), sent["files"])
+            notes += Delivery(job, sent["at"]).run()
+        except (LakeshoreError, OSError) as error:  # the job's variables may still be loaded
+            notes.append(
+                f"the job's files did not come back: {error} To try again: %lakeshore fetch {stored.id}"
+            )
+    if stored.written and stored.is_shared:
+        notes.append(Remark(_SHARED))
+    return notes
+
+
+def bring_back_all(plane: Plane, ids: list[str]) -> list[str]:
+    """Call `bring_back` for those of the jobs that have finished, and were submitted from this directory."""
+    if len(ids) > _MOST_JOBS:
+        return ["the files that these jobs wrote are on the host. To download them, use %lakeshore fetch"]
+    notes = []
+    for row, stored in reversed(_finished(plane, ids)):  # so that each file is downloaded only once
+        if stored.folder is not None and _submitted_from(plane, stored.id) == working_folder():
+            notes += bring_back(row, stored)
+    return list(dict.fromkeys(notes))
+
+
+def _submitted_from(plane: Plane, id: str) -> object:
+    data = plane.envelope(id)
+    return None if data is None else Envelope.from_bytes(data, copy=False).cfg["origin"]["folder"]
+
+
+def _finished(plane: Plane, ids: list[str]) -> list[tuple[JobRow, Stored]]:
+    """Return the rows and the journals of the finished jobs, in the order in which they finished."""
+    rows = [row for row in map(plane.get, ids) if row is not None and row["state"] in TERMINAL]
+    jobs = []
+    for row in sorted(rows, key=lambda row: row["finished_at"] or 0.0):
+        stored = Stored(plane, row["id"])
+        stored.read_all(row)
+        jobs.append((row, stored))
+    return jobs
 
 
 def unsent_differences(sent: Collection[str], stored: Stored) -> list[str]:
@@ -79,23 +129,11 @@ def _is_here(stored: Stored) -> bool:
     return url is not None and SshAddress.read(url).is_local and stored.folder == working_folder()
 
 
-def _limits(stored: Stored, written: list[Written]) -> Iterator[str]:
-    names = [each.name for each in written if not each.content]
-    if names:
-        yield (
-            f"only on the host, in {stored.folder}: {some(names)}. A job stores up to {STORED_FILES} files "
-            f"for download, {size(STORED_BYTES)} in total. A job that is stopped stores none. Copy the "
-            "listed files with scp or rsync"
-        )
-    if written and stored.is_shared:
-        yield _SHARED
-
-
 def fetch(plane: Plane, ids: list[str], patterns: list[str], *, force: bool) -> Iterator[str]:
     """Download the files of finished jobs, or those that match `patterns`. Yield lines for the user.
 
     Of the versions that the jobs stored, the newest is used: a job may store another's unfinished file.
-    A local file is only replaced if it is the version that the job started with, or with `force`.
+    A local file is only replaced if it is a version that the host has had, or with `force`.
 
     Raises
     ------
@@ -110,9 +148,8 @@ def fetch(plane: Plane, ids: list[str], patterns: list[str], *, force: bool) -> 
             f"but this job is stored in {plane!r}. To get a file that the job wrote with run.write, "
             "use q.fetch(ID, KEY)."
         )
-    finished = sorted((_finished_at(plane, id), id) for id in ids)
-    jobs = [Stored(plane, id) for _, id in finished]
-    latest = _latest_versions(jobs)
+    returned = Returned(Path.cwd())
+    latest = _latest_versions([JobFiles(row, stored, returned, {}) for row, stored in _finished(plane, ids)])
     subject = f"job {ids[0]}" if len(ids) == 1 else f"the {len(ids)} jobs"
     for pattern in patterns:
         if not any(_matches(name, pattern) for name in latest):
@@ -121,53 +158,52 @@ def fetch(plane: Plane, ids: list[str], patterns: list[str], *, force: bool) -> 
     chosen = list(latest.values())
     if patterns:
         chosen = [each for each in chosen if any(_matches(each.file.name, pattern) for pattern in patterns)]
-    outcomes: dict[str, list[str]] = {"fetched": [], "replaced": [], "already up to date:": []}
-    kept = []
-    for stored, each in chosen:
-        if each.content is None:
-            continue
-        path = Path(each.name).absolute()
-        local = content_name(path)
-        exists = os.path.lexists(path)
-        may_replace = local is not None and (force or local == stored.sent.get(each.name))
-        if local == each.content:
-            outcomes["already up to date:"].append(each.name)
-        elif exists and not may_replace:
-            kept.append(each.name)
-        else:
-            SyncQueue("-", dispatch=plane).fetch(stored.id, key_of(each.name), path.resolve())
-            os.utime(path, ns=(each.modified_ns, each.modified_ns))  # so that it never seems newer than it is
-            outcomes["replaced" if exists else "fetched"].append(each.name)
-    yield from (f"{verb} {some(names)}" for verb, names in outcomes.items() if names)
-    if kept:
-        yield f"kept your version of {some(kept)}, which differs from the job's. To replace it, add --force"
     if not chosen:
         yield f"{subject} wrote no files in the working directory"
-    notes: list[str] = []
-    for stored in jobs:
-        notes += _limits(stored, [each.file for each in chosen if each.job is stored])
-    yield from dict.fromkeys(notes)
+    with unobserved():
+        lines = list(_fetch_chosen(plane, chosen, returned, force=force))
+    yield from lines
+    if any(each.job.stored.is_shared for each in chosen):
+        yield _SHARED
 
 
 class _Version(NamedTuple):
     """A file as one job has left it."""
 
-    job: Stored
+    job: JobFiles
     file: Written
 
 
-def _finished_at(plane: Plane, id: str) -> float:
-    row = plane.get(id)
-    if row is None:
-        return 0.0
-    return row["finished_at"] or 0.0
+def _fetch_chosen(plane: Plane, chosen: list[_Version], returned: Returned, *, force: bool) -> Iterator[str]:
+    current = []
+    kept = []
+    wanted = []
+    for job, file in chosen:
+        local = job.local(file.name, file)
+        if local == "current":
+            current.append(file.name)
+            returned.note(file.name, job.origin)
+        elif local == "own" and not force:
+            kept.append(file.name)
+        else:
+            wanted.append(job.host_file(file))
+    returned.save()
+    problems = download(plane, wanted, is_exact=True)
+    fetched = [file.name for file in wanted if file.name not in problems]
+    if fetched:
+        yield f"fetched {some(fetched)}"
+    if current:
+        yield f"already up to date: {some(current)}"
+    if kept:
+        yield f"kept your version of {some(kept)}, which differs from the job's. To replace it, add --force"
+    for why, names in names_by_reason(problems).items():
+        yield f"could not fetch {some(names)}: {why}"
 
 
-def _latest_versions(jobs: list[Stored]) -> dict[str, _Version]:
+def _latest_versions(jobs: list[JobFiles]) -> dict[str, _Version]:
     """Return the newest version of each file. Of two with the same time, that of the later job is used."""
     latest: dict[str, _Version] = {}
     for job in jobs:
-        job.read()
         for file in job.written:
             if file.name not in latest or file.modified_ns >= latest[file.name].file.modified_ns:
                 latest[file.name] = _Version(job, file)

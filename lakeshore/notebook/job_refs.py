@@ -27,6 +27,7 @@ from lakeshore.notebook.planes import flag
 from lakeshore.operations.find import find_ids
 from lakeshore.operations.wait import Watch, wait_for
 from lakeshore.planes.contract import JobRow, Plane, check_id
+from lakeshore.planes.default import agent_url
 from lakeshore.queues.stream import Stream, decode
 from lakeshore.text import duration, first_line
 
@@ -92,6 +93,15 @@ def chosen(
         "holds its id. To list jobs, run %lakeshore ls. To show or change which store or control plane is "
         "in use, run %lakeshore plane."
     )
+
+
+def bring_back_files(plane: Plane, ids: list[str]) -> None:
+    """Update the local files that finished jobs have written on a connected host, and print the notes."""
+    if agent_url(plane) is not None:
+        from lakeshore.notebook.fetch import bring_back_all  # only a host needs it
+
+        for note in bring_back_all(plane, ids):
+            sys.stdout.write(f"lakeshore: {note}\n")
 
 
 def ids_in(value: object) -> Iterator[str]:

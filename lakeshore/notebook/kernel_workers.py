@@ -192,7 +192,12 @@ class _Process:
         posix.require("worker start --process", THREAD_INSTEAD)
         # The kernel holds the other end of the daemon's stdin, which closes no matter how the kernel exits.
         daemon = launch.Daemon(
-            queue=queue, drain_on_eof=True, no_run_cells=True, root=root, allow_pickled=allow_pickled
+            queue=queue,
+            file=capabilities(plane).path,
+            drain_on_eof=True,
+            no_run_cells=True,
+            root=root,
+            allow_pickled=allow_pickled,
         )
         self._process = subprocess.Popen(  # noqa: S603 - our own interpreter and module
             daemon.command(),
@@ -262,10 +267,10 @@ def _environment(plane: Plane) -> dict[str, str]:
     environment = settings.read()
     if plane is default_plane() and (environment.url or path == environment.database):
         return dict(os.environ)
-    if path is None or path.name != environment.database.name:
+    if path is None:
         raise DispatchError(
             f"cannot start a worker with --process: the worker's process would be unable to open {plane!r}. "
-            f"Omit --process, or keep the jobs in a SQLite file named {environment.database.name}"
+            "Omit --process, or keep the jobs in a SQLite file"
         )
     return launch.file_variables(plane)
 

@@ -37,7 +37,7 @@ from lakeshore.planes.contract import Plane, check_name, check_tags
 from lakeshore.planes.default import agent_url, default_plane
 from lakeshore.planes.limits import Limits
 from lakeshore.states import State
-from lakeshore.text import exact_duration, first_line, plural, visible
+from lakeshore.text import first_line, plural, visible
 from lakeshore.wire.content import shown_size
 
 if TYPE_CHECKING:
@@ -118,6 +118,7 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
 
     def _submit(self, options: argparse.Namespace, header: str, body: str, text: str) -> None:
         __tracebackhide__ = True
+        from lakeshore.notebook.space import warn_if_low
         from lakeshore.notebook.submit.command import submit
 
         number = self._cell_number(body)
@@ -125,6 +126,7 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
             submit(self.shell, options, header, body, plane=plane_of(options), number=number, text=text)
         except SyntaxError as error:
             raise self._without_frames(error, header, body, number) from None
+        warn_if_low(plane_of(options), has_grown=True)
 
     def _run_cell(self, options: argparse.Namespace, header: str | None, body: str) -> _Raised | None:
         __tracebackhide__ = True
@@ -200,6 +202,7 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
             with job_refs.interruptible(plane, ids):
                 job_refs.outcomes_of(plane, ids, results=False)
         check_trust = partial(require_consent, self.shell, plane, ids[0], is_given=options.allow_pickled)
+        _after_waiting(plane, ids)
         lines = load_into(self.shell, plane, ids[0], check_trust, options.names, now=options.now)
         _print(lines)
 
@@ -261,6 +264,7 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
 
     def _overview(self) -> Record:
         from lakeshore.notebook import kernel_workers
+        from lakeshore.operations.space import LARGEST_COLUMNS, largest_table, space_of, space_text
 
         plane = impatient(default_plane())
         summaries, workers = summary.summarize_queues(plane), kernel_workers.table_of_all(plane, None)
@@ -278,6 +282,16 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
         if saved:
             steps.insert(0, f"%lakeshore load _lakeshore --now loads your last job, which was {saved}")
         status.shown = {"next": "\n".join(steps), "queues": queues, "workers": workers}
+        space = space_of(plane)
+        if space is not None:
+            status["size_bytes"] = space.size_bytes
+            status["largest"] = [job._asdict() for job in space.largest]
+            largest = Table(largest_table(plane, space), LARGEST_COLUMNS)
+            status.shown = {
+                **status.shown,
+                "store": space_text(space),
+                **({"largest": largest} if largest else {}),
+            }
         return status
 
     def _ls(self, options: argparse.Namespace, names: dict[str, Any]) -> Table:
@@ -351,23 +365,19 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
         return DisplayedPanel(panel)
 
     def _wait(self, options: argparse.Namespace, names: dict[str, Any]) -> Any:
-        groups = [self._find_all(ref, names) for ref in options.refs]
-        plane, ids = groups[0][0], [id for _, ids in groups for id in ids]
-        if any(other is not plane for other, _ in groups):
-            raise UsageError(
-                "%lakeshore wait: these jobs were submitted to different stores or control planes. Run a "
-                "separate %lakeshore wait for each store or control plane."
-            )
+        plane, ids = _on_one_plane("wait", [self._find_all(ref, names) for ref in options.refs])
         with job_refs.interruptible(plane, ids):
             results = job_refs.wait(
                 plane, ids, timeout=math.inf if options.timeout is None else options.timeout
             )
+        _after_waiting(plane, ids)
         return results[0] if len(ids) == 1 else results
 
     def _result(self, options: argparse.Namespace, names: dict[str, Any]) -> Any:
         plane, ids = self._find_all(options.ref, names)
         with job_refs.interruptible(plane, ids):
             outcomes = job_refs.outcomes_of(plane, ids, timeout=options.timeout)
+        _after_waiting(plane, ids)
         failures = [outcome for outcome in outcomes if isinstance(outcome, job_refs.Failure)]
         if failures and len(ids) > 1:
             sys.stdout.write(_failures_text(plane, failures, len(ids)))
@@ -451,23 +461,17 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
         raise error(actions.schedule_not_found(plane, options.name))
 
     def _prune(self, options: argparse.Namespace, names: dict[str, Any]) -> Count:
-        from lakeshore.notebook.panels.surface import can_ask
+        from lakeshore.notebook.space import prune
 
-        plane = default_plane()
-        which = "" if options.state is None else f"{' or '.join(options.state)} "
-        when = f" more than {exact_duration(options.older_than)} ago" if options.older_than else ""
+        return prune(self.shell, options, plane_of(options))
 
-        def count(verb: str, number: int) -> Count:
-            return Count(number, f"{verb} {number} {which}{plural(number, 'job')} that finished{when}")
+    def _delete(self, options: argparse.Namespace, names: dict[str, Any]) -> Count:
+        from lakeshore.notebook.origin import notebook_path
+        from lakeshore.notebook.space import delete, jobs_to_delete
 
-        if options.dry_run or (not options.yes and can_ask(self.shell)):
-            number = actions.count_prunable(plane, options.older_than, options.state)
-            if options.dry_run:
-                return count("would remove", number)
-            question = f"{count('Remove', number)}, including results and logs? [y/N] "
-            if number and input(question).strip().lower() not in ("y", "yes"):
-                return Count(0, "removed nothing")
-        return count("removed", actions.prune(plane, options.older_than, options.state).deleted)
+        find = partial(jobs_to_delete, namespace=names, notebook=notebook_path(self.shell))
+        plane, ids = _on_one_plane("delete", [_on_any_plane(partial(find, ref=ref)) for ref in options.refs])
+        return delete(self.shell, options, plane, ids)
 
     def _worker(self, options: argparse.Namespace, names: dict[str, Any]) -> Any:
         from lakeshore.notebook import kernel_workers
@@ -550,6 +554,14 @@ class _Raised:
     error: BaseException
 
 
+def _after_waiting(plane: Plane, ids: list[str]) -> None:
+    """Bring back the files of finished jobs, and warn if their results have nearly filled the disk."""
+    from lakeshore.notebook.space import warn_if_low
+
+    job_refs.bring_back_files(plane, ids)
+    warn_if_low(plane, has_grown=True)
+
+
 def _print(lines: Iterable[str]) -> None:
     for line in lines:
         sys.stdout.write(f"lakeshore: {line}\n")
@@ -582,10 +594,18 @@ class _RecentJobs(Record):
         """Pickle as a plain dict, so that a job can receive the value."""
         return dict, (dict(self),)
 
+    def _size_notes(self) -> list[str]:
+        shown = self.shown or {}
+        if "store" not in shown or not self["queues"]:
+            return []
+        note = f"the store takes {shown['store']}"
+        largest = [f"{row['id']} ({row['size']})" for row in shown.get("largest", [])[:3]]
+        return [f"{note}. Largest jobs: {', '.join(largest)}" if largest else note]
+
     def _ipython_display_(self) -> None:
         from lakeshore.notebook.recent.screen import show_recent
 
-        show_recent(self._shell, self._plane)
+        show_recent(self._shell, self._plane, self._size_notes())
 
 
 def _find(ref: str, names: dict[str, Any], *, newest: bool = True) -> tuple[Plane, list[str]]:
@@ -603,6 +623,17 @@ def _find_by_plane(refs: list[str], names: dict[str, Any]) -> list[tuple[Plane, 
         plane, ids = _find(ref, names, newest=False)
         groups.setdefault(id(plane), (plane, []))[1].extend(ids)
     return [(impatient(plane), ids) for plane, ids in groups.values()]
+
+
+def _on_one_plane(command: str, groups: list[tuple[Plane, list[str]]]) -> tuple[Plane, list[str]]:
+    """Join the ids of several REFs, which must be on the same plane."""
+    plane = groups[0][0]
+    if any(other is not plane for other, _ in groups):
+        raise UsageError(
+            f"%lakeshore {command}: these jobs were submitted to different stores or control planes. Run a "
+            f"separate %lakeshore {command} for each store or control plane."
+        )
+    return plane, [id for _, ids in groups for id in ids]
 
 
 def _on_any_plane(resolve: Callable[[Plane], list[str]]) -> tuple[Plane, list[str]]:
@@ -779,7 +810,9 @@ def load(ipython: Any) -> None:
     ipython.register_magics(magics)
     completion.matchers_of(ipython).append(magics.matcher)
     session_of(ipython).lineage.start()
+    session_of(ipython).watch_settings(ipython)
     session_of(ipython).hook.start()
+    session_of(ipython).hashes.start()
     auto_of(ipython).load()
     Detached.command = "%lakeshore cancel"
 
@@ -805,6 +838,8 @@ def _remove(ipython: Any) -> None:
         ipython.configurables.remove(magics)
     restore_syntax_errors()
     auto_of(ipython).unload()
+    session_of(ipython).hashes.stop()
     session_of(ipython).hook.stop()
+    session_of(ipython).stop_watching_settings()
     session_of(ipython).lineage.stop()
     Detached.command = "lakeshore cancel"

@@ -17,7 +17,9 @@ from lakeshore.text import age, one_line
 from lakeshore.wire.origin import Origin
 
 
-def resolve(plane: Plane, ref: str, namespace: Mapping[str, Any], notebook: str | None) -> list[str]:
+def resolve(
+    plane: Plane, ref: str, namespace: Mapping[str, Any], notebook: str | None, *, newest: bool = True
+) -> list[str]:
     """Return the ids that a REF refers to, like `job_refs.resolve`. A sweep's name refers to all its jobs.
 
     Parameters
@@ -35,7 +37,7 @@ def resolve(plane: Plane, ref: str, namespace: Mapping[str, Any], notebook: str 
     elif not any(job_refs.ids_in(namespace.get(ref))):  # otherwise its jobs are deleted or on another plane
         found = _recent(plane, ref, notebook)
     if found is None:
-        return job_refs.chosen(plane, ref, ids, namespace, newest=True)
+        return job_refs.chosen(plane, ref, ids, namespace, newest=newest)
     row, members = found
     stored = stored_members(plane, members, row["queue"])
     if not stored:

@@ -6,8 +6,8 @@ from collections.abc import Callable, Collection
 from typing import Any
 
 from lakeshore.cells.consent import consent_file, give_consent, has_consent
+from lakeshore.cells.input_digests import input_digest
 from lakeshore.cells.load import load
-from lakeshore.cells.picklers import digest_of
 from lakeshore.errors import PickleRefused
 from lakeshore.notebook.panels.surface import can_ask
 from lakeshore.notebook.run.holders import old_holders
@@ -63,7 +63,7 @@ def load_into(
         line += f", as of its {loaded.snapshot}"
     jobs = session_of(shell).jobs
     if loaded.snapshot is not None or jobs.is_detached(id):
-        jobs.note_loaded(id, {name: digest_of(value, namespace) for name, value in loaded.values.items()})
+        jobs.note_loaded(id, {name: input_digest(value, namespace) for name, value in loaded.values.items()})
     lines = [line, *loaded.notes]
     lines += [f"`{name}` is not available: {why}" for name, why in loaded.missing.items()]
     return lines + old_holders(replaced, namespace, "was replaced by the object loaded from the job")

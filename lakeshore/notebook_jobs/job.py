@@ -60,7 +60,7 @@ class _NotebookCall(Thunk):
             call.fn = hosted
             call._cfg = {
                 **call._cfg,
-                "files": Shipment(Path(fn.folder), [self.kwargs], fn.code(), kind="notebook"),
+                "files": Shipment(Path(fn.folder), [self.kwargs], fn.code(), kind="notebook", plane=plane),
                 "origin": {**call._cfg.get("origin", {}), "folder": fn.folder},
             }
         elif plane is not None and capabilities(plane).path is None and not capabilities(plane).in_memory:

@@ -7,8 +7,7 @@ render the outcome.
 from __future__ import annotations
 
 import sys
-import time
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any, Final, NamedTuple
 
 from lakeshore.errors import DispatchError, NotSupported, PlaneUnavailable
@@ -18,16 +17,11 @@ from lakeshore.operations.status import origin_of
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.schedules import submissions_for
-from lakeshore.states import TERMINAL, TRANSITIONS, State
+from lakeshore.states import TRANSITIONS, State
 from lakeshore.text import nearest
 
 SCHEDULE_ACTIONS: Final = ("run", "pause", "resume", "remove")
-_PRUNE_LIMIT: Final = 2000
-"""Maximum number of jobs that one transaction deletes."""
 _REQUEUEABLE: Final = (State.FAILED, State.CANCELLED)
-
-Progress = Callable[[int], object]
-"""A function that receives the number of jobs processed so far."""
 
 
 def states_for(verb: str) -> list[State]:
@@ -135,50 +129,6 @@ def requeue(plane: Plane, ids: Iterable[str], *, resume: bool = False) -> dict[s
 def tag(plane: Plane, id: str, add: Iterable[str] = (), remove: Iterable[str] = ()) -> list[str]:
     """Add and remove tags, and return the job's resulting tags."""
     return capabilities(plane).tag(id, add, remove)
-
-
-class Pruned(NamedTuple):
-    """The outcome of `prune`. A control plane does not report `freed_bytes`, so it is 0 there."""
-
-    deleted: int
-    freed_bytes: int
-
-
-def count_prunable(
-    plane: Plane,
-    older_than: float,
-    states: Collection[str] | None = None,
-    on_progress: Progress | None = None,
-) -> int:
-    """Count the jobs that `prune` would delete with the same arguments."""
-    count, before = 0, time.time() - older_than
-    for row in rows_of(plane, state=set(states or TERMINAL), limit=sys.maxsize):
-        count += (row["finished_at"] or before) < before
-        if on_progress is not None:
-            on_progress(count)
-    return count
-
-
-def prune(
-    plane: Plane,
-    older_than: float,
-    states: Collection[str] | None = None,
-    on_progress: Progress | None = None,
-) -> Pruned:
-    """Delete the jobs that finished more than `older_than` seconds ago, and reclaim their disk space.
-
-    `states` defaults to all finished states. Jobs are deleted in batches, so that workers are not blocked.
-    """
-    from lakeshore.planes.store.content_health import sizes  # no other action needs the store's modules
-
-    deleted, batch, before = 0, _PRUNE_LIMIT, sizes(plane)
-    while batch == _PRUNE_LIMIT:
-        batch = plane.prune(older_than=older_than, states=states or TERMINAL, limit=_PRUNE_LIMIT)
-        deleted += batch
-        if on_progress is not None:
-            on_progress(deleted)
-    capabilities(plane).compact()
-    return Pruned(deleted, sum(before[name] for name in before.keys() - sizes(plane).keys()))
 
 
 def limit(

@@ -1,4 +1,4 @@
-"""The read-only checks that `doctor` runs."""
+"""The checks that `doctor` runs."""
 
 from __future__ import annotations
 
@@ -10,24 +10,30 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from lakeshore.errors import LakeshoreError, NotSupported, PlaneUnavailable
+from lakeshore.errors import DispatchError, LakeshoreError, NotSupported, PlaneUnavailable
 from lakeshore.inventory import current_inventory
 from lakeshore.operations.mismatch import described_workers, destination_of, mismatch
 from lakeshore.operations.status import limits_of
 from lakeshore.operations.why import Render, Suggestion
 from lakeshore.planes.base import BasePlane, capabilities
+from lakeshore.planes.content import cache
 from lakeshore.planes.contract import Plane, check_name
 from lakeshore.planes.health import Finding
 from lakeshore.planes.hosted import host_of
 from lakeshore.planes.limits import Limits
 from lakeshore.planes.requirements import Requirements, listed
+from lakeshore.planes.space import has_lost_variables
 from lakeshore.planes.sqlite.connection import check_sqlite_version
+from lakeshore.planes.store.content_health import FILE_RATE, HASH_SECONDS, REPAIR
 from lakeshore.planes.workers import PRESENT_SECONDS, DescribedWorker, is_gone, share_of
 from lakeshore.states import State
 from lakeshore.text import duration, plural, size
 from lakeshore.version import __version__
+from lakeshore.wire.content import size_of
+from lakeshore.wire.envelope import content_in
 
 CLOCK_SECONDS: Final = 60.0
+_CHECKED_JOBS: Final = 100
 _COMPARED_JOBS: Final = 10
 """How many of a queue's newest waiting jobs are compared with its workers."""
 
@@ -65,12 +71,41 @@ def examine(
     yield Finding("plane", "ok", f"{plane!r}, {len(queues)} queue{'' if len(queues) == 1 else 's'}")
     own = capabilities(plane)
     yield from own.checks()
+    yield from _served_content(own)
     yield from _cache(own)
     if not plane.trusted:
         yield _trust(own)
     yield from queue_checks(plane, queues, render)
     yield from environments(plane)
     yield from clock(plane)
+
+
+def _served_content(plane: BasePlane) -> Iterator[Finding]:
+    """Have a control plane verify the large arguments of its newest jobs. A submit then repairs damage."""
+    store = plane.content_store
+    if plane.remote is None or store is None:
+        return
+    until = time.monotonic() + HASH_SECONDS
+    is_sound: dict[str, bool] = {}
+    affected = []
+    with contextlib.suppress(DispatchError):  # the server is too old, or other checks report its failure
+        for row in plane.invocations(limit=_CHECKED_JOBS) if store.is_available() else ():
+            if time.monotonic() > until:
+                break
+            names = content_in(plane.envelope(row["id"]) or b"")
+            for name in names:
+                if name not in is_sound and time.monotonic() + size_of(name) / FILE_RATE < until:
+                    is_sound[name] = store.check(name)
+            if not all(is_sound.get(name, True) for name in names):
+                job = plane.get(row["id"])  # its data may have been deleted on purpose
+                if job is not None and not has_lost_variables(job):
+                    affected.append(row["id"])
+    if affected:
+        more = f" and {len(affected) - 1} more" if len(affected) > 1 else ""
+        found = f"stored data is missing or damaged: the arguments of job {affected[0]}{more}"
+        yield Finding("content", "fault", found, REPAIR)
+    elif total := sum(size_of(name) for name in is_sound if is_sound[name]):
+        yield Finding("content", "ok", f"{size(total)} of the newest jobs' arguments read and checked")
 
 
 def _cache(plane: BasePlane) -> Iterator[Finding]:
@@ -84,12 +119,16 @@ def _cache(plane: BasePlane) -> Iterator[Finding]:
             "cache", "note", str(error), "you can ignore this unless you run workers on this machine"
         )
         return
-    total = 0
-    for file in folder.path.parent.glob("*/*"):
-        with contextlib.suppress(OSError):  # the file was evicted in the meantime
-            total += file.stat().st_size if file.is_file() else 0
-    if total and folder.cache_bytes is not None:
-        found = f"{size(total)} of {size(folder.cache_bytes)} used in {folder.path.parent}"
+    root = folder.path.parent
+    total = sum(file.size_bytes for file in cache.cached_files(root))
+    if not total or folder.cache_bytes is None:
+        return
+    most = cache.capacity(root, folder.cache_bytes, total)
+    found = f"{size(total)} of {size(most)} used in {root}"
+    if most < folder.cache_bytes:
+        found += ", limited by the free space on that disk"
+        yield Finding("cache", "note", found, "for a larger cache, set LAKESHORE_CACHE to another disk")
+    else:
         yield Finding("cache", "ok", found)
 
 

@@ -21,7 +21,8 @@ MAX_ROWS: Final = 10_000
 """Number of recent jobs that are searched for an id prefix or a key."""
 RECENT_SUBMITS: Final = 50
 """How many submits `recent_sweeps` examines. It reads one envelope per submit."""
-_MAX_NAMES: Final = 1000
+MAX_NAMES: Final = 1000
+"""Number of jobs that a name selects at most."""
 _MAX_REMOTE_NAMES: Final = 50
 """Number of recent jobs whose names are requested one by one from an older control plane."""
 _PAGE: Final = 500
@@ -82,9 +83,9 @@ def find_ids(plane: Plane, ref: str) -> list[str]:
 def _named(plane: Plane, name: str, rows: list[JobRow]) -> list[str]:
     """Return the ids of the newest jobs with this name."""
     if not isinstance(plane, BasePlane):
-        return [row["id"] for row in rows[:_MAX_NAMES] if name_of(plane, row["id"]) == name]
+        return [row["id"] for row in rows[:MAX_NAMES] if name_of(plane, row["id"]) == name]
     try:
-        return [row["id"] for row in plane.invocations(name=name, limit=_MAX_NAMES)]
+        return [row["id"] for row in plane.invocations(name=name, limit=MAX_NAMES)]
     except ValueError:  # not a valid name
         return []
     except NotSupported:  # an older control plane
@@ -123,7 +124,7 @@ def recent_sweeps(plane: Plane) -> Iterator[tuple[JobRow, wire.Envelope, Members
                 return
 
 
-def recent_names(plane: Plane, queue: str, state: str | None = None, limit: int = _MAX_NAMES) -> list[str]:
+def recent_names(plane: Plane, queue: str, state: str | None = None, limit: int = MAX_NAMES) -> list[str]:
     """Return the name of each of a queue's most recent jobs."""
     ids = {row["id"] for row in plane.invocations(queue, state=state, limit=limit)}
     names = []

@@ -70,6 +70,11 @@ class JobMetrics:
         """How long the job had run until the snapshot that this attempt resumes."""
         return self._reported.earlier_seconds
 
+    @property
+    def waiting(self) -> str | None:
+        """If the job last reported that it is waiting for disk space, that sentence."""
+        return self._reported.waiting
+
     def poll(self, seconds: float = math.inf) -> bool:
         """Read whatever is new for about `seconds` at most, and return whether there was anything."""
         row = self._plane.get(self._id)

@@ -90,6 +90,12 @@ class Ending(TypedDict, total=False):
         Its new working directory, if it changed the directory. Only written on the notebook's machine.
     resided : Resided
         The results that are not in the parcel. Old workers omit it.
+    unused, missed : list of str
+        The spare variables that it has not looked up, and the variables that it has looked up in vain.
+    is_observed : bool
+        Whether its uses of files include those of C code and programs. Old workers omit it.
+    is_partial : bool
+        Whether large results were left out, because the store could not take them.
     """
 
     format: int
@@ -109,6 +115,10 @@ class Ending(TypedDict, total=False):
     appended: list[str]
     folder: str | None
     resided: Resided
+    unused: list[str]
+    missed: list[str]
+    is_observed: bool
+    is_partial: bool
 
 
 class FilesReport(TypedDict):
@@ -121,12 +131,15 @@ class FilesReport(TypedDict):
 class WorkspaceReport(TypedDict, total=False):
     """Facts about a job's directory on the host of an agent. `StoredFacts` describes them.
 
-    A job reports ``folder`` when it starts. When it ends, it reports ``found``, and then the other three.
+    A job reports ``folder`` when it starts. When it ends, it reports ``found``, and then the others.
     """
 
     folder: bytes
     found: list[str]
+    missing: list[str]
     written: list[list[Any]]
+    removed: list[str]
+    created: list[str]
     sent: dict[str, str]
     is_shared: bool
 
@@ -217,6 +230,11 @@ def hardware_frames(hardware: Hardware) -> list[bytes]:
     return wire.value_frames({"hardware": hardware, "output": []})
 
 
+def modules_frames(names: list[str]) -> list[bytes]:
+    """Return the frames that report the use of modules. Earlier releases see only the empty ``output``."""
+    return wire.value_frames({"modules": names, "output": []})
+
+
 def saving_frames(report: SavingReport) -> list[bytes]:
     """Return the frames that report a job's snapshots. Earlier releases see only the empty ``output``."""
     return wire.value_frames({"saving": report, "output": []})
@@ -237,6 +255,8 @@ class StoredFacts:
         How the job used each file, by path.
     machine : str or None
         The machine that those files are on.
+    modules : set of str
+        Those of `CellIdentity.other_modules` that any attempt has used.
     hardware : Hardware or None
         Where a cell's job ran. Old workers do not report it.
     saving : SavingReport or None
@@ -249,10 +269,18 @@ class StoredFacts:
         The job's directory, if it ran on the host of an agent.
     written : list of Written
         The files that it wrote there.
+    removed, created : list of str
+        The files and directories that it removed there, and the directories that it created.
+    has_listed_files : bool
+        Whether it has reported these three. A job that was killed has not.
     sent : dict
-        For those of them that were sent with the job, the content name of the version that was sent.
+        The content name of the version that was sent, for each sent file that the job wrote or removed.
     found : list of str
         The files that it used there although they were not sent, because earlier jobs wrote them.
+    missing : list of str
+        The paths of the project that it used there and did not have.
+    has_lacked_files : bool
+        Whether it failed because of these, or because of a path that only the submitter's machine has.
     is_shared : bool
         Whether another job ran in that directory at the same time.
     keys : dict
@@ -267,13 +295,19 @@ class StoredFacts:
     id: str
     uses: dict[str, FileUse] = field(default_factory=dict)
     machine: str | None = None
+    modules: set[str] = field(default_factory=set)
     hardware: Hardware | None = None
     saving: SavingReport | None = None
     ending: Ending | None = None
     output: list[dict[str, Any]] = field(default_factory=list)
     folder: str | None = None
     written: list[Written] = field(default_factory=list)
+    removed: list[str] = field(default_factory=list)
+    created: list[str] = field(default_factory=list)
+    has_listed_files: bool = False
     found: list[str] = field(default_factory=list)
+    missing: list[str] = field(default_factory=list)
+    has_lacked_files: bool = False
     sent: dict[str, str] = field(default_factory=dict)
     is_shared: bool = False
     keys: dict[str, int | None] = field(default_factory=dict)
@@ -307,6 +341,11 @@ class StoredFacts:
         self.ending = None
         self._parts = None
         self.written = []
+        self.removed = []
+        self.created = []
+        self.has_listed_files = False
+        self.missing = []
+        self.has_lacked_files = False
         self.keys = {}
         self.more_keys = 0
 
@@ -322,6 +361,8 @@ class StoredFacts:
             self._take_keys(value)
         elif "hardware" in value:  # likewise
             self.hardware = value["hardware"]
+        elif "modules" in value:  # likewise
+            self.modules.update(value["modules"])
         elif "saving" in value:  # likewise
             self.saving = value["saving"]
         elif "output" in value:
@@ -341,10 +382,16 @@ class StoredFacts:
     def _take_workspace(self, report: WorkspaceReport) -> None:
         if "folder" in report:
             self.folder = os.fsdecode(report["folder"])
+        elif "missing" in report:
+            self.missing = report["missing"]
+            self.has_lacked_files = True
         elif "found" in report:
             self.found = report["found"]
         else:
             self.written = [Written(*fields) for fields in report["written"]]
+            self.removed = report.get("removed", [])  # old workers omit these two
+            self.created = report.get("created", [])
+            self.has_listed_files = True
             self.sent = report["sent"]
             self.is_shared = report["is_shared"]
 

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from lakeshore import wire
 from lakeshore.errors import NotSupported, UnpackError
+from lakeshore.metrics.reports import Reported
 from lakeshore.operations.members import Members
 from lakeshore.operations.metrics import status_of
 from lakeshore.operations.saving import CELL_TAG, Saving, saving_of
@@ -50,6 +51,7 @@ _INTERNAL_OPTIONS: Final = (
     "kernel",
     "holder",
     "lazy_content",
+    "hash_seed",
 )
 """Entries of a job's `cfg` that lakeshore sets itself."""
 _LABELS: Final = {"losses": "lost workers"}
@@ -218,6 +220,8 @@ class JobDetails:
         The job's latest use of processors, memory and GPUs, if it has been measured.
     saving : Saving
         What a cell's job has reported about its snapshots.
+    lacks_space : bool
+        Whether the job last reported that it is waiting for disk space.
     """
 
     summary: JobSummary
@@ -227,11 +231,14 @@ class JobDetails:
     function_source: str | None
     usage: Usage | None
     saving: Saving
+    lacks_space: bool = False
 
     @property
     def is_waiting(self) -> bool:
-        """Whether the job is queued or has lost its worker. ``show`` then explains why."""
+        """Whether the job is queued, lacks disk space or has lost its worker. ``show`` then explains why."""
         state = self.summary.row["state"]
+        if state == State.RUNNING and self.lacks_space:
+            return True
         return bool(state == State.QUEUED or (state == State.RUNNING and self.summary.run_time is None))
 
     def fields(self, why: object, program: str) -> dict[str, str]:
@@ -287,13 +294,15 @@ def describe(plane: Plane, row: Mapping[str, Any]) -> JobDetails:
             "arguments": envelope.arguments(),
             "options": {name: value for name, value in envelope.cfg.items() if name not in _INTERNAL_OPTIONS},
         }
+    reported = Reported() if row.get("started_at") is None else status_of(plane, row["id"])
     return JobDetails(
         summary=job,
         needs=[need._asdict() for need in needs_of(plane, row["id"])],
         origin=origin,
         call={name: value for name, value in call.items() if value},
         function_source=source if isinstance(source, str) else None,
-        usage=None if row.get("started_at") is None else status_of(plane, row["id"]).usage,
+        usage=reported.usage,
+        lacks_space=reported.waiting is not None,
         saving=saving_of(plane, row),
     )
 

@@ -80,8 +80,8 @@ class Why:
     ----------
     cause : str
         One of ``waits`` (for a dependency), ``paused``, ``later``, ``retry``, ``limit``, ``rate``,
-        ``no_worker``, ``turn`` (the workers are busy with other jobs), ``running`` and ``lost`` (the job's
-        worker is gone), or the state of a finished job.
+        ``no_worker``, ``turn`` (the workers are busy with other jobs), ``running``, ``space`` (its result
+        waits for disk space) and ``lost`` (the job's worker is gone), or the state of a finished job.
     text : str
         The cause as a sentence.
     command : str
@@ -160,12 +160,17 @@ def why(plane: Plane, row: Mapping[str, Any]) -> Why:
     if state == State.QUEUED:
         return next(_of_queued(plane, row))
     if state == State.RUNNING:
+        waiting = status_of(plane, id).waiting
         if not (fault := absence(row, now)):
+            if waiting is not None:
+                return Why("space", waiting)
             since = duration(run_time(row, now) or 0.0)
             return Why("running", f"the job has been running for {since} on worker {row['worker_id']}")
         text = f"the job's worker {row['worker_id']} is "
         if fault == "silent":
             text += f"not responding: its lease expired {duration(now - row['lease_expires_at'])} ago"
+            if waiting is not None:  # a full store may refuse even a heartbeat
+                text += ", while it was waiting for disk space"
         else:
             text += "gone"
         if _is_served(plane, row) or host_of(plane).worker_note(row["queue"]) is not None:

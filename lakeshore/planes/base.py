@@ -60,6 +60,7 @@ if TYPE_CHECKING:
     from lakeshore.planes.health import Finding, Measure
     from lakeshore.planes.remote import RemotePlane
     from lakeshore.planes.schedules import Schedule
+    from lakeshore.planes.space import Removal, Space
     from lakeshore.planes.workers import DescribedWorker
 
 
@@ -327,12 +328,7 @@ class BasePlane(Plane):
         self, *, older_than: float, states: Iterable[str] = tuple(sorted(TERMINAL)), limit: int | None = None
     ) -> int:
         seconds = check_number(older_than, "older_than", minimum=0)
-        chosen = sorted({check_state(state) for state in ([states] if isinstance(states, str) else states)})
-        if not TERMINAL.issuperset(chosen):
-            raise ValueError(
-                "only finished jobs can be pruned, so states may only contain "
-                f"{', '.join(sorted(TERMINAL))}; got {chosen}."
-            )
+        chosen = _finished_states(states)
         return self._prune(seconds, chosen, None if limit is None else check_whole(limit, "limit", 0))
 
     # Optional capabilities.
@@ -422,6 +418,36 @@ class BasePlane(Plane):
 
     def compact(self) -> None:
         """Reclaim the disk space of deleted jobs, if that is worthwhile and possible from this process."""
+
+    def space(self, n_jobs: int = 5) -> Space:
+        """Return the size of the store, the free space of its disk, and up to `n_jobs` of its largest jobs.
+
+        Like the next four methods, this raises `NotSupported` on a control plane that is too old.
+        """
+        return self._space(check_whole(n_jobs, "n_jobs", 0))
+
+    def prunable(self, older_than: float, states: Iterable[str] = tuple(sorted(TERMINAL))) -> Removal:
+        """Return what `prune` would delete."""
+        return self._prunable(check_number(older_than, "older_than", minimum=0), _finished_states(states))
+
+    def delete(self, ids: Iterable[str], *, dry_run: bool = False) -> Removal:
+        """Delete finished jobs as `prune` does, but by id. Ids that do not exist are ignored."""
+        return self._delete(list(dict.fromkeys(ids_of(ids, "ids"))), bool(dry_run))
+
+    def drop_superseded(self, *, dry_run: bool = False) -> Removal:
+        """Delete the large variables and snapshots of the cells that have succeeded again since.
+
+        The jobs stay, and get the tag `planes.space.DROPPED_TAG`. Data that anything else uses stays too.
+        """
+        return self._drop_superseded(bool(dry_run))
+
+    def delete_unknown_files(self, older_than: float, *, dry_run: bool = False, quick: bool = False) -> int:
+        """Delete the large data and stored files that the database does not list, and return their size.
+
+        With `quick`, a server leaves out the files in an object store, which is slow to list.
+        """
+        seconds = check_number(older_than, "older_than", minimum=0)
+        return self._delete_unknown_files(seconds, bool(dry_run), bool(quick))
 
     def measures(self) -> Iterable[Measure]:
         """Return measurements of the store, for a server's metrics."""
@@ -641,6 +667,21 @@ class BasePlane(Plane):
 
         return is_unclaimed(State.QUEUED) and self.cancel(inv_id) and is_unclaimed(State.CANCELLED)
 
+    def _space(self, n_jobs: int) -> Space:
+        raise _not_supported("space")
+
+    def _prunable(self, older_than: float, states: list[str]) -> Removal:
+        raise _not_supported("prunable")
+
+    def _delete(self, ids: list[str], dry_run: bool) -> Removal:
+        raise _not_supported("delete")
+
+    def _drop_superseded(self, dry_run: bool) -> Removal:
+        raise _not_supported("drop_superseded")
+
+    def _delete_unknown_files(self, older_than: float, dry_run: bool, quick: bool) -> int:
+        raise _not_supported("delete_unknown_files")
+
     def _read_needs(self, inv_id: str) -> list[Need]:
         raise _not_supported("needs")
 
@@ -776,6 +817,16 @@ class BasePlane(Plane):
 
     @abstractmethod
     def _prune(self, older_than: float, states: list[str], limit: int | None) -> int: ...
+
+
+def _finished_states(states: Iterable[str]) -> list[str]:
+    chosen = sorted({check_state(state) for state in ([states] if isinstance(states, str) else states)})
+    if not TERMINAL.issuperset(chosen):
+        raise ValueError(
+            "only finished jobs can be pruned, so states may only contain "
+            f"{', '.join(sorted(TERMINAL))}; got {chosen}."
+        )
+    return chosen
 
 
 def _not_supported(method: str) -> NotSupported:

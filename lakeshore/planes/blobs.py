@@ -113,6 +113,13 @@ class FolderStore:
             name: stat.st_size for name, stat in self._stats(folder).items() if now - stat.st_mtime > seconds
         }
 
+    def has_arrived_within(self, name: str, seconds: float) -> bool:
+        """Return whether a blob was put here within `seconds`, even by a copy that kept its timestamps."""
+        try:
+            return time.time() - (self._base / name).stat().st_ctime < seconds
+        except FileNotFoundError:
+            return False
+
     def remove(self, name: str, seconds: float) -> bool:
         """Remove a blob unless it was modified within `seconds`. Return whether it was removed."""
         path = self._base / name
@@ -123,6 +130,15 @@ class FolderStore:
         except FileNotFoundError:
             return False
         return True
+
+
+def free_bytes(folder: Path) -> int:
+    """Return the space that this process can still use on a disk, or `sys.maxsize` if it reports none."""
+    disk = shutil.disk_usage(folder)
+    if disk.total == 0:  # as on some FUSE file systems
+        return sys.maxsize
+    is_root = hasattr(os, "geteuid") and os.geteuid() == 0
+    return disk.total - disk.used if is_root else disk.free  # root may use the reserved blocks
 
 
 def sync(path: Path) -> None:

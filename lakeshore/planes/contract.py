@@ -547,7 +547,8 @@ class Plane(Protocol):
         """Delete jobs that finished at least `older_than` seconds ago, and return the number deleted.
 
         Their journals and keys are deleted too. Topics that have been inactive for as long are also deleted,
-        provided that `states` includes all finished states and `limit` is not reached.
+        provided that `states` includes all finished states and `limit` is not reached. Jobs with the tag
+        ``keep``, and jobs that an unfinished job depends on, are not deleted.
         """
         ...
 

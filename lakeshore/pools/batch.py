@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import copy
 import inspect
-from collections.abc import AsyncGenerator, Callable, Generator, Iterable
+from collections.abc import AsyncGenerator, Callable, Generator, Iterable, Sequence
 from itertools import islice
 from typing import Any, Final
 
@@ -42,7 +42,7 @@ class Batch:
             self.results = list(saved[_BATCH][0])
             self._saved_by = len(self.results)
 
-    def run(self, calls: Iterable[Call]) -> list[Any]:
+    def run(self, calls: Iterable[tuple[Callable[..., Any], Sequence[Any], dict[str, Any]]]) -> list[Any]:
         """Run the calls that have not returned yet, and return the results of all calls."""
         with redirected_checkpoints(self._save, self._resume):
             for fn, args, kwargs in islice(calls, len(self.results), None):

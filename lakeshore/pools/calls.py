@@ -7,7 +7,6 @@ import operator
 import pickle
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from itertools import chain
 from typing import Any, Self
 
 from lakeshore.analysis.primitives import ATOMS
@@ -36,6 +35,7 @@ class PooledCall(Thunk):
     def __init__(self, pool: str, *call: Any, **options: Any) -> None:
         super().__init__(*call, **options)
         self._pool = pool
+        self._any_arguments = True
         self._pickled_values: Sequence[Any] = ()
 
     def using(self, values: Sequence[Any]) -> Self:
@@ -87,22 +87,25 @@ class _WithMaps(functools.partial[Any]):
         return loads, (inner.data, [pickle.PickleBuffer(view) for view in inner.buffers])
 
 
-def are_constants(values: Sequence[Any]) -> bool:
-    """Return whether the arguments are all scalars, or one list of tuples of scalars, as in a `map` batch."""
-    if len(values) == 1 and type(values[0]) is list and set(map(type, values[0])) == {tuple}:
-        values = list(chain.from_iterable(values[0]))
-    return ATOMS.issuperset(map(type, values))
+def pooled(
+    call: Thunk, plane: Plane, pool: str, *, is_plain_function: bool = False, is_simple: bool = False
+) -> Thunk:
+    """Prepare a call for a pool.
 
-
-def pooled(call: Thunk, plane: Plane, pool: str, *, is_plain_function: bool = False) -> Thunk:
-    """Prepare a call for a pool. `is_plain_function` means that its function contains no memory map."""
+    Parameters
+    ----------
+    is_plain_function : bool
+        Whether the function is known to contain no memory map.
+    is_simple : bool
+        Whether the arguments are known to contain only scalars, and no list more than once.
+    """
     if type(call) is not Thunk:  # a subclass, such as a notebook job, has its own rules
         return call
     fn, args, kwargs, options = call.fn, call.args, call.kwargs, call.options
     values = (*args, *kwargs.values())
     if options.transport == "ref":
         return PooledCall(pool, fn, args, kwargs, options)
-    is_simple = are_constants(values)
+    is_simple = is_simple or ATOMS.issuperset(map(type, values))
     if (not is_plain_function and mapped.has_mapped(fn)) or (not is_simple and mapped.has_mapped(values)):
         whole = _WithMaps(fn.fn if isinstance(fn, BodyWrapper) else fn, *args, **kwargs)
         whole.splits = functools.partial(stores_content, plane)
@@ -114,4 +117,4 @@ def pooled(call: Thunk, plane: Plane, pool: str, *, is_plain_function: bool = Fa
         else:
             name = next(iter(kwargs))
             kwargs = {**kwargs, name: _Pickled(kwargs[name])}
-    return PooledCall(pool, fn, args, kwargs, options).with_any_arguments()
+    return PooledCall(pool, fn, args, kwargs, options)

@@ -23,6 +23,7 @@ from lakeshore.errors import (
 from lakeshore.locks import RLock
 from lakeshore.operations.wait import Watch, warn
 from lakeshore.planes.base import capabilities
+from lakeshore.planes.store.changes import ChangeStore
 from lakeshore.pools import outcomes
 from lakeshore.queues.sync import SyncQueue
 from lakeshore.states import TERMINAL, State
@@ -235,6 +236,9 @@ class Watcher:
             else:
                 self._marks |= {id: mark for id, (mark, _) in news.items()}
                 return [id for id, (_, row) in news.items() if row is None or row["state"] in TERMINAL]
+        if isinstance(plane, ChangeStore):
+            unfinished = plane.unfinished(ids)
+            return [id for id in ids if id not in unfinished]
         rows = {id: plane.get(id) for id in ids}
         return [id for id, row in rows.items() if row is None or row["state"] in TERMINAL]
 

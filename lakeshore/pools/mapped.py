@@ -2,21 +2,22 @@
 
 from __future__ import annotations
 
-import io
 import os
 import sys
 from collections.abc import Callable
 from pathlib import Path
 from types import BuiltinFunctionType, FunctionType, ModuleType
-from typing import Any
+from typing import Any, Final
 
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells import arrays
 from lakeshore.errors import TransportError
 from lakeshore.functions import capture
-from lakeshore.functions.pickler import Pickler
+from lakeshore.functions.pickler import Pickler, SmallFile
 from lakeshore.planes.place import machine_id
 from lakeshore.wire import Pickled
+
+_LONG: Final = 256
 
 
 class MappingPickler(Pickler):
@@ -61,10 +62,8 @@ def copy_of_mapped(kind: type, array: Any, is_writable: bool) -> Any:
 
 def dumps(value: object, splits: Callable[[], bool]) -> Pickled:
     """Pickle a value. If `splits` returns True, its large buffers are kept out of band."""
-    file = io.BytesIO()
-    pickler = MappingPickler(file, "", splits=splits)
-    pickler.dump(value)
-    data, buffers = pickler.apart(value, file.getvalue())
+    file = SmallFile()
+    _, data, buffers = MappingPickler(file, "", splits=splits).apart(value, file)
     return Pickled(type(value).__name__, "", data, {}, tuple(buffers))
 
 
@@ -72,6 +71,11 @@ class _Finder(Pickler):
     """Searches the objects in a pickle for a memory map, skipping the data of arrays."""
 
     is_found = False
+
+    def persistent_id(self, obj: Any) -> int | None:
+        """Skip a long container of scalars, which is much faster than pickling it."""
+        is_long = type(obj) in (list, tuple, set) and len(obj) >= _LONG
+        return 0 if is_long and ATOMS.issuperset(map(type, obj)) else None
 
     def reducer_override(self, obj: Any) -> Any:
         if arrays.mapping_of(obj) is not None:

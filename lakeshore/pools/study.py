@@ -19,7 +19,7 @@ from lakeshore.tracking.stamps import FileUse
 def recording(given: Instructions) -> Iterator[TaskRecord]:
     """Run a task with the modules that its digest covers. The record is complete after the block."""
     uses: dict[str, FileUse] = {}
-    reads = Reads(uses.update, map(os.fsdecode, given["files"]))
+    reads = Reads(uses.update, accesses.named_in(map(os.fsdecode, given["files"])))
     job = current().invocation_id
 
     def note(access: accesses.Access, path: str) -> None:

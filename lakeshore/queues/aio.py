@@ -42,6 +42,8 @@ from lakeshore.wire import Event, LargeResult, unpack
 if TYPE_CHECKING:
     import pandas
 
+    from lakeshore.planes.space import Removal
+
 P = ParamSpec("P")
 T = TypeVar("T")
 LOOK: Final = 0.2
@@ -194,6 +196,10 @@ class Queue:
     async def tag(self, id: str, *tags: str, remove: str | Iterable[str] = ()) -> list[str]:
         """Add and remove a job's tags. See `SyncQueue.tag`."""
         return await _in_thread(self.sync.tag, id, *tags, remove=remove)
+
+    async def delete(self, ids: str | Iterable[str], *, dry_run: bool = False) -> Removal:
+        """Delete finished jobs; see `SyncQueue.delete`."""
+        return await _in_thread(self.sync.delete, ids, dry_run=dry_run)
 
     async def table(self, ids: str | Iterable[str | Mapping[str, Any]]) -> pandas.DataFrame:
         """Return jobs as a pandas table; see `SyncQueue.table`."""

@@ -10,8 +10,9 @@ from typing import Any
 from weakref import WeakKeyDictionary
 
 from lakeshore import settings
-from lakeshore.errors import CaptureTooLarge, ContentError, DispatchError, PackError
+from lakeshore.errors import CaptureTooLarge, ContentError, DispatchError, PackError, PlaneUnavailable
 from lakeshore.planes.base import capabilities, stores_content
+from lakeshore.planes.content.folder import ContentFolder
 from lakeshore.planes.content.store import Use
 from lakeshore.planes.contract import Plane, Submission, check_submission
 from lakeshore.planes.hosted import host_of
@@ -19,7 +20,7 @@ from lakeshore.planes.requirements import Requirements
 from lakeshore.planes.workers import traceable_id
 from lakeshore.queues.differences import warn_of_differences
 from lakeshore.text import size
-from lakeshore.wire.content import Part, Split, size_of
+from lakeshore.wire.content import Label, Part, Split, size_of
 
 _NAMED = 3
 """How many of the largest parts an error message lists."""
@@ -33,7 +34,8 @@ _uploaded_at: WeakKeyDictionary[Plane, dict[str, float]] = WeakKeyDictionary()
 class Batch:
     """Protects the content of jobs from pruning while they are packed and committed in its ``with`` block.
 
-    After an error or Ctrl-C inside the block, content that no job uses is deleted.
+    After an error or Ctrl-C inside the block, content that no job uses is deleted. A host keeps an
+    interrupted upload until a prune, so that the next submit continues it.
 
     Parameters
     ----------
@@ -58,7 +60,7 @@ class Batch:
     ) -> None:
         self.plane = plane
         self.shared = shared
-        self.split = Split(partial(stores_content, plane))
+        self.split = Split(partial(stores_content, plane), partial(_folder_of, plane))
         self._limit = settings.payload_limit()
         self._max_size = max_size
         self._skipped: dict[str, Part] | None = {} if is_single else None
@@ -70,7 +72,10 @@ class Batch:
         host_of(self.plane).prepare()
         return self
 
-    def __exit__(self, *exc_info: object) -> None:
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        is_interrupted = kind is not None and issubclass(kind, (KeyboardInterrupt, PlaneUnavailable))
+        if is_interrupted and host_of(self.plane).placement() is not None:
+            return
         store = None if self._use is None else capabilities(self.plane).content_store
         if store is not None and self._use is not None:
             try:  # noqa: SIM105 - for the comment
@@ -121,7 +126,9 @@ class Batch:
         sources = {name: part.source for name, part in parts.items() if name not in self._held}
         if sources and store is not None:
             self._use = self._use or Use("upload", traceable_id())
-            store.put(self._use, sources, lambda name: self.split.label(parts[name].origin))
+            values = {name: each for name, each in sources.items() if type(parts[name].origin) is not Label}
+            with store.caching(values):  # files for a host are on this machine already
+                store.put(self._use, sources, lambda name: self.split.label(parts[name].origin))
             self._held.update(sources)
 
     def check_size(self, n_bytes: int) -> None:
@@ -149,6 +156,12 @@ class Batch:
 
     def _largest(self) -> str:
         parts = self.split.parts
-        names = sorted(parts, key=size_of, reverse=True)[:_NAMED]
+        names = sorted(self.split.of_values(), key=size_of, reverse=True)[:_NAMED]
         named = ", ".join(f"{self.split.label(parts[name].origin)} ({size(size_of(name))})" for name in names)
         return f" The largest values: {named}." if named else ""
+
+
+def _folder_of(plane: Plane) -> ContentFolder:
+    store = capabilities(plane).content_store
+    assert store is not None  # a split only asks once it has a large part
+    return store.folder

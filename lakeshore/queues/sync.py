@@ -47,6 +47,7 @@ if TYPE_CHECKING:
     import pandas
 
     from lakeshore.operations.why import Why
+    from lakeshore.planes.space import Removal
 
 
 class SyncQueue:
@@ -396,6 +397,23 @@ class SyncQueue:
         from lakeshore.operations.actions import tag
 
         return tag(self.plane, id, tags, remove)
+
+    def delete(self, ids: str | Iterable[str], *, dry_run: bool = False) -> Removal:
+        """Delete finished jobs with their values and logs. Return their `n_jobs` and `freed_bytes`.
+
+        With `dry_run`, nothing is deleted.
+
+        Raises
+        ------
+        UnknownInvocation
+            If an id does not exist. No job is deleted then.
+        DispatchError
+            If a job has not finished, has the tag ``keep``, or is a dependency of an unfinished job. No job
+            is deleted then either.
+        """
+        from lakeshore.operations.space import delete_all
+
+        return delete_all(self.plane, ids, dry_run=dry_run)
 
     def table(self, ids: str | Iterable[str | Mapping[str, Any]]) -> pandas.DataFrame:
         """Return a pandas DataFrame with one row for each job, indexed by job id.

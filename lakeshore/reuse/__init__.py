@@ -15,9 +15,12 @@ Cells under ``%%lakeshore run``
 
    - It has *changed* if other code, other inputs or other files produced it. So has a variable that the cell
      needs and that only one side has. A variable that the cell merely may read is unsure instead.
-   - It was *redrawn* if the same statements produced and used it, they drew unseeded random numbers, and
-     nothing of it came from the clock, the network, a program, a job or an unrecorded value. It counts as
-     the same, and the notebook gets the job's value back. The data from which it was drawn must be equal.
+   - It was *redrawn* if the same statements produced and changed it from the same inputs (`step`), they drew
+     unseeded random numbers or followed the order of a set, and nothing of it came from the clock, the
+     network, a program, a job or an unrecorded value. It counts as the same, and the notebook gets the job's
+     value back. The data and the files (`read_files`) from which it was drawn must be equal.
+   - It is the same if the cell only measures durations from it. A cell that uses the date or the time in
+     any other way is unverified (`clock_use`).
    - It is the same if it was loaded from a snapshot of that job, and has not changed since.
    - Any other difference is unsure. So is a difference in which variables share objects.
 
@@ -26,8 +29,10 @@ Cells under ``%%lakeshore run``
    unfinished or ran for ten seconds.
 
 4. **The surroundings** have changed if an environment variable that the notebook set or the code names
-   differs, or the source of one of the user's modules, or the version of an imported package. A different
-   library setting is unsure. So is another state of a seeded generator, unless the job did not use it.
+   differs, or the version of an imported package, or the source of one of the user's modules that the code
+   leads to or the job has used. So they have if a setting differs that affects results. Any other library
+   setting is unsure, and so are the set-up code of an unused module (`analysis.module_source`) and another
+   state of a seeded generator, unless the job did not use it.
 5. **Files** follow the rules below.
 6. **Under** ``%lakeshore auto``, a short job that may have set up a library runs again (`set_up`), unless a
    new job would give later cells other inputs.
@@ -53,10 +58,14 @@ Files
 - A file that was read has changed if its content differs, or else, if it was too large to hash, its size or
   time. So has one that appeared or disappeared. A directory is compared by the names in it, and is only
   unsure while the job runs, since the job may have added them.
-- A file that was checked for, appended to or written must still exist. An overwritten output is unsure.
-- Files beyond the limit of `lakeshore.tracking.reads` are unsure.
-- A file on another machine cannot be checked. The job is reused with a note. On a connected host, the files
-  that are sent with jobs, and those that this kernel's jobs wrote, are checked (`sent_files`).
+- A file that was checked for must still exist, and one that was removed must be absent.
+- An output, which includes an appended file, has changed if it is missing. With other content it is unsure.
+- A file that C code or another program may have read is unsure if it differs. So is a directory that was too
+  large to observe, if anything below it is newer than the job.
+- What cannot be checked is *unverified*, which has the same effect as unsure: the network, other jobs, files
+  beyond the limit of `lakeshore.tracking.reads`, and files on another machine.
+- On a connected host, the agent checks the files, and the kernel those that it sends (`sent_files`). The
+  local counterpart of an output must be the job's version too, unless it has not come back yet.
 
 Schedules
 ---------

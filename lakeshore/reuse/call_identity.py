@@ -9,7 +9,7 @@ import sys
 from functools import partial
 from typing import Any
 
-from lakeshore.cells.picklers import digest_of
+from lakeshore.cells.picklers import call_digest
 from lakeshore.functions.body import BodyWrapper
 from lakeshore.functions.capture import travels
 from lakeshore.functions.source import inner_function
@@ -35,7 +35,7 @@ def identify(call: Thunk) -> list[str]:
 
 
 def _digest(part: object) -> str:
-    digest = digest_of(part, vars(sys.modules["__main__"]))
+    digest = call_digest(part, vars(sys.modules["__main__"]))
     if digest is None:
         return new_id()
     return digest.hex()

@@ -3,19 +3,17 @@
 from __future__ import annotations
 
 import ast
-import contextlib
-import sys
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from blake3 import blake3
 
-from lakeshore.analysis import modules
 from lakeshore.cells import environment, generators, libraries, surroundings
-from lakeshore.cells.picklers import digest_of
+from lakeshore.cells.input_digests import input_digest
 from lakeshore.cells.request import CellIdentity, GeneratorIdentity, VariableIdentity
 from lakeshore.planes.place import environment_id
+from lakeshore.reuse import read_files
 from lakeshore.reuse.derivations import Entry
 from lakeshore.reuse.lineage import Lineage
 from lakeshore.reuse.statement import digest_of_repr
@@ -80,16 +78,16 @@ def identify_inputs(
         if name == SHELL or Kind.SETTING.includes(name):
             continue
         entry = None if name in held.unstored else lineage.variables.entry(name)
-        variables[name] = _variable(digest, entry)
+        variables[name] = identify_variable(name, digest, entry, lineage)
         if name in held.unfetched or name in held.fetched:
             variables[name]["held"] = held.fetched.get(name, digest)
-        if entry is not None:
+        if entry is not None and entry.trace.draws:
             sources |= _sources(entry, namespace, lineage, held.absent)
     return CellIdentity(
         variables=variables,
         sources=sources,
         environment=_environment(environ),
-        modules=_module_digests(),
+        modules={},
         versions=_versions(imports),
         settings=_settings(digests),
         generators=_generators(digests, lineage),
@@ -110,24 +108,32 @@ def held_digest(name: str, own: bytes | None, bases: Mapping[str, bytes | None])
     return digest_of_repr(name, own, sorted(bases.items()))
 
 
-def _variable(digest: bytes, entry: Entry | None) -> VariableIdentity:
+def identify_variable(name: str, digest: bytes, entry: Entry | None, lineage: Lineage) -> VariableIdentity:
+    """Return the identity of a variable whose content has this digest."""
     if entry is None:
         return VariableIdentity(content=digest)
-    is_drawn = bool(entry.draws) and not entry.is_opaque
-    return VariableIdentity(content=digest, origin=entry.origin, history=entry.history, drawn=is_drawn)
+    trace = lineage.variables.present_trace(name, entry)
+    return VariableIdentity(
+        content=digest,
+        origin=entry.origin,
+        history=trace.history,
+        drawn=bool(trace.draws) and not trace.is_opaque,
+        # Without random numbers, the content shows a change, and the files only tell its cause.
+        files=read_files.to_stored(trace.files, hashes=bool(trace.draws)),
+        shapes=digest_of_repr(sorted(trace.shapes)),
+    )
 
 
 def _sources(entry: Entry, namespace: dict[str, Any], lineage: Lineage, absent: set[str]) -> dict[str, bytes]:
-    """Return the digests of the data from which a random variable was drawn, where they are available."""
+    """Return the digests of the large data from which a variable was drawn, where they are available."""
     digests = {}
-    for name, source in entry.sources.items():
-        if source.content is None and name not in absent:
-            now = lineage.variables.entry(name)
-            if now is not None and now.origin == source.origin:  # the name still refers to that data
-                # An empty digest keeps a value that is too large from being read again for the next cell.
-                source.content = digest_of(namespace[name], namespace, _SOURCE_BYTES) or b""
-        if source.content:
-            digests[name] = source.content
+    for name, source in entry.trace.sources.items():
+        is_at_hand = name not in absent and lineage.variables.entry(name) is source
+        if source.large_content is None and is_at_hand and not source.trace.draws:
+            # An empty digest keeps a value that is too large from being read again for the next cell.
+            source.large_content = input_digest(namespace[name], namespace, _SOURCE_BYTES) or b""
+        if source.large_content:
+            digests[name] = source.large_content
     return digests
 
 
@@ -137,16 +143,6 @@ def _environment(environ: environment.Changes) -> dict[str, str | bytes | None]:
     for name, value in private.items():
         values[name] = environment.slow_digest(name, value or "")
     return {name: value for name, value in values.items() if name not in _SET_BY_THE_KERNEL}
-
-
-def _module_digests() -> dict[str, bytes]:
-    digests = {}
-    for name in modules.loaded_own_modules():
-        file = modules.location_of(sys.modules.get(name)).file
-        if file is not None:
-            with contextlib.suppress(OSError):  # it was removed after the import
-                digests[name] = blake3(Path(file).read_bytes()).digest(16)
-    return digests
 
 
 def _versions(imports: Iterable[str]) -> dict[str, str]:

@@ -2,26 +2,68 @@
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import PurePath
-from types import BuiltinFunctionType, FunctionType, ModuleType
-from typing import Any, Final, NamedTuple
+from types import FunctionType
+from typing import Any, Final
 
 from lakeshore.analysis.primitives import ATOMS
-from lakeshore.reuse.statement import Statement, Trait, digest_of_repr
+from lakeshore.reuse.read_files import FileSet
+from lakeshore.reuse.statement import Trait, digest_of_repr
+from lakeshore.reuse.survey import CODE, content_of, home_of, survey
 
 _LONGEST_PLAIN: Final = 1000
 _IMMUTABLE: Final = (*ATOMS, PurePath)
-_CODE: Final = (ModuleType, FunctionType, BuiltinFunctionType, type)
+
+
+@dataclass(frozen=True, slots=True)
+class Trace:
+    """All that has gone into a value. Values with equal traces differ only by the numbers of `draws`.
+
+    Attributes
+    ----------
+    history : bytes
+        A digest of the statements that have assigned and changed it, and of their inputs.
+    draws : frozenset of bytes
+        The origins of the statements with unseeded random numbers that it depends on.
+    is_opaque : bool
+        Whether it depends on the clock, the network, a program, a job, user input, or data without a record.
+    sources : dict
+        The entries of the large variables without random numbers that it was drawn from, by name.
+    files : dict
+        The files that those statements may have read, by a key that is the same in each kernel.
+    shapes : frozenset of str
+        The shapes in which the first random values were drawn.
+    """
+
+    history: bytes = b""
+    draws: frozenset[bytes] = frozenset()
+    is_opaque: bool = False
+    sources: dict[str, Entry] = field(default_factory=dict)
+    files: dict[str, FileSet] = field(default_factory=dict)
+    shapes: frozenset[str] = frozenset()
+
+    def including(self, other: Trace) -> Trace:
+        """Return this trace with the inputs of another, but with its own history."""
+        return Trace(
+            self.history,
+            self.draws | other.draws,
+            self.is_opaque or other.is_opaque,
+            self.sources | other.sources,
+            self.files | other.files,
+            self.shapes | other.shapes,
+        )
+
+    def followed_by(self, change: Trace) -> Trace:
+        """Return the trace after a statement that may have changed the value."""
+        return replace(self.including(change), history=digest_of_repr(self.history, change.history))
 
 
 @dataclass(slots=True)
 class _Group:
-    """Variables that may share objects, and a digest of all statements that have used one of them."""
+    """Variables that may share objects, because one statement has used them together."""
 
-    history: bytes
     merged: _Group | None = None
 
     def newest(self) -> _Group:
@@ -40,47 +82,48 @@ class Entry:
     Attributes
     ----------
     origin : bytes
-        A digest of the statement that assigned it, and of the variables and files which that statement read.
+        A digest of the statement that assigned it, and of that statement's inputs.
     value_id : int
         The `id` of the value that the statement assigned.
-    draws : frozenset of bytes
-        The origins of the statements with unseeded random numbers that it depends on.
-    is_opaque : bool
-        Whether it depends on the network, another program, a job, user input, or data without a record.
-    sources : dict
-        The entries of the variables without random numbers that those statements read, by name.
-    reads, texts, traits
-        What calling it may involve: the globals that it reads, and the strings and traits of its code.
     content : bytes or None
-        The digest of its value, computed when it is first needed as a source.
-    is_from_job : bool
-        Whether a job assigned it.
+        The digest of the value that `trace` describes, if that is small.
+    if_changed : Trace or None
+        The trace that applies if the content has changed since, through another variable of its group.
+    reads, traits
+        What calling it may involve: the globals that it reads, and the traits of its code.
+    large_content : bytes or None
+        The digest of a large value, computed when it is first needed as a source.
+    is_timer : bool
+        Whether it is a reading of a clock.
     """
 
     origin: bytes
     value_id: int
-    group: _Group
-    draws: frozenset[bytes] = frozenset()
-    is_opaque: bool = False
-    sources: dict[str, Entry] = field(default_factory=dict)
-    reads: frozenset[str] = frozenset()
-    texts: frozenset[str] = frozenset()
-    traits: frozenset[Trait] = frozenset()
+    trace: Trace
+    group: _Group = field(default_factory=_Group)
     content: bytes | None = None
-    is_from_job: bool = False
-
-    @property
-    def history(self) -> bytes:
-        """A digest of all statements that may have changed it in place."""
-        return self.group.newest().history
-
-
-class Reach(NamedTuple):
-    """The names, strings and traits that a statement uses, directly or through the notebook's functions."""
-
-    names: frozenset[str] = frozenset()
-    texts: frozenset[str] = frozenset()
+    if_changed: Trace | None = None
+    reads: frozenset[str] = frozenset()
     traits: frozenset[Trait] = frozenset()
+    large_content: bytes | None = None
+    is_from_job: bool = False
+    is_timer: bool = False
+
+    def trace_of(self, content: bytes | None) -> Trace:
+        """Return the trace of the value, given its present digest."""
+        if self.content is None or content == self.content:
+            return self.trace
+        if self.if_changed is not None:
+            return self.if_changed
+        if content is None:  # a placeholder may have taken its place
+            return self.trace
+        return replace(self.trace, is_opaque=True)  # a thread, a callback or `exec` has changed it
+
+    def settle(self, trace: Trace, content: bytes | None) -> None:
+        """Record that the value has this trace and this digest now."""
+        self.trace = trace
+        self.content = content
+        self.if_changed = None
 
 
 class Derivations:
@@ -101,15 +144,24 @@ class Derivations:
             return None
         return entry
 
-    def entries_of(self, names: Iterable[str]) -> dict[str, Entry | None]:
-        """Return the `entry` of each name that is a variable, in alphabetical order."""
-        return {name: self.entry(name) for name in sorted(names) if name in self._shell.user_ns}
+    def entries_of(self, names: Iterable[str]) -> dict[str, Entry]:
+        """Return the `entry` of each of these variables that has one, in alphabetical order."""
+        entries = {name: self.entry(name) for name in sorted(names)}
+        return {name: entry for name, entry in entries.items() if entry is not None}
+
+    def present_trace(self, name: str, entry: Entry) -> Trace:
+        """Return the trace of a variable, including the changes that were made through other variables."""
+        if entry.content is None or not (entry.if_changed or entry.trace).draws:
+            return entry.trace
+        values = self._shell.user_ns
+        return entry.trace_of(content_of(values[name], survey(values[name]), values))
 
     def assigned_here(self, names: Iterable[str]) -> dict[str, bool]:
         """Return the variables that no job assigned, and whether each may depend on the presence of a GPU."""
+        entries = {name: self.entry(name) for name in sorted(names) if name in self._shell.user_ns}
         return {
             name: entry is None or "asks for a GPU" in entry.traits
-            for name, entry in self.entries_of(names).items()
+            for name, entry in entries.items()
             if entry is None or not entry.is_from_job
         }
 
@@ -119,120 +171,68 @@ class Derivations:
             if entry.value_id in values:
                 entry.value_id = id(values[entry.value_id])
 
+    def note_restored(self, entries: Mapping[str, Entry]) -> None:
+        """Keep the records of variables that have got an earlier job's values."""
+        for name, entry in entries.items():
+            entry.value_id = id(self._shell.user_ns.get(name))
+            entry.content = None
+
     def clear(self) -> None:
         """Forget all variables."""
         self._entries.clear()
 
     def drawn_with(self, names: Collection[str]) -> dict[str, Entry]:
         """Return the other variables that depend on the same unseeded random numbers, such as a test set."""
-        current = {name: entry for name, entry in self._entries.items() if self.entry(name) is entry}
         draws: set[bytes] = set()
-        for name in current.keys() & names:
-            draws |= current[name].draws
-        return {
-            name: entry
-            for name, entry in current.items()
-            if name not in names and not name.startswith("_") and not draws.isdisjoint(entry.draws)
-        }
+        for name, entry in self.entries_of(names).items():
+            draws |= self.present_trace(name, entry).draws
+        if not draws:
+            return {}
+        related = {}
+        for name, entry in self.entries_of(self._entries.keys() - set(names)).items():
+            may_share = not name.startswith("_") and draws & (entry.if_changed or entry.trace).draws
+            if may_share and draws & self.present_trace(name, entry).draws:
+                related[name] = entry
+        return related
 
-    def reach(self, statement: Statement) -> Reach:
-        """Follow the names of a statement into the functions and objects that they refer to."""
-        names: set[str] = set()
-        texts = statement.texts
-        traits = statement.traits
-        todo = [*statement.loads, *statement.later]
-        while todo:
-            name = todo.pop()
-            if name in names:
-                continue
-            names.add(name)
-            entry = self._entries.get(name)
-            if entry is not None:
-                todo += entry.reads
-                texts |= entry.texts
-                traits |= entry.traits
-        return Reach(frozenset(names), texts, traits)
+    def assign(self, name: str, entry: Entry) -> None:
+        """Record a variable's new value."""
+        self._entries[name] = entry
 
-    def add(
-        self,
-        statement: Statement,
-        origin: bytes,
-        read: Mapping[str, Entry | None],
-        *,
-        has_drawn: bool,
-        is_opaque: bool,
-        is_job: bool = False,
-    ) -> None:
-        """Record what a statement has assigned, and that it may have changed what it `read`."""
-        if statement.only_looks and not statement.stores:
+    def join(self, names: Iterable[str]) -> None:
+        """Record that these variables may share objects from now on."""
+        merged = _Group()
+        for name, entry in self.entries_of(names).items():
+            if may_share(self._shell.user_ns[name]) and entry.group.newest() is not merged:
+                entry.group.newest().merged = merged
+
+    def spread(self, change: Trace, changed: Iterable[Entry], *, is_final: bool = False) -> None:
+        """Record that a statement may also have changed the variables that share objects with `changed`.
+
+        If it `is_final`, as for a job, then the digests that they had before are not compared any more.
+        """
+        groups = {id(entry.group.newest()) for entry in changed}
+        if not groups:
             return
-        values = self._shell.user_ns
-        known = {name: entry for name, entry in read.items() if entry is not None}
-        data = self._without(known, _CODE)
-        mutable = self._without(data, _IMMUTABLE)
-        group = _merge(mutable.values(), origin, only_looks=statement.only_looks)
-
-        draws = frozenset[bytes]().union(*(entry.draws for entry in data.values()))
-        if has_drawn:
-            draws |= {origin}
-        has_unrecorded_data = any(_is_data(values.get(name)) for name in read.keys() - known.keys())
-        is_opaque = is_opaque or has_unrecorded_data or any(entry.is_opaque for entry in data.values())
-        sources = self._sources(data, is_draw=bool(draws) and statement.only_assigns)
-
-        if not statement.only_assigns:  # such as `model.fit(x)`, which may change any object that it uses
-            for name, entry in mutable.items():
-                self._entries[name] = replace(
-                    entry, draws=draws, is_opaque=is_opaque, sources=sources, content=None
-                )
-        # An object may call any function that its statement could reach, as an instance calls its methods.
-        reads = statement.later.union(*(entry.reads for entry in known.values()))
-        traits = statement.traits.union(*(entry.traits for entry in known.values()))
-        for name in statement.stores & values.keys():
-            entry = Entry(
-                origin, id(values[name]), group, draws, is_opaque, sources, reads, is_from_job=is_job
-            )
-            if statement.later and issubclass(type(values[name]), _CODE):
-                entry.texts = statement.texts
-                entry.traits = statement.traits
-            entry.traits |= traits & {"asks for a GPU"}  # it is a trait of everything that is derived
-            self._entries[name] = entry
-
-    def _without(self, entries: dict[str, Entry], kinds: tuple[type, ...]) -> dict[str, Entry]:
-        values = self._shell.user_ns
-        return {
-            name: entry for name, entry in entries.items() if not issubclass(type(values.get(name)), kinds)
-        }
-
-    def _sources(self, data: dict[str, Entry], *, is_draw: bool) -> dict[str, Entry]:
-        """Return the `Entry.sources` of what a statement derives from `data`."""
-        sources: dict[str, Entry] = {}
-        for entry in data.values():
-            sources |= entry.sources
-        if is_draw:
-            # A random sample always differs, so only its source can show that the data was edited.
-            for name, entry in data.items():
-                if not entry.draws and not is_plain(self._shell.user_ns.get(name)):
-                    sources[name] = entry
-        return sources
+        # Without a digest there is no evidence for a change, and data should not count as random by mistake.
+        unproven = replace(change, draws=frozenset())
+        for entry in self._entries.values():
+            if id(entry.group.newest()) not in groups:
+                continue
+            if entry.content is None or is_final:
+                entry.settle(entry.trace.followed_by(unproven), None)
+            else:
+                entry.if_changed = (entry.if_changed or entry.trace).followed_by(change)
 
 
-def _merge(used: Iterable[Entry], origin: bytes, *, only_looks: bool) -> _Group:
-    """Return one group for the variables that a statement has used, since they may share objects now."""
-    newest = [entry.group.newest() for entry in used]
-    groups = {id(group): group for group in newest}.values()
-    histories = sorted(group.history for group in groups)
-    if only_looks and len(groups) == 1:  # such as `n = len(x)`, which is no part of the history of `x`
-        merged = _Group(histories[0])
-    else:
-        merged = _Group(digest_of_repr(origin, histories))
-    for group in groups:
-        group.merged = merged
-    return merged
-
-
-def _is_data(value: object) -> bool:
-    """Return whether a value is data (not a module or function) that its text does not fully describe."""
-    return not is_plain(value) and inspect.getattr_static(value, "__name__", None) is None
+def may_share(value: Any) -> bool:
+    """Return whether a value can have mutable objects in common with another variable."""
+    kind = type(value)
+    if kind is FunctionType:
+        return home_of(value) == "__main__" and bool(value.__closure__ or value.__defaults__)
+    if issubclass(kind, type):
+        return home_of(value) == "__main__"
+    return not issubclass(kind, (*CODE, *_IMMUTABLE))
 
 
 def is_plain(value: Any) -> bool:

@@ -2,27 +2,31 @@
 
 from __future__ import annotations
 
+import functools
 import time
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import Final, Literal
+from typing import Any, Final, Literal
 
 from lakeshore import wire
 from lakeshore.cells import surroundings
 from lakeshore.cells.parcel import PROGRESS_BAR
-from lakeshore.cells.request import Cell, GeneratorIdentity, VariableIdentity, cell_of
+from lakeshore.cells.request import Cell, GeneratorIdentity, cell_of
 from lakeshore.errors import UnpackError
 from lakeshore.operations.metrics import status_of
 from lakeshore.operations.stored import StoredFacts
 from lakeshore.operations.summary import run_time
 from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.place import machine_id
+from lakeshore.planes.space import has_lost_variables
 from lakeshore.reuse import set_up
 from lakeshore.reuse.kernel_jobs import CellKey, KernelJobs
+from lakeshore.reuse.own_modules import comparable_with, compare_modules
 from lakeshore.reuse.sent_files import HostFiles
 from lakeshore.reuse.stale_files import Differences, Files, ForeignFiles, LocalFiles, stale_files
+from lakeshore.reuse.variables import compare_variables, unused_by
 from lakeshore.states import TERMINAL, State
-from lakeshore.wire.parcel_records import Kind, label_of, records_from_stored
+from lakeshore.wire.parcel_records import Kind
 
 MOST_JOBS: Final = 20
 """The number of most recent jobs with the same code that are compared."""
@@ -39,6 +43,8 @@ class Earlier:
     ----------
     redrawn : list of str
         Variables that differ only because of unseeded random numbers.
+    unused : set of str
+        Variables that it got in case it looked them up by name, and did not.
     unstored : list of str
         Variables that existed only in another kernel's process, if running the job again costs little.
     is_repeatable : bool
@@ -51,6 +57,7 @@ class Earlier:
     cell: Cell
     differences: Differences = field(default_factory=Differences)
     redrawn: list[str] = field(default_factory=list)
+    unused: set[str] = field(default_factory=set)
     unstored: list[str] = field(default_factory=list)
     is_repeatable: bool = False
 
@@ -68,7 +75,7 @@ class Earlier:
             return "failed"
         if self.unstored:
             return "incomplete"
-        if self.differences.unsure:
+        if self.differences.unsure or self.differences.unverified:
             return "unsure"
         return "same"
 
@@ -87,7 +94,14 @@ class Earlier:
 
 
 def find(
-    plane: Plane, queue: str, key: CellKey, cell: Cell, jobs: KernelJobs, *, may_set_up: bool = False
+    plane: Plane,
+    queue: str,
+    key: CellKey,
+    cell: Cell,
+    jobs: KernelJobs,
+    namespace: dict[str, Any],
+    *,
+    may_set_up: bool = False,
 ) -> Earlier | None:
     """Return the earlier job that matches a cell best, or None. Ties go to the most recent job.
 
@@ -97,9 +111,9 @@ def find(
         return None
     best = None
     for row in plane.invocations(queue, tags=[key.tag], limit=MOST_JOBS):
-        if not jobs.is_candidate(key, row):
+        if not jobs.is_candidate(key, row) or has_lost_variables(row):
             continue
-        earlier = compare(plane, row, cell, jobs)
+        earlier = compare(plane, row, cell, jobs, namespace)
         if earlier is None:
             continue
         if may_set_up and earlier.is_repeatable:
@@ -111,7 +125,9 @@ def find(
     return best
 
 
-def compare(plane: Plane, row: JobRow, cell: Cell, jobs: KernelJobs) -> Earlier | None:
+def compare(
+    plane: Plane, row: JobRow, cell: Cell, jobs: KernelJobs, namespace: dict[str, Any]
+) -> Earlier | None:
     """Compare a job with the current cell. Return None if ``%%lakeshore run`` did not start the job."""
     try:
         envelope = wire.Envelope.from_bytes(plane.envelope(row["id"]) or b"", copy=False)
@@ -120,16 +136,26 @@ def compare(plane: Plane, row: JobRow, cell: Cell, jobs: KernelJobs) -> Earlier 
     theirs = cell_of(envelope)
     if theirs is None:
         return None
+    cell = comparable_with(theirs, cell, namespace)
     earlier = Earlier(plane, row, envelope, theirs)
-    _compare_variables(earlier, cell, jobs.inspected.get(row["id"], {}))
+    earlier.unused = unused_by(plane, row["id"], theirs)
+    loaded = jobs.inspected.get(row["id"], {})
+    outputs = functools.cache(lambda: _outputs_of(earlier))
+    earlier.redrawn = compare_variables(theirs, cell, loaded, earlier.unused, outputs, earlier.differences)
     _compare_surroundings(earlier, cell)
     if not earlier.differences.changed:  # otherwise the job's journal and its files need not be read
         _compare_journal(earlier, cell, jobs)
     return earlier
 
 
+def _outputs_of(earlier: Earlier) -> set[str]:
+    stored = StoredFacts(earlier.plane, earlier.row["id"])
+    stored.read(until_ending=True)
+    return {path for path, use in stored.uses.items() if use.kind in ("output", "changing")}
+
+
 def _distance(earlier: Earlier) -> tuple[bool, bool, bool]:
-    return bool(earlier.differences.changed), earlier.has_failed, bool(earlier.differences.unsure)
+    return bool(earlier.differences.changed), earlier.has_failed, earlier.verdict != "same"
 
 
 def _differing(old: Mapping[str, object], new: Mapping[str, object]) -> list[str]:
@@ -137,75 +163,23 @@ def _differing(old: Mapping[str, object], new: Mapping[str, object]) -> list[str
     return sorted(name for name in old.keys() & new.keys() if old[name] != new[name])
 
 
-def _compare_variables(earlier: Earlier, cell: Cell, loaded: Mapping[str, bytes | None]) -> None:
-    old = earlier.cell["identity"]
-    new = cell["identity"]
-    found = earlier.differences
-    firm = {*earlier.cell["firm"], *cell["firm"]}
-    # The user has only looked at the job's progress, which is no reason to start it again.
-    inspected = {name for name, now in new["variables"].items() if loaded.get(name) == now["content"]}
-    for name in sorted((old["variables"].keys() | new["variables"].keys()) - inspected):
-        verdict = _compare_variable(
-            old["variables"].get(name), new["variables"].get(name), is_firm=name in firm
-        )
-        if verdict == "changed":
-            found.changed.append(f"`{label_of(name)}`")
-        elif verdict == "unsure":
-            found.unsure.append(f"`{label_of(name)}`")
-        elif verdict == "redrawn":
-            earlier.redrawn.append(name)
-    if earlier.redrawn or found.unsure:
-        sources = [f"`{name}`" for name in _differing(old["sources"], new["sources"])]
-        found.unsure += [source for source in sources if source not in found.unsure]
-    elif (
-        not found.changed
-        and not inspected
-        and _groups(earlier.cell) == _groups(cell)
-        and _shapes(earlier.cell) != _shapes(cell)
-    ):
-        found.unsure.append("which variables share objects")
-
-
-def _compare_variable(
-    was: VariableIdentity | None, now: VariableIdentity | None, *, is_firm: bool
-) -> Literal["same", "redrawn", "unsure", "changed"]:
-    if was is None or now is None:
-        # One that the cell does not need may be left over from an earlier run of the cell.
-        return "changed" if is_firm else "same"
-    if was["content"] == now["content"] or is_held_alike(was, now):
-        return "same"
-    if "origin" in was and "origin" in now and was["origin"] != now["origin"]:
-        return "changed" if is_firm else "unsure"
-    if was.get("drawn") and now.get("drawn") and was["history"] == now["history"]:
-        return "redrawn"
-    return "unsure"
-
-
-def is_held_alike(was: VariableIdentity, now: VariableIdentity) -> bool:
-    """Return whether a variable has the value of the same held groups, even if only one kernel fetched it."""
-    return "held" in was and was["held"] == now.get("held")
-
-
-def _groups(cell: Cell) -> set[str]:
-    return {record.name for record in records_from_stored(cell["records"]) if Kind.HELD.includes(record.name)}
-
-
-def _shapes(cell: Cell) -> list[tuple[str, bytes]]:
-    records = records_from_stored(cell["records"])
-    return [(record.name, record.shape) for record in records if record.slots and record.name in cell["firm"]]
-
-
 def _compare_surroundings(earlier: Earlier, cell: Cell) -> None:
     old = earlier.cell["identity"]
     new = cell["identity"]
     found = earlier.differences
-    # A module or setting that only one kernel has loaded is no change, but an environment variable is.
+    # A setting that only one kernel has loaded is no change, but an environment variable is.
     on_one_side = old["environment"].keys() ^ new["environment"].keys()
     environment = sorted(on_one_side.union(_differing(old["environment"], new["environment"])))
     found.changed += [f"${name}" for name in environment]
-    found.changed += [f"the module {name}" for name in _differing(old["modules"], new["modules"])]
+    compare_modules(earlier.cell, cell, found)
     found.changed += [f"the version of {name}" for name in _differing(old["versions"], new["versions"])]
-    found.unsure += [f"the {name}" for name in _differing(old["settings"], new["settings"])]
+    if (surroundings.SET_UP in old["settings"]) != (surroundings.SET_UP in new["settings"]):
+        found.unsure.append(f"the {surroundings.SET_UP}")
+    for name in _differing(old["settings"], new["settings"]):
+        if surroundings.SETTINGS[name].affects_results:
+            found.changed.append(f"the {name}")
+        else:
+            found.unsure.append(f"the {name}")
 
 
 def _compare_journal(earlier: Earlier, cell: Cell, jobs: KernelJobs) -> None:
@@ -215,23 +189,32 @@ def _compare_journal(earlier: Earlier, cell: Cell, jobs: KernelJobs) -> None:
     found = earlier.differences
     stored = StoredFacts(earlier.plane, earlier.row["id"])
     stored.read(until_ending="shipment" not in old)  # a host lists the written files after the ending
-    if earlier.row["state"] == State.SUCCEEDED and stored.ending is None:
+    if earlier.row["state"] == State.SUCCEEDED and (stored.ending is None or stored.ending.get("is_partial")):
         found.changed.append("the job's stored data")
+    if stored.ending is not None and not stored.ending.get("is_observed"):
+        found.unverified.append("files that an earlier release of lakeshore did not record")
     if earlier.envelope.cfg.get("process") != jobs.process and earlier.row["state"] == State.SUCCEEDED:
         longest = set_up.LONGEST_SECONDS if cell["own_imports"] else WORTH_ASKING_SECONDS
         earlier.is_repeatable = earlier.seconds < longest and set_up.can_repeat(stored)
         if not earlier.is_worth_asking:
             earlier.unstored = _unstored(stored)
+    for name in sorted(stored.modules):
+        if old.get("other_modules", {}).get(name) != new.get("other_modules", {}).get(name):
+            found.changed.append(f"the module {name}")
     found.unsure += _differing_generators(earlier.cell, cell, stored)
     files: Files
     if "shipment" in old and "shipment" in new:
-        files = HostFiles(old["shipment"], new["shipment"], stored, jobs.on_host)
+        files = HostFiles(old["shipment"], new["shipment"], earlier.row, stored)
         found.add(files.sent_differences())
     elif stored.machine in (None, machine_id()):
         files = LocalFiles()
     else:
         files = ForeignFiles()
     found.add(stale_files(stored.uses, files, is_finished=stored.ending is not None))
+    for path, use in stored.uses.items():
+        # A file that a running job is writing has no stamp, but a cell above may have emptied it.
+        if use.kind == "changing" and jobs.replaced.get(path, 0.0) > earlier.row["submitted_at"]:
+            found.unsure.append(f"{files.name_of(path)} (overwritten while that job was writing it)")
 
 
 def _unstored(stored: StoredFacts) -> list[str]:

@@ -7,13 +7,11 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable, Mapping
-from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 from lakeshore.states import State
 
 if TYPE_CHECKING:
-    from lakeshore.operations.stored import StoredFacts, Written
     from lakeshore.planes.contract import JobRow
 
 
@@ -27,19 +25,22 @@ class CellKey(NamedTuple):
 class KernelJobs:
     """The finished and the detached jobs of one kernel.
 
+    Parameters
+    ----------
+    replaced : mapping
+        When plain cells have overwritten or removed files, which a running job may have been writing.
+
     Attributes
     ----------
     process : str
         Tells a worker which jobs may share a process.
-    on_host : dict
-        The files that the finished jobs wrote on the host of an agent, by their paths there.
     inspected : dict
         For each job that the user has loaded without running its cell, the digest of each loaded variable.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, replaced: Mapping[str, float]) -> None:
+        self.replaced = replaced
         self.process = os.urandom(8).hex()
-        self.on_host: dict[str, Written] = {}
         self.inspected: dict[str, dict[str, bytes | None]] = {}
         self._finished_cells: set[CellKey] = set()
         self._finished: set[str] = set()
@@ -69,18 +70,15 @@ class KernelJobs:
             del self._unmentioned[id]
         return found
 
-    def note_finished(self, key: CellKey, row: JobRow, stored: StoredFacts) -> None:
-        """Record that a cell's job has finished, and the files that it wrote."""
+    def note_finished(self, key: CellKey, row: JobRow) -> None:
+        """Record that a cell's job has finished."""
         self._finished_cells.add(key)
-        self._finished.add(stored.id)
+        self._finished.add(row["id"])
         self._unsuccessful.pop(key, None)
         if row["state"] != State.SUCCEEDED:
             self._unsuccessful[key] = row
-        self._detached.discard(stored.id)
-        self._unmentioned.pop(stored.id, None)
-        for file in stored.written:
-            path = os.path.normpath(Path(stored.folder or "", file.name))
-            self.on_host[path] = file
+        self._detached.discard(row["id"])
+        self._unmentioned.pop(row["id"], None)
 
     def may_have_candidates(self, key: CellKey) -> bool:
         """Return whether `is_candidate` may accept any job, so that listing the jobs is worthwhile."""

@@ -9,40 +9,40 @@ from __future__ import annotations
 
 import contextlib
 import functools
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+import time
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
+from itertools import islice
 from types import CodeType
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
-from lakeshore.analysis.effects import LOOKING_BUILTINS
-from lakeshore.cells import environment, generators
+from lakeshore.analysis import clock
+from lakeshore.analysis.parsing import parse_source
+from lakeshore.cells import generators, module_origins
 from lakeshore.patching import Patches
-from lakeshore.reuse.derivations import Derivations, Entry, Reach, is_plain
-from lakeshore.reuse.statement import Statement, digest_of_repr
+from lakeshore.reuse.derivations import Derivations, Entry, Trace, may_share
+from lakeshore.reuse.statement import Statement
+from lakeshore.reuse.step import ModuleStates, Step
 from lakeshore.tracking import accesses
 from lakeshore.tracking.activity import Activity
 from lakeshore.tracking.patches import reporting_entropy
-from lakeshore.tracking.stamps import Stamp
 
+_MOST_REPLACED: Final = 10_000
 _RunCode = Callable[..., Awaitable[Any]]
 
 
-class _Start(NamedTuple):
-    """The state before a statement.
+class _Running(NamedTuple):
+    """A statement that has started.
 
     Attributes
     ----------
-    read : dict
-        The entry of each variable that it may read, or None for one without a record.
-    plain : dict
-        The text of those variables that are plain values.
+    step : Step or None
+        None for one of lakeshore's magics, which should not wait for its variables to be examined.
     generators : dict
-        The states of the random generators.
+        The states of the random generators before it.
     """
 
     statement: Statement
-    reach: Reach
-    read: dict[str, Entry | None]
-    plain: dict[str, str]
+    step: Step | None
     generators: dict[str, Any]
 
 
@@ -67,6 +67,8 @@ class Lineage:
         The global generators that were given a seed.
     set_by_imports : set of str
         The environment variables that modules have set. A worker gets them by importing those modules.
+    replaced : dict
+        For the files that plain statements have most recently overwritten or removed, when they did.
     """
 
     def __init__(self, shell: Any) -> None:
@@ -74,7 +76,9 @@ class Lineage:
         self.imports: dict[str, None] = {}
         self.seeded: set[str] = set()
         self.set_by_imports: set[str] = set()
+        self.replaced: dict[str, float] = {}
         self._shell = shell
+        self._modules = ModuleStates()
         self._restore = contextlib.ExitStack()
         self._is_on = False
         self._is_in_statement = False
@@ -104,30 +108,27 @@ class Lineage:
     def _recorded(self, run_code: _RunCode) -> _RunCode:
         @functools.wraps(run_code)
         async def recorded(code: CodeType, *args: Any, **kwargs: Any) -> Any:
+            module_origins.record_new()
             # A magic such as `%%capture` runs further statements, which count as a part of it.
             if self._is_in_statement or not self._is_on:
                 return await run_code(code, *args, **kwargs)
-            with self._recording(code):
-                return await run_code(code, *args, **kwargs)
+            activity = Activity(self.set_by_imports)
+            running = None
+            self._job = None
+            with self._never_failing():
+                running = self._start(Statement.of(code))
+            try:
+                self._is_in_statement = True
+                with accesses.watching(activity.note):
+                    has_failed = await run_code(code, *args, **kwargs)
+            finally:
+                self._is_in_statement = False
+            if running is not None:
+                with self._never_failing():
+                    self._end(running, activity, has_failed=bool(has_failed))
+            return has_failed
 
         return recorded
-
-    @contextlib.contextmanager
-    def _recording(self, code: CodeType) -> Iterator[None]:
-        activity = Activity(self.set_by_imports)
-        start = None
-        self._job = None
-        with self._never_failing():
-            start = self._start(Statement.of(code))
-        try:
-            self._is_in_statement = True
-            with accesses.watching(activity.note):
-                yield
-        finally:
-            self._is_in_statement = False
-        if start is not None:
-            with self._never_failing():
-                self._end(start, activity)
 
     @contextlib.contextmanager
     def _never_failing(self) -> Iterator[None]:
@@ -137,77 +138,67 @@ class Lineage:
         except Exception:  # noqa: BLE001 - such as a working directory that is gone
             self.variables.clear()
 
-    def _start(self, statement: Statement) -> _Start:
-        values = self._shell.user_ns
-        reach = self.variables.reach(statement)
-        read = self.variables.entries_of(reach.names)
-        plain = {name: str(values[name]) for name in read if is_plain(values[name])}
-        if not LOOKING_BUILTINS.isdisjoint(read):  # the notebook has its own `print`, which may do anything
-            statement = statement._replace(only_looks=False)
-        return _Start(statement, reach, read, plain, generators.states())
+    def _start(self, statement: Statement) -> _Running:
+        step = None
+        if not statement.is_ours:
+            step = Step(statement, self._shell.user_ns, self.variables, self._modules)
+        return _Running(statement, step, generators.states())
 
-    def _end(self, start: _Start, activity: Activity) -> None:
-        if self._job is not None:
-            start = self._as_job(start, self._job)
-            activity = Activity(set())  # what lakeshore did in order to run the job is no input
-        changed = self._changed_generators(start)
+    def _end(self, running: _Running, activity: Activity, *, has_failed: bool) -> None:
+        statement = running.statement
+        step = running.step
+        traits = statement.traits if step is None else step.traits
+        changed = self._changed_generators(running)
         for name, state in changed.items():
-            if "seeds" in start.reach.traits or generators.was_just_seeded(name, state):
+            if "seeds" in traits or generators.was_just_seeded(name, state):
                 self.seeded.add(name)
         seeded = {name: state for name, state in changed.items() if self.is_seeded(name)}
-        self.imports |= dict.fromkeys(start.statement.imports)
-        self.variables.add(
-            start.statement,
-            _origin(start, activity, seeded),
-            start.read,
-            has_drawn=activity.has_entropy or len(seeded) < len(changed),
-            is_opaque=activity.has_unknown_inputs or "reads the clock" in start.reach.traits,
-            is_job=self._job is not None,
-        )
+        has_drawn = len(seeded) < len(changed)
+        self.imports |= dict.fromkeys(statement.imports)
+        if self._job is not None:  # what lakeshore did in order to run the job is no input
+            self._record_job(self._job, statement, has_drawn=has_drawn)
+            return
+        self._note_replaced(activity.replaced)
+        if step is not None:
+            step.record(activity, seeded, has_drawn=has_drawn or activity.has_entropy, has_failed=has_failed)
+        elif "submit" in statement.words:  # a part of such a cell runs in the kernel
+            change = Trace(statement.digest, is_opaque=activity.has_unknown_inputs)
+            self.variables.spread(change, self.variables.entries_of(statement.reads).values())
 
-    def _as_job(self, start: _Start, job: _Job) -> _Start:
-        """Return the start of a statement that ran as a job, whose id stands for its code and its files."""
-        return _Start(
-            statement=start.statement._replace(stores=job.assigned, digest=job.id.encode()),
-            reach=Reach(traits=start.reach.traits & {"seeds"}),
-            read=self.variables.entries_of(job.given),
-            plain={},
-            generators=start.generators,
-        )
+    def _record_job(self, job: _Job, statement: Statement, *, has_drawn: bool) -> None:
+        """Record a statement that ran as a job, whose id stands for its code, its inputs and its files."""
+        values = self._shell.user_ns
+        given = self.variables.entries_of(job.given)
+        origin = job.id.encode()
+        draws = frozenset({origin} if has_drawn else ())
+        draws = draws.union(*(entry.trace.draws for entry in given.values()))
+        trace = Trace(origin, draws)
+        changed = [entry for name, entry in given.items() if may_share(values[name])]
+        self.variables.spread(trace, changed, is_final=True)
+        reads = frozenset[str]().union(*(entry.reads for entry in given.values()))
+        traits = statement.traits.union(*(entry.traits for entry in given.values())) & {"asks for a GPU"}
+        timers = set()
+        if not clock.WORDS.isdisjoint(statement.words):  # the cell is one of the magic's arguments
+            for cell in filter(None, map(parse_source, statement.texts)):
+                timers |= clock.timers_of(cell.body, statement.words)
+        for name in job.assigned & values.keys():
+            entry = Entry(origin, id(values[name]), trace, reads=reads, traits=traits, is_from_job=True)
+            entry.is_timer = name in timers
+            self.variables.assign(name, entry)
+        self.variables.join([*given, *job.assigned])
 
-    def _changed_generators(self, start: _Start) -> dict[str, Any]:
+    def _note_replaced(self, paths: Collection[str]) -> None:
+        for path in paths:
+            self.replaced.pop(path, None)
+            self.replaced[path] = time.time()
+        for path in list(islice(self.replaced, max(0, len(self.replaced) - _MOST_REPLACED))):
+            del self.replaced[path]
+
+    def _changed_generators(self, running: _Running) -> dict[str, Any]:
         """Return the new state of each generator that a statement has used or seeded."""
         changed = {}
         for name, state in generators.states().items():
-            was_just_imported = name not in start.generators and bool(start.statement.imports)
-            if not was_just_imported and state != start.generators.get(name):
+            was_just_imported = name not in running.generators and bool(running.statement.imports)
+            if not was_just_imported and state != running.generators.get(name):
                 changed[name] = state
         return changed
-
-
-def _origin(start: _Start, activity: Activity, seeded: dict[str, Any]) -> bytes:
-    """Return a digest of a statement and all its inputs, including the `seeded` generators that it used."""
-    inputs: list[tuple[str, str | bytes | None]] = []
-    for name, entry in start.read.items():
-        # A plain value counts by its text, however it was computed, unless it is a random number.
-        is_drawn = entry is not None and bool(entry.draws)
-        if name in start.plain and not is_drawn:
-            inputs.append((name, start.plain[name]))
-        elif entry is not None:
-            inputs.append((name, entry.origin))
-        else:
-            inputs.append((name, None))
-    texts = [*start.reach.texts, *start.plain.values()]
-    activity.note_named(texts)
-    files = [(path, _version_of(activity.read[path])) for path in sorted(activity.read)]
-    environ = environment.named_in(texts)
-    return digest_of_repr(start.statement.digest, inputs, files, list(seeded.items()), environ)
-
-
-def _version_of(stamp: Stamp | None) -> list[object]:
-    """Return what identifies a file: its digest, so that rewriting it does not count, or else its stamp."""
-    if stamp is None:
-        return []
-    if stamp.digest is not None:
-        return [stamp.digest]
-    return list(stamp)

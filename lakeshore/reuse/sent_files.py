@@ -1,102 +1,199 @@
-"""Compare the files of an earlier job on the host of an agent with those that a new job would get."""
+"""Compare the files of an earlier job on the host of an agent with those that a new job would find there.
+
+Such a file is either the copy of a local one, which is compared here, or the host's, which the agent checks.
+"""
 
 from __future__ import annotations
 
+import contextlib
+import functools
 import os
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from pathlib import Path
+from typing import Final, cast, get_args
 
-from lakeshore.operations.stored import StoredFacts, Written
+from lakeshore.errors import NotSupported
+from lakeshore.operations.stored import StoredFacts
+from lakeshore.planes.contract import JobRow
+from lakeshore.planes.host_files import MISSING, AgentFiles
 from lakeshore.reuse.stale_files import Differences, Finding
-from lakeshore.shipping.manifest import content_name
+from lakeshore.shipping.file_versions import local_content
+from lakeshore.shipping.hidden import is_hidden
+from lakeshore.shipping.returned import Origin, Returned
 from lakeshore.shipping.shipment import SentFiles
-from lakeshore.tracking.reads import TOO_MANY
-from lakeshore.tracking.stamps import FileUse, Stamp
+from lakeshore.tracking import stamps
+from lakeshore.tracking.stamps import FileUse
+
+_ABSENCES: Final = (FileUse("read"), FileUse("maybe"))
+_COPIED_TIME_NS: Final = 10**9
+"""How far the time of a copy may be from its original's. Some file systems store only whole seconds."""
 
 
 class HostFiles:
-    """What a kernel knows about the files on its host: those that it sends, and those that its jobs wrote.
+    """The files on a host and their local counterparts. It asks the agent once, so it serves one decision.
 
     Parameters
     ----------
     old, new : SentFiles
         The files that the earlier job got, and those that a new job would get.
-    stored : StoredFacts
-        The journal of the earlier job.
-    on_host : mapping
-        The files that the jobs of this kernel have written, by their paths on the host.
+    row, stored
+        The earlier job and its journal.
     """
 
     is_here = False
 
-    def __init__(
-        self, old: SentFiles, new: SentFiles, stored: StoredFacts, on_host: Mapping[str, Written]
-    ) -> None:
+    def __init__(self, old: SentFiles, new: SentFiles, row: JobRow, stored: StoredFacts) -> None:
         self._old = old
-        self._on_host = on_host
-        self._folder = stored.folder or os.sep
-        self._outputs = {each.name: each.content for each in stored.written}
-        self._uses = {self.name_of(path): use for path, use in stored.uses.items() if path != TOO_MANY}
-        # A file that the cell no longer names is still compared, since the earlier job may have read it.
-        self._local: dict[str, str | None] = {
-            name: new["files"].get(name) or content_name(name) for name in {*old["files"], *new["files"]}
-        }
+        self._new = new
+        self._all_old = _all_of(old)
+        self._all_new = _all_of(new)
+        self._stored = stored
+        self._origin = Origin.of(row, stored)
+        self._returned = Returned(Path.cwd())
+        self._written = {each.name: each for each in stored.written}
+        self._changed_by_job = {*self._written, *stored.removed}
+        self._uses = {self.name_of(path): use for path, use in stored.uses.items() if path}
 
     def sent_differences(self) -> Differences:
-        """Compare the local files that either job is sent with the versions that the earlier job had."""
+        """Compare the local files that either job names with the versions that the earlier job had."""
         found = Differences()
-        for name, now in sorted(self._local.items()):
-            was = self._old["files"].get(name)
-            use = self._uses.get(name)
-            was_read = use is not None and use.kind == "read"
-            was_fetched = now is not None and now == self._outputs.get(name)
-            if now == was or was_fetched or self._has_read_local_version(name):
+        # A file that the cell no longer names is still compared, since the earlier job may have read it.
+        for name in sorted({*self._old["files"], *self._new["files"]}):
+            if self._is_as_job_had_it(name) or self._is_the_hosts(name):
                 continue
-            if was is not None or was_read:
+            use = self._uses.get(name)
+            if name in self._changed_by_job:
+                if not self._is_output_intact(name):
+                    found.changed.append(name)
+            elif name in self._old["files"] or (use is not None and use.kind == "read"):
                 found.changed.append(name)
-            elif name not in self._outputs and Path(name).stat().st_ctime > self._old["at"]:
+            elif Path(name).stat().st_ctime > self._old["at"]:
                 found.unsure.append(name)  # an older file is only newly named
         return found
 
+    def expect(self, uses: Mapping[str, FileUse]) -> None:
+        """Do nothing, because the agent reads the uses from the job's journal."""
+
     def check(self, path: str, use: FileUse) -> Finding:
-        """Compare a file on the host with the earlier job's use of it."""
+        """Compare a file with the earlier job's use of it."""
         name = self.name_of(path)
-        if use.kind != "read":
-            return "unknown"
-        if name in self._outputs:
-            return "same"
-        written = self._on_host.get(os.path.normpath(Path(self._folder, name)))
-        if written is not None:
-            return "same" if _is_version_of(use.stamp, written) else "differs"
-        # `sent_differences` covers both of these.
-        if self._has_read_local_version(name) or self._is_sent_folder(name, use.stamp):
-            return "same"
-        return "unknown"
+        finding = self._on_host(path)
+        if use.kind == "tree":
+            if self._has_changes_below(name):
+                return "differs"
+            if finding == MISSING and Path(name) in self._sent_folders:  # it had nothing but copies
+                return "same"
+        elif name in self._changed_by_job:
+            if not self._is_output_intact(name):
+                return "differs"
+        elif use in _ABSENCES and self._has_appeared(name):
+            return "differs"
+        elif name in self._folders:
+            if finding == MISSING and use.kind == "exists":
+                return "same"
+        elif self._all_old.get(name) or name in self._all_new:
+            if use.kind == "exists":
+                return "same" if os.path.lexists(name) else "gone"
+            if self._is_as_job_had_it(name):
+                if finding == MISSING:  # its copy has been removed
+                    return "differs" if _has_other_time(name, use) else "same"
+            elif use.stamp is None or not self._is_the_hosts(name):
+                return "differs"
+        if finding == MISSING:
+            return self._missing(name, use)
+        return cast(Finding, finding) if finding in get_args(Finding) else "unknown"
 
     def name_of(self, path: str) -> str:
-        """Return a path on the host relative to the job's directory."""
-        return os.path.relpath(path, self._folder)
+        """Return a path on the host relative to the job's directory, unless it is far from there."""
+        name = os.path.relpath(path, self._stored.folder or os.sep)
+        is_near = not name.startswith("../../") or name in self._all_old or name in self._changed_by_job
+        return name if is_near else path
 
-    def _has_read_local_version(self, name: str) -> bool:
-        use = self._uses.get(name)
-        return use is not None and use.kind == "read" and _has_content(use.stamp, self._local.get(name))
+    def _missing(self, name: str, use: FileUse) -> Finding:
+        hardware = self._stored.hardware
+        if hardware is not None and hardware["is_node"] and name.startswith(("/", "../")):
+            return "unknown"  # it may be on the compute node's own disk
+        return "differs" if use.kind == "read" else "gone"
 
-    def _is_sent_folder(self, name: str, stamp: Stamp | None) -> bool:
-        if stamp is None or not stamp.is_folder:
+    def _on_host(self, path: str) -> str:
+        return "unknown" if self._findings is None else self._findings.get(path, "same")
+
+    @functools.cached_property
+    def _findings(self) -> dict[str, str] | None:
+        copies = {*self._all_new, *(f"{name}/" for name in self._folders), *self._listed_here()}
+        with contextlib.suppress(NotSupported):  # the agent is too old
+            return AgentFiles(self._stored.plane).check(self._stored.id, copies)
+        return None
+
+    @functools.cached_property
+    def _folders(self) -> set[str]:
+        """The local directories that the job used. They are created for a job, even if they are empty."""
+        return {name for name in self._uses if not name.startswith(("/", "../")) and Path(name).is_dir()}
+
+    def _listed_here(self) -> Iterator[str]:
+        """Yield the local entries of what the job listed. A shipment omits those of a large directory."""
+        for name, use in self._uses.items():
+            if use.kind == "pattern" and not name.startswith(("/", "../")):
+                yield from stamps.matches_of(name)
+            elif name in self._folders and use.stamp is not None:
+                with contextlib.suppress(OSError):
+                    yield from (f"{name}/{entry}" for entry in stamps.names_in(name) if not is_hidden(entry))
+
+    @functools.cached_property
+    def _sent_folders(self) -> set[Path]:
+        return {folder for name in self._all_old for folder in Path(name).parents}
+
+    def _has_appeared(self, name: str) -> bool:
+        """Return whether the project has a path that the earlier job was not sent."""
+        if name.startswith(("/", "../")) or is_hidden(name) or name in self._all_old:
             return False
-        inside = (f"{name}/", f"./{name}/")  # the first is for the job's own directory, which is "."
-        return any(f"./{file}".startswith(inside) for file in self._old["files"])
+        return os.path.lexists(name)
+
+    def _has_changes_below(self, folder: str) -> bool:
+        """Return whether any local file in a directory differs from what the job was sent or has left."""
+        names = {*self._all_old, *self._all_new} - self._changed_by_job
+        below = (name for name in names if Path(name).is_relative_to(folder))
+        return not all(self._is_as_job_had_it(name) or self._is_the_hosts(name) for name in below)
+
+    def _is_as_job_had_it(self, name: str) -> bool:
+        """Return whether a local file is the version that was sent with the job, or the one that it read."""
+        was = self._all_old.get(name)
+        now = self._all_new.get(name)
+        if was and not now:
+            now = local_content(name)
+        if now == was:
+            return True
+        use = self._uses.get(name)
+        if not now or use is None or use.stamp is None or use.stamp.digest is None:
+            return False
+        return now.startswith(use.stamp.digest.hex())  # a stamp's digest is the start of a content name
+
+    def _is_the_hosts(self, name: str) -> bool:
+        """Return whether a local file only mirrors the host's, so that the agent's finding decides."""
+        is_module = name.endswith(".py")  # a job may import it without opening it
+        return not is_module and self._returned.is_unchanged(name, on=self._origin.url)
+
+    def _is_output_intact(self, name: str) -> bool:
+        """Return whether the local counterpart of an output is the job's version, or can still become it."""
+        local = self._returned.compare(name, self._written.get(name), self._all_old.get(name))
+        if local == "current":
+            return True
+        if self._returned.has_seen(name, self._origin):
+            return self._returned.is_unchanged(name)
+        return local == "replaceable" or os.lstat(name).st_ctime <= self._old["at"]
 
 
-def _is_version_of(stamp: Stamp | None, written: Written) -> bool:
-    if stamp is None:
+def _has_other_time(name: str, use: FileUse) -> bool:
+    """Return whether a local file lacks the time of its copy, if the job recorded that instead of content."""
+    was = use.stamp
+    if use.kind != "read" or was is None or was.modified_ns is None or was.digest is not None:
         return False
-    is_untouched = stamp.size_bytes == written.size_bytes and stamp.modified_ns == written.modified_ns
-    return is_untouched or _has_content(stamp, written.content)
+    now = stamps.time_stamp_of(name)
+    if now is None or now.modified_ns is None:
+        return True
+    return abs(now.modified_ns - was.modified_ns) >= _COPIED_TIME_NS
 
 
-def _has_content(stamp: Stamp | None, content: str | None) -> bool:
-    """Return whether a stamp is of this content. Its digest is the start of the content's name."""
-    if stamp is None or not stamp.digest or not content:
-        return False
-    return content.startswith(stamp.digest.hex())
+def _all_of(sent: SentFiles) -> dict[str, str]:
+    """Return the content name of each file that goes with a job, or "" if only its name goes."""
+    return sent.get("unnamed", {}) | sent["files"]

@@ -1,4 +1,7 @@
-"""Recognize a cell that may change a library, as ``tqdm.pandas()`` does. No job stores such a change."""
+"""Recognize a cell that may change a library, as ``tqdm.pandas()`` does.
+
+A job stores only those changes that `lakeshore.cells.set_up` can copy, so such a cell is better run again.
+"""
 
 from __future__ import annotations
 

@@ -12,7 +12,7 @@ from lakeshore.planes.contract import JobRow
 from lakeshore.planes.place import machine_id, working_folder
 from lakeshore.queues.sync import SyncQueue
 from lakeshore.reuse.earlier_studies import EarlierStudy
-from lakeshore.reuse.stale_files import LocalFiles, stale_files
+from lakeshore.reuse.stale_files import Differences, LocalFiles, stale_files
 from lakeshore.reuse.study_identity import TaskIdentity
 from lakeshore.tracking.stamps import FileUse
 
@@ -124,7 +124,7 @@ class StudyCall:
             return False
         uses = {os.fsdecode(path): FileUse.from_stored(use) for path, use in record["read"]}
         differences = stale_files(uses, self._files, is_finished=True)
-        return not differences.changed and not differences.unsure
+        return differences == Differences()
 
 
 def _is_of_scikit_learn(fn: object) -> bool:

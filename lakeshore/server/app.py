@@ -25,6 +25,7 @@ from lakeshore.server.middleware import Middleware
 from lakeshore.server.openapi import TEXT, ApiRoute, Operation, document
 from lakeshore.server.options import Options
 from lakeshore.server.page.routes import page_routes
+from lakeshore.server.space import SpaceRoutes
 from lakeshore.server.tokens import EVERYWHERE
 
 _CACHED_PATHS: Final = 1000
@@ -42,13 +43,16 @@ class App:
     def __init__(self, engine: Store, options: Options) -> None:
         self.context = ServerContext(engine, options)
         self.metrics = Metrics(self.context)
+        stored_files = files.FileRoutes(self.context)
+        space = SpaceRoutes(self.context, stored_files)
         self.routes: list[ApiRoute] = [
             *worker.worker_routes(self.context),
             *producer.producer_routes(self.context),
             *content.content_routes(self.context),
             *holders.holder_routes(self.context),
-            *files.file_routes(self.context),
-            *page_routes(self.context),
+            *files.file_routes(self.context, stored_files),
+            *space.routes(),
+            *page_routes(self.context, space),
         ]
         self.routes += probe_routes(self.context, self.metrics, self.routes)
 

@@ -144,14 +144,17 @@ class FileStore:
         """
         folder = hash_names("ns", ns)
         self.blobs.tidy(f"{folder}/uploads", UPLOAD_SECONDS)
+        released = set()
         for name in self.blobs.old(f"{folder}/keys", seconds):
             record = self._read(f"{folder}/keys/{name}")
             if record is not None and is_gone(record["storage"], record["key"]):
                 self.blobs.remove(f"{folder}/keys/{name}", seconds)
+                released.add(record["digest"])
         unused = {
             digest: size
             for start in self.blobs.names(f"{folder}/contents")
             for digest, size in self.blobs.old(f"{folder}/contents/{start}", seconds).items()
+            if digest in released or not self._may_await_key(f"{folder}/contents/{start}/{digest}", seconds)
         }
         if unused:  # listed before the keys are read, so a key written meanwhile keeps its content
             for name in self.blobs.names(f"{folder}/keys"):
@@ -162,6 +165,10 @@ class FileStore:
             for digest, size in unused.items()
             if self.blobs.remove(f"{folder}/contents/{digest[:2]}/{digest}", seconds)
         )
+
+    def _may_await_key(self, content: str, seconds: float) -> bool:
+        """Return whether a content may have been copied here before its key. Buckets date a copy as new."""
+        return isinstance(self.blobs, FolderStore) and self.blobs.has_arrived_within(content, seconds)
 
     # -- uploads in parts -------------------------------------------------------
 

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any, Final
 
 from lakeshore.errors import DispatchError
 from lakeshore.planes import protocol
+from lakeshore.planes.content.folder import PIECE_BYTES
 from lakeshore.planes.content.store import StorageError, Use
 from lakeshore.server.context import PRODUCERS, Call, ServerContext
 from lakeshore.server.fields import Field, Fields, choice, data, flag, name, nested, several, whole
@@ -50,12 +52,15 @@ def content_routes(context: ServerContext) -> list[ApiRoute]:
     routes, route = ContentRoutes(context), context.route
     missing, received = content_of(missing=nested(Fields())), content_of(received=whole(default=None))
     return [
-        route(protocol.CONTENT, routes.limit, answers=content_of(limit=whole())),
+        route(protocol.CONTENT, routes.limit, answers=content_of(limit=whole(), put_limit=whole())),
         route(protocol.CONTENT_HOLD, routes.hold, body=USE, answers=missing, payload=True),
         route(
             protocol.CONTENT_RELEASE, routes.release, body=USE, answers=content_of(ok=flag()), payload=True
         ),
         route(protocol.CONTENT_WRITE, routes.write, body=WRITE, answers=received, payload=True),
+        route(
+            protocol.CONTENT_PUT, routes.put, query=READ, answers=received, payload=True, media=protocol.FILE
+        ),
         route(protocol.CONTENT_READ, routes.read, body=READ, answers=content_of(bytes=data())),
         route(protocol.CONTENT_CHECK, routes.check, body=CHECK, answers=content_of(sound=flag())),
     ]
@@ -68,8 +73,9 @@ class ContentRoutes:
         self._context = context
 
     async def limit(self, call: Call) -> dict[str, Any]:
-        """Return the maximum size in bytes of the content of one job, value or checkpoint."""
-        return {"limit": self._context.options.content_limit}
+        """Return the maximum size in bytes of the content of one job, value or checkpoint, and of one PUT."""
+        options = self._context.options
+        return {"limit": options.content_limit, "put_limit": options.body_limit}
 
     async def hold(self, call: Call) -> dict[str, Any]:
         """Protect content from pruning, and return the bytes received so far for each incomplete item."""
@@ -98,11 +104,34 @@ class ContentRoutes:
 
     async def write(self, call: Call) -> dict[str, Any]:
         """Append the next chunk to held content; `received` is null once the content is complete."""
-        its_name, write = call.body["name"], call.plane.content_store.write
-        received = await self._in_storage(
-            content.size_of(its_name), write, its_name, call.body["start"], call.body["bytes"]
+        return {
+            "received": await self._write(call, call.body["name"], call.body["start"], call.body["bytes"])
+        }
+
+    async def put(self, call: Call) -> dict[str, Any]:
+        """Append the body to held content; `received` is null once the content is complete."""
+        its_name = call.query["name"]
+        start = call.query["start"]
+        writing: asyncio.Task[int | None] | None = None
+        try:
+            # Each piece is written while the next one arrives. One that the store has already is ignored.
+            async for piece in self._context.bodies.pieces(call.request, PIECE_BYTES):
+                if writing is not None:
+                    await writing
+                writing = asyncio.create_task(self._write(call, its_name, start, piece))
+                start += len(piece)
+            assert writing is not None
+            return {"received": await writing}
+        finally:
+            if writing is not None:
+                await asyncio.gather(writing, return_exceptions=True)
+
+    async def _write(self, call: Call, its_name: str, start: int, piece: bytes) -> int | None:
+        write = call.plane.content_store.write
+        received: int | None = await self._in_storage(
+            content.size_of(its_name), write, its_name, start, piece
         )
-        return {"received": received}
+        return received
 
     async def read(self, call: Call) -> dict[str, Any]:
         """Return a chunk of content, up to 4 MiB."""

@@ -38,7 +38,7 @@ from lakeshore.server.namespaces import (
     Presence,
     RequestMetadata,
 )
-from lakeshore.server.openapi import ApiRoute, Operation
+from lakeshore.server.openapi import BYTES, ApiRoute, Operation
 from lakeshore.server.options import Options
 from lakeshore.server.tokens import EVERYWHERE, Token, Tokens, digest
 from lakeshore.server.waiters import Waiter, Waiters
@@ -448,7 +448,7 @@ class ServerContext:
         payload : bool
             Whether the body carries a payload, so that `Options.body_limit` applies to it.
         media : str
-            The media type of the body: msgpack or JSON.
+            The media type of the body: msgpack, JSON, or plain bytes that the handler of a PUT reads itself.
         older : coroutine function, optional
             Handles legacy clients. It receives the `Call` and `handler`; see `server/legacy.py`.
         """
@@ -491,6 +491,7 @@ class ServerContext:
             answers,
             query,
             body if has_body else None,
+            body_schema=BYTES if media == protocol.FILE else None,
             media=media,
             limit=(
                 f"The body exceeds the server's limit ({BODY_LIMIT:,} bytes by default)."

@@ -17,7 +17,7 @@ import logging
 import re
 import secrets
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import IO, Any, Final
@@ -49,6 +49,7 @@ from lakeshore.planes.protocol import (
 )
 from lakeshore.server.blobs import (
     UPLOAD_SECONDS,
+    BlobStore,
     FileRecord,
     FileStore,
     ObjectKey,
@@ -58,6 +59,7 @@ from lakeshore.server.blobs import (
 )
 from lakeshore.server.context import PRODUCERS, Call, ServerContext
 from lakeshore.server.fields import Field, Fields, choice, flag, invocation_id, text, whole
+from lakeshore.server.file_notes import FileNotes
 from lakeshore.server.http import JSON, PROTOCOL, Refusal, in_json, refused
 from lakeshore.server.namespaces import SystemStore
 from lakeshore.server.openapi import ANY_MAP, BYTES, ERRORS, ApiRoute, Operation, error_response
@@ -184,9 +186,10 @@ REGISTER_FIELDS: Final = Fields(
 )
 
 
-def file_routes(context: ServerContext) -> list[ApiRoute]:
+def file_routes(context: ServerContext, files: FileRoutes) -> list[ApiRoute]:
     """Return the routes for files and stored code."""
-    files, code, route = FileRoutes(context), CodeRoutes(context), context.route
+    code = CodeRoutes(context)
+    route = context.route
     context.chores.append(functools.partial(context.use_storage, files.sweep, more_seconds=_SWEEP_SECONDS))
     answer = {JSON: ANY_MAP}
     return [
@@ -261,17 +264,25 @@ class FileRoutes:
                 self._opened = (Signer(stored["secret"]), FileStore(blobs))
             return self._opened
 
+    def blobs(self, *, is_local_only: bool) -> BlobStore | None:
+        """Return the storage, but with `is_local_only` no object store, which is slow and costly to list."""
+        if is_local_only and "://" in (self._context.options.storage or ""):
+            return None
+        _, files = self._open()
+        return files.blobs
+
     def sweep(self) -> None:
         """Remove the files of pruned jobs, and unreferenced content. Blocks."""
         _, files = self._open()
         for ns in self._context.namespaces():
-            holder = self._context.plane(ns).holder
-
-            def is_gone(storage: str, key: str, holder: Callable[[str], object] = holder) -> bool:
-                id = job_of(key) if storage == JOBS else None
-                return id is not None and holder(id) is None
-
-            files.sweep(ns, is_gone)
+            if unknown := FileNotes(self._context.plane(ns)).sweep(files):
+                _log.warning(
+                    "the storage has files of jobs that the database does not list (%d in namespace %r), "
+                    "probably because a backup was restored. To delete them, run: lakeshore prune "
+                    "--unknown-files",
+                    len(unknown),
+                    ns,
+                )
         files.blobs.remove_broken_writes(UPLOAD_SECONDS)
 
     async def presign(self, call: Call) -> Response:
@@ -396,6 +407,10 @@ class FileRoutes:
 
     def _check_grant(self, request: Request, grant: Grant) -> None:
         """Raise unless the file may still be written: the token is valid and the claim is current. Blocks."""
+        id = job_of(grant.key.name) if grant.key.storage == JOBS else None
+        if id is not None:  # this comes first, because it may have to wait for other writers
+            with contextlib.suppress(PlaneUnavailable):  # the next sweep adds the note
+                FileNotes(self._context.plane(grant.key.ns)).add(id)
         if _ANSWERED in request.scope:  # the storage timed out, and a newer file may have been stored since
             raise PlaneUnavailable("the request ended before the file was stored. Retry the upload.")
         self._check_token(grant)

@@ -167,6 +167,30 @@ class Bodies:
             if part:
                 yield part
 
+    async def pieces(self, request: Request, n_bytes: int) -> AsyncIterator[bytes]:
+        """Yield a body in pieces of `n_bytes`, and then its rest. An empty body is one empty piece.
+
+        Memory is reserved for the piece that is arriving and the one before it. See `read` for errors.
+        """
+        limit = self._options.body_limit
+        length = _declared_length(request, limit, None)
+        self.hold(request, min(length or limit, 2 * n_bytes))
+        parts: list[memoryview] = []
+        size = 0
+        async for part in self.parts(request):
+            if size + len(part) > limit:
+                raise _too_large(limit, None)
+            rest = memoryview(part)
+            while rest:
+                parts.append(rest[: n_bytes - size % n_bytes])
+                rest = rest[len(parts[-1]) :]
+                size += len(parts[-1])
+                if size % n_bytes == 0:
+                    yield b"".join(parts)
+                    parts = []
+        if parts or not size:
+            yield b"".join(parts)
+
     async def read(self, request: Request, most: int | None = None) -> bytes:
         """Return the body.
 
@@ -182,10 +206,7 @@ class Bodies:
             use too much memory.
         """
         limit = self._options.body_limit if most is None else min(most, self._options.body_limit)
-        length = request.headers.get("content-length", "")
-        if length.isdigit() and (len(length) > 15 or int(length) > limit):
-            raise _too_large(limit, most)
-        counted = int(length) if length.isdigit() else 0
+        counted = _declared_length(request, limit, most)
         self.hold(request, counted, small=most is not None)
         parts: list[bytes] = []
         size = 0
@@ -240,6 +261,16 @@ class Bodies:
         if not isinstance(body, dict):
             raise ValueError(f"body: expected a JSON object, got {type(body).__name__}")
         return body
+
+
+def _declared_length(request: Request, limit: int, most: int | None) -> int:
+    """Return a request's Content-Length, or 0 if it has none. Raise `Refusal` if it exceeds `limit`."""
+    length = request.headers.get("content-length", "")
+    if not length.isdigit():
+        return 0
+    if len(length) > 15 or int(length) > limit:
+        raise _too_large(limit, most)
+    return int(length)
 
 
 def _too_large(limit: int, most: int | None) -> Refusal:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import hashlib
 import json
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
@@ -144,6 +145,13 @@ class NamespaceStore(Store):
 
     def _lease_epoch(self) -> str:
         return self._engine._lease_epoch()
+
+    def _freeing_space(self) -> AbstractContextManager[None]:
+        return self._engine._freeing_space()
+
+    def compact(self) -> None:
+        """Compact the engine."""
+        self._engine.compact()
 
     def _content_root(self) -> Path | None:
         return self._engine._content_root()

@@ -29,7 +29,7 @@ from lakeshore.planes.protocol import FINISHED, FRAMES, HEADER, KEEPALIVE, ROWS,
 from lakeshore.planes.schedules import MISSED, Schedule
 from lakeshore.planes.search import Search
 from lakeshore.server import legacy
-from lakeshore.server.context import PRODUCERS, WORKERS, Call, ServerContext, limited, revoked
+from lakeshore.server.context import PRODUCERS, Call, ServerContext, limited, revoked
 from lakeshore.server.fields import (
     Field,
     Fields,
@@ -128,11 +128,6 @@ TAGS: Final = Fields(
 COUNT: Final = Fields(
     state=choice(_STATE, default=State.QUEUED.value),
     format=choice(("msgpack", "json"), "The format of the response.", default="msgpack"),
-)
-PRUNE: Final = Fields(
-    older_than=seconds("Only jobs that finished at least this many seconds ago."),
-    states=several(choice(sorted(TERMINAL)), "Only jobs in these states.", default=sorted(TERMINAL)),
-    limit=whole("Maximum number of jobs to delete.", 0, _SIZE_LIMIT, default=None),
 )
 TRIM: Final = Fields(keep_last=whole("How many frames to keep.", 0, _SIZE_LIMIT, default=0))
 STREAM: Final = Fields(
@@ -339,7 +334,6 @@ def producer_routes(context: ServerContext) -> list[ApiRoute]:
             answers=_OK,
         ),
         route(protocol.TRIM, jobs.trim, body=TRIM, answers=_COUNTED),
-        route(protocol.PRUNE, jobs.prune, PRODUCERS | WORKERS, body=PRUNE, answers=_COUNTED),
         route(protocol.STREAM, jobs.stream, query=STREAM, answers={FRAMES: BYTES, ROWS: BYTES}),
         route(protocol.LOOK, watches.watch, body=WATCH, answers=content_of(journals=_ANY_ROW, rows=_ANY_ROW)),
         route(
@@ -520,10 +514,6 @@ class ProducerRoutes:
     async def remove_schedule(self, call: Call) -> dict[str, Any]:
         """Remove a schedule, and keep its jobs."""
         return {"ok": await self._context.write(call.plane.remove_schedule, call.body["name"])}
-
-    async def prune(self, call: Call) -> dict[str, Any]:
-        """Delete old finished jobs."""
-        return {"count": await self._context.write(call.plane.prune, **call.body)}
 
     async def trim(self, call: Call) -> dict[str, Any]:
         """Trim a journal to its last frames; workers may only trim the checkpoints of succeeded jobs."""

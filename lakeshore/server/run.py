@@ -40,6 +40,9 @@ _DRAIN_SECONDS: Final = 20
 _REST_SECONDS: Final = 30.0
 """How long the rest of a rejected body is read and discarded, so that its sender receives the response."""
 
+_READ_BYTES: Final = 256 * 1024
+"""The read size of asyncio. Each read allocates it, so only a large body gets `_LARGE_READ_BYTES`."""
+_LARGE_READ_BYTES: Final = 1024 * 1024
 _JOINED_BYTES: Final = 64 * 1024
 """A larger body is sent separately from its headers, to avoid copying it."""
 
@@ -168,6 +171,7 @@ class Protocol(HttpToolsProtocol):
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         """Start the header timeout, and close one connection if there are too many."""
         super().connection_made(transport)
+        self._raw_transport: Any = transport
         self.transport = JoinedWrites(transport, self.loop)  # type: ignore[assignment]
         self._limit_time(self._header_seconds)
         if len(self.connections) <= self._connection_limit:
@@ -275,8 +279,10 @@ class Protocol(HttpToolsProtocol):
         super().on_headers_complete()
 
     def on_body(self, body: bytes) -> None:
-        """Pass on a part of the body."""
+        """Pass on a part of the body. The rest of a large one is read in larger parts."""
         self._unparsed = 0
+        if len(body) > _LARGE_READ_BYTES // 8:
+            self._set_read_size(_LARGE_READ_BYTES)
         super().on_body(body)
 
     def on_message_complete(self) -> None:
@@ -285,7 +291,12 @@ class Protocol(HttpToolsProtocol):
             return  # `Parser` reads the body next
         self._unparsed, self._between = 0, True
         self._end_time_limit()
+        self._set_read_size(_READ_BYTES)
         super().on_message_complete()
+
+    def _set_read_size(self, n_bytes: int) -> None:
+        """Set how much asyncio reads at a time. This has no effect on a transport without `max_size`."""
+        self._raw_transport.max_size = n_bytes
 
     def pause_writing(self) -> None:
         """Start the timeout for a client that has stopped reading."""

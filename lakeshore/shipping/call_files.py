@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any
 
+from lakeshore.planes.contract import Plane
 from lakeshore.shipping.hidden import not_sent
 from lakeshore.shipping.manifest import HIDDEN, FileOptions, Manifest
 from lakeshore.shipping.shipment import Shipment
@@ -19,11 +20,11 @@ from lakeshore.wire.content import Split
 class CallFiles:
     """The files and modules for the calls of one function. `warn` is told about hidden files left behind."""
 
-    def __init__(self, folder: Path, fn: object, warn: Callable[[str], None]) -> None:
+    def __init__(self, folder: Path, fn: object, plane: Plane | None, warn: Callable[[str], None]) -> None:
         self._folder = folder
         self._fn = fn  # a batch finds this object by the function's id, which must not be reused
         self._warn = warn
-        self._shipment = Shipment(folder, [fn], kind="function")
+        self._shipment = Shipment(folder, [fn], kind="function", plane=plane)
         self._warn_of_hidden(self._shipment.manifest)
 
     def options(self, arguments: Iterable[Any], split: Split | None) -> FileOptions:

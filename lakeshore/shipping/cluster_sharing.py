@@ -13,7 +13,7 @@ import os
 import time
 from collections.abc import Collection, Iterable, Iterator
 from pathlib import Path
-from typing import Final, TypedDict
+from typing import Final, NotRequired, TypedDict
 
 STATE: Final = ".lakeshore"
 """The directory of the ledger, in the root directory of the workers."""
@@ -23,10 +23,14 @@ _LOOK_SECONDS: Final = 0.02
 
 
 class Use(TypedDict):
-    """The directory of a running job, and the files and directories that must stay in place for it."""
+    """The directory of a running job, and the files and directories that must stay in place for it.
+
+    The `unnamed` ones among them may be replaced with newer versions, as local files would be.
+    """
 
     folder: str
     paths: list[str]
+    unnamed: NotRequired[list[str]]
 
 
 Uses = dict[str, Use]

@@ -4,18 +4,20 @@ from __future__ import annotations
 
 import os
 import time
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from lakeshore.shipping.manifest import SentFile
-from lakeshore.wire.content import name_of
+from lakeshore.errors import ContentError
+from lakeshore.shipping.manifest import MOST_FILES
+from lakeshore.wire.content import name_of, new_hash, size_of
 from lakeshore.wire.large import Source
 
-INLINE_BYTES: Final = 64 * 1024
-"""A smaller file is stored inside the manifest, which saves a request for each file."""
+PIECE_BYTES: Final = 8 * 1024 * 1024
+"""A larger file is stored in pieces of this size, so that only those that have changed are sent again."""
 _SETTLED_SECONDS: Final = 2.0
 """The coarsest resolution of file times. Within it, a second edit may leave the times unchanged."""
-_MOST_REMEMBERED: Final = 10_000
+_MOST_REMEMBERED: Final = 2 * MOST_FILES
 
 
 class _Version(NamedTuple):
@@ -34,28 +36,74 @@ def _settled_version(found: os.stat_result) -> _Version | None:
     return _Version(found.st_ino, found.st_size, found.st_mtime_ns, found.st_ctime_ns)
 
 
-_content_names: dict[tuple[Path, _Version], str] = {}
+class LocalFile(NamedTuple):
+    """A version of a file. `pieces` has the content name of each `PIECE_BYTES`, and `data` may have all."""
+
+    path: Path
+    content: str
+    pieces: tuple[str, ...]
+    modified_at: float
+    is_program: bool
+    data: bytes | None
+
+    def piece(self, index: int) -> bytes:
+        """Return a piece. If the file has changed since, the plane finds that it does not match its name."""
+        start = index * PIECE_BYTES
+        if self.data is not None:
+            return self.data[start : start + PIECE_BYTES]
+        try:
+            with self.path.open("rb") as file:
+                file.seek(start)
+                return file.read(size_of(self.pieces[index]))
+        except OSError as error:
+            raise ContentError(
+                f"{self.path} could not be read while it was being sent ({error.strerror}). Submit again."
+            ) from None
 
 
-def read_file(path: Path) -> tuple[SentFile, Source | None]:
-    """Return a file's record, and its bytes if they are not in the record. Raise `OSError` on failure."""
+_known: dict[Path, tuple[_Version, LocalFile]] = {}
+
+
+def read_file(
+    path: Path, *, keeps_data: bool = False, progress: Callable[[int], object] = lambda _: None
+) -> LocalFile:
+    """Return the current version of a file. Raise `OSError` on failure."""
     found = path.stat()
-    is_program = bool(found.st_mode & 0o100)
     version = _settled_version(found)
-    if version is not None and (path, version) in _content_names:
-        # The plane usually has this content already. If not, it checks the bytes against their name.
-        record = SentFile(_content_names[path, version], found.st_mtime, is_program, None)
-        return record, Source(found.st_size, lambda: [path.read_bytes()])
-    data = path.read_bytes()
-    source = Source.of(data)
-    content = name_of(source)
-    if len(data) < INLINE_BYTES:
-        return SentFile(content, found.st_mtime, is_program, data), None
+    if not keeps_data and path in _known:
+        known_version, known = _known[path]
+        if known_version == version:
+            return known
+    digest = new_hash()
+    pieces = []
+    kept = []
+    n_bytes = 0
+    with path.open("rb") as stream:
+        while data := stream.read(PIECE_BYTES):
+            digest.update(data)
+            pieces.append(name_of(Source.of(data)))
+            n_bytes += len(data)
+            progress(n_bytes)
+            if keeps_data:
+                kept.append(data)
+    content = f"{digest.hexdigest()}-{n_bytes}"
+    file = LocalFile(path, content, tuple(pieces), found.st_mtime, bool(found.st_mode & 0o100), None)
+    if keeps_data:
+        return file._replace(data=b"".join(kept))
     if version is not None:
-        if len(_content_names) >= _MOST_REMEMBERED:
-            _content_names.clear()
-        _content_names[path, version] = content
-    return SentFile(content, found.st_mtime, is_program, None), source
+        if len(_known) >= _MOST_REMEMBERED:
+            _known.clear()
+        _known[path] = (version, file)
+    return file
+
+
+def local_content(path: Path | str) -> str | None:
+    """Return the content name of a file, which is read once per version, or None if it is unreadable."""
+    path = Path(path).absolute()
+    try:
+        return read_file(path).content if path.is_file() else None
+    except OSError:
+        return None
 
 
 class Listings:

@@ -51,13 +51,23 @@ class _Rule(NamedTuple):
 
 
 class HiddenFiles:
-    """The hidden files of the project in `folder`. All names are relative to it, with forward slashes."""
+    """The hidden files of the project in `folder`. All names are relative to it, with forward slashes.
 
-    def __init__(self, folder: Path) -> None:
+    With `excludes_any`, an exception in `INCLUDE_FILE` also withholds a file whose name is not hidden.
+    """
+
+    def __init__(self, folder: Path, *, excludes_any: bool = False) -> None:
         self._folder = folder
+        self._excludes_any = excludes_any
+
+    def excludes(self, name: str) -> bool:
+        """Return whether the user has asked that a path stays on this machine."""
+        return self._excludes_any and bool(self._rules) and _has_exception(_parts_of(name), self._rules)
 
     def withholds(self, name: str) -> bool:
         """Return whether a file or directory must stay on this machine."""
+        if self.excludes(name):
+            return True
         if is_hidden(name) and not _is_selected(_parts_of(name), self._rules):
             return True
         if self.leads_to_hidden(name):
@@ -106,9 +116,13 @@ def _parts_of(name: str) -> list[str]:
 
 def _is_selected(parts: list[str], rules: list[_Rule]) -> bool:
     """Return whether a rule asks for a path, and no exception covers it."""
-    if any(rule.is_exception and _is_excepted(parts, rule.pattern) for rule in rules):
+    if _has_exception(parts, rules):
         return False
     return any(not rule.is_exception and _starts_with(parts, rule.pattern) for rule in rules)
+
+
+def _has_exception(parts: list[str], rules: list[_Rule]) -> bool:
+    return any(rule.is_exception and _is_excepted(parts, rule.pattern) for rule in rules)
 
 
 def _is_excepted(parts: list[str], pattern: list[str]) -> bool:

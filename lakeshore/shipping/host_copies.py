@@ -1,35 +1,44 @@
 """Put the files that were sent with a job into its directory, and remove them when no job uses them any more.
 
 Because no copy outlives its jobs, a job cannot read a file that has been edited or deleted since an earlier
-job. A ledger records the copies, so that a file of the user's or of a job is never mistaken for one. Each
-running job holds a locked file that lists its paths, so that the copies of a killed job are removed too.
-Those locks only work within one machine, so `lakeshore.shipping.cluster_sharing` extends this to a cluster.
+job. A ledger records the copies and placeholders, so that a file of the user's or of a job is never mistaken
+for one. Each running job holds a locked file that lists its paths, so that the copies of a killed job are
+removed too. Those locks only work within one machine, so `lakeshore.shipping.cluster_sharing` extends this to
+a cluster.
 """
 
 from __future__ import annotations
 
 import contextlib
 import fcntl
+import functools
 import json
 import os
 import time
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Set
+from collections.abc import Callable, Iterable, Iterator, Mapping, Set
 from pathlib import Path
-from typing import IO, Any, Final, NamedTuple
+from typing import IO, Any, Final
 
 from lakeshore import posix, settings
+from lakeshore.errors import TransportError
 from lakeshore.ids import new_id
 from lakeshore.planes.place import short_id
+from lakeshore.shipping import placed_files
 from lakeshore.shipping.cluster_sharing import Neighbours, Use, Uses, refresh
-from lakeshore.shipping.manifest import Manifest, OpenContent, SentFile, content_name
+from lakeshore.shipping.host_versions import HostVersions, Verdict
+from lakeshore.shipping.manifest import MODEST_FILES, ListedFile, Manifest, OpenContent
+from lakeshore.shipping.placed_files import PLACEHOLDER, Copy, Shelf
 from lakeshore.text import some
 from lakeshore.wire.content import size_of
 
 _LOOK_SECONDS: Final = 0.2
-_KEPT: Final = (
-    "the job uses the host's version of {}, which differs from yours. lakeshore never overwrites a file in "
-    "the --cd directory. To use your version, copy it to that directory or delete the host's version"
+_SHELVED_BYTES: Final = 1024 * 1024
+"""A smaller copy is deleted after its job, unless there are very many."""
+_CONFLICT: Final = (
+    "the job was not started, because the host's version of {} in {} differs from yours, and lakeshore never "
+    "overwrites your files in the --cd directory. To use your version, delete or rename the host's. To use "
+    "the host's, copy it to this machine or rename yours."
 )
 _NEWER: Final = (
     "the job uses the host's version of {}, which a job wrote after your version was saved. To download the "
@@ -42,14 +51,7 @@ _REPLACED: Final = (
 )
 
 
-class _Copy(NamedTuple):
-    """The version of a file that was put into a directory."""
-
-    content: str
-    modified_at: float
-
-
-_Ledger = dict[str, _Copy | None]
+_Ledger = dict[str, Copy | None]
 """The paths that were created for jobs. A directory has None."""
 
 
@@ -66,6 +68,17 @@ class Copies:
         Whether `folder` is the user's own directory, in which nothing may be replaced.
     changed : set of str
         The sent files that an earlier attempt of the job has changed. They stay as they are.
+
+    Attributes
+    ----------
+    placeholders : dict
+        The files that were only listed, by their paths.
+    unusable : set of str
+        The paths at which the job would find nothing or an outdated version, instead of the local file.
+    lacking : list of str
+        The named files that were not uploaded, and that the host does not have after all.
+    unlisted : set of str
+        The directories that lack some entries.
     """
 
     def __init__(
@@ -93,37 +106,74 @@ class Copies:
             self._local.mkdir(exist_ok=True)
             self._marks = state
         self._use = self._local / f"{new_id()}.use"
-        self._names = {os.path.normpath(folder / name): name for name in manifest.files}
+        self._state = state
+        self._shelf = Shelf(state, folder)
+        self._names = {self._path_of(name): name for name in manifest.files}
         self._files = {path: manifest.files[name] for path, name in self._names.items()}
-        named = {os.path.normpath(folder / name) for name in manifest.folders}
+        self._copies = {path: Copy(file.content, file.modified_at) for path, file in self._files.items()}
+        self._unnamed = set(map(self._path_of, manifest.unnamed))
+        self.unusable: set[str] = set()
+        self.lacking: list[str] = []
+        # What exceeds the limits can only be provided by the user.
+        left = tuple(f"{name}/" for name in manifest.left if os.path.lexists(self._path_of(name)))
+        self.unlisted = {self._path_of(name) for name in manifest.unlisted if not f"{name}/".startswith(left)}
+        self.placeholders = {
+            self._path_of(name): file
+            for name, file in manifest.listed.items()
+            if not f"{name}/".startswith(left) and name not in manifest.files
+        }
+        named = set(map(self._path_of, manifest.folders))
         named.update(map(os.path.dirname, self._files))
         self._folders = named | {str(parent) for path in named for parent in Path(path).parents}
         self._known: _Ledger = {}
         self._known_version: tuple[int, int, int] | None = None
 
+    def _path_of(self, name: str) -> str:
+        return os.path.normpath(f"{self._folder}/{name}")
+
     @contextlib.contextmanager
     def placed(self, open_content: OpenContent, note: Callable[[str], None]) -> Iterator[None]:
-        """Keep the files in place during the block. First wait for the jobs that use other versions."""
-        data = {
-            path: open_content(file.content) if file.data is None else file.data
-            for path, file in self._files.items()
-        }
+        """Keep the files in place during the block. First wait for the jobs that use other versions.
+
+        Raises
+        ------
+        TransportError
+            If a named file differs from a file of the user's on the host.
+        """
         draft = self._use.with_suffix(".new")
         with draft.open("w") as use:
             try:
-                busy = self._try_to_place(use, data, note)
+                busy = self._try_to_place(use, open_content, note)
                 if busy:
                     note(f"waiting for a running job that uses another version of {some(busy)}")
                 while busy:
                     time.sleep(_LOOK_SECONDS)
-                    busy = self._try_to_place(use, data, note)
-                data.clear()
+                    busy = self._try_to_place(use, open_content, note)
                 yield
             finally:
                 with self._locked():
                     for path in (draft, self._use, self._mark(self._use.stem)):
                         path.unlink(missing_ok=True)
                     self._remove_unused(self._others())
+
+    def sent_contents(self) -> dict[str, str]:
+        """Return the content names of the files that the job got, by their relative paths."""
+        return {
+            self._names[path]: file.content for path, file in self._files.items() if path not in self.unusable
+        }
+
+    def adopt_written(self) -> None:
+        """Replace the placeholders to which programs have written with those files."""
+        for path in self.placeholders:
+            placed_files.adopt_written(path)
+
+    def note_written(self, files: Mapping[str, os.stat_result]) -> None:
+        """Record the files that the job has written, which are not the user's own."""
+        if self.is_users and files:
+            with self._locked():
+                versions = HostVersions(self._state, self._folder, is_users=True)
+                versions.note_written(files, self._copies)
+                versions.save()
 
     @property
     def is_shared(self) -> bool:
@@ -137,7 +187,7 @@ class Copies:
     def is_copy(self, path: str) -> bool:
         """Return whether a file is an unchanged copy that was sent with this job or another."""
         copy = self._current_ledger().get(path)
-        return copy is not None and _is_intact(path, copy)
+        return copy is not None and copy.is_at(path)
 
     def has_created(self, path: str) -> bool:
         """Return whether a path is a copy, or a directory that was created for a job."""
@@ -157,7 +207,8 @@ class Copies:
 
     def is_foreign(self, path: str) -> bool:
         """Return whether a file was sent with another job, and not with this one."""
-        return path not in self._files and path != str(self._ledger) and self.is_copy(path)
+        is_own = path in self._files or path in self.placeholders
+        return not is_own and path != str(self._ledger) and self.is_copy(path)
 
     @contextlib.contextmanager
     def _locked(self) -> Iterator[None]:
@@ -178,7 +229,7 @@ class Copies:
             stored = json.loads(self._ledger.read_bytes())
         except FileNotFoundError:
             return {}
-        return {path: _Copy(*fields) if fields else None for path, fields in stored.items()}
+        return {path: Copy(*fields) if fields else None for path, fields in stored.items()}
 
     def _write(self, ledger: _Ledger) -> None:
         draft = self._ledger.with_suffix(".new")
@@ -209,80 +260,154 @@ class Copies:
         """Remove the unchanged copies and empty directories that no job uses, and return the ledger."""
         ledger = self._read()
         n_before = len(ledger)
-        for path in sorted(ledger.keys() - _paths_in(others), reverse=True):  # files before their directory
+        unused = sorted(ledger.keys() - _paths_in(others), reverse=True)  # files before their directory
+        for path in unused:
             copy = ledger[path]
             with contextlib.suppress(OSError):  # a job has written to the directory
-                if copy is None:
-                    Path(path).rmdir()
-                elif _is_intact(path, copy):
-                    Path(path).unlink()
+                self._remove(path, copy, is_one_of_many=len(unused) > MODEST_FILES)
             # A copy that a job has changed keeps its entry, which tells the version that it started from.
-            if copy is None or not os.path.lexists(path):
+            if copy in (None, PLACEHOLDER) or not os.path.lexists(path):
                 del ledger[path]
         if len(ledger) != n_before:
             self._write(ledger)
         return ledger
 
-    def _try_to_place(self, use: IO[str], data: dict[str, Any], note: Callable[[str], None]) -> list[str]:
-        """Place the files, unless running jobs use other versions of some. Return the names of those."""
+    def _remove(self, path: str, copy: Copy | None, *, is_one_of_many: bool) -> None:
+        if copy is None:
+            Path(path).rmdir()
+            return
+        if copy == PLACEHOLDER:
+            placed_files.adopt_written(path)
+        if not copy.is_at(path):
+            return
+        if copy != PLACEHOLDER and (is_one_of_many or size_of(copy.content) >= _SHELVED_BYTES):
+            self._shelf.put(path, copy)
+        else:
+            Path(path).unlink()
+
+    def _try_to_place(
+        self, use: IO[str], open_content: OpenContent, note: Callable[[str], None]
+    ) -> list[str]:
+        """Place the files, unless running jobs name other versions of some. Return the names of those."""
         with self._locked():
             others = self._others()
             ledger = self._remove_unused(others)
-            missing = []
-            paths_by_note = defaultdict[str, list[str]](list)
-            for path, file in self._files.items():
-                if not os.path.lexists(path):
-                    missing.append(path)
-                elif path not in self._changed and not _has_content(path, file.content):
-                    paths_by_note[self._verdict(path, ledger.get(path))].append(path)
-            replaced = paths_by_note.get(_REPLACED, [])
-            busy = _paths_in(others).intersection(replaced)
-            if busy:
-                return sorted(self._names[path] for path in busy)
+            paths = self._verdicts(ledger)
+            conflicts = self._named(paths["conflict"])
+            if conflicts:
+                raise TransportError(_CONFLICT.format(some(conflicts), self._folder))
+            busy = _paths_in(others, named_only=True).intersection(paths["sent"])
+            if self._named(busy):
+                return self._named(busy)
             self._announce(use, others)
+            of_jobs = {path for path in paths["sent"] if os.path.lexists(path) and not self.is_copy(path)}
+            self.unusable = busy.union(paths["conflict"])
+            if self.is_users:  # a job's file there is not renamed for a job that may not need it
+                self.unusable |= of_jobs & self._unnamed
+            replaced = of_jobs - self.unusable
             for path in replaced:
-                Path(path).replace(Path(path).with_name(f".changed-{Path(path).name[:200]}"))
-            missing += replaced
-            self._prepare(missing, ledger)
-            for path in missing:
-                try:
-                    _create(Path(path), data[path], self._files[path])
-                except OSError as error:
-                    paths_by_note[f"{{}} could not be put into {self._folder}: {error.strerror}"].append(path)
-        for text, paths in paths_by_note.items():
-            note(text.replace("{}", some([self._names[path] for path in paths]), 1))
+                self._set_aside(Path(path))
+            missing = [path for path in paths["sent"] if path not in self.unusable]
+            absent = self._compare_listed()
+            self._prepare(missing, absent, ledger)
+            problems = self._create(missing, absent, open_content)
+        for text, group in {_NEWER: paths["host's"], _REPLACED: replaced, **problems}.items():
+            if names := self._named(group):
+                note(text.replace("{}", some(names), 1))
         return []
 
-    def _prepare(self, missing: list[str], ledger: _Ledger) -> None:
+    def _set_aside(self, path: Path) -> None:
+        """Rename a file that a job wrote, because the local version is newer."""
+        kept = path.with_name(f".changed-{path.name[:200]}")
+        if self.is_users and os.path.lexists(kept):  # nothing in the user's directory is ever lost
+            kept = kept.with_name(f"{kept.name}-{new_id()}")
+        path.replace(kept)
+
+    def _named(self, paths: Iterable[str]) -> list[str]:
+        return sorted(self._names[path] for path in paths if path not in self._unnamed)
+
+    def _verdicts(self, ledger: _Ledger) -> dict[Verdict, list[str]]:
+        """Return the paths of the sent files, by the version that the job must get."""
+        versions = HostVersions(self._state, self._folder, is_users=self.is_users)
+        paths = defaultdict[Verdict, list[str]](list)
+        for path, sent in self._copies.items():
+            placed = ledger.get(path)
+            if not os.path.lexists(path):
+                paths["sent"].append(path)
+            elif placed is not None and placed.is_at(path):  # of a running job
+                paths["same" if placed.content == sent.content else "sent"].append(path)
+            elif path not in self._changed:
+                paths[versions.verdict(path, sent, placed)].append(path)
+        versions.save()
+        return paths
+
+    def _compare_listed(self) -> list[str]:
+        """Return the listed files that the host lacks, and note those that may be outdated there."""
+        absent = []
+        for path, listed in self.placeholders.items():
+            if not os.path.lexists(path):
+                absent.append(path)
+            elif path not in self._changed and self._may_be_outdated(path, listed):
+                self.unusable.add(path)
+        return absent
+
+    def _may_be_outdated(self, path: str, local: ListedFile) -> bool:
+        try:
+            found = Path(path).stat()
+        except OSError:  # the placeholder of another job
+            return False
+        is_older = found.st_mtime < int(local.modified_at)
+        return is_older or (self.is_users and found.st_size != local.size_bytes)
+
+    def _prepare(self, missing: list[str], absent: list[str], ledger: _Ledger) -> None:
         """Create the directories. Record everything first, so that it is removed if this job is killed."""
         folders = sorted(path for path in self._folders if not os.path.lexists(path))
-        copies = {path: self._copy_of(path) for path in missing}
+        copies = {path: self._copies[path] for path in missing} | dict.fromkeys(absent, PLACEHOLDER)
         if copies or folders:
             self._write({**ledger, **copies, **dict.fromkeys(folders)})
         for path in folders:
             with contextlib.suppress(OSError):  # it is reported later if a file needs it
                 Path(path).mkdir()
 
-    def _copy_of(self, path: str) -> _Copy:
-        file = self._files[path]
-        return _Copy(file.content, file.modified_at)
+    def _create(
+        self, missing: list[str], absent: list[str], open_content: OpenContent
+    ) -> dict[str, list[str]]:
+        """Create the copies and the placeholders. Return the copies that failed, by a note for each cause."""
+        problems = defaultdict[str, list[str]](list)
+        new = [path for path in missing if not self._shelf.take(path, self._copies[path])]
+        if len(new) > MODEST_FILES or any(
+            size_of(self._files[path].content) >= _SHELVED_BYTES for path in new
+        ):
+            self._shelf.tidy(new)
 
-    def _verdict(self, path: str, earlier: _Copy | None) -> str:
-        """Return the note that says which version is used, for a file that differs from the one sent."""
-        if earlier is not None and _is_intact(path, earlier):
-            return _REPLACED
-        if self.is_users:
-            return _KEPT
-        sent = self._copy_of(path)
-        # If a job has changed this very version, the host's is newer whatever the two clocks say.
-        if earlier == sent or os.lstat(path).st_mtime > sent.modified_at:
-            return _NEWER
-        return _REPLACED
+        @functools.lru_cache(maxsize=1)  # the files of a bundle follow each other
+        def open_bundle(name: str) -> Any:
+            return open_content(name)
+
+        for path in sorted(new):
+            if self._files[path].pieces == []:
+                self.unusable.add(path)
+                self.lacking.append(self._names[path])
+                continue
+            try:
+                placed_files.create(path, self._files[path], open_bundle)
+            except OSError as error:
+                self.unusable.add(path)
+                problems[f"{{}} could not be put into {self._folder}: {error.strerror}"].append(path)
+        for path in absent:
+            try:
+                placed_files.create_placeholder(path)
+            except OSError:
+                self.unusable.add(path)
+        return problems
 
     def _announce(self, use: IO[str], others: Uses) -> None:
         """Tell other jobs which paths this one uses, and mark the jobs that share its directory."""
         fcntl.flock(use, fcntl.LOCK_EX)
-        json.dump(Use(folder=str(self._folder), paths=[*self._files, *self._folders]), use)
+        paths = [*self._files, *self._folders, *self.placeholders]
+        json.dump(
+            Use(folder=str(self._folder), paths=paths, unnamed=[*self._unnamed, *self.placeholders]), use
+        )
         use.flush()
         self._use.with_suffix(".new").rename(self._use)
         for id, other in others.items():
@@ -291,32 +416,8 @@ class Copies:
                 self._mark(self._use.stem).touch()
 
 
-def _paths_in(uses: Uses) -> set[str]:
-    return {path for use in uses.values() for path in use["paths"]}
-
-
-def _create(path: Path, data: Any, file: SentFile) -> None:
-    partial = path.with_name(f".lakeshore-{new_id()}")
-    try:
-        partial.write_bytes(data)
-        if file.is_program:
-            partial.chmod(partial.stat().st_mode | 0o100)
-        seconds = int(file.modified_at)  # some file systems store only whole seconds
-        os.utime(partial, (seconds, seconds))
-        partial.rename(path)
-    finally:
-        partial.unlink(missing_ok=True)
-
-
-def _has_content(path: str, name: str) -> bool:
-    try:
-        return Path(path).stat().st_size == size_of(name) and content_name(path) == name
-    except OSError:
-        return False
-
-
-def _is_intact(path: str, copy: _Copy) -> bool:
-    try:
-        return os.lstat(path).st_mtime == int(copy.modified_at) and _has_content(path, copy.content)
-    except OSError:
-        return False
+def _paths_in(uses: Uses, *, named_only: bool = False) -> set[str]:
+    paths: set[str] = set()
+    for use in uses.values():
+        paths |= set(use["paths"]).difference(use.get("unnamed", ()) if named_only else ())
+    return paths

@@ -12,14 +12,16 @@ import os
 import sys
 from collections.abc import Hashable, Iterator, Mapping, Sequence
 from importlib.abc import SourceLoader
-from importlib.machinery import FileFinder, ModuleSpec
+from importlib.machinery import FileFinder, ModuleSpec, SourceFileLoader
+from importlib.readers import FileReader
 from pathlib import Path
-from types import ModuleType
+from types import CodeType, ModuleType
 from typing import Any, Final, TypedDict
 
 from lakeshore.analysis.modules import is_own_source
 from lakeshore.planes.place import machine_id
 from lakeshore.shipping.manifest import SentModule, modules_in
+from lakeshore.shipping.moved_values import moved_code
 
 _INTERPRETER: Final = (sys.prefix, sys.base_prefix)
 
@@ -46,12 +48,30 @@ class _SentImporter(SourceLoader):
 
     def get_filename(self, name: str) -> str:
         # A loader recognizes a package by this file name, which a namespace package lacks.
-        return self._modules[name].file or str(Path(*name.split("."), "__init__.py"))
+        file = self._modules[name].file
+        return file or str(self._namespace_folder(name) / "__init__.py")
+
+    def _namespace_folder(self, name: str) -> Path:
+        """Return the directory of a namespace package, as far as a relative of it tells."""
+        for other, module in self._modules.items():
+            if module.file is not None and other.partition(".")[0] == name.partition(".")[0]:
+                n_levels = module.import_path(other).count("/")
+                with contextlib.suppress(IndexError):  # it was not imported from a directory of its name
+                    return Path(module.file).parents[n_levels].joinpath(*name.split("."))
+        return Path(*name.split("."))
 
     def get_data(self, path: str) -> bytes:
-        if path not in self._sources:
-            raise FileNotFoundError(path)
-        return bytes(self._sources[path])
+        if path in self._sources:
+            return bytes(self._sources[path])
+        return Path(path).read_bytes()  # for `pkgutil.get_data`
+
+    def get_code(self, fullname: str) -> CodeType | None:
+        code = super().get_code(fullname)
+        return code and moved_code(code)
+
+    def get_resource_reader(self, fullname: str) -> FileReader:
+        """Let `importlib.resources` find the files beside a package's modules."""
+        return FileReader(SourceFileLoader(fullname, self.get_filename(fullname)))
 
 
 @contextlib.contextmanager

@@ -7,8 +7,9 @@ the keys of a manifest and the order of each record's fields cannot change.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import starmap
 from pathlib import Path, PurePath
 from typing import IO, Any, Final, NamedTuple, Self, TypedDict
 
@@ -16,10 +17,14 @@ from lakeshore import wire
 from lakeshore.wire.content import name_of
 from lakeshore.wire.large import Source
 
-MOST_FILES: Final = 5000
+MOST_FILES: Final = 200_000
+MOST_BYTES: Final = 256 * 1024**3
+"""The limits for the number and the total size of the files that a job on a host names."""
+MODEST_FILES: Final = 5000
 FILE_BYTES: Final = 50 * 1024 * 1024
 JOB_BYTES: Final = 200 * 1024 * 1024
-"""The limits for the number of a job's files, for the size of each, and for their total size."""
+"""The limits for files that the job may well not need, or that are held in memory: their number, the size
+of each, and their total size."""
 HIDDEN: Final = "hidden files are sent only on request"
 """The reason of a `LeftFile` that `lakeshore.shipping.hidden` withholds."""
 _READ_BYTES: Final = 1024 * 1024
@@ -49,12 +54,53 @@ class FileOptions(TypedDict, total=False):
 
 
 class SentFile(NamedTuple):
-    """A file as it was when its job was submitted. `data` is None if it is stored as `content`."""
+    """A file as it was when its job was submitted.
+
+    Attributes
+    ----------
+    data : bytes or None
+        Its bytes, if they are in the manifest.
+    pieces : list or None
+        Otherwise, the fields of each `Piece`. There are none if the host already had the file. With None, the
+        file is stored whole as `content`.
+    """
 
     content: str
     modified_at: float
     is_program: bool
     data: bytes | None
+    pieces: Sequence[Sequence[Any]] | None = None
+
+    def to_stored(self) -> list[Any]:
+        """Return the fields as a manifest stores them."""
+        if self.pieces is None:
+            return list(self[:-1])
+        return [*self[:-1], list(map(list, self.pieces))]
+
+    def read(self, open_content: OpenContent) -> Iterator[Any]:
+        """Yield the file's bytes."""
+        if self.data is not None:
+            yield self.data
+        elif self.pieces is None:
+            yield open_content(self.content)
+        else:
+            for piece in starmap(Piece, self.pieces):
+                yield open_content(piece.content)[piece.start : piece.end]
+
+
+class Piece(NamedTuple):
+    """A range of the bytes of a content."""
+
+    content: str
+    start: int
+    end: int
+
+
+class ListedFile(NamedTuple):
+    """A file of the project of which only the name is sent."""
+
+    size_bytes: int
+    modified_at: float
 
 
 class SentModule(NamedTuple):
@@ -95,6 +141,20 @@ class Manifest:
         Those of them that have data which was not sent.
     modules : dict
         The user's own modules, by their dotted names.
+    unnamed : list of str
+        Those of the `files` that the job does not name. They are sent because they are in the project.
+    listed : dict
+        The project's other files.
+    unlisted : list of str
+        The project's directories whose entries are not known.
+    hidden : list of str
+        The project's hidden files and directories, which stay behind.
+    absent : list of str
+        The project's files that a function call does not get.
+    root : str
+        The top of the project, within which absolute paths are moved to the host.
+    tables : list of str
+        The content names of packed manifests that have further `files`. `read` adds those.
     """
 
     files: dict[str, SentFile] = field(default_factory=dict)
@@ -102,6 +162,13 @@ class Manifest:
     partial: list[str] = field(default_factory=list)
     left: dict[str, LeftFile] = field(default_factory=dict)
     modules: dict[str, SentModule] = field(default_factory=dict)
+    unnamed: list[str] = field(default_factory=list)
+    listed: dict[str, ListedFile] = field(default_factory=dict)
+    unlisted: list[str] = field(default_factory=list)
+    hidden: list[str] = field(default_factory=list)
+    absent: list[str] = field(default_factory=list)
+    root: str = "."
+    tables: list[str] = field(default_factory=list)
 
     @classmethod
     def read(cls, option: Option, open_content: OpenContent) -> Self:
@@ -109,23 +176,42 @@ class Manifest:
         if isinstance(option, str):
             option = open_content(option)
         stored = wire.unpack(bytes(option))
+        files = {name: SentFile(*fields) for name, fields in stored["files"].items()}
+        for table in stored.get("tables", ()):
+            files |= cls.read(table, open_content).files
         return cls(
-            files={name: SentFile(*fields) for name, fields in stored["files"].items()},
+            files=files,
             folders=stored["folders"],
             partial=stored["partial"],
             left={name: LeftFile(*fields) for name, fields in stored["left"].items()},
             modules=modules_in(stored["modules"]),
+            unnamed=stored.get("unnamed", []),
+            listed={name: ListedFile(*fields) for name, fields in stored.get("listed", {}).items()},
+            unlisted=stored.get("unlisted", []),
+            hidden=stored.get("hidden", []),
+            absent=stored.get("absent", []),
+            root=stored.get("root", "."),
         )
 
     def packed(self) -> bytes:
         """Return the bytes that `read` reads."""
-        stored = {
-            "files": {name: list(file) for name, file in self.files.items()},
+        stored: dict[str, Any] = {
+            "files": {name: file.to_stored() for name, file in self.files.items()},
             "folders": self.folders,
             "partial": self.partial,
             "left": {name: list(left) for name, left in self.left.items()},
             "modules": {name: list(module) for name, module in self.modules.items()},
         }
+        optional = {
+            "unnamed": self.unnamed,
+            "listed": {name: list(file) for name, file in self.listed.items()},
+            "unlisted": self.unlisted,
+            "hidden": self.hidden,
+            "absent": self.absent,
+            "root": self.root,
+            "tables": self.tables,
+        }
+        stored |= {key: value for key, value in optional.items() if value and value != "."}
         return wire.pack(stored, limit=2 * JOB_BYTES)
 
     @property
@@ -144,6 +230,12 @@ class Manifest:
             partial=sorted(partial),
             left={name: why for name, why in left.items() if name not in files},
             modules=self.modules | later.modules,
+            unnamed=sorted({*self.unnamed, *later.unnamed}),
+            listed=self.listed | later.listed,
+            unlisted=sorted({*self.unlisted, *later.unlisted}),
+            hidden=self.hidden,
+            absent=self.absent,
+            root=max(self.root, later.root, key=len),
         )
 
 

@@ -1,9 +1,11 @@
-"""Adjust the paths that a local module derived from ``__file__`` before it was sent by value to a host."""
+"""Translate absolute paths between the machine that submits a job and the host that runs it."""
 
 from __future__ import annotations
 
+import functools
 import gc
 import os
+import re
 import sys
 from collections import deque
 from collections.abc import Collection
@@ -18,11 +20,66 @@ from lakeshore.analysis.primitives import ATOMS
 _MOST_OBJECTS: Final = 50_000
 
 
+@functools.lru_cache(maxsize=64)
+def pattern_of(*folders: str) -> re.Pattern[str]:
+    """Return the pattern of the paths in any of the directories, also within a command line or a URL."""
+    choices = "|".join(map(re.escape, sorted(folders, key=len, reverse=True)))
+    start = r"(?:(?<![^\s'\"=:,;(<>|])|(?<=://)|(?<=:///))"
+    return re.compile(rf"{start}(?P<folder>{choices})(?P<rest>/[^\s'\":,;]*|(?![^\s'\":,;)]))")
+
+
 class Move(NamedTuple):
-    """The directory that a job was submitted from, and its counterpart on the host."""
+    """The directory that a job was submitted from, and its counterpart on the host.
+
+    Attributes
+    ----------
+    root : str
+        The top of the project, relative to both.
+    is_users : bool
+        Whether `new` is the user's own directory, whose parents are no counterparts of anything.
+    """
 
     old: str
     new: str
+    root: str = "."
+    is_users: bool = False
+
+    def to_host(self, text: str) -> str:
+        """Return a string in which the project's paths are those on the host."""
+        old_root = _top(self.old, self.root)
+        if old_root not in text or old_root == os.sep:
+            return text
+        # The host's directory may be inside the submitter's, if both are in a home directory.
+        return pattern_of(self.new, self.old, old_root).sub(self._match_to_host, text)
+
+    def _match_to_host(self, match: re.Match[str]) -> str:
+        if match["folder"] == self.new:
+            return match[0]
+        new = self.new if match["folder"] == self.old else _top(self.new, self.root)
+        first = "/".join(match["rest"].split("/")[:2])
+        if not os.path.lexists(new + first):  # the project has no such entry
+            is_only_on_host = os.path.lexists(match["folder"] + first)
+            # Under a directory such as /content or /data, a string may well be part of a URL.
+            may_be_text = match["folder"].count(os.sep) < 2 and "." not in match["rest"]
+            if is_only_on_host or may_be_text:
+                return match[0]
+        return new + match["rest"]
+
+    def to_submitter(self, text: str) -> str:
+        """Return a string in which the paths in the job's directory are those on the submitter's machine."""
+        new = self.new
+        old = self.old
+        if not self.is_users and new.endswith(old):  # the submitter's whole path is repeated on the host
+            new = new.removesuffix(old)
+            old = ""
+        if new not in text or new == os.sep:
+            return text
+        return pattern_of(new).sub(lambda match: old + match["rest"] or os.sep, text)
+
+
+@functools.lru_cache(maxsize=64)
+def _top(folder: str, root: str) -> str:
+    return os.path.normpath(PurePath(folder, root))
 
 
 moved: ContextVar[Move | None] = ContextVar("lakeshore_moved", default=None)
@@ -30,7 +87,7 @@ moved: ContextVar[Move | None] = ContextVar("lakeshore_moved", default=None)
 
 
 def relocate(fn: object, modules: Collection[str], move: Move) -> None:
-    """Move the paths among the globals of the copies of `modules` that a function contains."""
+    """Move the paths that the copies of `modules` in a function have derived from ``__file__``."""
     waiting = deque([fn])
     seen: set[int] = set()
     while modules and waiting and len(seen) < _MOST_OBJECTS:

@@ -17,7 +17,7 @@ from typing import Final, Self
 
 from lakeshore.shipping.file_versions import Listings
 from lakeshore.shipping.hidden import CLUTTER, HiddenFiles, is_hidden
-from lakeshore.shipping.manifest import MOST_FILES
+from lakeshore.shipping.manifest import MODEST_FILES
 
 _MOST_BASES: Final = 100
 _FIELD: Final = re.compile(r"\{[^{}/]*\}|%\d*[sd]")
@@ -35,7 +35,7 @@ class NamedPaths:
     files : set of str
         The files that are named individually.
     groups : dict
-        For each directory or pattern, its files. The list is cut off after more than `MOST_FILES` files.
+        For each directory or pattern, its files. The list is cut off after more than the search's limit.
     folders : set of str
         The directories that a named path starts with, even if the rest of that path does not exist.
     hidden : set of str
@@ -115,7 +115,8 @@ class PathSearch:
         The result so far.
     """
 
-    def __init__(self, folder: Path, hidden: HiddenFiles) -> None:
+    def __init__(self, folder: Path, hidden: HiddenFiles, most_files: int = MODEST_FILES) -> None:
+        self._most_files = most_files
         self.found = NamedPaths()
         self.listings = Listings(folder)
         self._folder = folder
@@ -184,9 +185,9 @@ class PathSearch:
         if base == ".." or (base != "." and pattern.startswith("..")):
             return
         matches = glob.iglob(pattern, root_dir=self._folder / base, recursive=True)  # noqa: PTH207 - a wildcard skips hidden files
-        names = [_join(base, match) for match in islice(matches, MOST_FILES + 1)]
+        names = [_join(base, match) for match in islice(matches, self._most_files + 1)]
         files = (file for name in names if self._may_send(name) for file in self._files_in(name))
-        group = list(islice(files, MOST_FILES + 1))
+        group = list(islice(files, self._most_files + 1))
         if group:
             self.found.groups[_join(base, pattern)] = group
 
@@ -202,7 +203,7 @@ class PathSearch:
         if is_folder:
             holds_the_project = self._folder.is_relative_to(path.resolve())
             if name not in self.found.groups and not holds_the_project:
-                self.found.groups[name] = list(islice(self._files_in(name), MOST_FILES + 1))
+                self.found.groups[name] = list(islice(self._files_in(name), self._most_files + 1))
             self._add_folder(name)
             return
         if os.path.isfile(path):
@@ -227,19 +228,19 @@ class PathSearch:
 
     def _files_in(self, name: str) -> Iterator[str]:
         """Yield a file, or the files in a directory. Notebooks are left out, since each save changes them."""
-        path = self._folder / name
-        if os.path.isfile(path):
+        if os.path.isfile(f"{self._folder}/{name}"):
             if not name.endswith(".ipynb"):
                 yield name
             return
+        path = self._folder / name
         if not os.path.isdir(path) or path.parent.resolve().is_relative_to(path.resolve()):  # a link upward
             return
         for entry in self.listings.entries(name):
             inner = f"{name}/{entry}"
-            if is_hidden(entry):
+            if is_hidden(entry) or self._hidden.excludes(inner):
                 is_sent = not self._hidden.withholds(inner)  # nobody has named it, so nobody is told
             else:
-                is_sent = not os.path.islink(path / entry) or self._may_send(inner)
+                is_sent = not os.path.islink(f"{path}/{entry}") or self._may_send(inner)
             if is_sent:
                 yield from self._files_in(inner)
 

@@ -1,8 +1,8 @@
 """Collect the modules and files that a job needs on another machine, within the limits of a job.
 
 `lakeshore.shipping.mentions` finds the job's strings and modules, and `lakeshore.shipping.named_paths` the
-paths that the strings name. The result is a `Manifest`, from which `lakeshore.shipping.workspace` provides
-them on the worker.
+paths that the strings name. `lakeshore.shipping.project` lists the other files. The result is a `Manifest`,
+from which `lakeshore.shipping.workspace` provides them on the worker.
 """
 
 from __future__ import annotations
@@ -14,38 +14,62 @@ import posixpath
 import time
 from collections.abc import Iterable
 from pathlib import Path, PurePath
-from typing import Any, Final, Literal, Self, TypedDict
+from typing import Any, Final, Literal, NamedTuple, NotRequired, Self, TypedDict
 
-from lakeshore.shipping.file_versions import read_file
-from lakeshore.shipping.hidden import HiddenFiles, is_hidden
+from lakeshore.planes.content.progress import Bar
+from lakeshore.planes.contract import Plane
+from lakeshore.planes.ssh.plane import SshDispatch
+from lakeshore.shipping import configurations
+from lakeshore.shipping.absolute_paths import AbsolutePaths
+from lakeshore.shipping.file_versions import LocalFile, read_file
+from lakeshore.shipping.hidden import INCLUDE_FILE, HiddenFiles, is_hidden
 from lakeshore.shipping.manifest import (
     FILE_BYTES,
     HIDDEN,
     JOB_BYTES,
+    MODEST_FILES,
+    MOST_BYTES,
     MOST_FILES,
     LeftFile,
     Manifest,
     Option,
+    SentFile,
     SentModule,
     modules_in,
 )
 from lakeshore.shipping.mentions import Mentions
 from lakeshore.shipping.module_sources import visible_loaded_modules
 from lakeshore.shipping.named_paths import NamedPaths, PathSearch
+from lakeshore.shipping.private_files import is_project, may_be_credential, without_private
+from lakeshore.shipping.project import Rest, Wanted
+from lakeshore.shipping.returned import Returned
+from lakeshore.shipping.upload import LABEL, Upload
 from lakeshore.text import size
-from lakeshore.wire.content import Part, Split, name_of, size_of
+from lakeshore.wire.content import Split, name_of, size_of
 from lakeshore.wire.large import Source
 
-ABSOLUTE: Final = "only relative paths are sent"
-_IN_ENVELOPE_BYTES: Final = 1024
-"""A larger manifest is stored as content, so that the jobs that have the same one share it."""
+ABSOLUTE: Final = "it is outside the project"
+_INLINE_BYTES: Final = 64 * 1024
+"""If the files below this size have no more than this in total, they are stored inside the manifest."""
+_BUSY_SECONDS: Final = 600.0
+"""An unnamed file that is this recent may be a log that still grows, so it is read only once."""
 
 
 class SentFiles(TypedDict):
-    """When a shipment was made, and the content name of each of its files and modules by relative path."""
+    """When a shipment was made, and the content name of each of its files and modules by relative path.
+
+    `unnamed` has the rest of the project, with an empty string if only the name of an entry was sent.
+    """
 
     at: float
     files: dict[str, str]
+    unnamed: NotRequired[dict[str, str]]
+
+
+class _Limits(NamedTuple):
+    n_files: int
+    file_bytes: int
+    total_bytes: int
 
 
 class Shipment:
@@ -61,9 +85,14 @@ class Shipment:
         Its Python source, or the code cells of its notebook.
     kind : {"cell", "function", "notebook"}
         What the job runs. A cell repeats the imports of its kernel, so it also gets the modules that are
-        loaded. A notebook has a kernel of its own, which may import from any directory that it names.
-    most_bytes : int
-        The limit for the total size of the files.
+        loaded. A notebook has a kernel of its own, which may import from any directory that it names. Both
+        also get the rest of the project.
+    plane : Plane, optional
+        The plane of the host, which tells what is already there.
+    wanted : Wanted, optional
+        What earlier jobs of the same code have lacked.
+    most_bytes : int, optional
+        The limit for the total size of the files, if they are carried to a worker that is on no host.
     """
 
     def __init__(
@@ -73,15 +102,25 @@ class Shipment:
         sources: Iterable[str] = (),
         *,
         kind: Literal["cell", "function", "notebook"] = "cell",
-        most_bytes: int = JOB_BYTES,
+        plane: Plane | None = None,
+        wanted: Wanted | None = None,
+        most_bytes: int | None = None,
     ) -> None:
         self._folder = folder
         self._is_notebook = kind == "notebook"
-        self._most_bytes = most_bytes
-        self._room_bytes = most_bytes
+        self._host = plane if isinstance(plane, SshDispatch) else None
+        self._is_in_place = self._host is not None and self._host.runs_in(folder)
+        self._is_uploaded = most_bytes is None and not self._is_in_place
+        self._modest = _Limits(MODEST_FILES, FILE_BYTES, most_bytes or JOB_BYTES)
+        self._limits = self._modest
+        if self._is_uploaded:
+            self._limits = _Limits(MOST_FILES, MOST_BYTES, MOST_BYTES)
+        self._wanted = wanted or Wanted()
+        self._guesses: set[str] = set()  # the wanted paths that the job does not name itself
+        self._total_bytes = 0
         self._at = time.time()
-        self._hidden = HiddenFiles(folder)
-        self._search = PathSearch(folder, self._hidden)
+        self._hidden = HiddenFiles(folder, excludes_any=self._is_uploaded)
+        self._search = PathSearch(folder, self._hidden, self._limits.n_files)
         self._earlier = Manifest()  # what the job gets from the shipment that this one continues
         mentions = Mentions(folder, is_separate=self._is_notebook)
         mentions.add_values(values)
@@ -92,7 +131,9 @@ class Shipment:
                 mentions.add_source(source)
         if kind == "cell":
             mentions.add_modules(visible_loaded_modules(self._hidden))
-        self._collect(mentions)
+        self._collect(mentions, has_project=kind != "function")
+        if kind == "function" and self._is_uploaded and not self.manifest.is_empty:
+            self._list_absent()
 
     def continued(self, values: Iterable[Any]) -> Self | None:
         """Return a shipment of what further values need in addition to this one, or None for nothing."""
@@ -103,22 +144,25 @@ class Shipment:
         more = copy.copy(self)
         more._search = self._search.continued()
         more._earlier = self.manifest
-        more._collect(mentions)
+        more._collect(mentions, has_project=False)
         if more.manifest.is_empty:
             return None
         return more
 
-    def _collect(self, mentions: Mentions) -> None:
+    def _collect(self, mentions: Mentions, *, has_project: bool) -> None:
         self.manifest = Manifest()
-        self._parts: dict[str, Part] = {}
-        self._option: Option | None = None
+        self._sizes: dict[str, int] = {}
+        self._files: dict[str, LocalFile] = {}
+        self._upload: Upload | None = None
         named = self._find(mentions)
         for name in sorted(named.files, key=lambda name: (self._size(name), name)):
-            if not self._take([name]):
+            if not self._take([name], self._limits):
                 self._leave(name, self.too_large)
         complete = self._take_groups(named)
         for name in sorted(named.hidden):
-            if not self._has_file_in(name):
+            if self._hidden.excludes(name):
+                self._leave(name, f"it is excluded in {INCLUDE_FILE}")
+            elif not self._has_file_in(name):
                 self._leave(name, HIDDEN)
         for name in sorted(named.absolute):
             self._leave(name, ABSOLUTE)
@@ -127,36 +171,73 @@ class Shipment:
                 file = module.file and self._relative(module.file)
                 self.manifest.modules[name] = SentModule(file, module.source)
         self.manifest.folders = sorted(named.folders)
-        self.manifest.partial = [
-            name for name in sorted(named.folders - complete) if self._is_partial(name, named)
-        ]
+        if self._is_uploaded:
+            self._take_rest(complete & named.groups.keys(), has_project=has_project)
+        if not has_project:
+            self.manifest.partial = [
+                name for name in sorted(named.folders - complete) if self._is_partial(name, named)
+            ]
+        self._read_files()
 
     @property
     def too_large(self) -> str:
         """The reason for leaving out a file or directory that exceeds a limit."""
+        limits = self._limits
+        each = ""
+        if limits.file_bytes < limits.total_bytes:
+            each = f"{size(limits.file_bytes)} per file and "
         return (
-            f"at most {MOST_FILES:,} files can be sent with a job, up to "
-            f"{size(min(FILE_BYTES, self._most_bytes))} per file and {size(self._most_bytes)} in total"
+            f"at most {limits.n_files:,} files can be sent with a job, up to "
+            f"{each}{size(limits.total_bytes)} in total"
         )
 
     def _find(self, mentions: Mentions) -> NamedPaths:
-        """Return the named paths, including those in the scripts that are named."""
-        scripts: set[str] = set()
+        """Return the named paths, including those in the scripts and configuration files that are named."""
+        absolute = AbsolutePaths(self._folder)
+        examined: set[str] = set()
+        self._guesses = self._wanted.paths - mentions.texts
+        mentions.texts |= self._guesses
         while True:
-            self._search.add(mentions.texts | _variables_named(mentions.texts), self._bases(mentions))
-            new = self._scripts(self._search.found) - scripts
+            texts = mentions.texts | _variables_named(mentions.texts)
+            if self._is_uploaded:
+                texts = set(map(absolute.made_relative, texts))
+                self.manifest.root = absolute.root
+            self._search.add(texts, self._bases(mentions))
+            new = self._with_paths(self._search.found) - examined
             if not new:
                 return self._search.found
-            scripts |= new
+            examined |= new
             for name in sorted(new):
-                if os.access(self._folder / name, os.R_OK):
-                    mentions.add_source((self._folder / name).read_bytes())
+                self._examine(name, mentions)
 
-    def _scripts(self, named: NamedPaths) -> set[str]:
-        names = set(named.files)
-        if self._is_notebook:  # as after sys.path.append("src")
-            names.update(*(group for group in named.groups.values() if len(group) <= MOST_FILES))
-        return {name for name in names if name.endswith(".py")}
+    def _with_paths(self, named: NamedPaths) -> set[str]:
+        """Return the named files that may name others."""
+        names = {
+            name for name in named.files if name.endswith(".py") or configurations.is_configuration(name)
+        }
+        if len(named.files) <= configurations.MOST_EXAMINED:
+            names |= named.files
+        for group in named.groups.values():
+            if len(group) <= configurations.MOST_EXAMINED:
+                names.update(filter(configurations.is_configuration, group))
+            if self._is_notebook and len(group) <= MODEST_FILES:  # as after sys.path.append("src")
+                names.update(name for name in group if name.endswith(".py"))
+        return names
+
+    def _examine(self, name: str, mentions: Mentions) -> None:
+        path = self._folder / name
+        if not name.endswith(".py"):
+            if self._is_uploaded:
+                mentions.texts |= configurations.paths_in(path)
+            return
+        before = set(mentions.modules)
+        with contextlib.suppress(OSError):  # it is reported when the file is read
+            mentions.add_source(path.read_bytes())
+        if self._is_uploaded and not self._is_notebook:
+            # A script imports from its own directory first, where the host may have another version.
+            imported = modules_in(mentions.modules)
+            files = (imported[each].file for each in imported.keys() - before)
+            mentions.texts.update(self._relative(file) for file in files if file is not None)
 
     def _bases(self, mentions: Mentions) -> set[str]:
         """Return the directories that modules may start from, as in ``Path(__file__).parent / "a.txt"``."""
@@ -174,58 +255,111 @@ class Shipment:
 
     def _size(self, name: str) -> int:
         try:
-            return (self._folder / name).stat().st_size
+            return os.path.getsize(f"{self._folder}/{name}")  # noqa: PTH202 - strings are faster
         except OSError:
             return 0
 
     def _has(self, name: str) -> bool:
-        return name in self.manifest.files or name in self._earlier.files
+        return name in self._sizes or name in self._earlier.files
 
     def _has_file_in(self, folder: str) -> bool:
-        return any(name.startswith(f"{folder}/") for name in self.manifest.files)
+        return any(name.startswith(f"{folder}/") for name in self._sizes)
 
     def _take_groups(self, named: NamedPaths) -> set[str]:
         """Add the directories and patterns that fit, smallest first. Return the directories they cover."""
         complete: set[str] = set()
         for group in sorted(named.groups, key=lambda group: (len(named.groups[group]), group)):
             names = named.groups[group]
+            if group in self._guesses:
+                names = [name for name in names if not may_be_credential(name)]
             is_folder = group in named.folders
-            if self._take(names):
+            # In Path("data") / "a.csv", the directory is only named on the way to the file.
+            is_on_the_way = (
+                is_folder and not self._wanted.needs_all_of(group) and _has_named_part(group, named)
+            )
+            if self._take(names, self._modest if is_on_the_way else self._limits):
                 start = group if is_folder else posixpath.dirname(group.partition("*")[0])
                 complete.update(folder or "." for folder in (start, *map(posixpath.dirname, names)))
-                continue
-            # In Path("data") / "a.csv", the directory is only named on the way to the file.
-            is_on_the_way = is_folder and any(name.startswith(f"{group}/") for name in named.files)
-            if not is_on_the_way:
+            elif not is_on_the_way:
                 self._leave(group, self.too_large)
         return complete
 
-    def _take(self, names: list[str]) -> bool:
+    def _take(self, names: list[str], limits: _Limits) -> bool:
         """Add all of these files, or none of them if they exceed a limit."""
+        if len(names) > limits.n_files:  # the search has cut the list off
+            return False
         sizes = {name: self._size(name) for name in names if not self._has(name)}
-        n_files = len(self._earlier.files) + len(self.manifest.files) + len(sizes)
-        if len(names) > MOST_FILES or n_files > MOST_FILES:
+        n_bytes = sum(sizes.values())
+        if n_bytes > limits.total_bytes or max(sizes.values(), default=0) > limits.file_bytes:
             return False
-        if sum(sizes.values()) > self._room_bytes or max(sizes.values(), default=0) > FILE_BYTES:
+        n_files = len(self._earlier.files) + len(self._sizes) + len(sizes)
+        if n_files > self._limits.n_files or self._total_bytes + n_bytes > self._limits.total_bytes:
             return False
-        for name in sizes:
-            try:
-                name.encode()  # a manifest cannot hold a name that is not valid UTF-8
-                file, source = read_file(self._folder / name)
-            except (OSError, UnicodeError) as error:
-                self._leave(name, f"reading failed with {type(error).__name__}")
-                continue
-            self.manifest.files[name] = file
-            self._room_bytes -= size_of(file.content)
-            if source is not None:
-                self._parts[file.content] = Part(source, name)
+        self._sizes |= sizes
+        self._total_bytes += n_bytes
         return True
+
+    def _take_rest(self, complete: set[str], *, has_project: bool) -> None:
+        """Add the data of the user's packages and, with `has_project`, the rest of the project."""
+        manifest = self.manifest
+        files = {module.file for module in manifest.modules.values() if module.file is not None}
+        packages = {posixpath.dirname(file) or "." for file in files if file.endswith("__init__.py")}
+        rest = Rest(self._folder, self._hidden, self._has, self._wanted.folders | complete)
+        rest.add(sorted(packages))
+        of_packages = set(rest.files)
+        if has_project:
+            rest.add([".", *(name for name in manifest.folders if not name.startswith(".."))])
+            candidates = rest.files.keys() if is_project(self._folder) else of_packages
+        else:  # calls come by the thousand, and each places its files
+            rest.files = {name: file for name, file in rest.files.items() if not name.endswith(".py")}
+            candidates = rest.files.keys()
+        manifest.unnamed = rest.small_files(without_private(self._folder, list(candidates)))
+        self._sizes |= {name: rest.files.pop(name).size_bytes for name in manifest.unnamed}
+        manifest.listed = rest.files
+        manifest.unlisted = rest.unlisted
+        manifest.hidden = rest.hidden
+        manifest.folders = sorted({*manifest.folders, *rest.folders})
+
+    def _list_absent(self) -> None:
+        """Add the names of the project's other files, so that a call does not miss one unnoticed."""
+        rest = Rest(self._folder, self._hidden, self._has)
+        rest.add(["."])
+        self.manifest.absent = sorted(name for name in rest.files if not name.endswith((".py", ".ipynb")))
+        self.manifest.hidden = rest.hidden
+
+    def _read_files(self) -> None:
+        unnamed = set(self.manifest.unnamed)
+        returned = Returned(self._folder)
+        n_small_bytes = sum(n_bytes for n_bytes in self._sizes.values() if n_bytes < _INLINE_BYTES)
+        inline_bytes = _INLINE_BYTES if n_small_bytes <= _INLINE_BYTES else 1
+        with Bar("reading", max(1, sum(self._sizes.values()))) as bar:
+            for name, n_bytes in self._sizes.items():
+                path = self._folder / name
+                is_inline = n_bytes < inline_bytes
+                bar.begin(lambda: LABEL, n_bytes)
+                try:
+                    name.encode()  # a manifest cannot hold a name that is not valid UTF-8
+                    is_busy = name in unnamed and self._at - path.stat().st_mtime < _BUSY_SECONDS
+                    file = read_file(path, keeps_data=is_inline or is_busy, progress=bar.advance)
+                except (OSError, UnicodeError) as error:
+                    if name not in unnamed:
+                        self._leave(name, f"reading failed with {type(error).__name__}")
+                    continue
+                self._files[name] = file
+                data = None
+                if is_inline or not file.pieces:  # no content is empty
+                    data = file.data or b""
+                modified_at = file.modified_at
+                if name in returned.arrivals and not returned.is_unchanged(name):
+                    # It has replaced what a job wrote, so it is newer even if it is a restored backup.
+                    modified_at = max(modified_at, returned.arrivals[name].origin.finished_at)
+                self.manifest.files[name] = SentFile(file.content, modified_at, file.is_program, data)
 
     def _leave(self, name: str, reason: str) -> None:
         path = self._folder / os.path.expanduser(name)  # noqa: PTH111 - it raises no error
         size_bytes = None
         if os.path.isfile(path):  # noqa: PTH113 - as above
-            size_bytes = self._size(str(path))
+            size_bytes = path.stat().st_size
         self.manifest.left[name.encode(errors="replace").decode()] = LeftFile(reason, size_bytes)
 
     def _is_partial(self, folder: str, named: NamedPaths) -> bool:
@@ -239,31 +373,47 @@ class Shipment:
 
     def option(self, split: Split | None) -> Option:
         """Return the job's ``files`` option, and add the content that it refers to to `split`."""
-        if self._option is None:
-            packed = self.manifest.packed()
-            self._option = packed
-            if len(packed) >= _IN_ENVELOPE_BYTES:
-                source = Source.of(packed)
-                self._option = name_of(source)
-                self._parts[self._option] = Part(source, "the job's files")
+        if self._upload is None:
+            manifest = self.manifest
+            if self._is_in_place:  # the job uses the files where they are
+                manifest = Manifest(modules=manifest.modules)
+            self._upload = Upload(manifest, self._files, self._on_host(manifest))
         if split is not None:
-            split.parts |= self._parts
-        return self._option
+            split.parts |= self._upload.parts
+        return self._upload.option
+
+    def _on_host(self, manifest: Manifest) -> set[str]:
+        """Return the files that the job's directory seems to have already, if that saves much time."""
+        if self._host is None or self._total_bytes <= FILE_BYTES:
+            return set()
+        spare = self._wanted.uploads.union(manifest.unnamed)
+        versions = {
+            name: (size_of(file.content), file.modified_at)
+            for name, file in manifest.files.items()
+            if file.data is None and name not in spare
+        }
+        return self._host.matching_files(self._folder, versions)
 
     def content(self, name: str) -> bytes:
         """Return the bytes of one of the manifest's files."""
-        file = self.manifest.files[name]
-        if file.data is not None:
-            return file.data
-        return b"".join(self._parts[file.content].source)
+        file = self._files[name]
+        return b"".join(map(file.piece, range(len(file.pieces))))
 
     def identity(self) -> SentFiles:
         """Return what tells whether a later shipment has the same files and modules."""
-        files = {name: file.content for name, file in self.manifest.files.items()}
-        for module in self.manifest.modules.values():
+        manifest = self.manifest
+        files = {name: file.content for name, file in manifest.files.items()}
+        unnamed = dict.fromkeys([*manifest.listed, *manifest.unlisted], "")
+        unnamed |= {name: files.pop(name) for name in manifest.unnamed if name in files}
+        for module in manifest.modules.values():
             if module.file is not None:
                 files[module.file] = name_of(Source.of(module.source))
-        return SentFiles(at=self._at, files=files)
+                unnamed.pop(module.file, None)
+        return SentFiles(at=self._at, files=files, unnamed=unnamed)
+
+
+def _has_named_part(folder: str, named: NamedPaths) -> bool:
+    return any(name.startswith(f"{folder}/") for name in (*named.files, *named.groups))
 
 
 def _variables_named(texts: set[str]) -> set[str]:

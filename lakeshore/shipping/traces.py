@@ -69,7 +69,7 @@ class Tracer:
         paths: JobPaths,
         remember: Callable[[Any], None],
     ) -> None:
-        self._before = Snapshot(folder)
+        self.before = Snapshot(folder)
         self._near = near
         self._copies = copies
         self._paths = paths
@@ -81,12 +81,12 @@ class Tracer:
     def written(self) -> dict[str, os.stat_result]:
         """Return the files that the job wrote in or near its directory."""
         opened = [path for path in list(self._paths.opened) if path.startswith(self._near)]
-        changed = self._before.changed(opened, known=self._written_earlier)
+        changed = self.before.changed(opened, known=self._written_earlier)
         return {path: found for path, found in changed.items() if not self._copies.is_copy(path)}
 
     def found(self) -> set[str]:
         """Return the files that the job used, and that an earlier job has left on the host."""
-        existing = set(filter(self._before.has, list(self._paths.unsent))) - self._written_earlier
+        existing = set(filter(self.before.has, list(self._paths.unsent))) - self._written_earlier
         return {path for path in existing if not self._copies.is_copy(path)} | self._found_earlier
 
     def save(self) -> Traces:

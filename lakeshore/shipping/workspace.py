@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import glob
 import linecache
 import os
@@ -11,6 +12,7 @@ from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterator, Mapping
 from dataclasses import dataclass
 from importlib.util import decode_source
+from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -22,12 +24,22 @@ from lakeshore.shipping.cluster_sharing import STATE
 from lakeshore.shipping.hidden import how_to_send
 from lakeshore.shipping.host_copies import Copies
 from lakeshore.shipping.job_imports import importing
-from lakeshore.shipping.manifest import HIDDEN, FileOptions, LeftFile, Manifest, OpenContent, SentModule
-from lakeshore.shipping.moved_paths import Move, moved, relocate
+from lakeshore.shipping.manifest import (
+    HIDDEN,
+    MODEST_FILES,
+    FileOptions,
+    LeftFile,
+    Manifest,
+    OpenContent,
+    SentModule,
+)
+from lakeshore.shipping.moved_paths import Move, moved
+from lakeshore.shipping.moved_values import MoveCall, move_call
 from lakeshore.shipping.traces import JobPaths, Tracer
-from lakeshore.shipping.written_files import store_all
+from lakeshore.shipping.unsent_files import Stopped, UnsentFiles
 from lakeshore.text import some
-from lakeshore.tracking.accesses import Access, watching
+from lakeshore.tracking.accesses import Access, unobserved, watching, watching_events
+from lakeshore.tracking.patches import reporting_looks
 from lakeshore.tracking.reads import MOST_FILES
 
 if TYPE_CHECKING:
@@ -79,18 +91,26 @@ class HostedJob:
 
 
 @contextlib.contextmanager
-def workspace(job: HostedJob) -> Iterator[Callable[[object], None]]:
-    """Provide a job's files and modules. Yield a function that adjusts the paths in the job's function."""
+def workspace(job: HostedJob) -> Iterator[MoveCall]:
+    """Provide a job's files and modules. Yield a function that adjusts the paths in the job's call.
+
+    Raises
+    ------
+    TransportError
+        If the job lacks a file of the project, or would read an outdated version.
+    """
     folder = Path.cwd()
-    move = Move(job.submitted_from, str(folder))
-    moved.set(move)  # each job has its own context
     manifest, owner = _read(job, folder)
+    move = Move(job.submitted_from, str(folder), manifest.root, job.is_in_users_folder)
+    moved.set(move)  # each job has its own context
     state = job.root / STATE
     state.mkdir(exist_ok=True)
     changed = traces.changed_copies(job.remembered())
     copies = Copies(state, folder, manifest, is_users=job.is_in_users_folder, changed=changed)
-    with copies.placed(job.open_content, job.note), _importing(manifest.modules, folder, job.mount, owner):
+    with copies.placed(job.open_content, job.note), _importing(manifest, folder, job.mount, owner):
         _note_left(manifest.left, copies, job.note)
+        unsent = UnsentFiles(copies, manifest, move)
+        _fail_if_lacking(job, unsent)
         accesses = _Accesses(copies, folder, manifest)
         tracer = None
         # Many calls run in one directory at once, and each would store the files of all the others.
@@ -101,21 +121,43 @@ def workspace(job: HostedJob) -> Iterator[Callable[[object], None]]:
             tracer = Tracer(folder, near, copies, paths, job.remember)
         traces.current.set(tracer)
         try:
-            with watching(accesses.note):
-                yield lambda fn: relocate(fn, manifest.modules, move)
+            with (
+                reporting_looks(),
+                watching(accesses.note),
+                watching(unsent.note),
+                watching_events(unsent.note_event),
+            ):
+                yield functools.partial(move_call, modules=manifest.modules, move=move)
+        except Stopped:
+            pass  # it becomes an ordinary error below
         except Exception as error:
-            if _is_missing_file(error):
+            unsent.note_error(error)
+            if unsent.error() is None and _is_missing_file(error):
                 job.note(
                     "the job ran on another machine. If the missing file is on your own machine, "
-                    f"{_NAME_IT}, so that the file is sent with the job. If the file is large, {_COPY_IT}"
+                    f"{_NAME_IT}, so that the file is sent with the job. Alternatively, {_COPY_IT}"
                 )
-            raise
+            if unsent.error() is None:
+                raise
         finally:
             if not job.is_forked():
+                copies.adopt_written()
                 accesses.explain(job.note)
+                for text in unsent.notes():
+                    job.note(text)
                 if tracer is not None:
                     _report_found(job, folder, copies, tracer)
-                    _store_written(job, folder, copies, tracer, manifest)
+                    _store_written(job, copies, tracer)
+        _fail_if_lacking(job, unsent)
+
+
+def _fail_if_lacking(job: HostedJob, unsent: UnsentFiles) -> None:
+    error = unsent.error()
+    if error is not None:
+        if not job.options.get("is_call"):
+            # Earlier releases take a report without `found` for that of the written files.
+            job.report(WorkspaceReport(found=[], missing=sorted(filter(str.isprintable, unsent.missing))))
+        raise error
 
 
 def _read(job: HostedJob, folder: Path) -> tuple[Manifest, Hashable]:
@@ -142,14 +184,13 @@ def _report_found(job: HostedJob, folder: Path, copies: Copies, tracer: Tracer) 
         job.report(WorkspaceReport(found=[name for name in names if name.isprintable()]))
 
 
-def _store_written(job: HostedJob, folder: Path, copies: Copies, tracer: Tracer, manifest: Manifest) -> None:
+def _store_written(job: HostedJob, copies: Copies, tracer: Tracer) -> None:
     """Store and report the files that the job wrote in or near its directory."""
-    written = store_all(folder, tracer.written(), job.store)
-    if written:
-        sent = {
-            each.name: manifest.files[each.name].content for each in written if each.name in manifest.files
-        }
-        job.report(WorkspaceReport(written=list(map(list, written)), sent=sent, is_shared=copies.is_shared))
+    written = tracer.written()
+    copies.note_written(written)
+    report = tracer.before.report(written, copies.sent_contents(), job.store)
+    report["is_shared"] = copies.is_shared
+    job.report(report)
 
 
 class _Accesses:
@@ -174,15 +215,20 @@ class _Accesses:
         self._foreign: set[str] = set()
 
     def note(self, access: Access, path: str) -> None:
-        if access in ("read", "look", "append") and path not in self.sent and len(self.unsent) < MOST_FILES:
+        if (
+            access in ("read", "argument", "look", "append")
+            and path not in self.sent
+            and len(self.unsent) < MOST_FILES
+        ):
             self.unsent.add(path)
         if access == "read" and path in self._partial:
             self._listed.add(os.path.relpath(path, self._folder))
-        if access in ("read", "name", "write", "append") and path not in self.paths:
+        if access in ("read", "argument", "name", "write", "append") and path not in self.paths:
             if len(self.paths) < MOST_FILES:
                 self.paths.add(path)
-            if access != "write" and self._copies.is_foreign(path):
-                self._foreign.add(os.path.relpath(path, self._folder))
+            with unobserved():  # the ledger is no input of the job
+                if access != "write" and self._copies.is_foreign(path):
+                    self._foreign.add(os.path.relpath(path, self._folder))
 
     def explain(self, note: Callable[[str], None]) -> None:
         if self._listed:
@@ -232,9 +278,10 @@ def _is_missing_file(error: BaseException) -> bool:
 
 
 def _importing(
-    modules: Mapping[str, SentModule], folder: Path, mount: Mount | None, owner: Hashable
+    manifest: Manifest, folder: Path, mount: Mount | None, owner: Hashable
 ) -> contextlib.AbstractContextManager[None]:
     """Import the modules that were sent as if they were in `folder`, which other jobs share."""
+    modules = manifest.modules
     path = [""]
     if mount is not None:
         # The job's function must come from its git tree, so nothing may hide the packages of that tree.
@@ -249,7 +296,7 @@ def _importing(
             module = SentModule(file, module.source)
         in_folder[name] = module
     if modules:  # for the programs that the job starts; the worker restores its environment after each job
-        unpacked = str(_unpacked(modules))
+        unpacked = str(_unpacked(modules, _package_data(in_folder, manifest, folder)))
         path.insert(0, unpacked)
         os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, [unpacked, os.environ.get("PYTHONPATH")]))
     return importing(path, in_folder, owner=owner)
@@ -261,9 +308,20 @@ def _register_source(file: str, source: bytes) -> None:
         linecache.cache[file] = (len(source), None, decode_source(source).splitlines(True), file)
 
 
-def _unpacked(modules: Mapping[str, SentModule]) -> Path:
-    """Return a directory that contains these versions of the modules."""
-    version = short_id(Manifest(modules=dict(modules)).packed().hex())
+def _package_data(modules: Mapping[str, SentModule], manifest: Manifest, folder: Path) -> dict[str, str]:
+    """Return the paths of the files that were sent in packages, by their paths below an import root."""
+    data = {}
+    for name, module in modules.items():
+        if "." not in name and module.file is not None and module.file.endswith("__init__.py"):
+            inside = f"{os.path.relpath(Path(module.file).parent, folder)}/"
+            for file in islice((each for each in manifest.files if each.startswith(inside)), MODEST_FILES):
+                data[f"{name}/{file.removeprefix(inside)}"] = f"{folder}/{file}"
+    return data
+
+
+def _unpacked(modules: Mapping[str, SentModule], data: Mapping[str, str]) -> Path:
+    """Return a directory that contains these versions of the modules, and links to their packages' `data`."""
+    version = short_id(Manifest(modules=dict(modules)).packed().hex(), repr(sorted(data.items())))
     target = settings.read().home / "modules" / version
     if target.is_dir():
         return target
@@ -276,6 +334,10 @@ def _unpacked(modules: Mapping[str, SentModule]) -> Path:
                 place = top / module.import_path(name)
                 place.parent.mkdir(parents=True, exist_ok=True)
                 place.write_bytes(module.source)
+        for name, path in data.items():
+            with contextlib.suppress(FileExistsError):  # it is a module
+                (top / name).parent.mkdir(parents=True, exist_ok=True)
+                (top / name).symlink_to(path)
         with contextlib.suppress(OSError):  # another job has just done the same
             top.rename(target)
     return target

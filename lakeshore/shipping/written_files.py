@@ -1,4 +1,4 @@
-"""Find the files that a job wrote by comparing its directory before and after, and store them."""
+"""Find what a job changed by comparing its directory before and after, and store the files that it wrote."""
 
 from __future__ import annotations
 
@@ -7,12 +7,12 @@ import os
 import stat
 import time
 from collections import deque
-from collections.abc import Callable, Iterable, Set
+from collections.abc import Callable, Iterable, Mapping, Set
 from itertools import islice
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from lakeshore.operations.stored import Written, key_of
+from lakeshore.operations.stored import WorkspaceReport, Written, key_of
 from lakeshore.shipping.hidden import is_hidden
 from lakeshore.shipping.manifest import content_name
 
@@ -21,15 +21,24 @@ STORED_BYTES: Final = 1024 * 1024 * 1024
 """The limits for the files that are stored with one job. Other files remain only in its directory."""
 _MOST_ENTRIES: Final = 20_000
 _MOST_PER_FOLDER: Final = 5000
+"""The limits for what existed before a job. Anything that the job has added is always listed."""
 _TICK_SECONDS: Final = 0.02
 """How far file times may lag behind the clock."""
+_CLUTTER: Final = (".lakeshore", ".changed-", ".nfs", ".DS_Store")
+
+
+def is_reported(name: str) -> bool:
+    """Return whether a file counts as a job's work. A hidden one may, since Zarr keeps its metadata so."""
+    folder, _, last = name.rpartition("/")
+    return name.isprintable() and not is_hidden(folder) and not last.startswith(_CLUTTER)
 
 
 class _Scan(NamedTuple):
-    """The files nearest to the top of a directory. Other entries are in `is_listed`, true if fully read."""
+    """The files nearest to the top of a directory, its subdirectories, and those that were fully read."""
 
     files: dict[str, os.stat_result]
-    is_listed: dict[str, bool]
+    folders: set[str]
+    listed: set[str]
 
 
 class Snapshot:
@@ -39,6 +48,7 @@ class Snapshot:
         self._folder = folder
         self._at = time.time()
         self._before = _scan(folder)
+        self._after = self._before
 
     def has(self, path: str) -> bool:
         """Return whether a file existed before the job started."""
@@ -46,50 +56,99 @@ class Snapshot:
 
     def changed(self, others: Iterable[str], known: Set[str] = frozenset()) -> dict[str, os.stat_result]:
         """Return the new or modified files in the directory and among the `others`, and those in `known`."""
-        files = _scan(self._folder).files
-        for path in {*others, *known} - files.keys():
+        self._after = _scan(self._folder, since=self._at)
+        files = self._after.files
+        for path in {*others, *known, *self._before.files} - files.keys():
             with contextlib.suppress(OSError):
-                found = os.lstat(path)
+                found = Path(path).stat()
                 if stat.S_ISREG(found.st_mode):
                     files[path] = found
         return {
             path: found for path, found in files.items() if path in known or self._is_changed(path, found)
         }
 
+    def report(
+        self, written: dict[str, os.stat_result], sent: Mapping[str, str], store: Callable[[Path, str], bool]
+    ) -> WorkspaceReport:
+        """Store the files that `changed` has found, and return the report of all that the job has changed.
+
+        Parameters
+        ----------
+        sent : mapping
+            The content name of each file that was sent with the job.
+        """
+        files = store_all(self._folder, written, store)
+        existed = {*self._before.files, *self._before.folders}
+        existed.update(os.path.normpath(self._folder / name) for name in sent)
+        gone = {path for path in existed - self._after.files.keys() if not os.path.lexists(path)}
+        removed = self._names(gone)
+        touched = {*removed, *(file.name for file in files)}
+        return WorkspaceReport(
+            written=list(map(list, files)),
+            removed=removed,
+            created=self._names(filter(self._was_absent, self._after.folders - existed)),
+            sent={name: content for name, content in sent.items() if name in touched},
+        )
+
+    def _names(self, paths: Iterable[str]) -> list[str]:
+        names = (os.path.relpath(path, self._folder) for path in paths)
+        return sorted(filter(is_reported, names))
+
     def _is_changed(self, path: str, now: os.stat_result) -> bool:
         before = self._before.files.get(path)
         if before is not None:
-            return (before.st_size, before.st_mtime_ns) != (now.st_size, now.st_mtime_ns)
-        return self._was_absent(path) or now.st_ctime >= self._at - _TICK_SECONDS
+            return _version(before) != _version(now)
+        return self._was_absent(path) or _is_recent(now, self._at)
 
     def _was_absent(self, path: str) -> bool:
-        """Return whether the first scan would have found a file. The nearest directory it saw decides."""
+        """Return whether the first scan would have found a path. The nearest directory it saw decides."""
         for parent in map(str, Path(path).parents):
-            if parent in self._before.is_listed:
-                return self._before.is_listed[parent]
+            if parent in self._before.folders:
+                return parent in self._before.listed
         return False
 
 
-def _scan(folder: Path) -> _Scan:
-    scan = _Scan(files={}, is_listed={str(folder): False})
+def changed_since(folder: Path, since: float) -> list[Written]:
+    """Return the files that were modified since a time, for a job that was killed before it could report."""
+    # The copies of sent files have older modification times.
+    files = {path: found for path, found in _scan(folder, since).files.items() if found.st_mtime >= since}
+    return store_all(folder, files, lambda path, key: False)
+
+
+def _version(found: os.stat_result) -> tuple[int, int, int]:
+    return found.st_ino, found.st_size, found.st_mtime_ns  # a rename keeps the size and the time
+
+
+def _is_recent(found: os.stat_result, since: float) -> bool:
+    return found.st_ctime >= since - _TICK_SECONDS
+
+
+def _scan(folder: Path, since: float = float("inf")) -> _Scan:
+    """List a directory up to the limits, and all of each subdirectory that has changed `since` a time."""
+    scan = _Scan(files={}, folders={str(folder)}, listed=set())
     waiting = deque([str(folder)])
-    while waiting and len(scan.files) + len(scan.is_listed) < _MOST_ENTRIES:
+    while waiting:
         here = waiting.popleft()
+        most: int | None = _MOST_PER_FOLDER
         try:
+            if _is_recent(Path(here).stat(), since):
+                most = None
+            elif len(scan.files) + len(scan.folders) >= _MOST_ENTRIES:
+                continue
             with os.scandir(here) as listing:
-                entries = list(islice(listing, _MOST_PER_FOLDER))
+                entries = list(islice(listing, most))
         except OSError:
             continue
-        scan.is_listed[here] = len(entries) < _MOST_PER_FOLDER
+        if len(entries) != most:
+            scan.listed.add(here)
         for entry in entries:
-            is_visible = not is_hidden(entry.name)
             with contextlib.suppress(OSError):  # it has just been removed
-                if is_visible and entry.is_file(follow_symlinks=False):
+                if entry.is_file():
                     scan.files[entry.path] = entry.stat()
-                    continue
-                scan.is_listed[entry.path] = False
-                if is_visible and entry.is_dir(follow_symlinks=False):
-                    waiting.append(entry.path)
+                elif entry.is_dir() and not is_hidden(entry.name):
+                    scan.folders.add(entry.path)
+                    if not entry.is_symlink():
+                        waiting.append(entry.path)
     return scan
 
 
@@ -102,12 +161,13 @@ def store_all(
     room_bytes = STORED_BYTES
     n_stored = 0
     for name in sorted(names, key=lambda name: (name.count("/"), names[name].st_size, name)):
-        if is_hidden(name) or not name.isprintable():
+        if not is_reported(name):
             continue
         found = names[name]
         content = None
         fits = n_stored < STORED_FILES and found.st_size <= room_bytes
-        if fits and store(folder / name, key_of(name)):
+        may_be_secret = is_hidden(name) or (folder / name).is_symlink()
+        if fits and not may_be_secret and store(folder / name, key_of(name)):
             content = content_name(folder / name)
             room_bytes -= found.st_size
             n_stored += 1

@@ -1,7 +1,7 @@
 """Report the files and other inputs that code uses, through Python's audit events.
 
 Libraries that open files in C raise no audit event, so strings in the code that name a file also count.
-`lakeshore.tracking.patches` reports the calls for which Python has no event.
+`lakeshore.tracking.patches` and `lakeshore.tracking.native` report the calls that have no event.
 """
 
 from __future__ import annotations
@@ -25,14 +25,28 @@ from lakeshore.ids import NEW_ID_EVENT
 from lakeshore.tracking import stamps
 
 Access = Literal[
-    "read", "write", "append", "look", "name", "outside", "entropy", "setting", "import's setting"
+    "read",
+    "write",
+    "append",
+    "remove",
+    "mkdir",
+    "look",
+    "time",
+    "name",
+    "argument",
+    "database",
+    "outside",
+    "entropy",
+    "setting",
+    "import's setting",
 ]
 """The kind of an access.
 
-``look`` checks whether a file exists. ``name`` expands a path, which pandas, pyarrow and polars do before
-they open it in C. ``outside`` is an input that is not a file: the network, another program, a job, or
-`input`. ``entropy`` takes random bytes from the system. ``setting`` sets an environment variable, and
-``import's setting`` does so during an import."""
+``look`` checks whether a file exists, and ``time`` asks when it was changed. ``name`` expands a path, which
+pandas, pyarrow and polars do before they open it in C. ``argument`` is an existing file that a command names.
+``database`` precedes the ``read`` of a SQLite file. ``outside`` is an input that is not a file: the network,
+another program, a job, or `input`. ``entropy`` takes random bytes from the system. ``setting`` sets an
+environment variable, and ``import's setting`` does so during an import."""
 Listener = Callable[[Access, str], None]
 """Receives the kind of an access, and the path, the event or the environment variable that it concerns."""
 EventListener = Callable[[str, tuple[Any, ...]], None]
@@ -43,11 +57,15 @@ LONGEST_PATH: Final = 1024
 _OUTSIDE: Final = frozenset({"socket.connect", "builtins.input", NEW_ID_EVENT})
 COMMANDS: Final = {"subprocess.Popen": 1, "os.system": 0, "os.exec": 1, "os.posix_spawn": 1}
 """The events that start a program, each with the index of the command among its arguments."""
+COMMAND_ENDED: Final = "lakeshore.command_ended"
+"""The event for the end of a program, from `lakeshore.tracking.native`. It has no arguments."""
 _READS: Final = frozenset({"os.listdir", "os.scandir", "sqlite3.connect"})
-_EVENTS: Final = frozenset({"open", "os.rename", "os.putenv", *_OUTSIDE, *COMMANDS, *_READS})
-_CHANGES: Final = frozenset({"os.remove", "os.rmdir", "os.mkdir", "os.truncate", "os.link", "os.symlink"})
+_CHANGES: Final = frozenset({"os.rename", "os.remove", "os.rmdir", "os.mkdir", "os.truncate"})
+_UNREPORTED: Final = frozenset(
+    {"os.link", "os.symlink", "socket.getaddrinfo", "http.client.send", COMMAND_ENDED}
+)
 """The events that only an `EventListener` receives."""
-_ALL_EVENTS: Final = _EVENTS | _CHANGES
+_ALL_EVENTS: Final = frozenset({"open", "os.putenv", *_OUTSIDE, *COMMANDS, *_READS, *_CHANGES, *_UNREPORTED})
 _IMPORTERS: Final = ("importlib", "_frozen_importlib", "pkgutil", "pkg_resources")
 """Modules that list the directories of `sys.path` to find packages. These reads are not data inputs."""
 _WRITING: Final = os.O_WRONLY | os.O_RDWR
@@ -64,6 +82,8 @@ class _Pause:
 
 _listeners: list[Listener] = []
 _event_listeners: list[EventListener] = []
+_set_by_imports: dict[str, str] = {}
+"""The environment variables that still have the value which an import gave them."""
 _pause: ContextVar[_Pause | None] = ContextVar("lakeshore_unobserved", default=None)
 
 
@@ -71,7 +91,7 @@ _pause: ContextVar[_Pause | None] = ContextVar("lakeshore_unobserved", default=N
 def _install() -> None:
     with contextlib.suppress(Exception):  # such as a user without a home directory
         _not_the_users()  # it expands a path itself, which must not be reported
-    sys.addaudithook(_audit)  # Python cannot remove it again, so it does nothing without a listener
+    sys.addaudithook(audit)  # Python cannot remove it again, so it does nothing without a listener
     posix.after_fork(_listeners.clear)
     posix.after_fork(_event_listeners.clear)
 
@@ -132,7 +152,8 @@ def is_tracking_itself(caller: FrameType) -> bool:
     return caller.f_globals is globals() or caller.f_globals is vars(stamps)
 
 
-def _audit(event: str, arguments: tuple[Any, ...]) -> None:
+def audit(event: str, arguments: tuple[Any, ...]) -> None:
+    """Report an audit event to the listeners. This is the hook for `sys.addaudithook`."""
     # In this order: at exit, Python sets all three to None.
     if not (_listeners or _event_listeners) or event not in _ALL_EVENTS:
         return
@@ -143,34 +164,44 @@ def _audit(event: str, arguments: tuple[Any, ...]) -> None:
         for listener in tuple(_event_listeners):
             with contextlib.suppress(Exception):  # the other listeners still need the event
                 listener(event, arguments)
-        if event in _CHANGES:
+        if event in _UNREPORTED:
             return
         if event == "os.putenv":
-            _report_setting(os.fsdecode(arguments[0]))
+            _report_setting(*map(os.fsdecode, arguments))
         elif event in _OUTSIDE:
             report("outside", event)
         elif event in COMMANDS:
             report("outside", event)
             _report_command(arguments[COMMANDS[event]])
+        elif event in _CHANGES:
+            _report_change(event, arguments)
         else:
             is_import = str(caller.f_globals.get("__name__")).startswith(_IMPORTERS)
             _report_file(event, arguments, is_import=is_import)
 
 
-def _report_setting(name: str) -> None:
-    if is_importing():
+def _report_setting(name: str, value: str) -> None:
+    # `mock.patch.dict`, which Datasets uses, ends by setting every variable again.
+    if is_importing() or _set_by_imports.get(name) == value:
+        _set_by_imports[name] = value
         report("import's setting", name)
     else:
+        _set_by_imports.pop(name, None)
         report("setting", name)
+
+
+def texts_of(command: Any) -> list[str]:
+    """Return the arguments of the command in one of the events of `COMMANDS`."""
+    if isinstance(command, (str, bytes, os.PathLike)):
+        command = [command]
+    return [os.fsdecode(argument) for argument in command]
 
 
 def _report_command(command: Any) -> None:
     """Report the files that a command names, and the directories in which it expands a pattern."""
-    if isinstance(command, (str, bytes, os.PathLike)):
-        command = [command]
-    texts = [os.fsdecode(argument) for argument in command]
+    texts = texts_of(command)
     for path in named_in(texts):
-        report("read", path)
+        report("argument", path)
     for word in " ".join(texts).split():
         if "*" in word:
             folder = Path(word.strip("'\"")).parent.absolute()
@@ -178,14 +209,27 @@ def _report_command(command: Any) -> None:
                 report("read", str(folder))
 
 
+def _report_change(event: str, arguments: tuple[Any, ...]) -> None:
+    changes: list[tuple[Access, Any]]
+    if event == "os.truncate":
+        changes = [("write", arguments[0])]
+    elif arguments[-1] not in (-1, None):  # the path is relative to a descriptor, as in `shutil.rmtree`
+        return
+    elif event == "os.rename":
+        changes = [("remove", arguments[0]), ("write", arguments[1])]
+    elif event == "os.mkdir":
+        changes = [("mkdir", arguments[0])]
+    else:
+        changes = [("remove", arguments[0])]
+    for access, target in changes:
+        path = os.path.abspath(os.fsdecode(target))  # noqa: PTH100 - without resolving links
+        if is_users_file(path):
+            report(access, path)
+
+
 def _report_file(event: str, arguments: tuple[Any, ...], *, is_import: bool) -> None:
     target = arguments[0]
-    flags = os.O_RDONLY
-    if event == "open":
-        flags = arguments[2]
-    elif event == "os.rename":
-        target = arguments[1]
-        flags = os.O_WRONLY
+    flags = arguments[2] if event == "open" else os.O_RDONLY
     if isinstance(target, int):  # a descriptor, whose file was reported when it was opened
         return
     if target is None:  # `os.listdir()` without an argument
@@ -197,12 +241,24 @@ def _report_file(event: str, arguments: tuple[Any, ...], *, is_import: bool) -> 
             return
         if path.endswith(".pyc"):
             path = importlib.util.source_from_cache(path)
-    if not is_users_file(path) or flags & _OF_FOLDER:
+    if not is_users_file(path):
         return
+    if event == "sqlite3.connect":  # whether it writes is only known afterwards
+        report("database", path)
+    for access in accesses_of(flags):
+        report(access, path)
+
+
+def accesses_of(flags: int) -> list[Access]:
+    """Return what opening a file with these flags of `os.open` amounts to."""
+    found: list[Access] = []
+    if flags & _OF_FOLDER:
+        return found
     if not flags & _WITHOUT_OLD_CONTENT:
-        report("read", path)
+        found.append("read")
     if flags & _WRITING:
-        report("append" if flags & os.O_APPEND else "write", path)
+        found.append("append" if flags & os.O_APPEND else "write")
+    return found
 
 
 def is_in_background() -> bool:

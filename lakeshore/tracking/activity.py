@@ -27,8 +27,10 @@ class Activity:
         The environment variables that modules have set. All statements of a notebook share this set.
     read : dict
         The stamp of each file that it read, or None for one that is missing.
-    written : set of str
-        The files that it wrote.
+    imported : dict
+        The same for the files that were read during imports: the user's modules, and what they load.
+    written, replaced : set of str
+        The files that it wrote or removed, and those of them to which it did not merely append.
     has_unknown_inputs : bool
         Whether it used the network, another program, a job or `input`, or read too many files to record.
     has_entropy : bool
@@ -37,7 +39,9 @@ class Activity:
 
     set_by_imports: set[str]
     read: dict[str, Stamp | None] = field(default_factory=dict)
+    imported: dict[str, Stamp | None] = field(default_factory=dict)
     written: set[str] = field(default_factory=set)
+    replaced: set[str] = field(default_factory=set)
     has_unknown_inputs: bool = False
     has_entropy: bool = False
     _thread: int = field(default_factory=threading.get_ident)
@@ -54,15 +58,20 @@ class Activity:
                 self.has_entropy = True
         elif subject != NEW_ID_EVENT and accesses.is_in_background():
             return  # our threads also submit the statement's jobs
-        elif access in ("write", "append"):
+        elif access in ("write", "append", "remove"):
             self.written.add(subject)
-        elif access in ("read", "outside"):
+            if access != "append":
+                self.replaced.add(subject)
+        elif access in ("read", "argument", "outside"):
             self._note_input(access, subject)
 
     def _note_input(self, access: Access, subject: str) -> None:
-        if subject in self.read or subject in self.written or accesses.is_importing():
+        if subject in self.read or subject in self.written:
             return
-        if access == "outside" or len(self.read) >= _MOST_FILES:
+        if accesses.is_importing():
+            if access == "read" and len(self.imported) < _MOST_FILES:
+                self.imported[subject] = stamp_of(subject, hashed_bytes=_HASHED_BYTES)
+        elif access == "outside" or len(self.read) >= _MOST_FILES:
             self.has_unknown_inputs = True
         else:
             self.read[subject] = stamp_of(subject, hashed_bytes=_HASHED_BYTES)

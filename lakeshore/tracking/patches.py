@@ -68,6 +68,8 @@ def _add_looks(patches: Patches) -> None:
         for name in ("exists", "isfile", "isdir"):
             _patch(patches, owner, name, look)
         _patch(patches, owner, "getsize", functools.partial(_reporting, "read"))
+        for name in ("getmtime", "getctime"):
+            _patch(patches, owner, name, functools.partial(_reporting, "time"))
     _patch(patches, os.path, "expanduser", functools.partial(_reporting, "name"))
     for name in ("exists", "is_file", "is_dir"):
         _patch(patches, Path, name, look)

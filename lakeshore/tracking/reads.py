@@ -1,15 +1,21 @@
-"""Record how a job uses files, so that a later run can detect a stale result."""
+"""Record how a job uses files, so that a later run can detect a stale result.
+
+An access that Python reports is certainly the job's. One that was only *observed* in a directory may be that
+of any program. An observed change to one of the job's inputs may therefore be the user's edit, so that file
+keeps the stamp with which it was read.
+"""
 
 from __future__ import annotations
 
+import contextlib
 import os
-import threading
 from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
 from itertools import islice
-from typing import Final, NamedTuple
+from typing import Final
 
 from lakeshore.locks import Lock
-from lakeshore.tracking import accesses
+from lakeshore.tracking import stamps
 from lakeshore.tracking.accesses import Access
 from lakeshore.tracking.stamps import FileUse, Stamp, stamp_of
 
@@ -18,20 +24,53 @@ MOST_FILES: Final = 200_000
 HASHED_BYTES: Final = 512 * 1024 * 1024
 """The total bytes per job that get a digest. Further files have only their size and time."""
 TOO_MANY: Final = ""
-"""The path that is recorded if the job read more than `MOST_FILES` files."""
+"""The path that is recorded if the job used more than `MOST_FILES` files."""
 _SENT_AT_ONCE: Final = 100
-"""The number of files that are each sent without delay. Later ones are sent together."""
-_SEND_SECONDS: Final = 1.0
+"""The number of files that are each sent without delay. Later ones wait for `Reads.flush`."""
+_MOST_TIMED: Final = 10_000
 
 
-class Recorded(NamedTuple):
-    """What an attempt has recorded, for the attempt that continues it. The fields are those of `Reads`."""
+@dataclass(slots=True)
+class Recorded:
+    """What a job has recorded so far, by path. An attempt that resumes continues with it.
 
-    read: dict[str, Stamp | None]
-    written: dict[str, Access]
-    looked_at: set[str]
-    named: dict[str, Stamp | None]
-    set_by_imports: set[str]
+    Attributes
+    ----------
+    read : dict
+        The stamp of each input from before it was first read, or None for a missing one.
+    written, observed : set of str
+        What the job has certainly written or removed, and what some program has.
+    created : set of str
+        Those of them that did not exist before, so that their absence at the end is no result.
+    named : dict
+        The first stamp of each file that the cell names. C code may use it without being observed.
+    databases : set of str
+        The SQLite files that the job has opened. Changes to them are its own.
+    timed : dict
+        The stamps of the files whose times the job may have used.
+    others : dict
+        The uses that apply unless the path is one of the above.
+    set_by_imports : set of str
+        The environment variables that modules have set while they were imported.
+    """
+
+    read: dict[str, Stamp | None] = field(default_factory=dict)
+    written: set[str] = field(default_factory=set)
+    observed: set[str] = field(default_factory=set)
+    created: set[str] = field(default_factory=set)
+    named: dict[str, Stamp | None] = field(default_factory=dict)
+    databases: set[str] = field(default_factory=set)
+    timed: dict[str, Stamp | None] = field(default_factory=dict)
+    others: dict[str, FileUse] = field(default_factory=dict)
+    set_by_imports: set[str] = field(default_factory=set)
+
+    def has_changed(self, path: str) -> bool:
+        """Return whether a path was written or removed during the job."""
+        return path in self.written or path in self.observed
+
+    def copy(self) -> Recorded:
+        """Return a copy that later accesses do not change."""
+        return Recorded(*(getattr(self, name).copy() for name in self.__slots__))
 
 
 class Reads:
@@ -42,172 +81,362 @@ class Reads:
     send : callable
         Receives uses by path while the job runs, so that a new kernel can check a job that has not finished.
         A later use of a path replaces an earlier one.
-    texts : iterable of str
-        Strings in the cell and its variables. The files that they name may be read without an audit event.
+    named : iterable of str
+        The paths that the cell and its variables name, whether or not they exist.
+    uses_times : bool
+        Whether the cell's code asks for the times of files in a way that cannot be observed.
 
     Attributes
     ----------
-    set_by_imports : set of str
-        The environment variables that modules have set while they were imported.
+    refresh : callable
+        Records the accesses that an observer has not passed on yet.
     """
 
-    def __init__(self, send: Callable[[dict[str, FileUse]], None], texts: Iterable[str]) -> None:
-        self.set_by_imports: set[str] = set()
+    def __init__(
+        self, send: Callable[[dict[str, FileUse]], None], named: Iterable[str], *, uses_times: bool = False
+    ) -> None:
+        self.refresh: Callable[[], None] = lambda: None
         self._send = send
+        self._uses_times = uses_times
         self._lock = Lock()
         self._room = HASHED_BYTES
-        self._read: dict[str, Stamp | None] = {}
-        self._written: dict[str, Access] = {}
-        self._looked_at: set[str] = set()
+        self._record = Recorded()
+        self._open: dict[str, Stamp | None] = {}
         self._unsent: dict[str, FileUse] = {}
-        self._timer: threading.Timer | None = None
-        self._named = {path: self._stamp(path) for path in accesses.named_in(texts)}
+        self._in_use = stamps.open_files()
+        for path in named:
+            self._record.named[path] = self._stamp(path)
+            self._report(path, FileUse("maybe", self._record.named[path]))
+            self._note_times(path)
+
+    @property
+    def set_by_imports(self) -> set[str]:
+        """The environment variables that modules have set while they were imported."""
+        return self._record.set_by_imports
+
+    def written(self) -> set[str]:
+        """Return the paths that the job has certainly written or removed."""
+        return self._record.written | self._record.databases
 
     def _stamp(self, path: str) -> Stamp | None:
-        stamp = stamp_of(path, hashed_bytes=self._room)
+        identity = stamps.identity_of(path)
+        if identity in self._in_use:
+            stamp = stamps.stamp_of_open(path, self._in_use[identity], hashed_bytes=self._room)
+        else:
+            stamp = stamp_of(path, hashed_bytes=self._room)
         if stamp is not None and stamp.digest is not None:
             self._room -= stamp.size_bytes
         return stamp
 
     def note(self, access: Access, path: str) -> None:
-        """Record one access. This is the listener for `accesses.watching`."""
+        """Record one of the job's accesses. This is the listener for `accesses.watching`."""
+        record = self._record
         if access == "read":
             self._note_read(path)
-        elif access in ("write", "append"):
-            self._note_write(access, path)
-        elif access == "look" and len(self._looked_at) < MOST_FILES:
-            self._looked_at.add(path)
-        elif access == "name":
+        elif access in ("write", "append", "remove"):
+            self._note_write(path, FileUse("unused" if access == "remove" else "changing"))
+        elif access == "mkdir":
+            self._note_if_new(path)
+            self.note_look(path, exists=True)
+        elif access == "look":
+            self.note_look(path, exists=os.path.lexists(path))
+        elif access == "time":
+            self._note_time(path)
+        elif access == "database":
+            record.databases.add(path)
+        elif access in ("name", "argument"):
             self._note_name(path)
         elif access == "import's setting":
-            self.set_by_imports.add(path)
+            record.set_by_imports.add(path)
         elif access == "setting":
-            self.set_by_imports.discard(path)
+            record.set_by_imports.discard(path)
+
+    def _is_full(self, paths: set[str] | dict[str, Stamp | None] | dict[str, FileUse]) -> bool:
+        if len(paths) < MOST_FILES:
+            return False
+        if TOO_MANY not in self._record.others:
+            self._note_other(TOO_MANY, FileUse("read"), is_bounded=False)
+        return True
 
     def _note_read(self, path: str) -> None:
-        if path in self._written or path in self._read:  # what the job wrote itself is no input
+        record = self._record
+        # What the job wrote itself is no input.
+        if path in record.read or record.has_changed(path) or self._is_full(record.read):
             return
-        if len(self._read) >= MOST_FILES:
-            path = TOO_MANY
-            if path in self._read:
-                return
-        stamp = self._named.get(path) or self._stamp(path)
-        self._read[path] = stamp
-        self._report(path, FileUse("read", stamp))
+        stamp = record.named.get(path) or self._stamp(path)
+        record.read[path] = stamp
+        self._report(path, FileUse("read", stamp), is_urgent=True)
+        self._note_times(path)
 
-    def _note_write(self, access: Access, path: str) -> None:
-        if path in self._written:
+    def _note_write(self, path: str, use: FileUse) -> None:
+        record = self._record
+        if path in record.written and use.kind == "changing":
             return
-        self._written[path] = access
-        if path in self._read:  # otherwise the job's own change would look like somebody else's
-            self._report(path, FileUse("changing"))
+        if not self._is_full(record.written):
+            self._note_if_new(path)
+            record.written.add(path)
+            # The job's own change must not look like somebody else's to a kernel that attaches.
+            self._report(path, use, is_urgent=path in record.read or path in record.named)
+
+    def _note_if_new(self, path: str) -> None:
+        if not self._record.has_changed(path) and not os.path.lexists(path):
+            self._record.created.add(path)
+
+    def note_look(self, path: str, *, exists: bool) -> None:
+        """Record that the job has checked whether a path exists."""
+        known = self._record.others.get(path)
+        if known is None or (exists and known == FileUse("read")):
+            self._note_other(path, FileUse("exists" if exists else "read"))
+
+    def _note_time(self, path: str) -> None:
+        record = self._record
+        if path not in record.timed and not record.has_changed(path) and not self._is_full(record.timed):
+            record.timed[path] = stamps.time_stamp_of(path)
+            self._report(path, FileUse("read", record.timed[path]))
+
+    def _note_times(self, path: str) -> None:
+        """Record the times of a file or of a directory's entries, if the cell may ask for them."""
+        if not self._uses_times:
+            return
+        try:
+            paths = [f"{path}{os.sep}{name}" for name in stamps.names_in(path)]
+        except NotADirectoryError:
+            paths = [path]
+        except OSError:
+            return
+        for each in islice(paths, _MOST_TIMED):
+            self._note_time(each)
 
     def _note_name(self, path: str) -> None:
-        if path in self._named or len(self._named) >= MOST_FILES:
+        record = self._record
+        if path in record.named or record.has_changed(path) or len(record.named) >= MOST_FILES:
             return
-        stamp = self._stamp(path)
+        stamp = stamp_of(path)  # reading it now would be observed as the job's own access
         if stamp is not None and not stamp.is_folder:
-            self._named[path] = stamp
+            record.named[path] = stamp
 
-    def _report(self, path: str, use: FileUse) -> None:
+    def _note_other(self, path: str, use: FileUse, *, is_bounded: bool = True) -> None:
+        record = self._record
+        if is_bounded and self._is_full(record.others):
+            return
+        record.others[path] = use
+        if path not in record.read and path not in record.timed and not record.has_changed(path):
+            self._report(path, use, is_urgent=use.kind == "unverified")
+
+    def note_unverified(self, what: str) -> None:
+        """Record an input that cannot be checked later, as a phrase such as "the network"."""
+        if what not in self._record.others:
+            self._note_other(what, FileUse("unverified"), is_bounded=False)
+
+    def note_possible(self, path: str, stamp: Stamp | None = None) -> None:
+        """Record a file that the job may read without being observed."""
+        self._note_other(path, FileUse("maybe", stamp or stamp_of(path)))
+
+    def note_pattern(self, pattern: str) -> None:
+        """Record the matches of a glob pattern that the job may expand without being observed."""
+        matches = stamps.matches_of(pattern)
+        if matches:
+            self._note_other(pattern, FileUse("pattern", stamps.stamp_of_names(matches)))
+
+    def note_unobserved(self, folders: Iterable[str], started_ns: int, ended_ns: int | None = None) -> None:
+        """Record directories below which the job may use any file without being observed."""
+        for folder in folders:
+            # The separator keeps this apart from the other uses of the directory.
+            self._note_other(folder + os.sep, FileUse("tree", period=(started_ns, ended_ns or started_ns)))
+
+    def note_ambiguous(self, path: str) -> None:
+        """Record a changed file that may be an output, or an input that somebody has edited."""
+        self._note_other(path, FileUse("ambiguous"))
+
+    def note_unused(self, path: str) -> None:
+        """Withdraw `note_possible`."""
+        self._note_other(path, FileUse("unused"))
+
+    def note_open(self, path: str) -> None:
+        """Record that some program has a file open, which it may still turn out to write."""
+        record = self._record
+        if path not in self._open and path not in record.read and not record.has_changed(path):
+            self._open[path] = record.named.get(path) or stamp_of(path)
+            self._report(path, FileUse("maybe", self._open[path]))
+
+    def is_open(self, path: str) -> bool:
+        """Return whether `note_open` has recorded a file."""
+        return path in self._open
+
+    def note_observed_read(self, path: str) -> None:
+        """Record that some program has read a file."""
+        record = self._record
+        if path in record.read or record.has_changed(path):
+            return
+        first = self._open.get(path) or record.named.get(path)
+        now = stamp_of(path)
+        if first is not None and (now is None or not now.has_size_and_time_of(first)):
+            record.read[path] = first  # it has been replaced since it was opened
+            self._report(path, FileUse("read", first))
+            return
+        if first is not None and first.digest is None:
+            record.named.pop(path, None)
+        if first is not None:
+            self._in_use = stamps.open_files()
+        self._note_read(path)
+
+    def note_observed_listing(self, folder: str) -> None:
+        """Record that some program has listed a directory."""
+        known = self._record.others.get(folder)
+        if (known is None or known.kind != "maybe") and not self._record.has_changed(folder):
+            self.note_possible(folder)
+            self._note_times(folder)
+
+    def note_observed_change(self, path: str, *, is_new: bool = False) -> None:
+        """Record that some program has written or removed a path."""
+        record = self._record
+        if path in record.databases:
+            self._note_write(path, FileUse("changing"))
+        if record.has_changed(path) or self._is_full(record.observed):
+            return
+        record.observed.add(path)
+        if is_new:
+            record.created.add(path)
+        if path not in record.read:
+            self._report(path, FileUse("unused"), is_urgent=path in record.named)
+            return
+        before = record.read[path]
+        now = stamp_of(path)
+        if before is not None and now is not None and now.has_size_and_time_of(before):
+            record.others[path] = FileUse("ambiguous")  # the stamp was taken too late
+
+    def _report(self, path: str, use: FileUse, *, is_urgent: bool = False) -> None:
         with self._lock:
             self._unsent[path] = use
-            if len(self._read) > _SENT_AT_ONCE:
-                if self._timer is None:
-                    self._timer = threading.Timer(_SEND_SECONDS, self._flush)
-                    self._timer.daemon = True
-                    self._timer.start()
-                return
-        self._flush()
+        if is_urgent and len(self._record.read) <= _SENT_AT_ONCE:
+            self.flush()
 
-    def _flush(self) -> None:
-        with self._lock:
+    def flush(self) -> None:
+        """Send the uses that are waiting."""
+        with self._lock:  # also while sending, so that a later use of a path cannot overtake this one
             unsent = self._unsent
             self._unsent = {}
-            self._timer = None
-        if unsent:
-            self._send(unsent)
+            if unsent:
+                self._send(unsent)
 
     def recorded(self) -> Recorded:
         """Return a copy of what has been recorded so far."""
-        return Recorded(
-            read=self._read.copy(),
-            written=self._written.copy(),
-            looked_at=self._looked_at.copy(),
-            named=self._named.copy(),
-            set_by_imports=self.set_by_imports.copy(),
-        )
+        self.refresh()
+        return self._record.copy()
 
     def inherit(self, earlier: Recorded) -> None:
         """Continue the record of an earlier attempt, and send it again, since a reader sees only the last."""
+        record = self._record
         # A named file that did not exist at first is one that the job has written since.
-        self._named = earlier.named
-        self._read |= earlier.read
-        self._written |= earlier.written
-        self._looked_at |= earlier.looked_at
-        self.set_by_imports |= earlier.set_by_imports
+        record.named = earlier.named
+        record.read |= earlier.read
+        record.written |= earlier.written
+        record.observed |= earlier.observed
+        record.created |= earlier.created
+        record.databases |= earlier.databases
+        record.timed |= earlier.timed
+        record.others |= earlier.others
+        record.set_by_imports |= earlier.set_by_imports
+        uses = record.others | {path: FileUse("read", stamp) for path, stamp in record.read.items()}
+        uses |= dict.fromkeys(record.observed - record.read.keys(), FileUse("unused"))
+        uses |= dict.fromkeys(record.written, FileUse("changing"))
         with self._lock:
-            for path, stamp in earlier.read.items():
-                is_changing = path in self._written
-                self._unsent[path] = FileUse("changing") if is_changing else FileUse("read", stamp)
-        self._flush()
+            self._unsent |= uses
+        self.flush()
 
     def rest(self) -> dict[str, FileUse]:
         """Return the uses that have not been sent, including those that are only known at the end."""
         with self._lock:
-            if self._timer is not None:
-                self._timer.cancel()
             unsent = self._unsent
             self._unsent = {}
-        return unsent | self._looks() | self._unopened() | self._writes() | self._final_reads()
-
-    def _looks(self) -> dict[str, FileUse]:
-        """Return the uses of the files that the job only checked for."""
-        uses = {}
-        for path in self._looked_at.difference(self._read, self._written):
-            if os.path.lexists(path):
-                uses[path] = FileUse("exists")
-            else:
-                uses[path] = FileUse("read", None)
+        self._in_use = stamps.open_files()
+        record = self._record.copy()
+        uses = unsent | self._unobserved(record) | self._listings(record) | self._changes(record)
+        with_changes = set(map(_parent, record.written | record.observed))
+        for path, stamp in record.timed.items():
+            if path in with_changes:  # the job's own files have changed the time of this directory
+                uses[path] = FileUse("read", stamps.time_stamp_of(path))
+            elif not record.has_changed(path):
+                uses[path] = FileUse("read", stamp)
         return uses
 
-    def _unopened(self) -> dict[str, FileUse]:
-        """Return the uses of the files that the job named but did not open in Python. C code may have."""
+    def _unobserved(self, record: Recorded) -> dict[str, FileUse]:
+        """Return the uses of the files that the job named, but was not seen to use."""
         uses = {}
-        for path, before in self._named.items():
-            if path in self._read or path in self._written:
+        for path, before in record.named.items():
+            if path in record.read or record.has_changed(path) or _is_ambiguous(record, path):
                 continue
             now = stamp_of(path)
             if now is None:
-                uses[path] = FileUse("read", None)
-            elif before is not None and now.has_size_and_time_of(before):
-                uses[path] = FileUse("read", before)
-            else:
+                uses[path] = record.others.get(path, FileUse("read" if before else "maybe"))
+            elif before is None or not now.has_size_and_time_of(before):
                 uses[path] = FileUse("output", self._stamp(path) or now)
+            else:
+                uses[path] = FileUse("read", before if before.digest else self._stamp(path))
         return uses
 
-    def _writes(self) -> dict[str, FileUse]:
-        """Return the uses of the files that the job wrote and that still exist."""
+    def _changes(self, record: Recorded) -> dict[str, FileUse]:
+        """Return the final state of what was written or removed."""
         uses = {}
-        for path, access in islice(self._written.copy().items(), MOST_FILES):
-            if access == "append" and os.path.lexists(path):  # a log, which other runs extend as well
-                uses[path] = FileUse("exists")
+        for path in record.written | record.observed:
+            before = record.read.get(path)
+            if path not in record.written and before is not None:
+                uses[path] = record.others[path] if _is_ambiguous(record, path) else FileUse("read", before)
                 continue
             now = self._stamp(path)
-            if now is not None:
-                uses[path] = FileUse("read" if path in self._read else "output", now)
+            if now is None:
+                uses[path] = FileUse("unused" if path in record.created else "read")
+            elif now.is_folder:
+                uses[path] = FileUse("exists")
+            else:
+                uses[path] = FileUse("read" if before is not None else "output", now)
         return uses
 
-    def _final_reads(self) -> dict[str, FileUse]:
-        """Return the final state of the directories that the job listed, and of the inputs that it removed.
-
-        The job may have changed these itself, which must not make its result stale.
-        """
+    def _listings(self, record: Recorded) -> dict[str, FileUse]:
+        """Return the uses of directories and patterns. The job's own new files must not make it stale."""
+        with_inputs = {_parent(path) for path in record.read if path not in record.written}
+        with_outputs = set(map(_parent, record.written))
+        listed = {path: FileUse("read", stamp) for path, stamp in record.read.items()}
         uses = {}
-        for path, before in self._read.copy().items():
-            if before is None or path in self._written:
-                continue
-            now = stamp_of(path)
-            if before.is_folder or now is None:
-                uses[path] = FileUse("read", now)
+        for path, use in (record.others | listed).items():
+            if use.kind == "pattern":
+                uses[path] = _use_of_pattern(path, record)
+            elif use.kind == "exists" and not os.path.lexists(path):  # such as a temporary directory
+                uses[path] = FileUse("unused")
+            elif use.stamp is not None and (use.stamp.is_folder or use.kind == "read"):
+                now = stamp_of(path)
+                if now is None and _was_removed(path, record):
+                    uses[path] = FileUse("read")
+                elif use.stamp.is_folder and path in with_inputs and path not in with_outputs:
+                    uses[path] = FileUse("read", use.stamp)  # a file that was added meanwhile is new data
+                elif use.stamp.is_folder and path in with_outputs and path not in with_inputs:
+                    uses[path] = FileUse("maybe", now)  # loggers list it to number their own directory
+                elif use.stamp.is_folder:
+                    uses[path] = FileUse(use.kind, now)
         return uses
+
+
+def _parent(path: str) -> str:
+    return path.rpartition(os.sep)[0]
+
+
+def _is_ambiguous(record: Recorded, path: str) -> bool:
+    return record.others.get(path) == FileUse("ambiguous")
+
+
+def _was_removed(path: str, record: Recorded) -> bool:
+    """Return whether the job has removed or renamed one of the directories above a path."""
+    while path:
+        if path in record.written:
+            return True
+        path = _parent(path)
+    return False
+
+
+def _use_of_pattern(pattern: str, record: Recorded) -> FileUse:
+    with contextlib.suppress(OSError):
+        matches = stamps.matches_of(pattern)
+        inputs = [path for path in matches if not record.has_changed(path)]
+        if any(path in record.read or path in record.others for path in inputs):
+            return FileUse("pattern", stamps.stamp_of_names(matches))
+    return FileUse("unused")

@@ -2,16 +2,23 @@
 
 from __future__ import annotations
 
+import contextlib
+import glob
 import os
 import stat
+from collections.abc import Iterator
+from itertools import islice
 from typing import Any, Final, Literal, NamedTuple
 
 from blake3 import blake3
 
+UseKind = Literal[
+    "read", "exists", "output", "changing", "maybe", "pattern", "tree", "ambiguous", "unverified", "unused"
+]
+
 _DIGEST_BYTES: Final = 16
 _PIECE_BYTES: Final = 1 << 20
-_CLUTTER: Final = (".", "__pycache__")
-"""Prefixes of the directory entries that editors and Python create."""
+_MOST_MATCHES: Final = 100_000
 
 
 class Stamp(NamedTuple):
@@ -50,7 +57,7 @@ def stamp_of(path: str, *, hashed_bytes: float = -1) -> Stamp | None:
     try:
         found = os.stat(path)  # noqa: PTH116 - see the docstring
         if stat.S_ISDIR(found.st_mode):
-            return Stamp(0, None, _digest_of_folder(path))
+            return stamp_of_names(names_in(path))
         digest = None
         if stat.S_ISREG(found.st_mode) and found.st_size <= hashed_bytes:
             digest = _digest_of_file(path)
@@ -59,12 +66,82 @@ def stamp_of(path: str, *, hashed_bytes: float = -1) -> Stamp | None:
     return Stamp(found.st_size, found.st_mtime_ns, digest)
 
 
-def _digest_of_folder(path: str) -> bytes:
-    names = os.listdir(path)  # noqa: PTH208 - see `stamp_of`
-    # Saving or copying a notebook does not change the data beside it.
-    data = [name for name in names if not name.startswith(_CLUTTER) and not name.endswith(".ipynb")]
-    listing = os.fsencode("\0".join(sorted(data)))
-    return blake3(listing).digest(_DIGEST_BYTES)
+def time_stamp_of(path: str) -> Stamp | None:
+    """Return a stamp that is compared by its size and time, even for a directory."""
+    try:
+        found = os.stat(path)  # noqa: PTH116 - see `stamp_of`
+    except OSError:
+        return None
+    return Stamp(found.st_size, found.st_mtime_ns, None)
+
+
+def has_digest_of(path: str, stamp: Stamp) -> bool:
+    """Return whether a path has the content of a stamp. A file that has grown is not read."""
+    now = stamp_of(path, hashed_bytes=stamp.size_bytes)
+    return now is not None and now.digest is not None and now.digest == stamp.digest
+
+
+def is_clutter(name: str) -> bool:
+    """Return whether editors, Jupyter or Python create entries of this name beside the user's data."""
+    return name.startswith((".", "__pycache__")) or name.endswith((".ipynb", "~"))
+
+
+def names_in(folder: str) -> list[str]:
+    """Return the names in a directory, without the clutter."""
+    return [name for name in os.listdir(folder) if not is_clutter(name)]  # noqa: PTH208 - see `stamp_of`
+
+
+def matches_of(pattern: str) -> list[str]:
+    """Return the paths that a glob pattern matches, without the clutter."""
+    found = islice(glob.iglob(pattern), _MOST_MATCHES)  # noqa: PTH207 - the pattern is absolute
+    return [path for path in found if not is_clutter(path.rpartition(os.sep)[2])]
+
+
+def stamp_of_names(names: list[str]) -> Stamp:
+    """Return the stamp of a directory or a pattern that has these names."""
+    listing = os.fsencode("\0".join(sorted(names)))
+    return Stamp(0, None, blake3(listing).digest(_DIGEST_BYTES))
+
+
+def open_descriptors() -> Iterator[tuple[int, os.stat_result]]:
+    """Yield the file descriptors of this process. On Windows there are none."""
+    with contextlib.suppress(OSError):
+        for name in os.listdir("/dev/fd"):  # noqa: PTH208 - see `stamp_of`
+            with contextlib.suppress(OSError):  # such as the descriptor of this listing
+                yield int(name), os.fstat(int(name))
+
+
+def open_files() -> dict[tuple[int, int], int]:
+    """Return a descriptor for the `identity_of` each file that this process has open."""
+    return {(status.st_dev, status.st_ino): descriptor for descriptor, status in open_descriptors()}
+
+
+def stamp_of_open(path: str, descriptor: int, *, hashed_bytes: float) -> Stamp | None:
+    """Like `stamp_of`, but read the file through a descriptor that this process already has.
+
+    Closing a second descriptor would release the locks that a database holds on the file:
+    https://www.sqlite.org/howtocorrupt.html#posix_close_bug
+    """
+    stamp = stamp_of(path)
+    if stamp is None or stamp.is_folder or not 0 < stamp.size_bytes <= hashed_bytes:
+        return stamp
+    content = blake3()
+    with contextlib.suppress(OSError):  # it is only open for writing, or has been closed
+        for offset in range(0, stamp.size_bytes, _PIECE_BYTES):
+            content.update(os.pread(descriptor, _PIECE_BYTES, offset))
+        status = os.fstat(descriptor)
+        if (status.st_dev, status.st_ino) == identity_of(path):  # the number may have been reused
+            return stamp._replace(digest=content.digest(_DIGEST_BYTES))
+    return stamp
+
+
+def identity_of(path: str) -> tuple[int, int] | None:
+    """Return the device and the inode of a file, or None if it is missing."""
+    try:
+        found = os.stat(path)  # noqa: PTH116 - see `stamp_of`
+    except OSError:
+        return None
+    return found.st_dev, found.st_ino
 
 
 def _digest_of_file(path: str) -> bytes:
@@ -78,23 +155,34 @@ def _digest_of_file(path: str) -> bytes:
 class FileUse(NamedTuple):
     """How a job used one path.
 
-    ==============  ==================================================  =====================
-    kind            meaning                                             stored as
-    ==============  ==================================================  =====================
-    ``"read"``      It read the file, or found that there is none.      ``[*stamp]``, ``[]``
-    ``"exists"``    It checked for the file, or appended to it.         ``"exists"``
-    ``"output"``    It wrote the file without reading it first.         ``{"output": [...]}``
-    ``"changing"``  It has read the file, and has started to write it.  ``None``
-    ==============  ==================================================  =====================
+    ================  ===========================================================  ======================
+    kind              meaning                                                      stored as
+    ================  ===========================================================  ======================
+    ``"read"``        It read or removed the file, or found that there is none.    ``[*stamp]``, ``[]``
+    ``"exists"``      It checked for the file, or created the directory.           ``"exists"``
+    ``"output"``      It wrote the file without reading it first.                  ``{"output": [...]}``
+    ``"changing"``    It has started to write the file, and has not finished.      ``None``
+    ``"maybe"``       C code or another program may have read the file.            ``"maybe ..."``
+    ``"pattern"``     They may have expanded this glob pattern.                    ``"pattern ..."``
+    ``"tree"``        They may have read anything below this directory.            ``"tree ..."``
+    ``"ambiguous"``   The file changed meanwhile, and it may have been an input.   ``"ambiguous"``
+    ``"unverified"``  The path is a phrase for an input such as the network.       ``"unverified"``
+    ``"unused"``      This withdraws an earlier report.                            ``"unused"``
+    ================  ===========================================================  ======================
+
+    Earlier releases read every string as ``"exists"``, but fail on any other new form.
 
     Attributes
     ----------
     stamp : Stamp or None
-        The state of a file that was read or is an output. None if the job found no file, and for other kinds.
+        The state of the file, or of the pattern's matches. None if there was no file, and for other kinds.
+    period : tuple of int
+        For a tree, when the job started and ended, in nanoseconds. While it runs, both are its start.
     """
 
-    kind: Literal["read", "exists", "output", "changing"]
+    kind: UseKind
     stamp: Stamp | None = None
+    period: tuple[int, int] = (0, 0)
 
     def to_stored(self) -> Any:
         """Return the stored form. It contains lists, because the wire format keeps tuples distinct."""
@@ -102,9 +190,16 @@ class FileUse(NamedTuple):
             return list(self.stamp or ())
         if self.kind == "output":
             return {"output": list(self.stamp or ())}
-        if self.kind == "exists":
-            return "exists"
-        return None
+        if self.kind == "changing":
+            return None
+        if self.kind == "tree":
+            return f"tree {self.period[0]} {self.period[1]}"
+        if self.stamp is None:
+            return self.kind
+        size_bytes, modified_ns, digest = self.stamp
+        return (
+            f"{self.kind} {size_bytes} {'' if modified_ns is None else modified_ns} {(digest or b'').hex()}"
+        )
 
     @classmethod
     def from_stored(cls, stored: Any) -> FileUse:
@@ -113,8 +208,12 @@ class FileUse(NamedTuple):
             return cls("changing")
         if isinstance(stored, dict):
             return cls("output", Stamp(*stored["output"]))
-        if not isinstance(stored, list):
-            return cls("exists")
-        if not stored:
-            return cls("read")
-        return cls("read", Stamp(*stored))
+        if isinstance(stored, list):
+            return cls("read", Stamp(*stored) if stored else None)
+        kind, *fields = stored.split(" ")
+        if kind == "tree":
+            return cls(kind, period=(int(fields[0]), int(fields[1])))
+        if not fields:
+            return cls(kind)
+        size, modified, digest = fields
+        return cls(kind, Stamp(int(size), int(modified) if modified else None, bytes.fromhex(digest) or None))

@@ -3,6 +3,9 @@
 The body is packed [dtype, shape, raw bytes in C order]. dtype is `dtype.str`, or for a structured array its
 `descr`: a list of [name, dtype] or [name, dtype, shape]. Padding is an unnamed entry and is sent as zeros,
 because its memory is uninitialized. A field with a title has the name [title, name].
+
+For a small array in Fortran order, the list has msgpack's 3-byte header instead of the 1-byte one. Earlier
+releases read the same list, and get the same values in C order. `content.TRANSPOSED` covers large arrays.
 """
 
 from __future__ import annotations
@@ -22,6 +25,7 @@ _KINDS = "biufcSUVmM"
 _TEXT = re.compile(r"[<>=|]?[biufcSUVmM?][0-9]{0,10}(?:\[[0-9]{0,10}[A-Za-z]{1,7}\])?|[a-z]{3,11}[0-9]{0,3}")
 _MAX_NESTED = 16
 _BLOCK_BYTES = 16 * LARGE
+_FORTRAN_HEADER = b"\xdc\x00\x03"
 
 
 def encoder(kind: type) -> tuple[int, Callable[[Any], bytes | Parts]] | None:
@@ -57,7 +61,10 @@ def encoder(kind: type) -> tuple[int, Callable[[Any], bytes | Parts]] | None:
 def encode_array(value: np.ndarray[Any, Any]) -> bytes | Parts:
     """Return the body of an array of any layout."""
     head = plain_packb([_dtype_text(value.dtype), list(value.shape)])
-    return with_raw(head, Source(value.nbytes, lambda: blocks(value)))
+    body = with_raw(head, Source(value.nbytes, lambda: blocks(value)))
+    if isinstance(body, bytes) and value.flags.fnc:
+        return _FORTRAN_HEADER + body[1:]
+    return body
 
 
 def blocks(array: np.ndarray[Any, Any]) -> Iterator[Any]:
@@ -86,6 +93,8 @@ def decode_array(body: bytes | memoryview | Fields) -> np.ndarray[Any, Any]:
     if array is view and type(body) is not Fields:
         array = view.copy()
     _check_values(array)
+    if type(body) is bytes and body.startswith(_FORTRAN_HEADER):
+        return np.asfortranarray(array)
     return array
 
 

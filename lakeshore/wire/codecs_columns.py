@@ -8,21 +8,22 @@ and the column labels.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from itertools import groupby
+from functools import partial
+from itertools import groupby, pairwise
 from typing import Any, Final
 
 import numpy as np
 import pandas as pd
 
-from lakeshore.wire.codecs import Refused, fields, plain_packb
+from lakeshore.wire.codecs import Refused, plain_packb
 from lakeshore.wire.codecs_arrays import blocks, decode_array
 from lakeshore.wire.codecs_pandas import decode_pandas, encode_pandas
 from lakeshore.wire.large import LARGE, Fields, Parts, Source
+from lakeshore.wire.pieces import Assembled, joined, source_of
 
 _ALIGNMENT: Final = 64
-_MOST_RUNS: Final = 50
-"""A DataFrame with more runs is consolidated by copying, or pandas would warn that it is fragmented."""
+_MOST_BLOCKS: Final = 80
+"""A DataFrame with more blocks is consolidated by copying, or pandas would warn that it is fragmented."""
 
 
 def encode_columns(value: Any) -> Parts | None:
@@ -44,44 +45,52 @@ def encode_columns(value: Any) -> Parts | None:
     except Refused:  # the regular pandas codec reports which column is the problem
         return None
 
-    def buffers() -> Iterator[Any]:
-        first = 0
-        for (kind, count), size in zip(runs, sizes, strict=True):
-            for place in range(first, first + count) if kind else ():
-                yield from blocks(value.iloc[:, place].to_numpy())
-            if padding := -size % _ALIGNMENT:
-                yield bytes(padding)
-            first += count
-        yield from (rest, labels)
-
-    total = sum(size + -size % _ALIGNMENT for size in sizes) + len(rest) + len(labels)
-    return Parts(plain_packb([len(value), runs, [len(rest), len(labels)]]), Source(total, buffers))
+    segments = []
+    first = 0
+    for (kind, count), size in zip(runs, sizes, strict=True):
+        for place in range(first, first + count) if kind else ():
+            column = value.iloc[:, place].to_numpy()
+            segments.append(Source(column.nbytes, partial(blocks, column)))
+        segments.append(Source.of(bytes(-size % _ALIGNMENT)))
+        first += count
+    source = joined([*segments, source_of(rest), Source.of(labels)])
+    return Parts(plain_packb([len(value), runs, [len(rest), len(labels)]]), source)
 
 
 def _bytes_of(kind: str, count: int, rows: int) -> int:
     return np.dtype(kind).itemsize * count * rows if kind else 0
 
 
-def decode_columns(body: Fields) -> Any:
-    """Decode a DataFrame. Its raw columns use the memory of `body` without copying."""
-    rows, runs, (rest_bytes, label_bytes), view = fields(body, 4, "a DataFrame")
-    rest = decode_pandas(view[-rest_bytes - label_bytes : -label_bytes])
+def decode_columns(head: list[Any], data: Assembled) -> Any:
+    """Decode a DataFrame. Its raw columns use the memory of `data` without copying."""
+    rows, runs, (rest_bytes, label_bytes) = head
+    end = data.edges[-1]
+    rest = decode_pandas(data.read(end - label_bytes - rest_bytes, end - label_bytes))
     if len(rest) != rows:
         raise ValueError("the columns of a DataFrame differ in length")
     pieces, start, n_others = [], 0, 0
     for kind, count in runs:
         if kind:
             size = _bytes_of(kind, count, rows)
-            block = decode_array(Fields([kind, [count, rows], view[start : start + size]]))
-            pieces.append(pd.DataFrame(block.T, copy=False))
+            edges = [start, *(edge for edge in data.edges if start < edge < start + size), start + size]
+            pieces += [_raw_columns(kind, rows, data.read(*each)) for each in pairwise(edges)]
             start += size + -size % _ALIGNMENT
         else:
             pieces.append(rest.iloc[:, n_others : n_others + count].reset_index(drop=True))
             n_others += count
-        pieces[-1] = pieces[-1].set_flags(allows_duplicate_labels=True)
+            pieces[-1] = pieces[-1].set_flags(allows_duplicate_labels=True)
     frame = pieces[0] if len(pieces) == 1 else pd.concat(pieces, axis=1, ignore_index=True)
-    if len(pieces) > _MOST_RUNS:
+    if len(pieces) > _MOST_BLOCKS:
         frame = frame.copy()
-    frame.index, frame.columns, frame.attrs = rest.index, decode_pandas(view[-label_bytes:]), rest.attrs
+    frame.index = rest.index
+    frame.columns = decode_pandas(data.read(end - label_bytes, end))
+    frame.attrs = rest.attrs
     frame.flags.allows_duplicate_labels = rest.flags.allows_duplicate_labels
     return frame
+
+
+def _raw_columns(kind: str, rows: int, view: memoryview) -> Any:
+    block = decode_array(Fields([kind, [len(view) // _bytes_of(kind, 1, rows), rows], view]))
+    if not block.flags.aligned:  # its piece starts with narrower columns
+        block = block.copy()
+    return pd.DataFrame(block.T, copy=False)

@@ -101,6 +101,8 @@ def _encode(value: Any) -> bytes:
     else:
         extra["freq"] = getattr(getattr(index, "freq", None), "freqstr", None)
         columns |= {f"{_LEVEL}{n}": index.get_level_values(n) for n in range(index.nlevels)}
+    if extra["multi"] and _has_own_levels(index):
+        extra["levels"] = [_encode(level) for level in index.levels]
     table = pa.Table.from_pandas(
         pd.DataFrame({name: column.array for name, column in columns.items() if column.dtype != object}),
         preserve_index=False,
@@ -121,6 +123,12 @@ def _encode(value: Any) -> bytes:
     return encode_arrow(pa.table({name: arrays[name] for name in columns}).replace_schema_metadata(metadata))
 
 
+def _has_own_levels(index: Any) -> bool:
+    """Return whether a MultiIndex has unsorted or unused labels in its levels, which `unstack` observes."""
+    used = index.remove_unused_levels()
+    return used.levshape != index.levshape or not all(level.is_monotonic_increasing for level in index.levels)
+
+
 def _arrow_names(labels: pd.Index) -> list[str] | None:
     """Return the column labels if they can be the names of Arrow columns, else None."""
     names = list(labels)
@@ -130,7 +138,7 @@ def _arrow_names(labels: pd.Index) -> list[str] | None:
     return names if valid and pd.Index(names).dtype == labels.dtype else None
 
 
-def decode_pandas(body: bytes) -> Any:
+def decode_pandas(body: Any) -> Any:
     """Return the DataFrame, Series or Index of a stream."""
     from lakeshore.wire.codecs_tables import decode_arrow
 
@@ -188,6 +196,10 @@ def _index(levels: list[Any], extra: dict[str, Any]) -> Any:
     if not levels:
         steps = extra["range"]
         return pd.RangeIndex(steps.start, steps.stop, steps.step)
+    if "levels" in extra:
+        labels = [decode_pandas(body) for body in extra["levels"]]
+        codes = [own.get_indexer(values) for own, values in zip(labels, levels, strict=True)]
+        return pd.MultiIndex(labels, codes)
     if extra["multi"]:
         return pd.MultiIndex.from_arrays(levels)
     index = pd.Index(levels[0], dtype=object if levels[0].dtype == object else None)

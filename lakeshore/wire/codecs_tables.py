@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import io
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from lakeshore.wire.codecs import Refused
@@ -15,6 +15,7 @@ from lakeshore.wire.codecs import Refused
 _MAGIC = 0xFFFFFFFF
 _DICTIONARY, _RECORDS = 2, 3  # Message.header's union
 _SLACK = 4096
+_MOST_META_BYTES = 1 << 24
 
 
 def encoder(kind: type) -> tuple[int, Callable[[Any], bytes]] | None:
@@ -141,6 +142,26 @@ def check_stream(body: bytes) -> None:
         if not 0 <= length <= len(body) - start:
             raise ValueError("the Arrow stream is truncated")
         start += length
+
+
+def buffer_offsets(body: memoryview) -> Iterator[int]:
+    """Yield where the messages of a stream and the buffers of their columns start. See `check_stream`."""
+    start = 0
+    while start < len(body):
+        yield start
+        magic, size = struct.unpack_from("<Ii", body, start)
+        if magic != _MAGIC or not 0 < size <= _MOST_META_BYTES:
+            return
+        meta = bytes(body[start + 8 : start + 8 + size])
+        start += 8 + size
+        root = _u32(meta, 0)
+        kind_at, header_at, length_at = (_field(meta, root, n) for n in (1, 2, 3))
+        if meta[kind_at] == _RECORDS:
+            buffers_at = _field(meta, header_at + _u32(meta, header_at), 2)
+            buffers = buffers_at + _u32(meta, buffers_at)
+            for number in range(_u32(meta, buffers)):
+                yield start + _i64(meta, buffers + 4 + 16 * number)
+        start += max(0, _i64(meta, length_at)) if length_at else 0
 
 
 def _check_message(meta: bytes, limit: int) -> int:

@@ -1,6 +1,9 @@
-"""Codec for dense PyTorch tensors (code 2), which are unpacked detached and on the CPU.
+"""Codec for dense PyTorch tensors (code 2), which are unpacked on the CPU and without their graph.
 
 The body is packed [dtype, shape, raw bytes in C order, little-endian]; dtype is torch's name ("float32").
+
+A tensor that is not contiguous, requires a gradient or has attributes has one more field before the bytes:
+packed [strides, requires_grad, attributes]. The bytes are then its memory, which the strides refer to.
 """
 
 from __future__ import annotations
@@ -8,13 +11,15 @@ from __future__ import annotations
 import ctypes
 import math
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
+import msgpack
 import torch
 
+from lakeshore.wire import readers
 from lakeshore.wire.codecs import Refused, fields, plain_packb
-from lakeshore.wire.large import Fields, Parts, with_raw
+from lakeshore.wire.large import LARGE, Fields, Parts, with_raw
 
 _NAMES = (
     *("bool", "uint8", "uint16", "uint32", "uint64", "int8", "int16", "int32", "int64"),
@@ -54,8 +59,32 @@ def encode_tensor(value: torch.Tensor) -> bytes | Parts:
         raise Refused(
             f"a tensor of dtype {value.dtype} is not supported; use value.to(torch.float32) instead"
         )
-    dense = value.detach().cpu().resolve_conj().resolve_neg().contiguous()
-    return with_raw(plain_packb([name, list(dense.shape)]), memory_of(dense) if dense.numel() else b"")
+    head: list[Any] = [name, list(value.shape)]
+    dense = value.detach().cpu().resolve_conj().resolve_neg()
+    attributes = _attributes(value)
+    has_details = value.requires_grad or attributes or not dense.is_contiguous()
+    if has_details and readers.accepts.get() >= readers.TENSOR_DETAILS:
+        if _span(dense.shape, dense.stride()) > dense.numel():  # the gaps of a slice are not sent
+            dense = dense.clone()
+        head.append(plain_packb([list(dense.stride()), value.requires_grad, attributes]))
+        dense = dense.as_strided([_span(dense.shape, dense.stride())], [1])
+    return with_raw(plain_packb(head), memory_of(dense.contiguous()) if dense.numel() else b"")
+
+
+def _attributes(value: torch.Tensor) -> dict[str, Any]:
+    """Return the simple attributes that the user has set. The private ones belong to libraries."""
+    return {
+        name: item
+        for name, item in vars(value).items()
+        if not name.startswith("_") and type(item) in (str, int, float, bool, type(None))
+    }
+
+
+def _span(shape: Sequence[int], strides: Sequence[int]) -> int:
+    """Return the number of items in memory from a tensor's first item to its last."""
+    if 0 in shape:
+        return 0
+    return 1 + sum((length - 1) * stride for length, stride in zip(shape, strides, strict=True))
 
 
 def is_plain(value: torch.Tensor) -> bool:
@@ -78,19 +107,33 @@ def memory_of(dense: torch.Tensor) -> Any:
 
 def decode_tensor(body: bytes | Fields) -> torch.Tensor:
     """Decode a tensor. The result is writable and does not share its memory."""
-    name, shape, raw = fields(body, 3, "a tensor")
+    name, shape, *details, raw = fields(body, 3, "a tensor", optional=1)
     dtype = _DTYPES.get(name) if type(name) is str else None
     if dtype is None:
         raise ValueError(f"a tensor's dtype {name!r} is not known to torch {torch.__version__}")
     if type(shape) is not list or not all(type(n) is int and n >= 0 for n in shape) or len(shape) > 64:
         raise ValueError("the shape of a tensor must be a list of at most 64 non-negative ints")
-    if not isinstance(raw, (bytes, memoryview)) or math.prod(shape) * dtype.itemsize != len(raw):
+    may_share = type(body) is Fields
+    # Without `detach`, the tensor would be a view, which autograd treats differently.
+    if not details:
+        return _items(raw, dtype, math.prod(shape), may_share=may_share).reshape(shape).detach()
+    strides, requires_grad, attributes = msgpack.unpackb(details[0], max_ext_len=0)
+    items = _items(raw, dtype, _span(shape, strides), may_share=may_share)
+    tensor = items.as_strided(shape, strides).detach()  # it checks that the tensor stays within `items`
+    vars(tensor).update((key, item) for key, item in attributes.items() if not hasattr(tensor, key))
+    return tensor.requires_grad_(requires_grad)
+
+
+def _items(raw: object, dtype: torch.dtype, count: int, *, may_share: bool) -> torch.Tensor:
+    """Return a flat tensor with these bytes."""
+    if not isinstance(raw, (bytes, memoryview)) or count * dtype.itemsize != len(raw):
         raise ValueError("the size of a tensor's data does not match its shape and dtype")
     if not raw:
-        return torch.empty(shape, dtype=dtype)
-    memory = raw if type(body) is Fields else bytearray(raw)
+        return torch.empty(0, dtype=dtype)
+    memory = raw if may_share else bytearray(raw)
     if dtype is torch.bool and torch.frombuffer(memory, dtype=torch.uint8).max() > 1:
         raise ValueError(
             "the data of a bool tensor must contain only the bytes 0 and 1, but another byte was found"
         )
-    return torch.frombuffer(memory, dtype=dtype).reshape(shape)
+    items = torch.frombuffer(memory, dtype=dtype)
+    return items.clone() if len(raw) < LARGE else items  # only a tensor that owns its memory can grow

@@ -58,8 +58,8 @@ class Envelope:
     content : tuple of str
         The names of the content that the function and the arguments need.
     accepts : int
-        The newest wire version that the submitter can read. From version 2, the job's result and yielded
-        values may refer to content.
+        What the submitter can read. From 2, the job's result and yielded values may refer to content. See
+        `lakeshore.wire.readers` for later numbers.
     """
 
     id: str

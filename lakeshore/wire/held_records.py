@@ -8,7 +8,7 @@ version, which has the earlier changes too. So no version depends on another.
 
 from __future__ import annotations
 
-from typing import TypedDict
+from typing import NotRequired, TypedDict
 
 
 class HeldVariable(TypedDict):
@@ -73,6 +73,8 @@ class HeldGroup(TypedDict):
         All content of the parcel.
     has_graph, has_leaves : bool
         Whether the group has tensors with an autograd graph, and tensors that such a graph may lead to.
+    why_unkept : str
+        The reason for `unkept`, if it is not ``--keep``.
     """
 
     version: str
@@ -90,6 +92,7 @@ class HeldGroup(TypedDict):
     code: HeldCode
     has_graph: bool
     has_leaves: bool
+    why_unkept: NotRequired[str]
 
 
 def gone_message(group: HeldGroup, names: list[str]) -> str:
@@ -102,7 +105,7 @@ def gone_message(group: HeldGroup, names: list[str]) -> str:
             f"{ended}. Run cell {variable['cell']} again, which creates it."
         )
     what = " and ".join(f"`{name}`" for name in group["changed_names"]) or "an object"
-    why = "--keep excluded it" if group["unkept"] else "it cannot be pickled"
+    why = group.get("why_unkept", "--keep excluded it") if group["unkept"] else "it cannot be pickled"
     return (
         f"the change that cell {group['cell']} made to {what} no longer exists. It was not stored, because "
         f"{why}. {ended}. Create {what} again, and then run the cells that change it."

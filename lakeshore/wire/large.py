@@ -28,6 +28,7 @@ _TOKEN_HEAD: Final = bytes((0xD8, TOKEN_CODE))
 _MOST_ITEMS: Final = 10_000
 """A value with more items than this is not searched for large leaves."""
 _HEAD_BYTES: Final = 64 * 1024
+_JOINED_BYTES: Final = 4 * LARGE
 
 
 _BIN_HEADERS: Final = ((2**8, 0xC4, ">BB"), (2**16, 0xC5, ">BH"), (2**64, 0xC6, ">BI"))
@@ -37,10 +38,14 @@ _LENGTHS: Final = 2**32
 
 @dataclass(frozen=True, slots=True)
 class Source:
-    """A re-readable sequence of buffers, which avoids copying the bytes into one object."""
+    """A re-readable sequence of buffers, which avoids copying the bytes into one object.
+
+    If there are `segments`, they are the same bytes, cut where versions of the data may start to differ.
+    """
 
     size: int
     buffers: Callable[[], Iterable[Any]]
+    segments: tuple[Source, ...] = ()
 
     @classmethod
     def of(cls, buffer: Any) -> Source:
@@ -50,12 +55,29 @@ class Source:
     def __iter__(self) -> Iterator[memoryview]:
         return (memoryview(buffer).cast("B") for buffer in self.buffers())
 
-    def pieces(self, start: int, most: int) -> Iterator[bytes]:
-        """Yield copies of the bytes from offset `start`, in pieces of at most `most` bytes."""
+    def pieces(self, start: int, most: int) -> Iterator[memoryview]:
+        """Yield the bytes from offset `start`, in pieces of at most `most` bytes.
+
+        The pieces are views, so use each before taking the next. Only small buffers are copied, to join them.
+        """
+        least = min(most, _JOINED_BYTES)
+        joined = bytearray()
         for view in self:
-            for at in range(start, view.nbytes, most):
-                yield bytes(view[at : at + most])
+            rest = view[start:]
             start = max(0, start - view.nbytes)
+            while rest:
+                if joined or len(rest) < least:
+                    taken = rest[: least - len(joined)]
+                    joined += taken
+                else:
+                    taken = rest[:most]
+                    yield taken
+                rest = rest[len(taken) :]
+                if len(joined) == least:
+                    yield memoryview(joined)
+                    joined = bytearray()
+        if joined:
+            yield memoryview(joined)
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,13 +21,13 @@ class Kind(enum.Enum):
     BESIDE = "beside:"
     """A variable that is stored with a job, but that the job itself does not load."""
     MODULE = "module:"
-    """One of the user's modules, with the data in its globals."""
+    """One of the user's modules, with its state."""
     SETTING = "setting:"
     """A setting of a library. See `lakeshore.cells.surroundings`."""
     HELD = "held:"
     """The list of the objects that a held group refers to. See `lakeshore.wire.held_records`."""
     CELL = "cell:"
-    """`UPDATES`, `VALUE`, `ERROR` or `SHELL`."""
+    """`UPDATES`, `VALUE`, `ERROR`, `MODULES` or `SHELL`."""
 
     def name_for(self, label: str) -> str:
         """Return the name in a parcel of the variable, module or setting that users know as `label`."""
@@ -46,6 +46,8 @@ VALUE: Final = Kind.CELL.name_for("value")
 """The value of a cell's last expression."""
 ERROR: Final = Kind.CELL.name_for("error")
 """The exception that a cell has raised."""
+MODULES: Final = Kind.CELL.name_for("modules")
+"""The user's modules that a cell has used although they were not among its inputs."""
 SHELL: Final = Kind.CELL.name_for("shell")
 """The settings of the IPython shell."""
 
@@ -63,7 +65,8 @@ class Record(NamedTuple):
     sizes : list of int
         The size of its pickle in bytes, followed by the size of each buffer.
     slots : list of int
-        The indexes, in the pickle's memo, of the objects that it adds to the table.
+        The indexes, in the pickle's memo, of the objects that it adds to the table. A negative number
+        counts the parts of the preceding object, which are added too. See `lakeshore.cells.bulks`.
     shape : bytes
         A digest of the types of those objects. Two processes use the same numbers if all shapes are equal.
     """
@@ -77,6 +80,11 @@ class Record(NamedTuple):
     def size_bytes(self) -> int:
         """The total size of its pickle and its buffers."""
         return sum(self.sizes)
+
+    @property
+    def n_objects(self) -> int:
+        """The number of objects that it adds to the table."""
+        return sum(max(1, -slot) for slot in self.slots)
 
 
 def records_to_stored(records: Iterable[Record]) -> StoredRecords:

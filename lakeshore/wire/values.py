@@ -31,6 +31,7 @@ from lakeshore.wire.codecs import (
     plain_packb,
 )
 from lakeshore.wire.content import Linked, Opener, Split
+from lakeshore.wire.pieces import Assembled, Recipe
 
 MAX_DEPTH = 512
 _FAST_EXTS = 4  # the nesting depth of ExtTypes at which Python takes over, as each level uses C stack
@@ -40,6 +41,8 @@ _READS_VIEWS = frozenset({19, 21})
 """The ext codes of tables, whose decoders can read from a view without copying."""
 _MOST_SPLIT = 1000
 """A list or dict with up to this many items is stored item by item, so that values can share items."""
+_MOST_SEARCHED = 20_000
+"""The limit for those items over all levels of a value."""
 _EXT32 = 0xC9
 _NESTING: dict[type, int] = {tuple: _TUPLE, set: _SET, frozenset: _FROZENSET, slice: _SLICE}
 _CONTAINERS = frozenset({list, dict, *_NESTING})
@@ -58,6 +61,10 @@ class _Walk(Exception):
 
 class _Unread(Exception):
     """Carries an `Opener`'s error past the handlers for damaged bytes."""
+
+
+class _Left(Exception):
+    """An `Opener` has chosen to leave a placeholder in the value."""
 
 
 _opener: ContextVar[Opener | None] = ContextVar("lakeshore_opener", default=None)
@@ -114,24 +121,50 @@ def _pack(value: Any, at: str, split: Split | None) -> large.Packed:
 
 
 def _pack_split(value: Any, at: str, split: Split) -> large.Packed:
-    """Pack a value into less than `large.LARGE` bytes by splitting off leaves, then items, then all of it."""
-    kind = type(value)
-    has_items = (kind is list or kind is tuple or kind is dict) and len(value) <= _MOST_SPLIT
-    if not has_items:
+    """Pack a value into less than `large.LARGE` bytes by splitting off leaves, and then containers."""
+    if not _has_items(value, _MOST_SPLIT):
         value = split.raw(value)
-    elif bytes in map(type, value.values() if kind is dict else value):  # which msgpack would copy twice
+    elif bytes in map(type, value.values() if type(value) is dict else value):  # msgpack would copy it twice
         value = _replaced(value, split.raw)
-    packed = _pack(value, at, split)
-    if len(packed.data) < large.LARGE or not split.is_possible():
+    packed = None if split.has_containers else _pack_fast(value, split)
+    if packed is not None and (len(packed.data) < large.LARGE or not split.is_possible()):
         return packed
+    return _pack(_shrunk(value, split, _MOST_SEARCHED, at), at, split)
 
-    def small(item: Any) -> Any:
-        data = _pack(item, at, split).data
-        return item if len(data) < large.LARGE else split.whole(item, data)
 
-    if has_items:
-        packed = _pack(_replaced(value, small), at, split)
-    return packed if len(packed.data) < large.LARGE else _pack(split.whole(value, packed.data), at, None)
+def _has_items(value: Any, most: int) -> bool:
+    kind = type(value)
+    return (kind is list or kind is tuple or kind is dict) and len(value) <= most
+
+
+def _shrunk(value: Any, split: Split, budget: int, at: str | None = None) -> Any:
+    """Return a value with placeholders for its innermost large parts, looking at up to `budget` items.
+
+    `at` is given for the outermost value. Only that raises `PackError`, whose message has the full path.
+    """
+    kind = type(value)
+    if kind not in _CONTAINERS and not (kind is str and len(value) >= large.LARGE // 4):  # UTF-8 is longer
+        return split.raw(value)
+    if (known := split.known(value)) is not None:
+        return known
+    others = split.take()
+    try:
+        smaller = value
+        if _has_items(value, min(budget, _MOST_SPLIT)):
+            share = budget // (len(value) + 1)
+            smaller = _replaced(value, lambda item: _shrunk(item, split, share))
+        try:
+            data = _pack(smaller, at or "", split).data
+        except PackError:
+            if at is not None:
+                raise
+            return smaller
+        if len(data) < large.LARGE or not split.is_possible():
+            return smaller
+        return split.whole(value, data)
+    finally:
+        others |= split.parts
+        split.parts = others
 
 
 def _replaced(items: Any, replace: Callable[[Any], Any]) -> Any:
@@ -491,40 +524,51 @@ def _load_stored(stored: Any) -> Any:
     opener = _opener.get()
     if opener is None or type(stored) is not Stored:
         return stored
-    if stored.code == content.VIEW and isinstance(opener, content.LazyOpener):
+    code = stored.code
+    head = stored.head
+    recipes: list[Recipe] = [[[name]] for name in stored.names]
+    if code == content.ASSEMBLED:
+        code, head, recipes = load(head, ExtType)
+    if code == content.VIEW and isinstance(opener, content.LazyOpener):
         return stored
-    views = []
-    for name in map(content.check_name, stored.names):
-        try:
-            view = opener(name)
-        except Exception as error:
-            raise _Unread(error) from error
-        if view is None:
-            return stored
-        views.append(view)
-    return _part_of(stored, stored.code, views)
-
-
-def _part_of(stored: Stored, code: int, views: list[memoryview]) -> Any:
-    view = views[0]
-    if code == content.TRANSPOSED:
-        return _part_of(stored, _ARRAY, views).T
+    try:
+        data = [Assembled(recipe, partial(_open, opener)) for recipe in recipes]
+    except _Left:
+        return stored
     if code == _PICKLED:
-        data = stored.head or bytes(views.pop(0))
-        return Pickled(stored.type, stored.text, data, stored.numbers, tuple(views))
+        views = [each.whole() for each in data]
+        pickle = head or bytes(views.pop(0))
+        return Pickled(stored.type, stored.text, pickle, stored.numbers, tuple(views))
+    if code == content.COLUMNS:
+        return registry.column_codec().decode_columns(load(head, ExtType), data[0])
+    return _part_of(code, head, data[0].whole())
+
+
+def _open(opener: Opener, name: str) -> memoryview:
+    content.check_name(name)
+    try:
+        view = opener(name)
+    except Exception as error:
+        raise _Unread(error) from error
+    if view is None:
+        raise _Left
+    return view
+
+
+def _part_of(code: int, head: bytes, view: memoryview) -> Any:
+    if code == content.TRANSPOSED:
+        return _part_of(_ARRAY, head, view).T
     if code == content.WHOLE:
         return _decode(view, MAX_DEPTH, views=False)
     if code in (content.VIEW, large.BYTES):
         return view if code == content.VIEW else bytes(view)
     decoder: Callable[[Any], Any] | None = registry.decoder(code)
-    if code == content.COLUMNS:
-        decoder = registry.column_codec().decode_columns
     if decoder is None:
         raise UnpackError(
             f"cannot unpack stored content with the unknown type code {code}. Upgrade lakeshore."
         )
-    if stored.head:
-        return decoder(large.Fields([*load(stored.head, ExtType), view]))
+    if head:
+        return decoder(large.Fields([*load(head, ExtType), view]))
     return decoder(view if code in _READS_VIEWS else bytes(view))
 
 

@@ -50,12 +50,15 @@ class ChildProcess:
         Shows whether the kernel killed the child for lack of memory.
     n_jobs : int
         The number of jobs that it has finished.
+    hash_seed : str
+        The PYTHONHASHSEED with which it was started.
     """
 
     def __init__(self, spawned: Spawned, *setup: Any) -> None:
         self._spawned, self._process, self._socket = spawned, spawned.process, spawned.socket
         self.pid, self.memory_kills = spawned.process.pid, MemoryKills()
         self.n_jobs = 0
+        self.hash_seed = spawned.hash_seed
         self._line = self._socket.fileno()
         self._inbox = pipe.Inbox(self._socket)
         self._messages: list[list[Any]] = []

@@ -39,16 +39,18 @@ from lakeshore.keys import join, strings
 from lakeshore.locks import Lock
 from lakeshore.metrics.logged import Logger
 from lakeshore.metrics.numbers import numbers_in
-from lakeshore.planes.content.store import Kind, StorageError
+from lakeshore.planes.content.store import StorageError
 from lakeshore.planes.contract import RESULT_SUFFIX, Claimed
 from lakeshore.queues.notice import KIND as NOTICE
 from lakeshore.queues.stream import STREAMED
+from lakeshore.wire import readers
 from lakeshore.wire.codecs import CONTENT_MARK
 from lakeshore.wire.content import LazyOpener, Opener, Split
 from lakeshore.wire.large import BYTES, Packed, cut
 from lakeshore.worker import checkpoints, display, os_process, output, patches
 from lakeshore.worker.cancel import CancelScope
 from lakeshore.worker.disturbance import watch
+from lakeshore.worker.full_disk import NoSpace
 from lakeshore.worker.options import Rules
 from lakeshore.worker.outcome import Document, Done, Failed, Outcome, Stopped, failed, user_traceback
 from lakeshore.worker.output import COMMIT_BYTES, Sink
@@ -57,6 +59,7 @@ from lakeshore.worker.written_keys import record_keys
 if TYPE_CHECKING:
     from lakeshore.shipping.git_trees.mount import Mount
     from lakeshore.shipping.manifest import FileOptions
+    from lakeshore.shipping.moved_values import MoveCall
     from lakeshore.worker.remote import RemoteFiles
 
 T = TypeVar("T")
@@ -117,6 +120,7 @@ class _Run:
         "_has_failed_to_save",
         "_has_resumed",
         "_has_saved",
+        "_is_shrinking",
         "_keys",
         "_logger",
         "_names",
@@ -138,6 +142,7 @@ class _Run:
         self.frames = 0
         self._published: dict[str, str] = {}  # the `stamp_of` each uploaded file, by key
         self._has_resumed = self._has_saved = self._has_failed_to_save = self._has_earlier_values = False
+        self._is_shrinking = False  # whether the small parts of a value that is too large are being stored
         self._keys: list[Any] | None = []  # see `checkpoints.Saved`
         self._pace: checkpoints.Pace | None = None
         self._logger: Logger | None = None
@@ -201,6 +206,11 @@ class _Run:
                 full = join(self._envelope.prefix, key, "key")
                 if full not in self._published:
                     remote.attach(claimed.id, claimed.fence, path, full, self._cancel.stopping)
+            except NoSpace as exc:
+                self._sink.write(
+                    "stderr", f"lakeshore: {key} stays on the host, because storing a copy failed: {exc}\n"
+                )
+                return False
             except LakeshoreError:  # the job's work is done, and the file is still on the host
                 return False
             return full not in self._published
@@ -229,7 +239,7 @@ class _Run:
         with workspace(job) as relocate:
             return self._call(mount, relocate)
 
-    def _call(self, mount: Mount | None, relocate: Callable[[object], None] | None = None) -> Done | Failed:
+    def _call(self, mount: Mount | None, relocate: MoveCall | None = None) -> Done | Failed:
         rules, envelope = self._rules, self._envelope
         if envelope.fn.get("kind") == NOTICE:
             return self._notify()
@@ -237,10 +247,11 @@ class _Run:
         try:
             opener = self._sink.content.open if envelope.content else None
             fn = _resolved(envelope.fn, rules, mount, opener)
-            if relocate is not None:
-                relocate(fn)
             self._names = getattr(fn.fn if isinstance(fn, BodyWrapper) else fn, "__globals__", {})
             args, kwargs = _arguments(envelope, opener)
+            move_back = None
+            if relocate is not None and not envelope.cfg.get("lazy_content"):  # a cell moves its own paths
+                move_back = relocate([fn, args, kwargs])
         except _REFUSALS as exc:
             if isinstance(exc, ContentError) and self._cancel.reason is not None:  # an interrupted download
                 raise
@@ -285,7 +296,41 @@ class _Run:
             if rules.remote is not None:
                 self._publish(run)
             record_keys(self._sink, run.written(), is_uploaded=rules.remote is not None)
-        return Done(self._packed_result(value), self.frames)
+        if move_back is not None:
+            value = move_back(value)
+        try:
+            return Done(self._packed_result(value), self.frames)
+        except (DispatchError, PackError) as exc:
+            raise self._after_storing_small_parts(value, "result", exc) from None
+
+    def _after_storing_small_parts(
+        self, value: Any, name: str, error: DispatchError | PackError
+    ) -> Exception:
+        """If `error` says that a value is too large, yield what fits. Return the error that fails the job."""
+        # An executor would take the yielded value for the results of a batch.
+        if not self._is_too_large(error) or self._is_shrinking or "pooled" in self._envelope.fn:
+            return error
+        from lakeshore.worker.small_parts import smaller_versions  # it loads cloudpickle
+
+        self._is_shrinking = True
+        for rest in smaller_versions(value, name):
+            try:
+                self.emit(rest.value)
+            except (DispatchError, PackError) as again:
+                if self._is_too_large(again):
+                    continue
+                raise
+            error = type(error)(
+                f"{rest.named()} could not be stored: {str(error).rstrip('.')}. The rest of the {name} was "
+                "saved as the last value of the job's stream"
+            )
+            break
+        self.refused = error
+        return error
+
+    def _is_too_large(self, error: DispatchError | PackError) -> bool:
+        """Return whether an error says that the store, or LAKESHORE_MAX_PAYLOAD, has refused a value."""
+        return error.too_large if isinstance(error, PackError) else error is self.refused
 
     def _keeping_variables(self) -> AbstractContextManager[object]:
         """Return a context that stores the cell's variables on exit, if the job asks for that."""
@@ -344,10 +389,10 @@ class _Run:
         """Return whether the large parts of the job's values are stored as content."""
         return self._envelope.accepts > 1 and self._sink.content.is_possible()
 
-    def _put(self, kind: Kind, split: Split) -> None:
+    def _put(self, split: Split) -> None:
         """Store the large parts of a value that was just packed."""
         try:
-            self._sink.content.put(kind, split)
+            self._sink.content.put("job", split, waits=not self._is_shrinking)
         except ClaimLost as exc:
             self.refused_frame = exc
             raise
@@ -380,7 +425,7 @@ class _Run:
             return self._store(wire.pack_apart(document.data), document.type, document.text, {})
         split = Split(self._splits)
         stored = replace(split.leaf(document, BYTES, document.data), type=document.type, text=document.text)
-        self._put("job", split)
+        self._put(split)
         return wire.pack(stored)
 
     def _store(self, packed: Packed, kind: str, text: str, numbers: dict[str, float]) -> bytes:
@@ -417,9 +462,13 @@ class _Run:
     def _pack(self, pack: Callable[..., T], value: Any, *args: Any) -> T:
         """Pack a result or a yielded value, and store its large parts."""
         split = Split(self._splits)
-        packed = self._split(split, pack, value, *args)
+        reader = readers.accepts.set(self._envelope.accepts)
+        try:
+            packed = self._split(split, pack, value, *args)
+        finally:
+            readers.accepts.reset(reader)
         if split.parts:
-            self._put("job", split)
+            self._put(split)
         return packed
 
     def _split(self, split: Split, pack: Callable[..., T], value: Any, *args: Any) -> T:
@@ -449,7 +498,11 @@ class _Run:
         stamps = {full: stamp_of(written[full]) if written[full].exists() else "" for full in chosen}
         changed = {full: stamp for full, stamp in stamps.items() if self._published.get(full) != stamp}
         claimed = self._claimed
-        remote.publish(claimed.id, claimed.fence, run.root, changed, self._cancel.stopping)
+        if changed:
+            upload = partial(
+                remote.publish, claimed.id, claimed.fence, run.root, changed, self._cancel.stopping
+            )
+            self._sink.content.upload(upload, sum(_size_of(written[full]) for full in changed))
         self._published |= changed
 
     def check(self, result: Any, yielded: list[str]) -> None:
@@ -475,11 +528,9 @@ class _Run:
         if self._rules.remote is not None:
             self._publish(current(), strings(value))  # a reader of the stream may open the file immediately
         try:
-            frames = self._pack(wire.value_frames, value, self.frames)
-        except PackError as exc:
-            frames = self._pack(wire.value_frames, self._rest(value, exc), self.frames)
-            self.refused = None
-            print(f"lakeshore: part of a yielded value was stored as text: {exc}", file=sys.stderr)  # noqa: T201
+            frames = self._frames_of(value)
+        except (DispatchError, PackError) as exc:
+            raise self._after_storing_small_parts(value, "value", exc) from None
         try:
             self._sink.values(frames)
         except ClaimLost as exc:
@@ -489,6 +540,15 @@ class _Run:
         if self._keys is not None:
             is_kept = self.frames <= checkpoints.KEYS_KEPT and is_key_manifest(value)
             self._keys = [*self._keys, value] if is_kept else None
+
+    def _frames_of(self, value: Any) -> list[bytes]:
+        try:
+            return self._pack(wire.value_frames, value, self.frames)
+        except PackError as exc:
+            frames = self._pack(wire.value_frames, self._rest(value, exc), self.frames)
+            self.refused = None
+            print(f"lakeshore: part of a yielded value was stored as text: {exc}", file=sys.stderr)  # noqa: T201
+            return frames
 
     def _manifest(self, yields: Yields) -> Any:
         """Return the result of a generator that returned None: the keys yielded by all of its attempts."""
@@ -656,6 +716,13 @@ def _for_pool(
     may_pickle = rules.trusted and rules.allow_pickled and pool.get("loads_pickles") is True
     caller = pool.get("caller") if rules.allow_pickled else None  # its import path could load arbitrary code
     return pooled.Pooled(fn, may_pickle=may_pickle), importing_like(caller)
+
+
+def _size_of(path: Path) -> int:
+    """Return the size of a file, or of the files in a directory."""
+    with suppress(OSError):  # the upload reports it
+        return sum(file.stat().st_size for file in (path, *path.rglob("*")) if file.is_file())
+    return 0
 
 
 def _hint(value: Any) -> str:

@@ -394,24 +394,3 @@ def retry_while_unavailable(call: Callable[[], T], what: str, give_up_reason: Ca
     except PlaneUnavailable as exc:
         check(exc)
     return retry(call, errors=PlaneUnavailable, backoff=Backoff(_FIRST_PAUSE, _LONGEST_PAUSE), on_error=check)
-
-
-def retry_unless_full(
-    plane: Plane, id: str, write: Callable[[], object], what: str, give_up_reason: Callable[[], str | None]
-) -> None:
-    """Call `write` like `retry_while_unavailable`, but raise if the job `id` can still be read.
-
-    A plane that can be read but not written has a full disk, and waiting would only keep the space occupied.
-    """
-
-    def attempt() -> None:
-        with contextlib.suppress(PlaneUnavailable):
-            write()
-            return
-        plane.get(id)  # raises if the plane is also unavailable for reads
-        try:
-            write()
-        except PlaneUnavailable as exc:
-            raise DispatchError(str(exc)) from exc
-
-    retry_while_unavailable(attempt, what, give_up_reason)

@@ -87,8 +87,13 @@ class InlineRunner:
     def _needs_child(self, cfg: Mapping[str, Any]) -> bool:
         if "process" in cfg:
             return True
-        folder = folder_of(cfg) if self._rules.job_folders else None
+        origin = cfg.get("origin")
+        if not self._rules.job_folders or not isinstance(origin, dict):
+            return False
         try:
+            if origin.get("folder") == os.getcwd():  # noqa: PTH109 - this runs for every job
+                return False
+            folder = folder_of(cfg)
             return folder is not None and not Path(folder).samefile(".")
         except OSError:  # the working directory was deleted
             return True

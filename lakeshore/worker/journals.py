@@ -37,7 +37,8 @@ from lakeshore.planes.contract import (
 from lakeshore.queues.stream import Stream
 from lakeshore.wire.large import cut
 from lakeshore.worker import checkpoints, positions, remembered
-from lakeshore.worker.heartbeat import RunningJob, retry_unless_full, retry_while_unavailable
+from lakeshore.worker.full_disk import retry_unless_full
+from lakeshore.worker.heartbeat import RunningJob, retry_while_unavailable
 from lakeshore.worker.log_buffer import LogBuffer, note_item
 from lakeshore.worker.output import COMMIT_BYTES
 from lakeshore.worker.positions import Position
@@ -198,7 +199,16 @@ class Journals:
         from lakeshore.worker.content import JobContent  # most jobs have none
 
         shield = nullcontext if self._cancel is None else self._cancel.shield_while_open
-        return JobContent(self._plane, self._job, self._give_up_reason, shield)
+        return JobContent(self._plane, self._job, self._give_up_reason, shield, self._report_wait)
+
+    def _report_wait(self, text: str | None) -> None:
+        """Tell the user that the job waits for disk space or, for None, that it no longer does."""
+        self._reports.wait(text)
+        self._flusher.at(self, time.monotonic())
+        if text is not None and self._exact:  # the job is a cell
+            text = f"{text.rstrip('.')}. If you cancel the job instead, it returns its small variables"
+        note = note_item(text or "the job is no longer waiting for disk space")
+        self._print(note["stream"], note["text"])
 
     def values(self, frames: list[bytes]) -> None:
         """Write the frames of one yielded value. This is called from the job function's thread.

@@ -115,7 +115,7 @@ def takes_one_job(command: Sequence[str]) -> bool:
 def file_variables(plane: Plane) -> dict[str, str]:
     """Return this process's environment, changed so that a worker opens the SQLite file of `plane`.
 
-    The file must have the default name.
+    Unless the file has the default name, the worker also needs `Daemon.file`.
     """
     variables = {name: value for name, value in os.environ.items() if name != "LAKESHORE_URL"}
     return variables | capabilities(plane).variables()

@@ -161,6 +161,8 @@ class Spawned:
     ----------
     concurrency : int
         The number of child processes that share this machine's cores.
+    hash_seed : str, optional
+        The child's PYTHONHASHSEED, which overrides the worker's.
 
     Raises
     ------
@@ -168,7 +170,11 @@ class Spawned:
         If the process cannot be started.
     """
 
-    def __init__(self, concurrency: int = 1) -> None:
+    def __init__(self, concurrency: int = 1, hash_seed: str | None = None) -> None:
+        environment = _SAME_HASHES | settings.without_token() | thread_limits(concurrency)
+        if hash_seed is not None:
+            environment["PYTHONHASHSEED"] = hash_seed
+        self.hash_seed = environment["PYTHONHASHSEED"]
         self.socket, theirs = socket.socketpair()
         # Only this end has a large buffer: jobs may be large, but the child's frames must not pile up.
         self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SOCKET_BYTES)
@@ -190,7 +196,7 @@ class Spawned:
                     stderr=subprocess.PIPE,
                     pass_fds=(theirs.fileno(), self.grants[0]),
                     process_group=0,
-                    env=_SAME_HASHES | settings.without_token() | thread_limits(concurrency),
+                    env=environment,
                 )
             except BaseException:
                 self.close_lines()

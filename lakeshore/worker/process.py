@@ -255,9 +255,11 @@ class ChildRunner:
             self._discard()
             child.discard_output()
             return child
-        if self._code is not None:
+        hash_seed = str(cfg["hash_seed"]) if "hash_seed" in cfg else None
+        has_other_hashes = self._child is not None and hash_seed not in (None, self._child.hash_seed)
+        if self._code is not None or has_other_hashes:
             self._discard()
-        child = self._ready_child()
+        child = self._ready_child(hash_seed)
         self._child = None
         self._keeper.begin(child, cfg)
         return child
@@ -282,12 +284,12 @@ class ChildRunner:
             self._child.close()
             self._child = None
 
-    def _ready_child(self) -> ChildProcess:
+    def _ready_child(self, hash_seed: str | None = None) -> ChildProcess:
         child = self._child
         if child is None or not child.alive():
             self._discard()
             try:
-                child = self._child = self._spawn()
+                child = self._child = self._spawn(Spawned(self._concurrency, hash_seed))
             except OSError as exc:
                 raise CannotRun(f"could not start a child process to run jobs: {exc}") from exc
         child.wait_ready()
@@ -348,6 +350,7 @@ class _Conversation:
         self._tail = ""
         self._frames = 0
         self._is_finishing = False
+        self._is_announced = False  # whether readers know that a cancelled cell is storing its variables
         self._is_leaving = False
         self._has_new_snapshot = False  # whether the job's checkpoint is a snapshot of this attempt
         self._has_resumed_snapshot = False
@@ -410,11 +413,7 @@ class _Conversation:
             self._store(fields[0])
         elif kind == "finishing":
             self._is_finishing = True
-            self._cancel.finishing()
-            if self._cancel.reason == "cancelled":  # tell readers to wait for the variables
-                journals.variables(wire.value_frames({"storing": True}))
-                self._child.drain(self._print)
-                journals.flush_output()
+            self._allow_time_to_store()
         elif kind == "variables":
             journals.variables(fields[0])
             if self._is_finishing:
@@ -473,6 +472,15 @@ class _Conversation:
             return Stopped(self._cancel.reason or fields[0], *fields[1:])
         return None
 
+    def _allow_time_to_store(self) -> None:
+        """Let a cell store its variables although it has been stopped."""
+        self._cancel.finishing()
+        if self._cancel.reason == "cancelled" and not self._is_announced:  # tell readers to wait for them
+            self._is_announced = True
+            self._journals.variables(wire.value_frames({"storing": True}))
+            self._child.drain(self._print)
+            self._journals.flush_output()
+
     def _save(self, frames: list[bytes], more: bool, wait: bool, is_snapshot: bool) -> None:
         """Save a checkpoint or a part of one. With `wait`, reply whether it was stored."""
         is_stored = False
@@ -513,6 +521,8 @@ class _Conversation:
             self._child.send("reply", answer)
         if answer[0] == ClaimLost.__name__:
             raise ClaimLost(answer[1])
+        if self._is_finishing:  # it may have been cancelled while it waited for disk space
+            self._allow_time_to_store()
 
     def _notify(self, fn: dict[str, Any]) -> None:
         """Send a notification, and reply with an error message, or "" on success."""

@@ -13,9 +13,11 @@ from lakeshore.planes import files
 from lakeshore.shipping.git_trees.archive import BOUNDS, ArchiveRefused
 from lakeshore.shipping.git_trees.git import STORAGE
 from lakeshore.shipping.git_trees.mount import Mount, MountLock, at, cache_folder_of, read_stamp
+from lakeshore.worker.full_disk import retry_unless_full
 from lakeshore.worker.heartbeat import retry_while_unavailable
 
 if TYPE_CHECKING:
+    from lakeshore.planes.contract import Plane
     from lakeshore.planes.http import HttpDispatch
     from lakeshore.planes.remote import RemotePlane
 
@@ -116,6 +118,8 @@ class RemoteFiles:
         ------
         ClaimLost
             If the claim is lost, or if the job is `stopping` while the control plane is unavailable.
+        NoSpace
+            If the control plane's storage is full.
         """
         wanted = list(keys)
 
@@ -124,16 +128,17 @@ class RemoteFiles:
                 files.publish(self._client(), inv_id, fence, root, wanted)
 
         if wanted:
-            retry_while_unavailable(
-                store,
-                f"uploading the files of job {inv_id}",
-                lambda: "the job was asked to stop" if stopping() else None,
-            )
+            self._upload(inv_id, store, stopping)
 
     def attach(self, inv_id: str, fence: int, path: Path, full: str, stopping: Callable[[], bool]) -> None:
         """Upload a file that a job wrote without `run.write`. This raises the same errors as `publish`."""
-        retry_while_unavailable(
-            lambda: files.attach(self._client(), inv_id, fence, path, full),
+        self._upload(inv_id, lambda: files.attach(self._client(), inv_id, fence, path, full), stopping)
+
+    def _upload(self, inv_id: str, store: Callable[[], object], stopping: Callable[[], bool]) -> None:
+        retry_unless_full(
+            cast("Plane", self._client()),
+            inv_id,
+            store,
             f"uploading the files of job {inv_id}",
             lambda: "the job was asked to stop" if stopping() else None,
         )

@@ -12,6 +12,7 @@ import logging
 import re
 import time
 from contextvars import ContextVar
+from itertools import pairwise
 from typing import Any, Final
 from urllib.parse import unquote
 
@@ -35,6 +36,11 @@ _BODY_SHOWN: Final = 200
 _WORD: Final = re.compile(r"[^\W_]+")
 _LONG_WORD: Final = 8
 """A word of the URL with at least this length is redacted even if it appears inside another word."""
+_PUBLIC_WORDS: Final = frozenset({
+    "api", "bot", "channel", "channels", "chat", "hook", "hooks", "message", "messages", "room", "rooms",
+    "send", "service", "services", "token", "trigger", "triggers", "webhook", "webhooks", "workflows",
+})  # fmt: skip
+"""Words that services have both in their paths and in their errors, and that nobody chooses as a secret."""
 
 _is_posting: ContextVar[bool] = ContextVar("lakeshore_is_posting", default=False)
 for _name in ("httpx", *(f"httpcore.{part}" for part in ("connection", "http11", "proxy", "socks"))):
@@ -121,17 +127,47 @@ def _start_of_body(response: httpx.Response, timeout: float) -> str:
 
 
 def _without_address(body: str, url: httpx.URL) -> str:
-    """Shorten a response body to one line, and redact the words of the URL, which servers often echo."""
-    credentials = base64.b64encode(f"{url.username}:{url.password}".encode()).decode()
-    secrets = set(_WORD.findall(f"{unquote(str(url))} {url.host} {credentials}".lower()))
+    """Shorten a response body to one line, and redact the URL and its secrets, which servers often echo."""
+    secrets = _secret_words(url)
     long_secrets = [secret for secret in secrets if len(secret) >= _LONG_WORD]
+    text = unquote(html.unescape(re.sub(r"<[^<>]*>", " ", body)))
+    for part in sorted(_parts_of(url), key=len, reverse=True):
+        # An ordinary word of a secret, such as a topic's name, is redacted only beside its neighbor there.
+        pairs = [
+            rf"{first}[\W_]{{1,3}}(?={second}(?![^\W_]))" for first, second in pairwise(_WORD.findall(part))
+        ]
+        if pairs:
+            last = "|".join(_WORD.findall(part))
+            text = re.sub(
+                rf"(?<![^\W_])(?:{'|'.join(pairs)})+(?:{last})(?![^\W_])", "…", text, flags=re.IGNORECASE
+            )
 
     def hide(match: re.Match[str]) -> str:
         word = match[0].lower()
-        return "…" if word in secrets or any(secret in word for secret in long_secrets) else match[0]
+        is_long = len(word) >= _LONG_WORD
+        is_in_secret = is_long and any(secret in word or word in secret for secret in long_secrets)
+        return "…" if word in secrets or is_in_secret else match[0]
 
-    text = unquote(html.unescape(re.sub(r"<[^<>]*>", " ", body)))
     return one_line(" ".join(_WORD.sub(hide, text).split()), _BODY_SHOWN)
+
+
+def _parts_of(url: httpx.URL) -> list[str]:
+    """Return the parts of a URL that may be secret. The name of a parameter that has a value is not."""
+    values = [value or name for name, value in url.params.multi_items()]
+    return [url.host, *url.path.split("/"), *values, url.fragment]
+
+
+def _secret_words(url: httpx.URL) -> set[str]:
+    """Return the words of a URL, in lowercase, that are redacted wherever they appear."""
+    credentials = base64.b64encode(f"{url.username}:{url.password}".encode()).decode()
+    secrets = set(_WORD.findall(f"{url.username} {url.password} {credentials}"))
+    for part in _parts_of(url):
+        words = _WORD.findall(part)
+        for word in words:
+            is_ordinary = word.isalpha() and word.islower() and len(word) < _LONG_WORD and len(words) > 1
+            if not is_ordinary and word.lower() not in _PUBLIC_WORDS:
+                secrets.add(word)
+    return {word.lower() for word in secrets}
 
 
 def _cause_of(exc: BaseException) -> str:

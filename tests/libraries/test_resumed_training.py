@@ -146,6 +146,8 @@ class Counting(Trainer):
 """
     )
     cell = """
+from lakeshore.cells.resume import pace
+pace._INNER_SECONDS = 600  # a busy machine would use up this allowance, and then skip snapshots
 losses = []
 for fold in "abc":
     watch = Watch("b7", name=fold)

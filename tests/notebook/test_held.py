@@ -100,7 +100,7 @@ def test_every_way_to_a_large_variable_sees_its_new_value(k, far):
         "sys.modules['__main__'].big[0]",
     ]
     for n, way in enumerate(ways):
-        k.ok(FAR + f"big[0] = {n}")
+        k.ok(FAR + f"big += 1\nbig[0] = {n}")
         before = far.n_bytes
         assert k.ok(f"int({way})") == str(n), way
         assert far.n_bytes - before > LARGE, way
@@ -246,8 +246,8 @@ def test_attaching_again_keeps_the_live_objects(k):
     k.ok("rows = [1]", FAR + f"steps = iter(len(r) for r in [rows] * 9)\nbig = {BIG}")
     cell = FAR + "big += next(steps)\n" + HOLD
     assert k.run(cell, then=k.manager.interrupt_kernel).error == "Detached"
-    (k.folder / "go").touch()
-    assert k.ok(cell, "rows.append(2)", FAR + "next(steps), int(big[0])") == "(2, 1)"
+    assert k.run(cell, then=(k.folder / "go").touch, once="attached to job").error is None
+    assert k.ok("rows.append(2)", FAR + "next(steps), int(big[0])") == "(2, 1)"
     assert runs(k) == 1
 
 
@@ -316,16 +316,23 @@ def test_a_new_kernel_reuses_jobs_whether_or_not_it_has_fetched_their_inputs(
     cells = [
         f"given = {BIG} + {peeks_before + 2 * peeks_after}",
         FAR + COUNT + "given += 1\nmade = {'w': given * 2}",
-        FAR + COUNT + "made['w'] += given\ngiven += 1\nscore = 1",
+        FAR + "import os\nmade['w'] += given\ngiven += 1\nscore = os.urandom(8)",
     ]
-    k.ok(*cells[:2], "len(made), len(given)" if peeks_before else "", cells[2])
-    expected = k.ok("float(made['w'].sum()), float(given.sum()), score")
+    first = start()  # other tests have changed libraries in the shared kernel
+    first.ok(*cells[:2], "len(made), len(given)" if peeks_before else "", cells[2])
+    expected = first.ok("float(made['w'].sum()), float(given.sum()), score")
     second = start()
     second.ok(*cells[:2], "len(made), len(given)" if peeks_after else "", cells[2])
     assert second.ok(FAR + "float(made['w'].sum()), float(given.sum()), score") == expected
     assert second.ok("float(made['w'].sum()), float(given.sum()), score") == expected
-    assert runs(k) == 2
+    assert runs(k) == 1
+    first.close()
     second.close()
+
+
+def test_an_array_that_is_held_for_lack_of_room_keeps_its_views_and_aliases(k):
+    k.ok(FAR + "medium = np.zeros(80_000)\nview = medium[:3]\nconfig = {'data': medium}")
+    assert k.ok("config['data'] is medium, np.shares_memory(view, medium)") == "(True, True)"
 
 
 def test_a_short_job_whose_objects_are_gone_runs_again_in_a_new_kernel(k, start):
@@ -390,6 +397,7 @@ def test_under_auto_a_new_kernel_sets_up_libraries_again_and_reuses_the_rest(k, 
     ]
     for edit in range(2):
         kernel = start()
-        assert kernel.ok(*cells, f"statistics.mean([{edit}])") == "'patched'"
+        shown = [kernel.run(cell).text for cell in cells]
+        assert kernel.ok(f"statistics.mean([{edit}])") == "'patched'"
         kernel.close()
-    assert runs(k) == 1
+    assert runs(k) == 1, shown

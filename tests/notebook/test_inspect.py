@@ -88,7 +88,7 @@ def test_the_model_can_be_loaded_while_it_trains(k, other):
         assert "s ago" in k.run(f"%lakeshore {command}").text.partition("saved ")[2], command
 
     assert k.ok("%lakeshore load training --now", "model, alias") == "([0, 1, 2, 3], [])"
-    seen = k.run(cell, then=(k.folder / "go").touch)
+    seen = k.run(cell, then=(k.folder / "go").touch, once="attached to job")
     assert "attached to job" in seen.text
     assert k.ok("model == list(range(9))") == "True"
     assert other.ok("%lakeshore load training --now", "len(model)") == "9"
@@ -107,8 +107,7 @@ def test_a_cell_attaches_to_its_interrupted_job_whose_result_was_loaded(k):
 def test_a_cell_warns_of_a_second_job_if_a_loaded_variable_was_changed(k):
     interrupted(k, RUN + TRAINING + "\ndone = True")
     k.ok("first = _lakeshore", "%lakeshore load first --now", "model.clear(); model.append(-1)")
-    (k.folder / "go").touch()
-    seen = k.run(RUN + TRAINING + "\ndone = True")
+    seen = k.run(RUN + TRAINING + "\ndone = True", then=(k.folder / "go").touch, once="a new job")
     assert "inputs differ: `model`" in seen.text
     assert k.ok("model[:2]") == "[-1, 0]"
 

@@ -249,4 +249,4 @@ def test_an_edit_of_a_module_does_not_reach_a_job_that_resumes(notebook):
     forget_steps(notebook)
     notebook.ok(CRASH, edit, "import edited", RETRIED + "total = edited.run(edit, reached)")
     assert (notebook.ok("total"), times_run(notebook, 1), times_run(notebook, 2)) == ("6", 1, 2)
-    assert notebook.ok(RUN + "edited.run(abs, max)") == "60"
+    assert notebook.ok("import importlib; importlib.reload(edited)", RUN + "edited.run(abs, max)") == "60"

@@ -49,7 +49,7 @@ plain_ascii = ascii
 builtins.ascii = lambda value: plain_ascii(value) + "?"
 os.environ["SERVICE_TOKEN"] = "abc"
 signal.signal(signal.SIGUSR1, lambda *_: seen.append("signal"))
-calendar.setfirstweekday(0)
+calendar.setfirstweekday(3)
 plt.figure(7)
 plt.figure(3)
 words = set("the order of these words depends on the seed of the hashes".split())
@@ -62,7 +62,7 @@ for step in range(4):
     signal.raise_signal(signal.SIGUSR1)
     half = fractions.Fraction(1, 2)
     seen += [own.tick(), textwrap.dedent(" x"), dedent(" y"), half.twice, half.unit, ascii(1)]
-    seen += [colorsys.ONE_THIRD, colorsys.__all__[-1]]
+    seen += [colorsys.ONE_THIRD, colorsys.__all__[-1], calendar.firstweekday()]
     seen += [sys.modules["mimetypes"].suffix_map[".a"], os.environ["SERVICE_TOKEN"]]
     seen += [plt.get_fignums(), len(plt.gca().lines), hash('word') == first_hash]
     reached(step, 2)
@@ -72,11 +72,11 @@ del os.environ["SERVICE_TOKEN"], original, dedent
 """
 
 
-def test_patches_own_modules_and_figures_are_restored_and_other_calls_are_named(notebook):
+def test_patches_own_modules_and_figures_and_set_up_calls_are_restored(notebook):
     (notebook.folder / "own.py").write_text(OWN_MODULE)
     seen = same_as_plain(notebook, "sys.modules.pop('own', None)", PATCHES, "seen")
     assert [times_run(notebook, step) for step in ("before", 1, 2)] == [1, 1, 2], seen.text
-    assert "did not call `calendar.setfirstweekday` again" in seen.text
+    assert "calendar.setfirstweekday" not in seen.text
     assert "another order" not in seen.text
 
 

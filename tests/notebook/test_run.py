@@ -265,8 +265,7 @@ def test_an_interrupt_detaches_and_the_cell_attaches_again(k):
     cell = RUN + "print('early')\n" + HOLD + "done = True"
     seen = k.run(cell, then=k.manager.interrupt_kernel)
     assert (seen.error, "%lakeshore cancel" in seen.text) == ("Detached", True)
-    (k.folder / "go").touch()
-    seen = k.run(cell)
+    seen = k.run(cell, then=(k.folder / "go").touch, once="attached to job")
     assert ("early" in seen.text, "attached" in seen.text, k.ok("done")) == (True, True, "True")
     assert (k.folder / "runs").read_text() == "x"
 

@@ -33,7 +33,7 @@ def test_after_a_kill_the_same_cell_attaches_to_its_job(start):
     first.kill_in(cell)
     second = start()
     second.ok(setup)
-    seen = second.run(cell, then=(second.folder / "go").touch)
+    seen = second.run(cell, then=(second.folder / "go").touch, once="attached to job")
     assert f"before {init}\nafter" in "".join(content.get("text", "") for _, content in seen.outputs)
     assert "attached to job" in seen.text
     assert second.ok("models[0]['init'], models[0]['lr']") == f"({init}, 0.1)"
@@ -94,14 +94,14 @@ class Net(torch.nn.Linear):
 model = Net(); opt = torch.optim.SGD(model.parameters(), lr=0.1, momentum=0.5)
 """
     step = "for x, y in loader:\n    opt.zero_grad(); loss = (model(x) - y).pow(2).mean(); loss.backward(); opt.step()"
-    cells = setup, RUN + COUNT + step, RUN + COUNT + "more = 1\n" + step
+    cells = setup, RUN + COUNT + step, RUN + "more = 1\n" + step
     check = (
         "model.weight.tolist(), test.indices, X[0].tolist(), opt.param_groups[0]['params'][0] is model.weight"
     )
     before = start().ok(*cells, check)
     second = start()
     assert second.ok(*cells, check) == before
-    assert runs(second) == 2
+    assert runs(second) == 1
 
 
 def test_what_an_earlier_run_left_in_the_kernel_is_no_input(start):

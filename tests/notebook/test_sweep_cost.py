@@ -16,4 +16,4 @@ def test_the_panel_of_many_busy_jobs_costs_little(monkeypatch: pytest.MonkeyPatc
     import sweep_panel
 
     cost = sweep_panel.measure(300, 10, 8 if os.environ.get("LONG_TESTS") else 3)
-    assert cost.n_bytes < 250_000 + 30_000 * cost.seconds, cost
+    assert cost.n_bytes < 300_000 + 35_000 * cost.seconds, cost

@@ -142,19 +142,37 @@ def divide(pieces: Pieces, table: Table, inputs: Mapping[str, Any], large_bytes:
     if keep is not None:
         results = _kept(results, keep)
     large = [result for result in results if result.size_bytes >= large_bytes]
-    of_large = {key for result in large for key in result.memory()}
+    of_held = {key for result in large for key in result.memory()}
 
+    returned = _fitting(results, of_held, large_bytes)
+    # A view that returned without the held array that it is of would be a copy.
+    while not (viewed := _only_viewed(pieces.all, returned)) <= of_held:
+        of_held |= viewed
+        returned = _fitting(results, of_held, large_bytes)
+    held = [piece for piece in pieces.all if piece not in returned]
+    in_order = [piece for piece in pieces.all if piece in returned]
+    return Division(in_order, _groups(held, in_order, results, table))
+
+
+def _fitting(results: list[_Result], of_held: set[int], large_bytes: int) -> set[Piece]:
+    """Return the pieces of the first results that fit the limit, and that have little memory `of_held`."""
     returned: set[Piece] = set()
     room = large_bytes
     for result in results:
-        shared = sum(size for key, size in result.memory().items() if key in of_large)
+        shared = sum(size for key, size in result.memory().items() if key in of_held)
         new = _Result(result.name, [piece for piece in result.pieces if piece not in returned])
         if new.size_bytes < room and shared * _SHARED_FRACTION < large_bytes:
             room -= new.size_bytes
             returned.update(new.pieces)
-    held = [piece for piece in pieces.all if piece not in returned]
-    in_order = [piece for piece in pieces.all if piece in returned]
-    return Division(in_order, _groups(held, in_order, results, table))
+    return returned
+
+
+def _only_viewed(pieces: list[Piece], returned: set[Piece]) -> set[int]:
+    """Return the blocks of memory of held pieces, of which the returned pieces have only views."""
+    of_held = {key for piece in pieces if piece not in returned for key in piece.memory}
+    viewed = {key for piece in returned for key in piece.memory}
+    whole = {id(array) for piece in returned for array in piece.footprint.arrays}
+    return (of_held & viewed) - whole
 
 
 def _find_memory(pieces: list[Piece], table: Table) -> None:
@@ -221,6 +239,7 @@ def _groups(
     in_notebook: set[Hashable] = set(table.numbers)
     for piece in returned:
         in_notebook.update(_keys(piece))
+    in_notebook -= _only_viewed([*held, *returned], set(returned))
     keys = {piece: set(_keys(piece)) - in_notebook for piece in held}
     for result in results:
         for piece in result.pieces:

@@ -53,7 +53,11 @@ def tensors_among(objects: Iterable[Any]) -> list[Any]:
     tensor = loaded_class("torch", "Tensor")
     if tensor is None:
         return []
-    return [obj for obj in objects if issubclass(type(obj), tensor)]
+    candidates = list(objects)  # there may be millions
+    kinds = {kind for kind in set(map(type, candidates)) if issubclass(kind, tensor)}
+    if not kinds:
+        return []
+    return [obj for obj in candidates if type(obj) in kinds]
 
 
 def storage_of(tensor: Any) -> Storage | None:
@@ -83,9 +87,11 @@ class Surveyor:
         """Return the footprint of what a probe has read, without the objects of its table."""
         objects = {
             key: obj
-            for key, (_, obj) in reader.seen.items()
-            if key in reader.by_value or not self._is_pickled_by_name(obj)
+            for key, (index, obj) in reader.seen.items()
+            if index and (key in reader.by_value or not self._is_pickled_by_name(obj))
         }
+        for bulk in reader.bulks.values():
+            objects.update(zip(bulk.ids, bulk.parts, strict=True))
         found = Footprint(
             objects, reader.arrays, set(), reader.codes, reader.modules, reader.used, reader.numbered
         )

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from itertools import accumulate
 from typing import Any, NamedTuple, TypedDict
 
 from lakeshore import wire
@@ -19,6 +20,7 @@ from lakeshore.wire.content import THREADS, Split
 from lakeshore.wire.held_records import HeldGroup
 from lakeshore.wire.large import LARGE, Source
 from lakeshore.wire.parcel_records import StoredRecords, records_from_stored, records_to_stored
+from lakeshore.wire.pieces import Assembled, Recipe, names_in, source_of
 
 Opener = Callable[[str], memoryview]
 """Returns the named content as writable bytes that nothing else uses."""
@@ -26,8 +28,8 @@ Opener = Callable[[str], memoryview]
 
 class _Index(TypedDict):
     records: StoredRecords
-    large: list[str]
-    small: str | None
+    large: list[Recipe]
+    small: Recipe | None
 
 
 class Contents(NamedTuple):
@@ -43,11 +45,12 @@ def split_off(parcel: Parcel, split: Split) -> Contents:
     large = [part for part in parcel.parts if part.nbytes >= LARGE]
     small = [part for part in parcel.parts if part.nbytes < LARGE]
     with ThreadPoolExecutor(THREADS) as pool:  # hashing releases the GIL
-        index["large"] += pool.map(lambda part: split.add(Source.of(part), part), large)
-    names = list(index["large"])
+        index["large"] += pool.map(lambda part: split.add_pieces(source_of(part), part), large)
+    names = names_in(index["large"])
     if small:
-        names.append(split.add(Source.of(b"".join(small)), parcel))
-        index["small"] = names[-1]
+        together = source_of(b"".join(small), accumulate(map(len, small)))
+        recipe = index["small"] = split.add_pieces(together, parcel)
+        names += names_in([recipe])
     index_name = split.add(Source.of(wire.pack(index)), parcel)
     return Contents(index_name, list(dict.fromkeys([index_name, *names])))
 
@@ -61,11 +64,11 @@ def read_parcel(index_name: str | None, open_content: Opener) -> Parcel:
     large = iter(index["large"])
     small = memoryview(b"")
     if index["small"] is not None:
-        small = open_content(index["small"])
+        small = Assembled(index["small"], open_content).whole()
     for record in parcel.records:
         for size in record.sizes:
             if size >= LARGE:
-                parcel.parts.append(open_content(next(large)))
+                parcel.parts.append(Assembled(next(large), open_content).whole())
             else:
                 parcel.parts.append(bytearray(small[:size]))  # a copy, since tensors need aligned memory
                 small = small[size:]
@@ -75,6 +78,7 @@ def read_parcel(index_name: str | None, open_content: Opener) -> Parcel:
 def table_of(base: list[Any], like: Table) -> Table:
     """Return the table to which a group's parcel refers."""
     table = Table(like.namespace, shares_files=like.shares_files)
+    table.has_module_places = like.has_module_places
     for obj in base:
         table.add(obj)
     return table

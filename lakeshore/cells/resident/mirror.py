@@ -19,6 +19,7 @@ from types import CellType, FunctionType
 from typing import Any, Final, NamedTuple
 
 from lakeshore.cells import arrays
+from lakeshore.cells.bulks.reading import LEAST_ITEMS, ROOTS
 from lakeshore.cells.changes import in_update_order
 from lakeshore.cells.hashers import NoHash, fast_hash
 from lakeshore.cells.parcel import Packer, Parcel
@@ -138,19 +139,33 @@ class _Shapes:
         table.objects[serial] = obj
         table.numbers[id(obj)] = serial
 
-    def of(self, obj: Any) -> _Shape:
-        """Return the shape of an object."""
+    def of(self, obj: Any, summary: tuple[Any, ...] | None = None) -> _Shape:
+        """Return the shape of an object, given its entry in `Table.summaries` if that is current."""
         differ = self.differ
         reader = Probe(differ.table, differ.anchors, hasher=fast_hash())
         try:
-            reader.dump(self._content(obj))
-            form = differ.form(obj) if can_change(obj) else None
+            summary = summary or self._summary(obj)
+            if summary is None:
+                reader.dump(self._content(obj))
+                form = differ.form(obj) if can_change(obj) else None
+            else:
+                reader.dump(list(summary))
+                form = reader.digest
             layout = self._layout(obj)
         except Exception:  # noqa: BLE001 - a user's object may raise anything when pickled
             return _Shape(None)
         is_module = issubclass(type(obj), NAMESPACES) and not issubclass(type(obj), type)
         parts = frozenset(reader.numbered - {0})
         return _Shape(reader.digest, form, layout, parts, is_module or bool(reader.modules))
+
+    def _summary(self, obj: Any) -> tuple[Any, ...] | None:
+        """Return the summary of a bulk without parts, or None for any other object."""
+        if type(obj) not in ROOTS or len(obj) < LEAST_ITEMS:
+            return None
+        bulk = Probe(self.differ.table, self.differ.anchors, hasher=NoHash()).read_bulk(obj)
+        if bulk is None or bulk.parts:
+            return None
+        return bulk.summary
 
     def _content(self, obj: Any) -> Any:
         if can_change(obj):
@@ -168,7 +183,7 @@ class _Shapes:
                 return obj.flags.writeable
             offset = arrays.address_of(obj) - arrays.address_of(anchor)
             return obj.flags.writeable, differ.table.numbers[id(anchor)], offset, obj.strides
-        if issubclass(type(obj), NAMESPACES):  # their updates neither delete attributes nor set special ones
+        if issubclass(type(obj), type):  # its update neither deletes attributes nor sets special ones
             attributes = names_of(obj)
             reader = Probe(differ.table, differ.anchors, hasher=fast_hash())
             reader.dump({name: value for name, value in attributes.items() if name.startswith("__")})
@@ -248,7 +263,9 @@ class Mirror:
             The `id` of each outdated object whose live copy has the changes of the job's groups.
         """
         is_crowded = len(table.objects) > MOST_OBJECTS
-        numbers = [n for n, obj in enumerate(table.objects) if n and (id(obj) in pinned or not is_crowded)]
+        numbers: Iterable[int] = range(1, len(table.objects))
+        if is_crowded:
+            numbers = sorted({table.numbers[key] for key in pinned if key in table.numbers} - {0})
         with warnings.catch_warnings(action="ignore"):
             comparison = _Comparison(self, table, numbers, pinned, ahead)
             comparison.compare(has_unmirrored_parts=is_crowded)
@@ -342,13 +359,14 @@ class _Comparison:
         self,
         mirror: Mirror,
         table: Table,
-        numbers: list[int],
+        numbers: Iterable[int],
         pinned: Collection[int],
         ahead: Collection[int],
     ) -> None:
         self._mirror = mirror
         self._objects = {n: table.objects[n] for n in numbers}
         self._pinned = pinned
+        self._summaries = table.summaries
         self.serials: dict[int, int] = {}
         self.known: dict[int, _Entry] = {}
         self.updates: dict[int, Update] = {}
@@ -367,7 +385,10 @@ class _Comparison:
         for n, obj in self._objects.items():
             entry = self.known.get(n)
             # No plain cell can have changed an outdated object, since it would have fetched its group first.
-            self._now[n] = entry.shape if entry is not None and entry.is_outdated else self._shapes.of(obj)
+            if entry is not None and entry.is_outdated:
+                self._now[n] = entry.shape
+            else:
+                self._now[n] = self._shapes.of(obj, self._summaries.get(n))
         holders: dict[int, list[int]] = defaultdict(list)
         number_of = {serial: n for n, serial in self.serials.items()}
         for n, shape in self._now.items():

@@ -15,6 +15,7 @@ from typing import NamedTuple
 from blake3 import blake3
 
 from lakeshore.analysis.modules import is_own_source
+from lakeshore.cells import module_origins
 
 
 class _Kept(NamedTuple):
@@ -33,6 +34,7 @@ class OwnModules:
     def clear(self) -> None:
         """Make the next cell import the modules again."""
         self._kept.clear()
+        module_origins.forget()
 
     @contextlib.contextmanager
     def restored(self) -> Iterator[bool]:

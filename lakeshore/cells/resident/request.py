@@ -56,6 +56,8 @@ class Residency(TypedDict):
         See `lakeshore.cells.resident.mirror.Plan`.
     numbers, serials
         The numbers of the mirrored objects in the job's table, and their serials.
+    bulks
+        `Table.bulks` of the job's table.
     alive
         The serials that the process must keep.
     held : dict
@@ -76,6 +78,7 @@ class Residency(TypedDict):
     after: str | None
     numbers: Runs
     serials: Runs
+    bulks: Runs
     next_serial: int
     delta: StoredDelta | None
     alive: Runs
@@ -125,6 +128,7 @@ def without_residency() -> Residency:
         after=None,
         numbers=[],
         serials=[],
+        bulks=[],
         next_serial=1,
         delta=None,
         alive=[],

@@ -151,6 +151,7 @@ class Stay:
                 return None
         for number in from_runs(delta["numbers"]):
             self.table.add(live.objects[number])
+        self.table.bulks = [range(first, first + count) for first, count in self._request["bulks"]]
         return values
 
     def take_groups(self) -> None:

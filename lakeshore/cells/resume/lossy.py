@@ -1,14 +1,13 @@
-"""Pickle exactly the objects that their own pickles would change: views, and subclasses of containers."""
+"""Pickle exactly the objects that their own pickles would change: proxies and subclasses of containers."""
 
 from __future__ import annotations
 
 import gc
-import importlib
 from types import MappingProxyType
 from typing import Any, Final
 
 from lakeshore.analysis.modules import is_users_definition
-from lakeshore.cells import libraries, updates
+from lakeshore.cells import updates
 from lakeshore.cells.resume.aspects import Aspect
 from lakeshore.cells.trained.reductions import Reduction
 
@@ -22,14 +21,13 @@ _PICKLING: Final = (
     "__getnewargs__",
     "__slots__",
 )
-_VIEWS: Final = (("numpy", "matrix"), ("numpy", "recarray"), ("numpy.ma", "MaskedArray"))
 
 
 class LossyPickles(Aspect):
     """Its reductions need nothing of the job, so any process can load them."""
 
     def reduce(self, obj: Any) -> Reduction | None:
-        """Reduce a view so that it remains one, and a container so that its methods do not run again."""
+        """Reduce a proxy so that it remains one, and a container so that its methods do not run again."""
         kind = type(obj)
         if kind is MappingProxyType:
             (mapping,) = gc.get_referents(obj)
@@ -37,11 +35,6 @@ class LossyPickles(Aspect):
         if issubclass(kind, (dict, list)) and _processes_items(kind):
             items = list(obj.items() if isinstance(obj, dict) else obj)
             return _blank, (kind,), (dict(vars(obj)), items), None, None, _fill
-        if kind.__module__.startswith("numpy") and any(libraries.is_instance(obj, *each) for each in _VIEWS):
-            plain = importlib.import_module("numpy").ndarray
-            # `numpy.ma.masked` is a singleton.
-            if kind.__name__ != "MaskedConstant":
-                return _view, (plain.view(obj, plain), kind, dict(vars(obj)))
         return None
 
 
@@ -66,9 +59,3 @@ def _fill(container: Any, state: tuple[dict[str, Any], list[Any]]) -> None:
     attributes, items = state
     vars(container).update(attributes)
     updates.set_items(container, items)
-
-
-def _view(plain: Any, kind: type, attributes: dict[str, Any]) -> Any:
-    view = plain.view(kind)
-    vars(view).update(attributes)
-    return view

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from lakeshore.cells.trained import accelerated, compiled, loops, seeds
+from lakeshore.cells.trained import accelerated, boosting, compiled, loops, seeds
 from lakeshore.cells.trained.reductions import by_attributes
 
 _BY_CLASS: Final[dict[tuple[str, str], Callable[[Any], Any]]] = {
@@ -22,6 +22,7 @@ _BY_CLASS: Final[dict[tuple[str, str], Callable[[Any], Any]]] = {
     ("torch.utils.data.dataloader", "DataLoader"): loops.reduce_loader,
     ("transformers.trainer_callback", "ProgressCallback"): accelerated.reduce_progress,
     ("transformers.training_args", "TrainingArguments"): accelerated.reduce_arguments,
+    ("xgboost.core", "DMatrix"): boosting.reduce_matrix,
 }
 
 

@@ -236,6 +236,7 @@ class Departure:
             after=after,
             numbers=to_runs(plan.serials),
             serials=to_runs(plan.serials.values()),
+            bulks=[[bulk.start, len(bulk)] for bulk in table.bulks],
             next_serial=plan.next_serial,
             delta=delta,
             alive=to_runs(plan.alive),
@@ -254,7 +255,8 @@ class Departure:
         for value in variables:  # a tuple has no serial, so its items are appended
             if type(value) is tuple:
                 variables += [item for item in value if type(item) not in ATOMS]
-        mirror.sweep([*table.objects, *pinned, *variables])
+        sent = [table.objects[number] for number in table.without_parts()]
+        mirror.sweep([*sent, *pinned, *variables])
         ahead = {id(obj) for group in self.groups if group.epoch is mirror.epoch for obj in group.outdated()}
         return mirror.plan(table, values, set(map(id, pinned)), ahead)
 

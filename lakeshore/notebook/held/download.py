@@ -9,8 +9,8 @@ from typing import Any
 import psutil
 
 from lakeshore.cells.hashers import fast_digest
+from lakeshore.cells.input_digests import input_digest
 from lakeshore.cells.parcel import Parcel
-from lakeshore.cells.picklers import digest_of
 from lakeshore.cells.resident.group_parcels import apply_group, read_parcel, table_of
 from lakeshore.cells.resident.mirror import MOST_OBJECTS
 from lakeshore.cells.resident.request import is_value_name
@@ -140,8 +140,8 @@ def _apply_all(ledger: Ledger, groups: list[Group], parcels: list[Parcel], claim
 
 def _held_digest(ledger: Ledger, claim: Claim) -> bytes:
     namespace = ledger.shell.user_ns
-    bases = {group.version: digest_of(group.base, namespace) for group in ledger.groups_for(claim)}
-    own = None if claim.group is not None else digest_of(claim.value, namespace)
+    bases = {group.version: input_digest(group.base, namespace) for group in ledger.groups_for(claim)}
+    own = None if claim.group is not None else input_digest(claim.value, namespace)
     return held_digest(claim.name, own, bases)
 
 

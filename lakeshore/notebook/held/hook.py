@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 from collections.abc import Awaitable, Callable
 from types import CodeType
@@ -10,15 +11,17 @@ from typing import TYPE_CHECKING, Any
 from lakeshore.errors import LakeshoreError
 from lakeshore.notebook.auto.requests import Requests
 from lakeshore.patching import Patches
+from lakeshore.shipping.returned import has_pending
 
 if TYPE_CHECKING:
     from lakeshore.notebook.held.ledger import Ledger
+    from lakeshore.notebook.returned.needs import Needs
 
 _RunCode = Callable[..., Awaitable[Any]]
 
 
 class StatementHook:
-    """Fetches the held variables of each statement, from `start` to `stop`.
+    """Fetches the held variables and the pending files of each statement, from `start` to `stop`.
 
     Attributes
     ----------
@@ -32,11 +35,12 @@ class StatementHook:
         self._patches = Patches()
         self._requests: Requests | None = None
         self._is_in_cell = False
+        self._needs: Needs | None = None
 
     def start(self) -> None:
         """Prepare each statement from now on."""
         self._requests = Requests(self._shell)
-        self._patches.add(lambda: self._shell, "run_code", self._prepared, on_top=True)
+        self._patches.add(lambda: self._shell, "run_code", self._wrapped, on_top=True)
         if self.ledger is not None:
             self.ledger.is_in_statement = False
 
@@ -46,6 +50,30 @@ class StatementHook:
         self._patches.restore()
         if self.ledger is not None:
             self.ledger.is_in_statement = True
+
+    def _wrapped(self, run_code: _RunCode) -> _RunCode:
+        return self._prepared(self._with_files(run_code))
+
+    def _with_files(self, run_code: _RunCode) -> _RunCode:
+        @functools.wraps(run_code)
+        async def with_files(code: CodeType, result: Any = None, **kwargs: Any) -> Any:
+            if self._requests is None or not has_pending():
+                return await run_code(code, result, **kwargs)
+            from lakeshore.notebook.returned.needs import Needs  # most users never have a pending file
+
+            self._needs = self._needs or Needs()
+            with contextlib.ExitStack() as stack:
+                try:
+                    stack.enter_context(self._needs.served(code, self._shell.user_ns))
+                except KeyboardInterrupt as error:
+                    self._fail(result, error)
+                    return True
+                has_failed = await run_code(code, result, **kwargs)
+            if has_failed and result is not None:
+                self._needs.explain(result.error_in_exec)
+            return has_failed
+
+        return with_files
 
     def _prepared(self, run_code: _RunCode) -> _RunCode:
         @functools.wraps(run_code)
@@ -79,11 +107,14 @@ class StatementHook:
             ledger.is_in_statement = False
             ledger.is_in_statement = _statements().prepare(ledger, code, is_cell=self._is_in_cell)
         except (LakeshoreError, KeyboardInterrupt) as error:
-            if result is not None:
-                result.error_in_exec = error
-            self._shell.showtraceback((type(error), error, None), exception_only=True)
+            self._fail(result, error)
             return False
         return True
+
+    def _fail(self, result: Any, error: BaseException) -> None:
+        if result is not None:
+            result.error_in_exec = error
+        self._shell.showtraceback((type(error), error, None), exception_only=True)
 
 
 def _statements() -> Any:

@@ -173,6 +173,7 @@ class Claim:
             if group.holder is None:
                 return gone_message(group.description, [])
             why = f"--keep excluded the changes that cell {group.description['cell']} made"
+            why = group.description.get("why_unkept", why)
         elif group.is_gone(self.name):
             return gone_message(group.description, [self.name])
         else:

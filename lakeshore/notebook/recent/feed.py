@@ -30,6 +30,8 @@ class RecentFeed:
         The result of the last `poll`. It is replaced as a whole, so another thread may poll.
     notes : list of str
         The notes above the rows.
+    remarks : list of str
+        Further notes, which do not change.
     confirming : str
         The key of the row whose "Cancel" button waits for a second click.
     reports : dict
@@ -47,6 +49,7 @@ class RecentFeed:
         self.plane, self._jobs = plane, RecentJobs(plane, notebook, folder)
         self._name = Origin(path=notebook or "").notebook
         self.listing, self.notes = Listing([], is_own=True, searched=None), list[str]()
+        self.remarks: list[str] = []
         self._read_at = time.time()
         self._reasons: dict[str, Why] = {}
         self._next_why = 0.0
@@ -63,7 +66,7 @@ class RecentFeed:
 
     def _read(self) -> None:
         listing, now = self._jobs.read(), time.time()
-        notes = [*self._obstacles(listing), *render.search_notes(listing)]
+        notes = [*self._obstacles(listing), *render.search_notes(listing), *self.remarks]
         self.listing, self.notes, self._read_at = listing, notes, now
 
     def _obstacles(self, listing: Listing) -> list[str]:

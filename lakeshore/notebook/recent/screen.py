@@ -182,9 +182,10 @@ class Screen:
         UI_THREAD.wake()
 
 
-def show_recent(shell: Any, plane: Plane) -> None:
+def show_recent(shell: Any, plane: Plane, remarks: list[str]) -> None:
     """Show the recent jobs of the shell's notebook: live if the front end has widgets, or else once."""
     feed = RecentFeed(impatient(plane), notebook_path(shell), working_folder())
+    feed.remarks = remarks
     feed.poll()
     while _live:
         _live.pop().freeze()

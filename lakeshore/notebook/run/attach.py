@@ -13,6 +13,7 @@ from lakeshore.notebook.run.inputs import Inputs
 from lakeshore.notebook.run.notes import Remark, listed
 from lakeshore.notebook.run.session import session_of
 from lakeshore.planes.contract import JobRow, Plane
+from lakeshore.planes.space import check_variables
 from lakeshore.reuse import earlier_cells
 from lakeshore.reuse.earlier_cells import Earlier
 from lakeshore.reuse.kernel_jobs import CellKey
@@ -44,16 +45,11 @@ class Attachment:
         if self._options.fresh:
             return None
         earlier = earlier_cells.find(
-            self._plane, self._queue, key, inputs.cell, self._jobs, may_set_up=may_set_up
+            self._plane, self._queue, key, inputs.cell, self._jobs, self._shell.user_ns, may_set_up=may_set_up
         )
         if earlier is None:
             return None
         if earlier.verdict == "same":
-            if earlier.differences.unchecked:
-                self.notes.append(
-                    "the job read files on another machine. If those files have changed, add --fresh to run "
-                    "the cell again"
-                )
             return earlier
         if earlier.verdict == "unsure" and earlier.is_worth_asking and self._wants(earlier):
             return earlier
@@ -72,7 +68,8 @@ class Attachment:
         row = self._plane.get(id)
         earlier = None
         if row is not None:
-            earlier = earlier_cells.compare(self._plane, row, inputs.cell, self._jobs)
+            check_variables(row)
+            earlier = earlier_cells.compare(self._plane, row, inputs.cell, self._jobs, self._shell.user_ns)
         if earlier is None:
             raise UsageError(
                 f"cannot attach to job {ref}, because it was not started by %%lakeshore run. Use %lakeshore "
@@ -97,8 +94,13 @@ def _job_text(row: JobRow) -> str:
 
 
 def _doubt(earlier: Earlier) -> str:
-    inputs = listed(earlier.differences.unsure, "{}")
-    return f"{_job_text(earlier.row)} ran the same code, but the following inputs differ: {inputs}"
+    found = earlier.differences
+    reasons = []
+    if found.unsure:
+        reasons.append(f"the following inputs differ: {listed(found.unsure, '{}')}")
+    if found.unverified:
+        reasons.append(f"it may have used {listed(found.unverified, '{}')}, which cannot be checked")
+    return f"{_job_text(earlier.row)} ran the same code, but {', and '.join(reasons)}"
 
 
 def _why_not_used(earlier: Earlier) -> str:

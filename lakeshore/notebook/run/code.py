@@ -8,6 +8,7 @@ import re
 import tokenize
 from dataclasses import dataclass
 from io import StringIO
+from types import CodeType
 from typing import Any, Final
 
 from IPython.core.error import UsageError
@@ -43,12 +44,14 @@ class Code:
 
     text: str
     tree: ast.Module
+    compiled: CodeType
     reads: dict[str, int]
     mentions: set[str]
     deletes: set[str]
     reads_any: bool
     own: set[str]
     inner: list[str]
+    has_magics: bool
 
     @property
     def texts(self) -> list[str]:
@@ -90,7 +93,7 @@ def read(shell: Any, body: str, *, filename: str, flags: int, has_header: bool =
         n_blank = body[: len(body) - len(body.lstrip())].count("\n")  # IPython drops these lines
         text = "# %%lakeshore run\n" + "\n" * n_blank + text
     tree = _parse(text, filename, flags)
-    compile_tree(tree, flags, filename)  # some syntax errors are only found by the compiler
+    compiled = compile_tree(tree, flags, filename)  # some syntax errors are only found by the compiler
     names = names_in(shell, tree)
     for magic in names.magics:
         refusal = refusal_of(magic)
@@ -99,12 +102,14 @@ def read(shell: Any, body: str, *, filename: str, flags: int, has_header: bool =
     return Code(
         text,
         tree,
+        compiled,
         reads=names.reads,
         mentions=names.mentions,
         deletes=names.deletes,
         reads_any=names.reads_any,
         own=names.own,
         inner=[ast.unparse(each) for each in names.inner],
+        has_magics=bool(names.magics),
     )
 
 

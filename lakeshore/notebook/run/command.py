@@ -16,8 +16,8 @@ from lakeshore.analysis.parsing import WORD
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells import environment
 from lakeshore.cells.ending import Applied
+from lakeshore.cells.input_digests import input_digest
 from lakeshore.cells.parcel import Parcel
-from lakeshore.cells.picklers import digest_of
 from lakeshore.cells.request import sources_of
 from lakeshore.cells.resume import snapshots
 from lakeshore.cells.resume.inspection import incomplete_notes
@@ -40,17 +40,18 @@ from lakeshore.notebook.held.ledger import Ledger
 from lakeshore.notebook.origin import origin
 from lakeshore.notebook.recorded_source import recorded
 from lakeshore.notebook.run import code as cell_code
-from lakeshore.notebook.run import results
+from lakeshore.notebook.run import lookups, resend, results
 from lakeshore.notebook.run.attach import Attachment
 from lakeshore.notebook.run.inputs import Inputs, JobOptions, collect
 from lakeshore.notebook.run.interrupts import uninterrupted
 from lakeshore.notebook.run.killed import last_snapshot
-from lakeshore.notebook.run.notes import Remark, listed
+from lakeshore.notebook.run.notes import listed
 from lakeshore.notebook.run.outputs import Follower
 from lakeshore.notebook.run.restore import restore_inputs
 from lakeshore.notebook.run.session import Session, session_of
 from lakeshore.notebook.run.status import Status
 from lakeshore.notebook.run.submission import submit
+from lakeshore.notebook.space import warn_if_low
 from lakeshore.notebook.submit.source import FUTURES
 from lakeshore.notebook.variables import require_consent
 from lakeshore.operations.stored import Ending
@@ -61,8 +62,10 @@ from lakeshore.reuse.cell_identity import cell_tag
 from lakeshore.reuse.earlier_cells import Earlier
 from lakeshore.reuse.kernel_jobs import CellKey
 from lakeshore.reuse.set_up import may_set_up
+from lakeshore.shipping.project import Wanted
 from lakeshore.states import TERMINAL, State
-from lakeshore.text import nearest
+from lakeshore.text import nearest, some
+from lakeshore.wire.large import LARGE
 from lakeshore.wire.parcel_records import ERROR, VALUE
 
 
@@ -98,20 +101,23 @@ class Run:
         if not code.tree.body:
             return None
         _check_keep(self._options.keep, body, shell.user_ns)
+        self._notes += self._session.hashes.check_job(code.tree, code.inner)
         require_consent(shell, plane, is_given=self._options.allow_pickled)
         host = host_of(plane)
         host.prepare()
         placement = host.placement()
         found = capabilities(plane)
+        key = CellKey(cell_tag(code.tree, is_quiet=code.is_quiet, placement=placement), _cell_id(shell))
+        wanted = self._session.wanted.setdefault(key.tag, Wanted())
         options = JobOptions(
             allowed=self._options.env,
             may_retry=self._options.retries > 0,
             is_local=found.path is not None or found.in_memory,
             is_hosted=placement is not None,
             is_automatic=is_automatic,
+            wanted=wanted,
         )
         count = int(number.partition(".")[0])
-        key = CellKey(cell_tag(code.tree, is_quiet=code.is_quiet, placement=placement), _cell_id(shell))
 
         ledger = self._ledger
         ledger.tidy()
@@ -124,6 +130,8 @@ class Run:
             if earlier is None:
                 source = body if is_automatic else f"{header}\n{body}"
                 place = origin(shell, number=number, source=recorded(source, 1))
+                if isinstance(key.id, str):
+                    place["cell_id"] = key.id
                 self._notes += _detached_notes(self._session.jobs.take_detached(inputs.names))
                 process = self._session.jobs.process
                 id = submit(
@@ -132,8 +140,11 @@ class Run:
             else:
                 id = earlier.row["id"]
                 self._queue = earlier.row["queue"]  # `--attach` may name a job of another queue
-                if inputs.departure.fetch_as_for(earlier.cell):
-                    inputs = self._collect(code, count, options)
+                outdated = lookups.outdated_spares(earlier, inputs.cell, shell.user_ns)
+                if inputs.departure.fetch_as_for(earlier.cell) or outdated:
+                    inputs = self._collect(code, count, options._replace(without=outdated))
+                # They are no inputs of that job, so its values must not replace them.
+                inputs.names = [name for name in inputs.names if name not in earlier.unused]
         self._notes += attachment.notes + inputs.notes
         inputs.parcel.parts.clear()  # the pickles may be large, and the job may run for hours
         shell.user_ns["_lakeshore"] = id
@@ -143,11 +154,23 @@ class Run:
         status.hides_if_short = is_automatic
         status.is_attached = earlier is not None
         row, stored = self._follow(id, status, earlier, _changeable(code, inputs))
-        self._session.jobs.note_finished(key, row, stored)
+        self._session.jobs.note_finished(key, row)
         environment.discard(id)
-        self._notes += map(Remark, fetch.describe(stored))
+        if wanted.add(stored.missing):
+            if resend.is_repeatable(row, stored, inputs):
+                status.notes = [f"the job needs {some(stored.missing)}, so the cell runs again"]
+                status.show(row, last=True)
+                return Run(shell, self._options, plane).run(header, body, number)
+            self._notes.append(f"if you run the cell again, it gets {some(stored.missing)}")
+        cell = inputs.cell if earlier is None else earlier.cell
+        self._notes += fetch.bring_back(row, stored, cell["identity"].get("shipment"))
         if inputs.shipment is not None:
             self._notes += fetch.unsent_differences(inputs.cell["identity"]["shipment"]["files"], stored)
+        if row["state"] == State.SUCCEEDED:  # otherwise the error says so
+            for name in _missed(stored):
+                self._notes.append(
+                    f"the cell looked for a variable, but {lookups.not_sent(name, inputs.left)}"
+                )
 
         applied = Applied()
         try:
@@ -159,8 +182,9 @@ class Run:
                 ledger.tidy()
         finally:
             status.show(row, last=True)
+        warn_if_low(plane, has_grown=inputs.parcel.size + _stored_bytes(stored) >= LARGE)
         if row["state"] != State.SUCCEEDED or not stored.is_complete:
-            return _error(row, stored, applied, inputs, shell.user_ns)
+            return _error(row, stored, applied, inputs)
         return None
 
     def _collect(self, code: cell_code.Code, count: int, options: JobOptions) -> Inputs:
@@ -238,7 +262,7 @@ class Run:
                 changed = {name: shell.user_ns.get(name) for name in ending["descriptions"]}
                 self._notes += incomplete_notes(changed, shell.user_ns)
                 # If the user requeues the job, the cell should attach to it although these have changed.
-                digests = {name: digest_of(value, shell.user_ns) for name, value in changed.items()}
+                digests = {name: input_digest(value, shell.user_ns) for name, value in changed.items()}
                 self._session.jobs.note_loaded(id, digests)
                 self._notes += arrival.record_snapshot(result.snapshot["superseded"], applied)
         lineage.imports |= dict.fromkeys(name for name in cell["own_imports"] if name in sys.modules)
@@ -299,9 +323,20 @@ def _cell_id(shell: Any) -> object:
     return getattr(getattr(running, "info", None), "cell_id", None)
 
 
-def _error(
-    row: JobRow, stored: Stored, applied: Applied, inputs: Inputs, namespace: dict[str, Any]
-) -> BaseException:
+def _stored_bytes(stored: Stored) -> int:
+    """Return the size of the variables and files that a job has stored."""
+    sizes = [each.size_bytes for each in stored.records()]
+    sizes += [file.size_bytes for file in stored.written]
+    if stored.ending is not None and "resided" in stored.ending:
+        sizes += [group["size_bytes"] for group in stored.ending["resided"]["groups"]]
+    return sum(sizes)
+
+
+def _missed(stored: Stored) -> list[str]:
+    return [] if stored.ending is None else stored.ending.get("missed", [])
+
+
+def _error(row: JobRow, stored: Stored, applied: Applied, inputs: Inputs) -> BaseException:
     """Return the error that the cell raised. If the job stopped for another reason, raise our own error."""
     if row["state"] == State.CANCELLED:
         raise InvocationCancelled(f"job {row['id']} was cancelled.")
@@ -310,6 +345,8 @@ def _error(
             f"job {row['id']} succeeded, but the variables that the cell assigned were not stored. See the "
             "job's output for the reason."
         )
+    if stored.has_lacked_files:
+        raise resend.error_of(row)
     lines: list[str] = []
     if stored.ending is not None:
         lines += stored.ending.get("traceback", ())
@@ -320,12 +357,10 @@ def _error(
             raise VariableGone(error.message)
         if not lines or error.type == "TimeoutError":
             raise error
-    if isinstance(error, NameError):
-        # A pickle drops the attribute `name`, so it is read from the message: name 'x' is not defined.
-        name = str(error).partition("'")[2].partition("'")[0]
-        if name in namespace:
-            why = inputs.left.get(name, "the cell does not refer to it by name. Mention it in the cell")
-            lines.append(f"lakeshore: `{name}` was not sent to the worker: {why}.")
+    unsent = inputs.cell["lookups"]["unsent"]
+    for name in dict.fromkeys(lookups.named_by(error) + _missed(stored)):
+        if name in unsent or name in inputs.left:
+            lines.append(f"lakeshore: {lookups.not_sent(name, inputs.left)}.")
     if lines:  # IPython shows these instead of the frames in this process
         vars(error)["_render_traceback_"] = lambda: lines
     return error

@@ -16,11 +16,11 @@ from types import ModuleType
 from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis.modules import namespace_of
-from lakeshore.analysis.parsing import compile_tree
+from lakeshore.analysis.parsing import compile_tree, parse_source
 from lakeshore.cells import environment
 from lakeshore.cells.ending import variables_in
 from lakeshore.cells.parcel import Packer, Parcel
-from lakeshore.cells.request import FORMAT, HELD_FORMAT, Cell, CellSource
+from lakeshore.cells.request import FORMAT, HELD_FORMAT, Cell, CellSource, VariableIdentity
 from lakeshore.cells.table import Table, without_collections
 from lakeshore.cells.trained.left_behind import left_behind_note
 from lakeshore.errors import CaptureError
@@ -29,17 +29,22 @@ from lakeshore.notebook.held.departure import Departure, base_name
 from lakeshore.notebook.held.placeholder import Placeholder
 from lakeshore.notebook.run.code import Code
 from lakeshore.notebook.run.collector import Collector
+from lakeshore.notebook.run.hashes import kernel_seed
+from lakeshore.notebook.run.modules import Modules
 from lakeshore.notebook.submit.source import FUTURES
 from lakeshore.planes.place import machine_id
-from lakeshore.reuse.cell_identity import identify_inputs
+from lakeshore.reuse.cell_identity import identify_inputs, identify_variable
+from lakeshore.reuse.clock_use import clock_of
 from lakeshore.reuse.lineage import Lineage
 from lakeshore.shipping.module_sources import loaded_sources
+from lakeshore.shipping.project import Wanted
 from lakeshore.shipping.shipment import Shipment
 from lakeshore.tracking.accesses import LONGEST_PATH
-from lakeshore.wire.parcel_records import Kind, records_to_stored
+from lakeshore.wire.parcel_records import Kind, label_of, records_to_stored
 
 BESIDE_BYTES: Final = 16 * 1024 * 1024
 """The total size limit for variables that are stored because they share random numbers with the inputs."""
+_LONGEST_SCRIPT: Final = 16 * 1024
 
 
 class JobOptions(NamedTuple):
@@ -57,6 +62,10 @@ class JobOptions(NamedTuple):
         Whether the plane is that of an agent, whose jobs get the files that they name.
     is_automatic : bool
         Whether ``%lakeshore auto`` has redirected the cell, which can therefore run in the kernel instead.
+    without : frozenset of str
+        Spare variables to leave out.
+    wanted : Wanted or None
+        The files that the cell's earlier jobs have lacked on a host.
     """
 
     allowed: list[str]
@@ -64,6 +73,8 @@ class JobOptions(NamedTuple):
     is_local: bool
     is_hosted: bool
     is_automatic: bool = False
+    without: frozenset[str] = frozenset()
+    wanted: Wanted | None = None
 
 
 class KernelVariable(Exception):
@@ -129,8 +140,9 @@ def collect(
     file = shell.compile.cache(code.text, count)
     namespace = shell.user_ns
     table = Table(namespace, shares_files=options.is_local)
-    collector = Collector(shell, table, departure)
-    collector.collect(code)
+    own = Modules.of(shell, code)
+    collector = Collector(shell, table, departure, own.origins)
+    lookups = collector.collect(code, options.without)
     packer = collector.packer
     names = [name for name in packer.probes if Kind.VARIABLE.includes(name)]
     texts = [*code.texts, *collector.texts]
@@ -139,14 +151,24 @@ def collect(
     imports = _imports(shell, lineage)
     digests = {name: probe.digest for name, probe in packer.probes.items()}
     environ = environment.named_in(texts) | stored | private
+    if kernel_seed() is not None:
+        environ["PYTHONHASHSEED"] = kernel_seed()
     held = departure.held_digests(digests)
     identity = identify_inputs(digests, namespace, lineage, imports=imports, environ=environ, held=held)
-    identity["beside"] = _add_beside(packer, names, namespace, lineage)
+    own.identify(identity, collector.modules, packer)
+    identity["related"] = _add_beside(packer, names, namespace, lineage)
+    identity["beside"] = {name: related["origin"] for name, related in identity["related"].items()}
+    trees = [code.tree, *filter(None, map(parse_source, code.inner))]
+    clock = clock_of(trees, names, namespace, lineage.variables)
+    identity["uses_date"] = clock.uses_date
+    identity["timers"] = clock.timers
 
     # Variables that a new kernel may lack come last, so that they do not change the numbers of other objects.
     bases = set(map(base_name, departure.groups))
     optional = packer.probes.keys() - collector.firm - bases
     parcel = packer.pack(last=optional, anchors=departure.memory_of_bases())
+    numbered_alike = packer.references.keys() & collector.firm & set(names)
+    identity["references"] = {name: packer.references[name] for name in numbered_alike}
     departure.check_bases(packer.refused)
     left = {name: why for name, why in packer.refused.items() if Kind.VARIABLE.includes(name)}
     required = code.reads.keys() & collector.firm
@@ -159,23 +181,26 @@ def collect(
     mentioned = [*texts, *collector.codes, *values, *collector.held_modules()]
     python = [code.text, *code.inner]
     shipment = None
-    modules = {}
+    modules = own.sources({*collector.modules, *own.rewritten})
     if options.is_hosted:
-        shipment = Shipment(Path.cwd(), mentioned, python)
+        shipment = Shipment(Path.cwd(), mentioned, python, plane=departure.link.plane, wanted=options.wanted)
         identity["shipment"] = shipment.identity()
+        own.ship(shipment, identity)
+        modules = {}
     elif not options.is_local:
-        modules = loaded_sources(Path.cwd(), mentioned, python)
+        modules |= own.sources(loaded_sources(Path.cwd(), mentioned, python))
     cell = Cell(
         format=HELD_FORMAT if departure.groups else FORMAT,
         records=records_to_stored(parcel.records),
         required=[name for name in names if name in required],
-        firm=sorted((packer.probes.keys() if code.reads_any else collector.firm) - bases),
+        firm=sorted((packer.probes.keys() if collector.reads_any else collector.firm) - bases),
         assigned_here=lineage.variables.assigned_here(collector.firm),
         deletes=sorted(code.deletes & namespace.keys()),
         sources=_sources(shell, {file, *(each.co_filename for each in collector.codes)}),
-        texts=sorted({text for text in texts if len(text) < LONGEST_PATH and text.isprintable()}),
+        texts=_lines_of(texts),
         imports=imports,
         modules=modules,
+        unsent_modules=[label_of(name) for name in packer.refused if Kind.MODULE.includes(name)],
         environment=stored,
         private=sorted(private),
         machine=None if options.is_hosted else machine_id(),
@@ -191,7 +216,10 @@ def collect(
         is_quiet=code.is_quiet,
         own_imports=code.imports,
         may_retry=options.may_retry,
+        lookups=lookups,
     )
+    notes = [left_behind_note(label, "notebook") for label in packer.left_behind]
+    notes += own.notes(collector.modules, table, packer)
     sent = list(dict.fromkeys(name for name in (*names, *departure.claims) if name not in left))
     return Inputs(
         table=table,
@@ -204,15 +232,21 @@ def collect(
         shipment=shipment,
         used=_used_modules(code, collector, shell.compile.flags & FUTURES),
         departure=departure,
-        notes=[left_behind_note(label, "notebook") for label in packer.left_behind],
+        notes=notes,
     )
+
+
+def _lines_of(texts: list[str]) -> list[str]:
+    """Return `Cell.texts`. A query or a script has several lines, whereas a long text is data."""
+    lines = (line.strip() for text in texts if len(text) < _LONGEST_SCRIPT for line in text.splitlines())
+    return sorted({line for line in lines if len(line) < LONGEST_PATH and line.isprintable()})
 
 
 def _add_beside(
     packer: Packer, names: list[str], namespace: dict[str, Any], lineage: Lineage
-) -> dict[str, bytes]:
-    """Add the variables that share random numbers with `names`, as far as they fit. Return their origins."""
-    origins = {}
+) -> dict[str, VariableIdentity]:
+    """Add the variables that share random numbers with `names`, as far as they fit, and identify them."""
+    identities = {}
     room = BESIDE_BYTES
     for name, entry in lineage.variables.drawn_with(names).items():
         if type(namespace[name]) is Placeholder:  # the job that stored it is reused too
@@ -220,8 +254,8 @@ def _add_beside(
         probe = packer.add(Kind.BESIDE.name_for(name), namespace[name], limit=room, loose=True)
         if probe is not None:
             room -= probe.size
-            origins[name] = entry.origin
-    return origins
+            identities[name] = identify_variable(name, probe.digest, entry, lineage)
+    return identities
 
 
 def _check_sent(required: Collection[str], left: dict[str, str], code: Code) -> None:
@@ -231,7 +265,7 @@ def _check_sent(required: Collection[str], left: dict[str, str], code: Code) -> 
         name = min(missing, key=code.reads.__getitem__)
         raise CaptureError(
             f"line {code.reads[name]} uses `{name}`, which cannot be sent to the worker: {left[name]}. "
-            f"Create `{name}` in this cell, or run the cell without %%lakeshore."
+            f"Create `{name}` in this cell or in an earlier job, or run the cell without %%lakeshore."
         )
 
 

@@ -130,6 +130,8 @@ class Follower:
             if is_starting and why.cause in ("no_worker", "lost", "turn"):
                 detail = STARTING
         self._metrics.poll(LOOK_SECONDS)
+        if row["state"] == State.RUNNING:
+            detail = detail or self._metrics.waiting or ""
         self._status.show(row, detail)
 
     def show(self, item: dict[str, Any]) -> None:

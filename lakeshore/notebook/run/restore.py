@@ -18,9 +18,9 @@ from lakeshore.cells.table import MISSING, Table
 from lakeshore.notebook.run.holders import old_holders
 from lakeshore.notebook.run.inputs import Inputs
 from lakeshore.notebook.run.notes import Remark, listed
-from lakeshore.reuse.derivations import Entry
-from lakeshore.reuse.earlier_cells import Earlier, is_held_alike
+from lakeshore.reuse.earlier_cells import Earlier
 from lakeshore.reuse.lineage import Lineage
+from lakeshore.reuse.variables import is_held_alike, may_restore_beside, same_timers
 from lakeshore.wire.parcel_records import Kind, Record, label_of, records_from_stored
 
 
@@ -30,9 +30,10 @@ def restore_inputs(earlier: Earlier, inputs: Inputs, lineage: Lineage) -> list[s
     namespace = table.namespace
     old = earlier.cell["identity"]["variables"]
     new = inputs.cell["identity"]["variables"]
-    differing = [
-        name for name in inputs.names if name in old and old[name]["content"] != new[name]["content"]
-    ]
+    timers = same_timers(earlier.cell, inputs.cell)  # later cells may measure from them too
+    compared = [name for name in inputs.names if name in old and name not in timers]
+    differing = [name for name in compared if old[name]["content"] != new[name]["content"]]
+    entries = lineage.variables.entries_of(inputs.names)
     # A variable that is a part of an input is restored with that input.
     related = {
         name: entry
@@ -50,7 +51,8 @@ def restore_inputs(earlier: Earlier, inputs: Inputs, lineage: Lineage) -> list[s
     namespace.update(copies)
     notes = old_holders(replaced, namespace)
 
-    restored = _restore_related(earlier, table, related)
+    restored = _restore_related(earlier, inputs, related)
+    lineage.variables.note_restored(entries | {name: related[name] for name in restored})
     different = [name for name in differing if not is_held_alike(old[name], new[name])]
     if different:
         cause = "unseeded random values" if set(different) <= set(earlier.redrawn) else "different values"
@@ -82,7 +84,7 @@ def _numbered_alike(old: Cell, new: Cell) -> dict[str, int]:
     for was, now in zip(_with_objects(old), _with_objects(new), strict=False):
         if was.name != now.name or was.shape != now.shape:
             break
-        alike[was.name] = len(was.slots)
+        alike[was.name] = was.n_objects
     return alike
 
 
@@ -134,13 +136,12 @@ def _load_copies(
     }
 
 
-def _restore_related(earlier: Earlier, table: Table, related: dict[str, Entry]) -> list[str]:
+def _restore_related(earlier: Earlier, inputs: Inputs, related: Collection[str]) -> list[str]:
     """Restore the variables that were stored beside the job's inputs. Return their names."""
-    origins = earlier.cell["identity"]["beside"]
+    table = inputs.table
     # A variable that other code has assigned in this kernel must keep its value.
-    wanted = {
-        Kind.BESIDE.name_for(name) for name, entry in related.items() if origins.get(name) == entry.origin
-    }
+    names = (name for name in related if may_restore_beside(earlier.cell, inputs.cell, name))
+    wanted = set(map(Kind.BESIDE.name_for, names))
     loaded = _load(earlier, table, lambda record: record.name in wanted)
     restored = {label_of(name): value for name, value in loaded.items()}
     table.namespace.update(restored)

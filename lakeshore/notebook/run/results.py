@@ -8,7 +8,7 @@ import sys
 from collections.abc import Collection, Iterator
 from typing import Any
 
-from lakeshore.cells import environment, surroundings
+from lakeshore.cells import early_settings, environment, loggers, surroundings
 from lakeshore.cells.ending import Applied, apply, variables_in
 from lakeshore.cells.parcel import PROGRESS_BAR, Parcel
 from lakeshore.cells.reachable import parts_of
@@ -19,6 +19,7 @@ from lakeshore.notebook.run.holders import old_holders
 from lakeshore.notebook.run.notes import listed
 from lakeshore.notebook.run.stale import stale_note
 from lakeshore.operations.stored import Ending
+from lakeshore.wire.parcel_records import MODULES
 
 
 @without_collections()
@@ -28,6 +29,7 @@ def take(
     """Apply a job's changes to the notebook. Return what was applied, and notes for the user."""
     namespace = table.namespace
     _take_surroundings(ending, imports)  # first, because loading a variable may import a module
+    early_settings.apply(parcel)
     names_before = set(namespace)
     applied = apply(ending, parcel, table, namespace)
     drop_live(applied, namespace)
@@ -35,6 +37,9 @@ def take(
         applied.missing.pop(name, None)
     notes = [*ending["notes"], *apply_settings(shell, applied.others)]
     notes += _missing_notes(applied, names_before)
+    error = applied.errors.get(MODULES)
+    if error is not None and not isinstance(error, ImportError):  # a module may work only on the worker
+        notes.append(f"the cell's changes to the modules that it imported could not be returned: {error!r}")
     if applied.stale:
         notes.append(stale_note(applied.stale, _numbered_variables(table), table))
     replaced = [table.objects[number] for number in ending["replaced"]]
@@ -59,7 +64,7 @@ def _take_surroundings(ending: Ending, imports: list[str]) -> None:
         with contextlib.suppress(OSError):  # it has been removed since
             os.chdir(folder)
     surroundings.import_all([name for name in imports if name in ending["imported"]])
-    surroundings.follow_log_files()
+    loggers.follow_log_files()
 
 
 def _missing_notes(applied: Applied, names_before: Collection[str]) -> Iterator[str]:

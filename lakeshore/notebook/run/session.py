@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import contextlib
 from dataclasses import dataclass, field
 from typing import Any
 
+from lakeshore.cells.set_up.recorder import recording
 from lakeshore.notebook.held.hook import StatementHook
+from lakeshore.notebook.run.hashes import HashGuard
 from lakeshore.reuse.kernel_jobs import KernelJobs
 from lakeshore.reuse.lineage import Lineage
+from lakeshore.shipping.project import Wanted
 
 
 @dataclass(slots=True)
@@ -18,16 +22,31 @@ class Session:
     ----------
     hook : StatementHook
         Has the kernel's record of held variables.
+    wanted : dict
+        The files that the jobs of each cell have lacked on a host, by the cell's tag.
     """
 
     lineage: Lineage
     hook: StatementHook
-    jobs: KernelJobs = field(default_factory=KernelJobs)
+    hashes: HashGuard
+    jobs: KernelJobs
+    wanted: dict[str, Wanted] = field(default_factory=dict)
+    _watches: contextlib.ExitStack = field(default_factory=contextlib.ExitStack)
+
+    def watch_settings(self, shell: Any) -> None:
+        """Record the settings of libraries from now on."""
+        self._watches.enter_context(recording(shell, is_kernel=True))
+
+    def stop_watching_settings(self) -> None:
+        """Undo `watch_settings`."""
+        self._watches.close()
 
 
 def session_of(shell: Any) -> Session:
     """Return the session of a shell."""
     if "_lakeshore_session" not in vars(shell):
-        shell._lakeshore_session = Session(Lineage(shell), StatementHook(shell))
+        lineage = Lineage(shell)
+        jobs = KernelJobs(lineage.replaced)
+        shell._lakeshore_session = Session(lineage, StatementHook(shell), HashGuard(shell), jobs)
     session: Session = shell._lakeshore_session
     return session

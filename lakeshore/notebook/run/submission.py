@@ -20,6 +20,7 @@ from lakeshore.errors import (
 from lakeshore.functions.thunk import thunk
 from lakeshore.functions.uses import packages_of
 from lakeshore.ids import new_id
+from lakeshore.notebook.run.hashes import kernel_seed
 from lakeshore.notebook.run.inputs import Inputs
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane, Submission, check_tags
@@ -27,6 +28,7 @@ from lakeshore.planes.requirements import Requirements
 from lakeshore.planes.workers import traceable_id
 from lakeshore.queues.batch import Batch
 from lakeshore.queues.differences import new_differences
+from lakeshore.shipping.upload import LABEL
 from lakeshore.text import size
 from lakeshore.wire.parcel_records import Kind
 
@@ -59,6 +61,9 @@ def submit(
     _check_size(parcel)
     if not options.no_resume:
         inputs.cell["snapshots"] = Snapshots(every=settings.snapshot_every())
+    store = capabilities(plane).path
+    if store is not None:
+        inputs.cell["own_files"] = [str(store)]
     id = new_id()
     batch = Batch(plane)
     modules = inputs.cell["identity"]["modules"]
@@ -85,6 +90,8 @@ def submit(
     )
     if inputs.shipment is not None:
         call = call.with_cfg(files=inputs.shipment)
+    if kernel_seed() is not None:
+        call = call.with_cfg(hash_seed=kernel_seed())
     holder = departure.holder()
     if holder is not None:
         call = call.with_cfg(holder=holder)
@@ -96,11 +103,12 @@ def submit(
         for text in new_differences(plane, queue, [Requirements.of(envelope.fn)]):
             sys.stdout.write(f"lakeshore: {text}\n")
         labels = dict(zip(map(builtins.id, parts), parcel.labels(), strict=True))
+        labels[builtins.id(LABEL)] = LABEL
         batch.split.label = lambda part: labels.get(builtins.id(part), "the cell's variables")
         tags = check_tags([tag, *options.tags])
         item = Submission(envelope=envelope.to_bytes(), id=id, priority=options.priority, tags=tags)
         batch.store(item)
-        is_file = capabilities(plane).path is not None  # so the worker may be an automatic one
+        is_file = store is not None  # so the worker may be an automatic one
         if (inputs.private and inputs.shipment is None) or is_file:
             environment.hand_over(id, inputs.private, with_all=is_file)
         try:

@@ -23,7 +23,7 @@ from typing import Any
 from IPython.core.error import UsageError
 
 from lakeshore import settings, wire
-from lakeshore.cells.picklers import digest_of
+from lakeshore.cells.picklers import call_digest
 from lakeshore.errors import CaptureTooLarge
 from lakeshore.functions import transport
 from lakeshore.functions.arguments import read_calls
@@ -131,7 +131,7 @@ def submit(
         _record_origin(shell, calls, number, text)
         if host_of(plane).placement() is not None:
             used = (part for call in calls for part in (call.fn, call.args, call.kwargs))
-            shipment = Shipment(Path.cwd(), [plan.code, *used])
+            shipment = Shipment(Path.cwd(), [plan.code, *used], plane=plane)
             for call in calls:
                 call.cfg["files"] = shipment
         _submit_calls(shell, plan, shape, calls, options, plane)
@@ -238,6 +238,7 @@ def _submit_calls(
             panel.wait(None if options.wait == math.inf else options.wait)
         remaining = max(0.0, options.wait - (time.monotonic() - started))
         outcomes = job_refs.outcomes_of(plane, ids, timeout=remaining, results=bool(options.result))
+    job_refs.bring_back_files(plane, ids)
     only_job_failed = isinstance(shape, str) and isinstance(outcomes[0], job_refs.Failure)
     if options.result and not only_job_failed:
         shell.user_ns[options.result] = job_refs.fill_shape(shape, outcomes)
@@ -430,7 +431,7 @@ def _record_fingerprints(calls: list[Call]) -> None:
 
     def digest(value: Any, content: Any = None) -> bytes | None:
         if id(value) not in digests:  # the calls keep their values alive
-            digests[id(value)] = digest_of(value if content is None else content, {})
+            digests[id(value)] = call_digest(value if content is None else content, {})
         return digests[id(value)]
 
     for call in calls:
@@ -443,7 +444,7 @@ def _record_fingerprints(calls: list[Call]) -> None:
             parts.append(digest(shipment, shipment.identity()["files"]))
         if not all(parts):  # a value has no digest, so the call cannot be compared
             continue
-        mark = digest_of([b"".join(filter(None, parts)), names], {})
+        mark = call_digest([b"".join(filter(None, parts)), names], {})
         if mark:
             call.cfg["fingerprint"] = mark.hex()
 
@@ -613,7 +614,7 @@ def _show_dry_run(plan: planner.Plan, calls: list[Call], options: argparse.Names
         envelope = job.__envelope__(id="dry-run", plane=plane, key=None, parent=None, split=split)
         fn = envelope.fn
         captured_bytes = sum(map(size_of, set(fn.get("content", ()))))
-        if fn["kind"] == "pickle":
+        if "blob" in fn:
             function_bytes = len(fn["blob"]) + captured_bytes
             rows.append((call.name, plan.label, "by value", function_bytes, fn["runtime"]["python"]))
             captures = transport.capture_report(call.fn)

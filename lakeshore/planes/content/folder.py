@@ -2,13 +2,18 @@
 
 A file gets its final name only after its bytes have been verified against the hash in that name. Until then,
 its name ends in ``.part``. Only one process at a time appends to it, so an interrupted transfer can resume.
+
+A file with the wrong size or bytes is never deleted for that reason, because it may still be being copied
+here. It only counts as absent, so the next writer of its content replaces it.
 """
 
 from __future__ import annotations
 
 import contextlib
 import ctypes
+import errno
 import functools
+import math
 import mmap
 import os
 import sys
@@ -19,7 +24,9 @@ from pathlib import Path
 from typing import Any, BinaryIO, Final
 
 from lakeshore.errors import ContentError
-from lakeshore.planes.blobs import FULL, SCRATCH, FolderStore, sync
+from lakeshore.planes.blobs import FULL, SCRATCH, FolderStore, free_bytes, sync
+from lakeshore.planes.content import cache
+from lakeshore.planes.content.seal import is_sealed, seal
 from lakeshore.text import size
 from lakeshore.wire.content import NAME, name_of, new_hash, size_of
 from lakeshore.wire.large import Source
@@ -27,13 +34,24 @@ from lakeshore.wire.large import Source
 PIECE_BYTES: Final = 4 * 1024 * 1024
 """The size of a piece: the amount of content that is held in memory, in one request or in one row."""
 PART: Final = ".part"
+_SHARED: Final = ".shared"
+"""The suffix of an empty file that says that another database may need the content, too."""
+_DAMAGED_NS: Final = 333_333_332 * 10**9
+"""The modification time (in 1980) that marks a file as damaged. It needs no space, and a write undoes it."""
+_DATABASE_BYTES: Final = 1024 * 1024
+"""The space that content leaves free, so that the database can record the job that it belongs to."""
+_WINDOW_BYTES: Final = 8 * 1024 * 1024
+"""How much of a new file is hashed at a time, while it is still in memory and on its way to the disk."""
 _LOCK_PAUSE: Final = 0.01
 _CHECK_SECONDS: Final = 600.0
-"""The seconds after which a process verifies an unchanged file again."""
+"""The seconds after which an unchanged file is verified again."""
 _SETTLED_NS: Final = 20_000_000
 """Two writes within this many nanoseconds may share a timestamp, so checks of newer files are not cached."""
 _MOST_CHECKED: Final = 10_000
 
+Piece = bytes | memoryview
+Pieces = Callable[[int], Iterable[Piece]]
+"""Returns the bytes of a content from a given offset."""
 Progress = Callable[[int], object]
 """Called with the number of bytes transferred so far. An exception that it raises aborts the transfer."""
 
@@ -80,17 +98,22 @@ class ContentFolder:
         return FolderStore(self.path)
 
     def has(self, name: str) -> bool:
-        """Return whether a content is present, without reading it."""
-        return _size(self.path / name) == size_of(name)
+        """Return whether a content is present and not known to be damaged, without reading it."""
+        try:
+            found = (self.path / name).stat()
+        except (FileNotFoundError, NotADirectoryError):
+            return False
+        return found.st_size == size_of(name) and found.st_mtime_ns != _DAMAGED_NS
 
     def received(self, name: str) -> int:
         """Return how many bytes of an incomplete content have been received."""
         return _size(self.path / f"{name}{PART}")
 
-    def names(self) -> set[str]:
-        """Return the names of all content in the directory, complete or not."""
-        files = self._blobs.names("") if self.path.is_dir() else {}
-        return {name for file in files if NAME.fullmatch(name := file.removesuffix(PART))}
+    def names(self, older_than: float = -math.inf) -> dict[str, int]:
+        """Return the size of all content, complete or not, that was last written `older_than` seconds ago."""
+        files = self._blobs.old("", older_than) if self.path.is_dir() else {}
+        sizes = {file.removesuffix(PART): n_bytes for file, n_bytes in files.items()}
+        return {name: n_bytes for name, n_bytes in sizes.items() if NAME.fullmatch(name)}
 
     def source(self, name: str) -> Source:
         """Return the bytes of a content, without verifying them."""
@@ -102,16 +125,24 @@ class ContentFolder:
             file.seek(start)
             return file.read(PIECE_BYTES)
 
-    def fill(
-        self, name: str, pieces: Callable[[int], Iterable[bytes]], progress: Progress = no_progress
-    ) -> None:
-        """Write a content unless it is already present. `pieces` returns its bytes from a given offset.
+    def fill(self, name: str, pieces: Pieces, progress: Progress = no_progress) -> None:
+        """Write a content unless it is already present.
 
         Raises
         ------
         Mismatch
             If the bytes do not match the name.
         """
+        try:
+            self._fill(name, pieces, progress)
+        except OSError as error:
+            # The free space that a disk reports ignores quotas, and other programs may have used it since.
+            if self.cache_bytes is None or error.errno not in FULL:
+                raise
+            cache.make_room(self.path.parent, 0, size_of(name), _evict)
+            self._fill(name, pieces, progress)
+
+    def _fill(self, name: str, pieces: Pieces, progress: Progress) -> None:
         with self._incomplete(name, progress) as file:
             if file is None:
                 return
@@ -124,33 +155,37 @@ class ContentFolder:
                     raise
                 self._complete(name, file, pieces, progress)  # a power failure may have damaged the start
 
-    def append(self, name: str, start: int, data: bytes) -> int | None:
+    def append(self, name: str, start: int, data: Piece) -> int | None:
         """Append a piece if it is the next one. Return the bytes received so far, or None once complete."""
         with self._incomplete(name, no_progress) as file:
             if file is None:
                 return None
             if file.seek(0, os.SEEK_END) == start:
-                file.write(data)
-                file.flush()  # must happen before the lock is released
+                self._make_room(name)
+                self._write(file, data)
             if file.tell() < size_of(name):
                 return file.tell()
             self._complete(name, file, lambda _: (), no_progress)
             return None
 
-    def _complete(
-        self, name: str, file: BinaryIO, pieces: Callable[[int], Iterable[bytes]], progress: Progress
-    ) -> None:
-        digest = new_hash()
-        file.seek(0)
-        while piece := file.read(PIECE_BYTES):
-            digest.update(piece)
-        for piece in pieces(file.tell()):
-            digest.update(piece)
-            file.write(piece)
-            file.flush()
-            if self.cache_bytes is None and sys.platform == "linux":
-                _begin_writing(file.fileno())
+    def _write(self, file: BinaryIO, piece: Piece) -> None:
+        file.write(piece)
+        file.flush()  # must happen before the file is hashed or unlocked
+        if self.cache_bytes is None and sys.platform == "linux":
+            _begin_writing(file.fileno())
+
+    def _complete(self, name: str, file: BinaryIO, pieces: Pieces, progress: Progress) -> None:
+        """Append the missing pieces, verify the file, and give it its final name.
+
+        The file is hashed, not the pieces, because they may be views of memory that changes meanwhile.
+        """
+        digest = new_hash(size_of(name))
+        hashed = 0
+        for piece in pieces(file.seek(0, os.SEEK_END)):
+            self._write(file, piece)
+            hashed = _hash_windows(digest, file, hashed, file.tell() - file.tell() % _WINDOW_BYTES)
             progress(file.tell())
+        _hash_windows(digest, file, hashed, file.tell())
         if f"{digest.hexdigest()}-{file.tell()}" != name:
             file.truncate(0)
             raise mismatch(name)
@@ -163,6 +198,7 @@ class ContentFolder:
                 sync(folder)
         else:  # a cached file needs no fsync, because it is verified when it is used
             part.replace(self.path / name)
+        seal(self.path / name)
 
     @contextlib.contextmanager
     def _incomplete(self, name: str, progress: Progress) -> Iterator[BinaryIO | None]:
@@ -205,6 +241,8 @@ class ContentFolder:
             if found.st_size != size_of(name):
                 raise mismatch(name)
             view = _map(file.fileno(), found.st_size)
+        if is_sealed(path, found, _CHECK_SECONDS):
+            return view
         if self.cache_bytes is not None:
             with contextlib.suppress(OSError):  # it was evicted meanwhile
                 os.utime(path, ns=(now, found.st_mtime_ns))
@@ -219,19 +257,42 @@ class ContentFolder:
         return view
 
     def is_sound(self, name: str) -> bool:
-        """Read a content, and return whether it is present and undamaged."""
+        """Read a content, and return whether it is present and undamaged. `has` remembers the answer."""
+        path = self.path / name
         try:
-            return self.has(name) and name_of(self.source(name)) == name
-        except FileNotFoundError:
+            found = path.stat()
+            if found.st_size != size_of(name):
+                return False
+            is_sound = name_of(self.source(name)) == name
+        except (FileNotFoundError, NotADirectoryError):
             return False
+        with contextlib.suppress(OSError):  # the disk is read-only, or the file was pruned meanwhile
+            if not is_sound and path.stat().st_mtime_ns == found.st_mtime_ns:
+                os.utime(path, ns=(found.st_atime_ns, _DAMAGED_NS))
+            elif is_sound and found.st_mtime_ns == _DAMAGED_NS:
+                os.utime(path)
+        return is_sound
+
+    def set_shared(self, name: str, is_shared: bool) -> None:
+        """Record whether another database may need a content, in which case `set_aside` leaves it."""
+        mark = self.path / f"{name}{_SHARED}"
+        if is_shared:
+            mark.touch(0o600)
+        else:
+            mark.unlink(missing_ok=True)
 
     def set_aside(self, name: str) -> None:
         """Move a content to the trash, which is fast. `empty_trash` frees the space, which takes longer."""
-        for file in name, f"{name}{PART}":
-            if (self.path / file).exists():
+        if (self.path / f"{name}{_SHARED}").exists():
+            return
+        for file in self.path / name, self.path / f"{name}{PART}":
+            if not file.exists():
+                continue
+            try:
                 (self.path / SCRATCH).mkdir(mode=0o700, exist_ok=True)
-                with contextlib.suppress(FileNotFoundError):
-                    (self.path / file).replace(self.path / SCRATCH / file)
+                file.replace(self.path / SCRATCH / file.name)
+            except OSError:  # it is gone, or the disk has no room for a directory entry
+                file.unlink(missing_ok=True)
 
     def empty_trash(self) -> None:
         """Delete the content that `set_aside` moved to the trash."""
@@ -239,23 +300,30 @@ class ContentFolder:
             self._blobs.tidy(SCRATCH, -1.0)
 
     def _make_room(self, name: str) -> None:
-        """Evict the least recently used files from a cache until this content fits within its limit."""
-        if self.cache_bytes is None:
-            return
-        files = []
-        for path in self.path.parent.glob("*/*"):
-            if NAME.fullmatch(other := path.name.removesuffix(PART)) and other != name:
-                with contextlib.suppress(FileNotFoundError):
-                    found = path.stat()
-                    files.append((max(found.st_atime, found.st_mtime), found.st_size, path))
-        excess = sum(length for _, length, _ in files) + size_of(name) - self.cache_bytes
-        for _, length, path in sorted(files):
-            if excess <= 0:
-                break
-            with contextlib.suppress(OSError), path.open("rb") as file:
-                if _lock(file):  # a locked file is being downloaded; jobs that mapped a file keep their view
-                    path.unlink()
-                    excess -= length
+        """Make room for the rest of a content. A store can only fail before it fills the disk in vain."""
+        rest = size_of(name) - self.received(name)
+        if self.cache_bytes is not None:
+            cache.make_room(self.path.parent, self.cache_bytes, rest, _evict)
+        elif rest + _DATABASE_BYTES > free_bytes(self.path):
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+
+def _hash_windows(digest: Any, file: BinaryIO, start: int, end: int) -> int:
+    """Add a range of a file to a hash, and return its end. `start` is a multiple of `_WINDOW_BYTES`."""
+    for offset in range(start, end, _WINDOW_BYTES):
+        length = min(_WINDOW_BYTES, end - offset)
+        with mmap.mmap(file.fileno(), length, access=mmap.ACCESS_COPY, offset=offset) as window:
+            digest.update(window)
+    return end
+
+
+def _evict(path: Path) -> bool:
+    """Delete a cached file unless it is being downloaded. Jobs that have mapped it keep their view."""
+    with contextlib.suppress(OSError), path.open("rb") as file:
+        if _lock(file):
+            path.unlink()
+            return True
+    return False
 
 
 def _size(path: Path) -> int:
@@ -306,7 +374,7 @@ def _libc() -> Any:
 
 
 def _begin_writing(descriptor: int) -> None:
-    """Start writeback while the next piece is hashed: sync_file_range(2) with SYNC_FILE_RANGE_WRITE."""
+    """Start writeback while the next piece is written: sync_file_range(2) with SYNC_FILE_RANGE_WRITE."""
     _libc().sync_file_range(descriptor, ctypes.c_int64(0), ctypes.c_int64(0), 2)
 
 

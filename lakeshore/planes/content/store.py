@@ -9,9 +9,11 @@ bytes against the hash in their name.
 from __future__ import annotations
 
 import contextlib
+import errno
 import hashlib
 import os
 import tempfile
+import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Iterator, Mapping
 from pathlib import Path
@@ -19,7 +21,17 @@ from typing import Final, Literal, NamedTuple
 
 from lakeshore import settings
 from lakeshore.errors import ContentError, DispatchError
-from lakeshore.planes.content.folder import PIECE_BYTES, ContentFolder, Mismatch, Progress, no_progress, shown
+from lakeshore.planes.blobs import FULL
+from lakeshore.planes.content.folder import (
+    PIECE_BYTES,
+    ContentFolder,
+    Mismatch,
+    Piece,
+    Progress,
+    no_progress,
+    shown,
+)
+from lakeshore.planes.content.local_copy import copying
 from lakeshore.planes.content.progress import Bar
 from lakeshore.wire.content import name_of, size_of
 from lakeshore.wire.large import Source
@@ -33,6 +45,8 @@ KEPT_SECONDS: Final = 7 * 86400.0
 MOST_EVICTIONS: Final = 10
 """The maximum number of times that a job downloads content that other jobs keep evicting from the cache."""
 _LEAST_PIECE: Final = 64 * 1024
+_QUICK_SECONDS: Final = 0.25
+"""After a faster write the next piece is larger. A slow link keeps pieces that are cheap to repeat."""
 _TRIES: Final = 3
 
 
@@ -77,7 +91,7 @@ class ContentStore(ABC):
         """Release all content of a use except `keep`, and delete the content that nothing else uses."""
 
     @abstractmethod
-    def write(self, name: str, start: int, data: bytes) -> int | None:
+    def write(self, name: str, start: int, data: Piece) -> int | None:
         """Append a piece to held content. Return the bytes received so far, or None once it is complete.
 
         The piece is ignored unless `start` equals the number of bytes received so far.
@@ -94,12 +108,23 @@ class ContentStore(ABC):
 
     @abstractmethod
     def check(self, name: str) -> bool:
-        """Return whether a content is stored and intact. Damaged content is dropped so it can be resent."""
+        """Return whether a content is intact. If it is not, `hold` reports it as missing from now on.
+
+        Nothing is deleted, because the store may still be being copied or restored.
+        """
+
+    def unusable(self, name: str) -> ContentError:
+        """Return the error for content that is missing from this store or damaged."""
+        return unusable(name)
 
     @property
     @abstractmethod
     def folder(self) -> ContentFolder:
         """The directory that holds the content on this machine: the store's own directory, or a cache."""
+
+    def largest_write(self) -> int:
+        """Return the size in bytes of the largest piece that `write` should be given."""
+        return PIECE_BYTES
 
     def put(self, use: Use, sources: Mapping[str, Source], label: Callable[[str], str] | None = None) -> None:
         """Hold content, and send what is missing. With `label`, a long transfer shows a progress bar."""
@@ -110,12 +135,23 @@ class ContentStore(ABC):
                     bar.begin(lambda name=name: label(name), size_of(name))  # type: ignore[misc]
                 self.send(name, sources[name], start, no_progress if label is None else bar.advance)
 
+    def caching(self, sources: Mapping[str, Source]) -> contextlib.AbstractContextManager[None]:
+        """Return a context that copies content into `folder` meanwhile, if that is a cache with room."""
+        with contextlib.suppress(StorageError):  # this machine has no cache
+            if sources and (folder := self.folder).cache_bytes is not None:
+                return copying(folder, sources)
+        return contextlib.nullcontext()
+
     def send(self, name: str, source: Source, start: int, progress: Progress) -> None:
         """Send held content, beginning at the offset `start`."""
-        most, received, is_resumed = PIECE_BYTES, start, start > 0
+        most = PIECE_BYTES
+        largest = self.largest_write()
+        received = start
+        is_resumed = start > 0
         pieces = source.pieces(start, most)
         while True:
             piece = next(pieces, b"")
+            began = time.monotonic()
             try:
                 answer = self.write(name, received, piece)
             except ContentError:
@@ -127,13 +163,17 @@ class ContentStore(ABC):
             except DispatchError as error:
                 if not error.too_large or len(piece) <= _LEAST_PIECE:
                     raise
-                most, answer = max(_LEAST_PIECE, len(piece) // 4), received  # for a proxy with a lower limit
+                most = largest = max(_LEAST_PIECE, len(piece) // 4)  # for a proxy with a lower limit
+                answer = received
             if answer is None:
                 return
             if answer != received + len(piece):  # another process is sending it too, or the store lost a part
                 pieces = source.pieces(answer, most)
             elif not piece:
                 raise unusable(name)
+            elif most < largest and time.monotonic() - began < _QUICK_SECONDS:
+                most = min(4 * most, largest)
+                pieces = source.pieces(answer, most)
             received = answer
             progress(received)
 
@@ -146,7 +186,7 @@ class ContentStore(ABC):
                 piece = b""
             if not piece:
                 self.check(name)  # so that the next submit sends it again
-                raise unusable(name)
+                raise self.unusable(name)
             start += len(piece)
             yield piece
 
@@ -154,19 +194,18 @@ class ContentStore(ABC):
         """Download a content into `folder`. With `suspect`, an existing file is verified first."""
         folder = self.folder
         with file_errors(folder):
-            if suspect and not folder.is_sound(name):
-                folder.set_aside(name)
-                folder.empty_trash()
+            if suspect and folder.is_sound(name):
+                return
             try:
                 folder.fill(name, lambda start: self.pieces(name, start), progress)
             except Mismatch:
                 self.check(name)
-                raise unusable(name) from None
+                raise self.unusable(name) from None
 
     def load(self, name: str, label: str | None = None) -> memoryview:
         """Read a content into a new buffer. With `label`, a long transfer shows a progress bar."""
         data = bytearray()
-        with Bar("reading", size_of(name)) as bar:
+        with Bar("reading", size_of(name)) as bar, _memory_errors(name):
             if label is not None:
                 bar.begin(lambda: label, size_of(name))
             for piece in self.pieces(name):
@@ -175,7 +214,7 @@ class ContentStore(ABC):
                     bar.advance(len(data))
         if name_of(Source.of(data)) != name:
             self.check(name)
-            raise unusable(name)
+            raise self.unusable(name)
         return memoryview(data)
 
 
@@ -185,9 +224,11 @@ def mapped(name: str, folder: ContentFolder, fetch: Callable[[bool], object]) ->
     for _ in range(MOST_EVICTIONS):
         if n_damaged or not folder.has(name):
             fetch(n_damaged > 0)
-        with file_errors(folder), contextlib.suppress(FileNotFoundError):  # it was evicted meanwhile
+        with file_errors(folder), _memory_errors(name):
             try:
                 return folder.open(name)
+            except FileNotFoundError:  # it was evicted meanwhile
+                continue
             except Mismatch:
                 n_damaged += 1
         if n_damaged == _TRIES:
@@ -201,8 +242,9 @@ def mapped(name: str, folder: ContentFolder, fetch: Callable[[bool], object]) ->
 def unusable(name: str) -> ContentError:
     """Return the error for content that is missing from a store or damaged."""
     return ContentError(
-        f"{shown(name)} is missing from the store or damaged. To repair it, submit the same data again or "
-        "restore a backup. Run `lakeshore doctor` to check the rest of the stored data."
+        f"{shown(name)} is missing from the store or damaged. If the store is being copied or restored, try "
+        "again when that has finished. Otherwise, submit the same data again, run the job that produced it "
+        "again, or restore a backup. Run `lakeshore doctor` to check the rest of the stored data."
     )
 
 
@@ -212,11 +254,35 @@ def file_errors(folder: ContentFolder) -> Iterator[None]:
     try:
         yield
     except OSError as error:
+        if error.errno not in FULL:
+            advice = "Check the directory's permissions and its disk"
+        elif folder.cache_bytes is None:
+            advice = "Free up space (lakeshore prune)"
+        else:
+            advice = "Removing the other cached data did not make enough room. Free up space on that disk"
         variable = "LAKESHORE_HOME" if folder.cache_bytes is None else "LAKESHORE_CACHE"
         raise StorageError(
-            f"cannot store large data in {str(folder.path.parent)!r}: {error.strerror or error}. Free up "
-            f"space (lakeshore prune) and check the permissions, or set {variable} to another directory."
+            f"cannot store large data in {str(folder.path.parent)!r}: {error.strerror or error}. {advice}, "
+            f"or set {variable} to another directory."
         ) from error
+
+
+@contextlib.contextmanager
+def _memory_errors(name: str) -> Iterator[None]:
+    """Convert a failure to allocate or map the memory for a content to `OutOfMemory`."""
+    try:
+        yield
+    except (MemoryError, OSError) as error:
+        if isinstance(error, OSError) and error.errno != errno.ENOMEM:
+            raise
+        raise OutOfMemory(
+            f"cannot load {shown(name)}, because this process is out of memory. Raise its memory limit (see "
+            "`ulimit -v`), or use a machine with more memory. The stored data is not affected."
+        ) from error
+
+
+class OutOfMemory(DispatchError, MemoryError):
+    """A content does not fit into the memory or the address space of this process."""
 
 
 class StorageError(DispatchError):

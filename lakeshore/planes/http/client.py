@@ -118,6 +118,8 @@ class HttpClient:
         Whether the control plane predates the `Lakeshore-Protocol` header, or None before its first response.
     stores_content : bool or None
         Whether the control plane has a content store, or None until it has been asked.
+    put_limit : int
+        The largest body that `protocol.CONTENT_PUT` accepts, or 0 if that route is not known to exist.
     """
 
     def __init__(
@@ -129,6 +131,7 @@ class HttpClient:
         self.blocking = BlockingTransport(connection)
         self.legacy: bool | None = None
         self.stores_content: bool | None = None
+        self.put_limit = 0
         self._outage: tuple[float, float] | None = None  # the times of the first and the latest failure
 
     def with_timeout(self, seconds: float) -> HttpClient:
@@ -158,7 +161,8 @@ class HttpClient:
         Parameters
         ----------
         body : mapping, optional
-            The request body, or the query parameters of a GET.
+            The request body, or the query parameters of a GET or a PUT. A PUT sends the entry ``bytes`` as
+            its body.
         retry_body : mapping, optional
             The body to send instead of `body` once an earlier attempt may have been applied.
         expect : collection of int
@@ -191,8 +195,14 @@ class HttpClient:
         **names: str,
     ) -> Reply:
         """Send a request over `transport`. See `request`."""
-        path, content = self.path(route, **names), None
-        if route.method == "GET":
+        path = self.path(route, **names)
+        content: Any = None
+        options: dict[str, Any] = {}
+        if route.method == "PUT":
+            body = dict(body or {})
+            content = body.pop("bytes")
+            options["headers"] = {"Content-Type": protocol.FILE}
+        if route.method in ("GET", "PUT"):
             query = {name: value for name, value in (body or {}).items() if value is not None}
             path = f"{path}?{urlencode(query)}" if query else path
         else:
@@ -203,7 +213,7 @@ class HttpClient:
             # A server whose store is unavailable retries for a similar time before it reports the reason.
             seconds = max(backoff.seconds_left + self.timeout / 10, 1.0)
             response = await transport.send(
-                route.method, path, content=content, accept=MSGPACK, read_timeout=seconds
+                route.method, path, content=content, accept=MSGPACK, read_timeout=seconds, **options
             )
             size = len(content or b"")
             return self.read(verb, route, response, expect=expect, maybe_applied=maybe_applied, size=size)

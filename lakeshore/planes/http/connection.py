@@ -216,7 +216,7 @@ class HttpxConnection:
         method: str,
         path: str,
         *,
-        content: bytes | None,
+        content: bytes | memoryview | None,
         accept: str,
         read_timeout: float,
         headers: Mapping[str, str] | None = None,
@@ -249,7 +249,7 @@ class HttpxConnection:
         method: str,
         path: str,
         *,
-        content: bytes | None,
+        content: bytes | memoryview | None,
         accept: str,
         read_timeout: float,
         headers: Mapping[str, str] | None = None,
@@ -280,9 +280,11 @@ class HttpxConnection:
             url = self._parsed(self.url + path if is_own else path)
             fields = [(b"Host", url.netloc)]
             fields += [(name.encode(), value.encode("latin-1")) for name, value in sent_headers.items()]
-            body: dict[str, Any] = {"stream": httpx.ByteStream(content or b"")}
+            body: dict[str, Any]
             if content is not None and len(content) > _CHUNK_BYTES:
                 body = {"content": _chunks(content)}
+            else:
+                body = {"stream": httpx.ByteStream(bytes(content or b""))}
             request = httpx.Request(method, url, headers=fields, extensions={"timeout": timeouts}, **body)
             with self._deadline.running():
                 response = transport.handle_request(request)
@@ -525,9 +527,9 @@ def _read_headers(response: httpx.Response) -> dict[str, str]:
     return read
 
 
-def _chunks(content: bytes) -> Iterator[bytes]:
+def _chunks(content: bytes | memoryview) -> Iterator[bytes]:
     for start in range(0, len(content), _CHUNK_BYTES):
-        yield content[start : start + _CHUNK_BYTES]
+        yield bytes(content[start : start + _CHUNK_BYTES])
 
 
 def _fix_for(reason: str) -> str:
@@ -595,6 +597,7 @@ class HeadersDeadline(threading.local):
 class _Stream:
     def __init__(self, stream: Any, deadline: HeadersDeadline) -> None:
         self._stream, self._deadline, self._unsent = stream, deadline, b""
+        self._is_streaming = False
         self.close, self.get_extra_info = stream.close, stream.get_extra_info
 
     def write(self, buffer: bytes, timeout: float | None = None) -> None:
@@ -613,7 +616,10 @@ class _Stream:
         if self._unsent:
             with contextlib.suppress(httpcore.WriteError):  # the server may have responded already
                 self._send(_WRITE_SECONDS)
-        data: bytes = self._stream.read(max_bytes, timeout=self._deadline.left(timeout))
+        # httpcore asks for 64 KiB, but passes on whatever it gets. Each read costs a pass through its parser.
+        most = max(max_bytes, _CHUNK_BYTES) if self._is_streaming else max_bytes
+        data: bytes = self._stream.read(most, timeout=self._deadline.left(timeout))
+        self._is_streaming = len(data) >= max_bytes
         return data
 
     def start_tls(

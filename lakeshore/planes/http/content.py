@@ -7,12 +7,14 @@ from typing import Any, Final
 
 from lakeshore.errors import NotSupported
 from lakeshore.planes import protocol
-from lakeshore.planes.content.folder import ContentFolder
+from lakeshore.planes.content.folder import PIECE_BYTES, ContentFolder, Piece
 from lakeshore.planes.content.store import ContentStore, Use, cache_of
 from lakeshore.planes.http.client import HttpClient
 from lakeshore.planes.http.connection import run
 from lakeshore.wire.content import size_of
+from lakeshore.wire.large import LARGE
 
+_LARGEST_PUT: Final = 32 * 1024 * 1024
 _RELEASE_SECONDS: Final = 3.0
 """The seconds that a failed or interrupted submit tries to release its upload, which otherwise expires."""
 
@@ -28,12 +30,22 @@ class RemoteContent(ContentStore):
         client = self._client
         if client.stores_content is None:
             try:
-                client.stores_content = not run(client.is_legacy(client.blocking, "content")) and (
-                    client.request("content", protocol.CONTENT, expect=(404, 405)).error is None
-                )
+                client.stores_content = not run(client.is_legacy(client.blocking, "content")) and self._ask()
             except NotSupported:
                 client.stores_content = False
         return client.stores_content
+
+    def _ask(self) -> bool:
+        """Ask the control plane whether it stores content, and note how it accepts it."""
+        client = self._client
+        reply = client.request("content", protocol.CONTENT, expect=(404, 405))
+        client.put_limit = client.read_field("content", reply.body, "put_limit", int, 0)
+        return reply.error is None
+
+    def largest_write(self) -> int:
+        """Return the size of the largest piece. See `ContentStore.largest_write`."""
+        self.is_available()
+        return min(self._client.put_limit, _LARGEST_PUT) or PIECE_BYTES
 
     @property
     def folder(self) -> ContentFolder:
@@ -52,11 +64,18 @@ class RemoteContent(ContentStore):
         client = self._client.with_timeout(_RELEASE_SECONDS) if use.kind == "upload" else self._client
         client.request("content", protocol.CONTENT_RELEASE, {**use._asdict(), "names": list(keep)})
 
-    def write(self, name: str, start: int, data: bytes) -> int | None:
+    def write(self, name: str, start: int, data: Piece) -> int | None:
         """Append a piece. See `ContentStore.write`."""
         client = self._reading_all(name) if start + len(data) == size_of(name) else self._client
         body = {"name": name, "start": start, "bytes": data}
-        return self._offset(client.request("content", protocol.CONTENT_WRITE, body).body, "received", name)
+        if self._client.put_limit and len(data) > LARGE:
+            try:
+                reply = client.request("content", protocol.CONTENT_PUT, body)
+                return self._offset(reply.body, "received", name)
+            except NotSupported:  # the server was replaced by an older one
+                self._client.put_limit = 0
+        reply = client.request("content", protocol.CONTENT_WRITE, body)
+        return self._offset(reply.body, "received", name)
 
     def read(self, name: str, start: int) -> bytes:
         """Return a piece. See `ContentStore.read`."""

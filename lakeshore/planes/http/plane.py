@@ -7,6 +7,7 @@ blocking callers and event loops. See `BlockingTransport` in connection.py.
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import os
 import secrets
@@ -61,6 +62,7 @@ from lakeshore.planes.http.stream import JournalStream, iterate
 from lakeshore.planes.protocol import HOLD_SECONDS, Route
 from lakeshore.planes.remote import Looked
 from lakeshore.planes.search import Search
+from lakeshore.planes.space import Removal, Space
 from lakeshore.planes.workers import DescribedWorker
 from lakeshore.states import State
 from lakeshore.version import __version__
@@ -856,6 +858,33 @@ class HttpDispatch(FileTransfers, HttpRules, WithoutHost):
         body = {"older_than": older_than, "states": states, "limit": limit}
         response = self._request("prune", protocol.PRUNE, body).body
         return self._client.read_field("prune", response, "count", int)
+
+    def _space(self, n_jobs: int) -> Space:
+        response = self._request("space", protocol.SPACE, {"n_jobs": n_jobs}).body
+        with contextlib.suppress(KeyError, TypeError):
+            return Space.from_data(response)
+        raise self._client.malformed("space", "a size is missing")
+
+    def _prunable(self, older_than: float, states: list[str]) -> Removal:
+        return self._removal("prunable", protocol.PRUNABLE, {"older_than": older_than, "states": states})
+
+    def _delete(self, ids: list[str], dry_run: bool) -> Removal:
+        return self._removal("delete", protocol.DELETE, {"ids": ids, "dry_run": dry_run})
+
+    def _drop_superseded(self, dry_run: bool) -> Removal:
+        return self._removal("drop_superseded", protocol.SUPERSEDED, {"dry_run": dry_run})
+
+    def _delete_unknown_files(self, older_than: float, dry_run: bool, quick: bool) -> int:
+        body = {"older_than": older_than, "dry_run": dry_run, "quick": quick}
+        return self._removal("delete_unknown_files", protocol.UNKNOWN_FILES, body).freed_bytes
+
+    def _removal(self, method: str, route: Route, body: Mapping[str, Any]) -> Removal:
+        response = self._request(method, route, body).body
+        return Removal(
+            n_jobs=self._client.read_field(method, response, "n_jobs", int),
+            freed_bytes=self._client.read_field(method, response, "freed_bytes", int),
+            refused=self._client.read_field(method, response, "refused", dict),
+        )
 
     def _journal_trim(self, journal: str, keep_last: int) -> int:
         response = self._request("journal_trim", protocol.TRIM, {"keep_last": keep_last}, id=journal).body

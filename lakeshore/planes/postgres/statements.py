@@ -54,6 +54,7 @@ def load(*, writing: bool) -> dict[str, bytes]:
         "content.sql",
         "postgres.sql",
         *(f"postgres_{name}.sql" for name in own),
+        "space.sql",
         *(("postgres_locks.sql",) if writing else ()),
     )
     return {name: _converted(text) for name, text in engine.load(*files).items()}

@@ -15,13 +15,15 @@ import psycopg
 from psycopg.pq import TransactionStatus
 
 from lakeshore.errors import DispatchError, PlaneUnavailable
-from lakeshore.planes.postgres import connection, schema
-from lakeshore.planes.postgres.connection import Database, Session, unavailable
+from lakeshore.planes.postgres import connection, schema, statements
+from lakeshore.planes.postgres.connection import Database, Session, named_rows, unavailable
 from lakeshore.planes.postgres.plane import PostgresDispatch
 from lakeshore.planes.store import engine
 from lakeshore.planes.store.engine import RESERVED
 from lakeshore.planes.store.transfer import ClosedNote, Counters, Endpoint, Row, Selection, Table
 from lakeshore.retry import Backoff
+from lakeshore.wire.content import name_of, size_of
+from lakeshore.wire.large import Source
 
 _TYPES = {
     "invocation": (
@@ -76,6 +78,7 @@ class PostgresEndpoint(Endpoint):
         self._sql = engine.load("postgres_transfer.sql")
         self._writer: _PatientSession | None = None
         self._reader: _PatientSession | None = None
+        self._damaged: list[tuple[str, str]] = []
 
     def open(self) -> ClosedNote | None:
         """Connect, read the note, and create the tables if the target is empty. See `Endpoint.open`."""
@@ -137,6 +140,14 @@ class PostgresEndpoint(Endpoint):
         finally:
             self._locked = False
             self._roll_back()
+            self._record_damage()
+
+    def _record_damage(self) -> None:
+        """Have the next submit of damaged content repair it. A store that was moved rejects this."""
+        statement = statements.load(writing=True)["doubt_content"]
+        with contextlib.suppress(psycopg.Error):
+            for ns, name in self._damaged:
+                self._session().execute(statement, {"ns": ns, "name": name})
 
     def rows(self, table: Table, which: Selection) -> Iterator[Row]:
         """Yield a table's rows, using the session that holds the locks if any, and otherwise a second one."""
@@ -150,6 +161,26 @@ class PostgresEndpoint(Endpoint):
             with raw.cursor() as cursor, cursor.copy(self._sql[f"rows_{table.name}"].rstrip(";")) as copy:
                 copy.set_types(["text", *_TYPES[table.name]])
                 yield from copy.rows()
+
+    def _is_sound(self, ns: str, name: str) -> bool:
+        def pieces() -> Iterator[bytes]:
+            start = 0
+            while start < size_of(name):
+                rows = self._query_content("piece_from", {"ns": ns, "name": name, "start": start})
+                if not rows or not rows[0].body:
+                    return
+                start += len(rows[0].body)
+                yield rows[0].body
+
+        is_sound = name_of(Source(size_of(name), pieces)) == name
+        if not is_sound:
+            self._damaged.append((ns, name))
+        return is_sound
+
+    def _query_content(self, name: str, params: dict[str, Any]) -> list[engine.Row]:
+        statement = statements._converted(engine.load("content_health.sql")[name])
+        with self._errors(), self._session().cursor(row_factory=named_rows, binary=True) as cursor:
+            return cursor.execute(statement, params).fetchall()
 
     def put(self, table: Table, deleted: list[Row], added: list[Row]) -> None:
         """Delete and add rows in one transaction."""

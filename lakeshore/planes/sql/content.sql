@@ -44,6 +44,10 @@ SELECT name FROM content_piece WHERE ns = :ns AND start = 0;
 -- name: reset_content
 UPDATE content SET stored = 0, received = 0 WHERE ns = :ns AND name = :name;
 
+-- name: doubt_content
+-- Have the next writer verify the rows and replace them. They stay readable, in case the rest is still being restored.
+UPDATE content SET stored = 0 WHERE ns = :ns AND name = :name;
+
 -- name: drop_pieces
 DELETE FROM content_piece WHERE ns = :ns AND name = :name;
 

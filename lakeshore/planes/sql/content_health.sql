@@ -2,7 +2,7 @@
 
 -- name: contents
 -- Each content, the number of its bytes that are stored in rows, and whether a job or a schedule uses it.
-SELECT c.ns, c.name, c.stored,
+SELECT c.ns, c.name, c.stored, c.received,
     (SELECT coalesce(sum(length(p.body)), 0) FROM content_piece p WHERE p.ns = c.ns AND p.name = c.name)
         AS row_bytes,
     EXISTS (SELECT 1 FROM content_use u WHERE u.ns = c.ns AND u.name = c.name AND u.kind <> 'upload') AS is_used
@@ -17,7 +17,8 @@ WHERE u.ns = :ns AND u.name = :name AND (u.kind NOT IN ('job', 'checkpoint', 'up
 ORDER BY i.finished_at IS NOT NULL, u.held_at DESC, u.owner;
 
 -- name: is_kept
-SELECT 1 FROM content c WHERE c.ns = :ns AND c.name = :name AND c.stored = 1
+-- Whether a content was once stored completely, and a job or a schedule uses it.
+SELECT 1 FROM content c WHERE c.ns = :ns AND c.name = :name AND (c.stored = 1 OR c.received = c.size)
     AND EXISTS (SELECT 1 FROM content_use u WHERE u.ns = :ns AND u.name = :name AND u.kind <> 'upload');
 
 -- name: bodies
@@ -27,3 +28,6 @@ UNION ALL
 SELECT result FROM invocation WHERE ns = :ns AND id = :id
 UNION ALL
 SELECT p.body FROM invocation i JOIN payload p ON p.seq = i.seq WHERE i.ns = :ns AND i.id = :id;
+
+-- name: piece_from
+SELECT body FROM content_piece WHERE ns = :ns AND name = :name AND start = :start;

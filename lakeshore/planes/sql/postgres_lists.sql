@@ -114,3 +114,11 @@ WITH RECURSIVE each (name) AS (
     SELECT (SELECT min(name) FROM tag WHERE ns = :ns AND tag.name > each.name) FROM each WHERE each.name IS NOT NULL
 )
 SELECT name FROM each WHERE name <> '' LIMIT 1000;
+
+-- name: listed_ids
+SELECT jsonb_array_elements_text(:ids::jsonb) COLLATE "C" AS id
+
+-- name: database_bytes
+-- The table of pieces is left out, because its size stays the same after a deletion, until the space is used again.
+SELECT coalesce(sum(pg_total_relation_size(oid)), 0) AS n, 0 AS has_pieces FROM pg_class
+WHERE relnamespace = 'lakeshore'::regnamespace AND relkind = 'r' AND oid <> 'content_piece'::regclass;

@@ -29,3 +29,8 @@ SET LOCAL jit = off;
 -- client. The session is found by its transaction id, because another client may be using the same process by now.
 SELECT pg_terminate_backend(pid) FROM pg_stat_activity
 WHERE backend_xid = :xid::text::xid8::xid AND pid <> pg_backend_pid();
+
+-- name: commit_lazily
+-- A crash may undo this transaction, until a later commit has waited for the disk, which covers all earlier ones:
+-- https://www.postgresql.org/docs/current/wal-async-commit.html
+SELECT set_config('synchronous_commit', 'off', true);

@@ -1,9 +1,9 @@
 -- The statements with which `lakeshore backup` puts content into its copy; see planes/sqlite/backup_content.py.
 
 -- name: needed
--- The stored content of jobs and schedules, in the order of likely deletion: checkpoints first, then the oldest.
-SELECT c.ns, c.name FROM content c JOIN content_use u ON u.ns = c.ns AND u.name = c.name
-WHERE c.stored = 1 AND u.kind <> 'upload'
+-- The content of jobs and schedules, in the order of likely deletion: checkpoints first, then the oldest.
+SELECT c.ns, c.name, c.stored FROM content c JOIN content_use u ON u.ns = c.ns AND u.name = c.name
+WHERE u.kind <> 'upload'
 GROUP BY c.ns, c.name ORDER BY max(u.kind <> 'checkpoint'), max(u.held_at);
 
 -- name: forget_unused
@@ -16,7 +16,4 @@ WHERE NOT EXISTS (SELECT 1 FROM content c WHERE c.ns = content_piece.ns AND c.na
 SELECT start, body FROM content_piece WHERE ns = :ns AND name = :name ORDER BY start;
 
 -- name: mark_received
-UPDATE content SET received = size WHERE ns = :ns AND name = :name;
-
--- name: not_stored
-SELECT ns, name FROM content WHERE stored = 0;
+UPDATE content SET received = size, stored = 1 WHERE ns = :ns AND name = :name;

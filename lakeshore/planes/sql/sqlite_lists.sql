@@ -101,3 +101,11 @@ WITH RECURSIVE each (name) AS (
     SELECT (SELECT min(name) FROM tag WHERE ns = :ns AND tag.name > each.name) FROM each WHERE each.name IS NOT NULL
 )
 SELECT name FROM each WHERE name <> '' LIMIT 1000;
+
+-- name: listed_ids
+SELECT value AS id FROM json_each(:ids)
+
+-- name: database_bytes
+-- The size of the pages in use. has_pieces says that this includes the table content_piece.
+SELECT (page_count - freelist_count) * page_size AS n, 1 AS has_pieces
+FROM pragma_page_count, pragma_freelist_count, pragma_page_size;

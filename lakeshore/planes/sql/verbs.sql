@@ -349,14 +349,18 @@ DELETE FROM frame WHERE jid = :jid AND seq < :seq;
 -- name: trimmed
 UPDATE journal SET trimmed_to = max(trimmed_to, :seq) WHERE jid = :jid;
 
--- name: prunable
+-- name: expired
+-- The jobs that finished before :cut, except those with the tag keep and those that an unfinished job depends on.
 SELECT seq, id FROM invocation
--- Skip jobs that a queued or running job depends on.
-WHERE ns = :ns AND state IN ('succeeded', 'failed', 'cancelled') AND state = :state AND finished_at <= :cut
+WHERE ns = :ns AND state IN ('succeeded', 'failed', 'cancelled') AND finished_at <= :cut
+    AND NOT EXISTS (SELECT 1 FROM tag t WHERE t.ns = :ns AND t.name = 'keep' AND t.seq = invocation.seq)
     AND NOT EXISTS (
         SELECT 1 FROM dependency d JOIN invocation w ON w.ns = d.ns AND w.id = d.id
         WHERE d.ns = :ns AND d.needs = invocation.id AND w.state IN ('queued', 'running'))
-LIMIT :limit;
+
+-- name: prunable
+-- include: expired
+    AND state = :state LIMIT :limit;
 
 -- name: keep_fence
 -- Save the last fence of a job that is about to be pruned, in a topic that clients cannot name. It expires after :until.
@@ -367,6 +371,7 @@ ON CONFLICT (ns, id) DO UPDATE SET next_seq = excluded.next_seq, posted_at = exc
 -- name: prune_row
 DELETE FROM invocation
 WHERE seq = :seq AND state IN ('succeeded', 'failed', 'cancelled') AND finished_at <= :cut
+    AND NOT EXISTS (SELECT 1 FROM tag t WHERE t.seq = :seq AND t.name = 'keep')
     AND NOT EXISTS (
         SELECT 1 FROM dependency d JOIN invocation w ON w.ns = d.ns AND w.id = d.id
         WHERE d.ns = invocation.ns AND d.needs = invocation.id AND w.state IN ('queued', 'running'));

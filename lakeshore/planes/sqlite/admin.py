@@ -9,7 +9,6 @@ from __future__ import annotations
 import contextlib
 import errno
 import os
-import secrets
 import shutil
 import stat
 import time
@@ -24,6 +23,7 @@ from lakeshore.planes.health import Finding, Measure
 from lakeshore.planes.notifier import is_own_folder, open_subscription
 from lakeshore.planes.sqlite.backup_content import BackupContent, Outdated, SqliteStore
 from lakeshore.planes.sqlite.connection import WAL_LIMIT_BYTES, Connection, sync_fully
+from lakeshore.planes.sqlite.drafts import draft_of
 from lakeshore.planes.sqlite.files import file_system, make_private, pipes_folder, refuse_network
 from lakeshore.planes.store import content_health, engine
 from lakeshore.planes.store.base import StoreBase
@@ -44,7 +44,9 @@ class Backup(NamedTuple):
     lost: list[str]
 
 
-def back_up(plane: SqliteStore, target: Path, *, progress: Progress | None = None) -> Backup:
+def back_up(
+    plane: SqliteStore, target: Path, *, allow_missing: bool = False, progress: Progress | None = None
+) -> Backup:
     """Copy `plane` and its content to the file `target`, without blocking writers.
 
     Parameters
@@ -53,6 +55,8 @@ def back_up(plane: SqliteStore, target: Path, *, progress: Progress | None = Non
         The plane to back up. All namespaces in its file are copied.
     target : Path
         The file to create. It must not exist, and gets mode 0600 regardless of the umask.
+    allow_missing : bool
+        Make the backup even if content is missing or damaged in the plane.
     progress : callable, optional
         Called with ``(bytes copied, total bytes)``.
 
@@ -60,18 +64,22 @@ def back_up(plane: SqliteStore, target: Path, *, progress: Progress | None = Non
     ------
     ValueError
         If `target` exists or its directory does not. Nothing is written.
+    ContentError
+        If content is missing or damaged. No file is left behind.
     PlaneUnavailable
         If the disk is full, the copy is damaged, or content keeps being pruned during the copy. No file is
         left behind.
     """
     target = target.expanduser().absolute()
     refuse_target(target)
-    part = target.with_name(f".{target.name[:100]}.{secrets.token_hex(4)}.part")
     try:
-        lost = _copy_with_content(plane, part, progress or (lambda done, total: None))
-        _verify(part)
-        size = part.stat().st_size
-        _name(part, target)
+        with draft_of(target) as part:
+            lost = _copy_with_content(plane, part, progress or (lambda done, total: None))
+            if lost and not allow_missing:
+                raise content_health.incomplete_copy("backup", lost, "No backup was written.")
+            _verify(part)
+            size = part.stat().st_size
+            _name(part, target)
     except apsw.Error as error:
         raise PlaneUnavailable(
             f"backup: cannot copy {plane!r} to {str(target)!r}: {error}. No backup was written. Free up "
@@ -89,9 +97,6 @@ def back_up(plane: SqliteStore, target: Path, *, progress: Progress | None = Non
             f"backup: cannot write {str(target)!r} ({error.strerror or error}). "
             "Choose a file on a writable disk."
         ) from error
-    finally:
-        for leftover in (part, part.with_name(part.name + "-journal"), part.with_name(part.name + "-wal")):
-            leftover.unlink(missing_ok=True)
     return Backup(size, lost)
 
 

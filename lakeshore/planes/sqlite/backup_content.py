@@ -15,7 +15,7 @@ from typing import BinaryIO, Final, Protocol, TypeVar
 import apsw
 
 from lakeshore.planes.sqlite.connection import Connection
-from lakeshore.planes.sqlite.content_rows import Piece, are_sound, open_file, pieces_of
+from lakeshore.planes.sqlite.content_rows import Piece, are_sound, has_sound_file, open_file, pieces_of
 from lakeshore.planes.store import content_health, engine
 from lakeshore.wire.content import size_of
 
@@ -48,6 +48,7 @@ class BackupContent:
         self._plane = plane
         self._sql = engine.load("content.sql", "content_health.sql", "sqlite_backup.sql")
         self._needed: list[tuple[str, str]] = []
+        self._unconfirmed: set[tuple[str, str]] = set()
         self._opened: dict[tuple[str, str], BinaryIO | None] = {}
 
     @property
@@ -57,7 +58,9 @@ class BackupContent:
 
     def open(self, snapshot: Connection) -> None:
         """List the content that a snapshot needs, and open the files that are likely to be deleted first."""
-        self._needed = [(str(ns), str(name)) for ns, name in snapshot.execute(self._sql["needed"])]
+        rows = snapshot.query(self._sql["needed"], {})
+        self._needed = [(row.ns, row.name) for row in rows]
+        self._unconfirmed = {(row.ns, row.name) for row in rows if not row.stored}
         descriptors = os.sysconf("SC_OPEN_MAX") if hasattr(os, "sysconf") else 512
         for ns, name in self._needed[: min(_MOST_OPEN, descriptors // 4)]:
             self._opened[ns, name] = open_file(self._plane._content_root(), ns, name)
@@ -83,14 +86,13 @@ class BackupContent:
             copy.raw.config(apsw.SQLITE_DBCONFIG_ENABLE_TRIGGER, 0)
             copy.execute("BEGIN")
             copy.rows("forget_unused", {})
-            lost = [
-                each for each in copy.rows("not_stored", {}) if content_health.was_dropped(copy.rows, *each)
-            ]
+            lost = []
             done = 0
             for ns, name in self._needed:
                 is_added = self._add(copy, ns, name, lambda at, done=done: advance(done + at))  # type: ignore[misc]
-                copy.rows("mark_received" if is_added else "reset_content", {"ns": ns, "name": name})
-                if not is_added:
+                if is_added:
+                    copy.rows("mark_received", {"ns": ns, "name": name})
+                elif content_health.is_needed(copy.rows, ns, name):
                     lost.append((ns, name))
                 done += size_of(name)
                 advance(done)
@@ -117,6 +119,7 @@ class BackupContent:
             if are_sound(name, written(file)):
                 return True
         copy.rows("drop_pieces", params)
+        has_sound_file(self._plane._content_root(), ns, name)  # this records the damage
         return False
 
     def _open_now(self, ns: str, name: str) -> BinaryIO | None:
@@ -124,6 +127,8 @@ class BackupContent:
         root = self._plane._content_root()
         if file := open_file(root, ns, name):
             return file
+        if (ns, name) in self._unconfirmed:  # its upload had not finished when the snapshot was taken
+            return None
 
         def is_kept(tx: engine.Transaction) -> bool:
             assert isinstance(tx, Connection)

@@ -14,6 +14,7 @@ import apsw
 from lakeshore import settings
 from lakeshore.errors import DispatchError, PlaneUnavailable, store_closed
 from lakeshore.locks import Lock
+from lakeshore.planes.sqlite.reserve import Reserve
 from lakeshore.planes.store.engine import Row, Transaction, row_maker
 
 BUSY_SECONDS = 30.0
@@ -200,6 +201,16 @@ class Connection(Transaction):
         self.wal.checkpoint_at = pages + CHECKPOINT_PAGES // 4  # do not retry at every commit
         return False
 
+    @contextlib.contextmanager
+    def impatient(self) -> Iterator[None]:
+        """Wait only a second for other processes, and ignore errors, in a block of optional work."""
+        self.busy.seconds = 1.0
+        try:
+            with contextlib.suppress(apsw.Error):
+                yield
+        finally:
+            self.busy.seconds = BUSY_SECONDS
+
     def close(self, *, checkpoint: bool = True) -> None:
         """Close the connection. Without `checkpoint`, even the last connection does not copy the WAL."""
         if not checkpoint:
@@ -319,8 +330,19 @@ def unavailable(path: Path | None, error: apsw.Error | UnicodeDecodeError) -> Di
     return DispatchError(f"{message}. This is a bug in lakeshore; please report it.")
 
 
+def may_be_full(error: BaseException | None) -> bool:
+    """Return whether a SQLite error may mean a full disk. A quota, or a lack of inodes, gives the others."""
+    return isinstance(error, (apsw.FullError, apsw.IOError, apsw.CantOpenError))
+
+
 def advice_for(path: Path | None, *, full: bool) -> str:
     """Return advice for a file that cannot be used."""
+    if path is not None and Reserve(path).is_exhausted():  # as in a store from an earlier release
+        return (
+            "There is no disk space left, and even `lakeshore prune` needs some. Free 1 MB on the disk of "
+            f"{str(path.parent)!r}, for example by moving any file of that size to another disk, and then "
+            f"prune. Keep {path.name!r} and its '-wal' file where they are. No committed data was lost."
+        )
     advice = "Free some disk space and retry" if full else "Check the directory, its permissions and its disk"
     if path is not None and path == settings.read().database:
         advice += ", or set LAKESHORE_HOME to another local directory"

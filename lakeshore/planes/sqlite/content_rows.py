@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import BinaryIO
 
-from lakeshore.planes.content.folder import PIECE_BYTES
+from lakeshore.planes.content.folder import PIECE_BYTES, ContentFolder
 from lakeshore.planes.content.store import folder_name
 from lakeshore.wire.content import new_hash, size_of
 
@@ -20,6 +20,11 @@ def open_file(root: Path, ns: str, name: str) -> BinaryIO | None:
         return (root / folder_name(ns) / name).open("rb")
     except FileNotFoundError:
         return None
+
+
+def has_sound_file(root: Path, ns: str, name: str) -> bool:
+    """Return whether the file of a content is intact. Damage is recorded, so that a submit repairs it."""
+    return ContentFolder(root / folder_name(ns)).is_sound(name)
 
 
 def pieces_of(file: BinaryIO) -> Iterator[Piece]:

@@ -26,6 +26,7 @@ import apsw
 from lakeshore import settings
 from lakeshore.errors import CaptureError, DispatchError, PlaneUnavailable
 from lakeshore.planes import notifier
+from lakeshore.planes.blobs import free_bytes
 from lakeshore.planes.contract import check_name
 from lakeshore.planes.hosted import WithoutHost
 from lakeshore.planes.sqlite import locking, schema
@@ -36,6 +37,7 @@ from lakeshore.planes.sqlite.connection import (
     Reader,
     advice_for,
     check_sqlite_version,
+    may_be_full,
     unavailable,
 )
 from lakeshore.planes.sqlite.files import (
@@ -48,6 +50,7 @@ from lakeshore.planes.sqlite.files import (
     refuse_foreign,
     refuse_network,
 )
+from lakeshore.planes.sqlite.reserve import Reserve
 from lakeshore.planes.sqlite.selection import Selector
 from lakeshore.planes.store import engine
 from lakeshore.planes.store.engine import Transaction
@@ -57,12 +60,14 @@ from lakeshore.planes.workers import boot_id, share_of
 if TYPE_CHECKING:
     from lakeshore.planes.health import Finding, Measure
 
-COMPACT_BYTES = 64 * 1024 * 1024
+COMPACT_BYTES = 1024 * 1024
 """`compact` does not rewrite a file that has less free space than this."""
 MOST_COMPACTED = 256 * 1024 * 1024
 PAGE_BYTES = 4096
 """With half this page size, storing 1 MiB takes 50% longer, and storing a small row only 4% less time."""
 _READERS_KEPT = 8
+_RESERVE_PAGES = 64
+"""The reserve is refilled each time the WAL has grown by this many pages."""
 
 T = TypeVar("T")
 
@@ -109,7 +114,7 @@ class Dispatch(Store, WithoutHost):
         self._ns = check_name(ns, "ns")
         self._path = None if text == ":memory:" else Path(text).expanduser().absolute()
         self._durable = durable
-        self._sql = engine.load("verbs.sql", "content.sql", "sqlite.sql", "sqlite_lists.sql")
+        self._sql = engine.load("verbs.sql", "content.sql", "sqlite.sql", "sqlite_lists.sql", "space.sql")
         self._seen: dict[tuple[str, str], float] = {}
         self._closed: str | None = None
         self._rows: Connection | None = None
@@ -122,6 +127,9 @@ class Dispatch(Store, WithoutHost):
         self._identity: FileIdentity | None = None
         self._selector = Selector()
         self._temporary = TemporaryFolder()
+        self._reserve = None if self._path is None else Reserve(self._path)
+        self._refill_at = _RESERVE_PAGES
+        self._freeing: set[int] = set()  # the threads that may use the reserve
         if self._path is None:
             self._write_lock = locking.write_lock_for(None)
             self._notifier = notifier.notifier_for(None)
@@ -194,30 +202,52 @@ class Dispatch(Store, WithoutHost):
         return admin.measures(self)
 
     def compact(self) -> None:
-        """Rewrite the file if more than half of it, and at least 64 MiB, is free space.
+        """Empty the WAL, and rewrite the file if a quarter of it, and at least 1 MiB, is free space.
 
         The rewrite blocks all other writers. A file with more than 256 MiB of data is therefore left as it
         is, because the leases of running jobs would expire. The file is also left as it is if another process
-        is using it, or if the disk is full.
+        is using it, or if the disk has no room for a copy of its data.
         """
-        if self._path is None:
+        if self._path is None or self._reserve is None:
             return
         with self._write_lock.mutex:
             try:
                 self._write_lock.acquire()
                 tx = self._open_writer(True)
-                pages, free = tx.raw.pragma("page_count"), tx.raw.pragma("freelist_count")
-                size = tx.raw.pragma("page_size")
-                is_worth_it = free > pages / 2 and free * size >= COMPACT_BYTES
-                tx.busy.seconds = 1.0
-                with contextlib.suppress(apsw.Error):
-                    if is_worth_it and (pages - free) * size <= MOST_COMPACTED:
-                        tx.execute("VACUUM")
-                    # The file shrinks here, or at the next call if a reader still needs the old pages.
-                    tx.raw.wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_TRUNCATE)
-                tx.busy.seconds = BUSY_SECONDS
+                page_bytes = tx.raw.pragma("page_size")
+                unused = tx.raw.pragma("freelist_count") * page_bytes
+                used = tx.raw.pragma("page_count") * page_bytes - unused
+                self._empty_wal(tx)
+                if unused >= max(COMPACT_BYTES, used / 3) and used <= MOST_COMPACTED:
+                    self._reserve.release()
+                    if used < free_bytes(self._path.parent):
+                        with tx.impatient():
+                            tx.execute("VACUUM")
+                        # The file shrinks here, or at the next call if a reader still needs the old pages.
+                        self._empty_wal(tx)
             finally:
                 self._write_lock.release()
+                self._reserve.refill()
+
+    def _empty_wal(self, tx: Connection) -> None:
+        """Copy the WAL into the file and truncate it. Requires the write lock."""
+        assert self._path is not None
+        with tx.impatient(), contextlib.suppress(OSError):
+            growth = tx.raw.pragma("page_count") * tx.raw.pragma("page_size") - self._path.stat().st_size
+            if growth <= free_bytes(self._path.parent):  # a failure would use up the last free space
+                tx.raw.wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_TRUNCATE)
+                self._refill_at = _RESERVE_PAGES
+
+    @contextlib.contextmanager
+    def _freeing_space(self) -> Iterator[None]:
+        thread = threading.get_ident()
+        try:
+            self._freeing.add(thread)
+            yield
+        finally:
+            self._freeing.discard(thread)
+            if self._reserve is not None:
+                self._reserve.refill()
 
     def close(self) -> None:
         """Close all connections. Later calls raise `DispatchError`, but closing again does nothing."""
@@ -294,7 +324,12 @@ class Dispatch(Store, WithoutHost):
                     tx = self._rows if durable and self._durable else self._frames
                     if tx is None or self._closed:
                         tx = self._open_writer(durable)
-                    result = self._transact(tx, work)
+                    try:
+                        result = self._transact(tx, work)
+                    except PlaneUnavailable as error:
+                        if not self._make_room(tx, error):
+                            raise
+                        result = self._transact(tx, work)
                     topics = tx.topics
                     lock.released_at = time.monotonic()
                 finally:
@@ -309,7 +344,26 @@ class Dispatch(Store, WithoutHost):
         # unless it is overdue.
         if tx.wal.pages >= tx.wal.checkpoint_at + (0 if topics else OVERDUE_PAGES):
             self._checkpoint(tx)
+        if tx.wal.pages > self._refill_at and self._reserve is not None and not self._freeing:
+            self._refill_at = tx.wal.pages + _RESERVE_PAGES
+            self._reserve.refill()
         return result
+
+    def _make_room(self, tx: Connection, error: PlaneUnavailable) -> bool:
+        """Free what can be freed after a write has failed. Return whether the write should be repeated."""
+        if self._reserve is None or not may_be_full(error.__cause__):
+            return False
+        if threading.get_ident() in self._freeing:
+            self._reserve.release()
+            self._empty_wal(tx)
+            return True
+        if not isinstance(error.__cause__, apsw.FullError):
+            return False
+        # After a checkpoint, the WAL's space is enough for small writes, such as heartbeats.
+        if not tx.checkpoint(locked=True):
+            with self._reserve.lent():  # the file grows by less than the WAL then shrinks
+                self._empty_wal(tx)
+        return True
 
     def _checkpoint(self, tx: Connection) -> None:
         """Copy the WAL into the file. This runs after the notifications, so that it does not delay them."""
@@ -437,7 +491,7 @@ class Dispatch(Store, WithoutHost):
                 self._notifier = notifier.notifier_for(pipes_folder(path))
                 try:
                     self._write_lock.acquire()
-                    self._retry(self._set_up)
+                    self._set_up_with_reserve()
                 except BaseException:
                     self._close_writers()
                     raise
@@ -450,6 +504,18 @@ class Dispatch(Store, WithoutHost):
                 f"cannot open {str(path)!r}: {error.strerror or error}. "
                 f"{advice_for(path, full=error.errno == 28)}"
             ) from error
+
+    def _set_up_with_reserve(self) -> None:
+        assert self._reserve is not None
+        try:
+            self._retry(self._set_up)
+        except apsw.Error as error:
+            if not may_be_full(error):
+                raise
+            self._close_writers(checkpoint=False)
+            self._reserve.release_for_opening()
+            self._retry(self._set_up)
+        self._reserve.refill()
 
     def _set_up(self) -> None:
         """Migrate an existing plane or initialize an empty file. Reject any other file without writing."""

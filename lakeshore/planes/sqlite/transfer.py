@@ -22,10 +22,10 @@ from lakeshore.planes.content.folder import PIECE_BYTES
 from lakeshore.planes.content.store import folder_name
 from lakeshore.planes.sqlite import schema
 from lakeshore.planes.sqlite.connection import Connection, check_sqlite_version, unavailable
-from lakeshore.planes.sqlite.content_rows import are_sound, open_file, pieces_of
+from lakeshore.planes.sqlite.content_rows import are_sound, has_sound_file, pieces_of
 from lakeshore.planes.sqlite.files import content_folder, make_private, refuse_foreign, refuse_network
 from lakeshore.planes.sqlite.plane import PAGE_BYTES
-from lakeshore.planes.store import content_health, engine
+from lakeshore.planes.store import engine
 from lakeshore.planes.store.engine import CLOSED, RESERVED, without_note
 from lakeshore.planes.store.transfer import TABLES, ClosedNote, Counters, Endpoint, Row, Selection, Table
 from lakeshore.planes.workers import boot_id
@@ -136,16 +136,16 @@ class SqliteEndpoint(Endpoint):
     def _contents(self, tx: Connection, params: dict[str, Any]) -> Iterator[Row]:
         """Yield the rows of `content` as they would be in a store that keeps all content in rows."""
         for _, ns, name, size, received, is_stored in tx.rows("rows_content", params):
-            if not is_stored:
-                yield ns, ns, name, size, received, 0
-            elif self._place(tx, ns, name) == "lost":
-                yield ns, ns, name, size, 0, 0
-            else:
+            if self._place(tx, ns, name) != "lost":
                 yield ns, ns, name, size, size, 1
+            elif is_stored or received == size:
+                yield ns, ns, name, size, size, 0  # as `doubt_content` leaves it
+            else:
+                yield ns, ns, name, size, 0, 0
 
     def _pieces(self, tx: Connection, params: dict[str, Any]) -> Iterator[Row]:
-        for _, ns, name, _, _, is_stored in tx.rows("rows_content", params):
-            place = self._place(tx, ns, name) if is_stored else "rows"
+        for _, ns, name, *_ in tx.rows("rows_content", params):
+            place = self._place(tx, ns, name)
             if place == "rows":
                 pieces = tx.execute(self._sql["pieces"], {"ns": ns, "name": name})
                 yield from ((ns, ns, name, *piece) for piece in pieces)
@@ -154,24 +154,23 @@ class SqliteEndpoint(Endpoint):
                     yield from ((ns, ns, name, *piece) for piece in pieces_of(file))
 
     def _place(self, tx: Connection, ns: str, name: str) -> str:
-        """Return where an intact copy of stored content is. The write lock keeps it from being pruned."""
+        """Return where an intact copy of a content is. The write lock keeps it from being pruned."""
         if (ns, name) not in self._places:
-            self._places[ns, name] = "lost"
             if are_sound(name, tx.execute(self._sql["pieces"], {"ns": ns, "name": name})):
                 self._places[ns, name] = "rows"
-            elif file := open_file(content_folder(self._path), ns, name):
-                with file:
-                    if are_sound(name, pieces_of(file)):
-                        self._places[ns, name] = "file"
+            elif has_sound_file(content_folder(self._path), ns, name):
+                self._places[ns, name] = "file"
+            else:
+                self._places[ns, name] = "lost"
         return self._places[ns, name]
 
-    def lost(self) -> list[str]:
-        """Describe the content of jobs and schedules that `rows` found to be missing or damaged."""
-        return [
-            content_health.describe(lambda statement, params: self._query(statement, **params), ns, name)
-            for (ns, name), place in self._places.items()
-            if place == "lost" and self._query("is_kept", ns=ns, name=name)
-        ]
+    def _is_sound(self, ns: str, name: str) -> bool:
+        with self._errors():
+            return self._place(self._connection(), ns, name) != "lost"
+
+    def _query_content(self, name: str, params: dict[str, Any]) -> list[engine.Row]:
+        with self._errors():
+            return self._connection().rows(name, params)
 
     def put(self, table: Table, deleted: list[Row], added: list[Row]) -> None:
         """Delete and add rows in one transaction."""

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import functools
+import json
 import math
 import shlex
 import sys
 import time
 import weakref
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -49,9 +50,31 @@ _WITHOUT_SLURM: Final = (
 _NEW_LOGIN: Final = (
     "the host's environment variables have changed, so the next jobs get new workers. Running jobs continue"
 )
+_MATCHING_FILES: Final = """\
+import json, os, sys
+request = json.load(sys.stdin)
+own = request["directory"]
+work = os.path.join(sys.argv[1], "work")
+folder = os.path.realpath(os.path.expanduser(own or os.path.join(work, "notebooks", *request["folder"])))
+try:
+    with open(os.path.join(work, ".lakeshore", "copies.json")) as file:
+        copies = json.load(file)
+except FileNotFoundError:
+    copies = {}
+for index, (name, (size, time)) in enumerate(request["files"].items()):
+    path = os.path.normpath(os.path.join(folder, name))
+    try:
+        found = os.stat(path)
+    except OSError:
+        continue
+    is_copy = copies.get(path) and abs(found.st_mtime - copies[path][1]) < 0.001
+    if not is_copy and found.st_size == size and (own or abs(found.st_mtime - time) < 0.001):
+        print(index)
+"""
 _REMOVE: Final = """\
 cd "$home" 2>/dev/null || exit 0
 rm -rf current environments.json slurm.json stopped environments packages tools cache tmp logs worker-home
+rm -rf work/.lakeshore/shelf
 """
 
 
@@ -134,6 +157,23 @@ class SshDispatch(HttpDispatch):
         inventory = Inventory.from_data(own.inventory)
         inventory = replace(inventory, modules=inventory.modules | self._known.modules)
         return Destination(self.host, inventory, functools.partial(_advice, own))
+
+    def runs_in(self, folder: Path) -> bool:
+        """Return whether jobs run in this very directory, as they do for a notebook on the cluster."""
+        address = self._ssh.address
+        return address.is_local and address.directory == str(folder)
+
+    def matching_files(self, folder: Path, versions: Mapping[str, tuple[int, float]]) -> set[str]:
+        """Return the files that the jobs from `folder` find on the host with the given size and time.
+
+        A user's own copy in the directory of ``--cd`` need not have the same time. The copies that were
+        sent with a running job do not count, because they are removed when it ends.
+        """
+        request = {"directory": self._ssh.address.directory, "folder": folder.parts[1:], "files": versions}
+        script = f'exec "$home/current/bin/python" -I -c {shlex.quote(_MATCHING_FILES)} "$home"'
+        lines = self._ssh.run(script, send=lambda file: file.write(json.dumps(request).encode()))
+        names = list(versions)
+        return {names[int(line)] for line in lines if line.isdigit()}
 
     def prepare(self) -> None:
         """Update the host's copy of this Python environment if a package has changed.

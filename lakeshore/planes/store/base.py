@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import time
 from abc import abstractmethod
 from collections.abc import Callable, Collection, Sequence
@@ -56,6 +57,10 @@ class StoreBase(BasePlane):
         from lakeshore.planes.store.content import StoredContent  # small jobs do not need it
 
         return StoredContent(self)
+
+    def _freeing_space(self) -> contextlib.AbstractContextManager[None]:
+        """Return a context for deleting data, in which this thread's writes may use reserved disk space."""
+        return contextlib.nullcontext()
 
     def _content_root(self) -> Path | None:
         """Return the directory for content files, or None if content is stored in rows."""

@@ -51,11 +51,17 @@ class ChangeStore(StoreBase):
 
         The version changes with the job's state, claim, error and priority.
         """
+        return {**dict.fromkeys(ids, 0), **{row.id: _version(row) for row in self._row_states(ids)}}
+
+    def unfinished(self, ids: Sequence[str]) -> set[str]:
+        """Return those of the jobs that are queued or running."""
+        return {row.id for row in self._row_states(ids) if row.state not in TERMINAL}
+
+    def _row_states(self, ids: Sequence[str]) -> list[Row]:
         if not ids:
-            return {}
+            return []
         params = {"ns": self._ns, "names": json.dumps([check_id(id) for id in ids])}
-        rows = self._read(lambda tx: tx.rows("row_states", params))
-        return {**dict.fromkeys(ids, 0), **{row.id: _version(row) for row in rows}}
+        return self._read(lambda tx: tx.rows("row_states", params))
 
     def spans(self, cursors: Sequence[tuple[str, int]], *, in_attempt: bool = False) -> list[Span]:
         """Return the span after each journal's cursor. `in_attempt` excludes earlier attempts."""

@@ -8,12 +8,21 @@ migration, until the content is first used.
 from __future__ import annotations
 
 import contextlib
+import math
 from collections.abc import Callable, Collection, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final, Protocol, TypeVar
 
 from lakeshore.errors import ContentError
-from lakeshore.planes.content.folder import PIECE_BYTES, ContentFolder, Progress, mismatch, no_progress, shown
+from lakeshore.planes.content.folder import (
+    PIECE_BYTES,
+    ContentFolder,
+    Piece,
+    Progress,
+    mismatch,
+    no_progress,
+    shown,
+)
 from lakeshore.planes.content.store import (
     KEPT_PREFIX,
     KEPT_SECONDS,
@@ -27,6 +36,7 @@ from lakeshore.planes.content.store import (
     unusable,
 )
 from lakeshore.planes.contract import check_held, check_name
+from lakeshore.planes.store.appended import AppendedHashes
 from lakeshore.planes.store.engine import Row, Transaction
 from lakeshore.planes.workers import has_died
 from lakeshore.wire import content
@@ -58,6 +68,10 @@ class StoredContent(ContentStore):
         self._store, self._ns = store, store._ns
 
     @property
+    def _appended(self) -> AppendedHashes:
+        return AppendedHashes(self._store._address_shown(), self._ns)
+
+    @property
     def _files(self) -> ContentFolder | None:
         root = self._store._content_root()
         return None if root is None else ContentFolder(root / folder_name(self._ns))
@@ -87,16 +101,21 @@ class StoredContent(ContentStore):
     def hold(self, use: Use, names: Collection[str]) -> dict[str, int]:
         """Protect content from pruning. See `ContentStore.hold`."""
         ordered = sorted(set(map(content.check_name, names)))  # one lock order prevents deadlocks
+        self._appended.forget(ordered)  # an upload that resumes must verify the rows that are there
 
         def work(tx: Transaction) -> list[Row]:
             params, states = self._guarded(tx, use) | {"now": self._store._now()}, []
             for name in ordered:
                 each = {**params, "name": name, "size": content.size_of(name)}
+                if files is not None and _is_foreign(tx, files, each):
+                    files.set_shared(name, True)
                 states += tx.rows("hold_content", each)
                 tx.rows("add_use", each)
             return states
 
-        states, files = self._store._write(work, durable=False), self._files
+        files = self._files
+        with contextlib.nullcontext() if files is None else file_errors(files):
+            states = self._store._write(work, durable=False)
         missing = {}
         for name, state in zip(ordered, states, strict=True):
             if files is None:
@@ -150,7 +169,7 @@ class StoredContent(ContentStore):
             files.fill(name, lambda at: source.pieces(at, PIECE_BYTES), progress)
         self._mark_stored(name)
 
-    def write(self, name: str, start: int, data: bytes) -> int | None:
+    def write(self, name: str, start: int, data: Piece) -> int | None:
         """Append a piece. See `ContentStore.write`."""
         size, files = content.size_of(content.check_name(name)), self._files
         if start + len(data) > size:
@@ -166,10 +185,10 @@ class StoredContent(ContentStore):
             if received is not None:
                 return received
         else:
-            received = self._append(name, start, data)
+            received = self._append(name, start, bytes(data))
             if received is None or received < size:
                 return received
-            if not self._has_sound_rows(name):
+            if not (self._appended.matches(name) or self._has_sound_rows(name)):
                 self._update(name, "reset_content", "drop_pieces")
                 raise mismatch(name)
         self._mark_stored(name)
@@ -178,17 +197,24 @@ class StoredContent(ContentStore):
     def _append(self, name: str, start: int, data: bytes) -> int | None:
         params = {"ns": self._ns, "name": name, "start": start, "body": data, "n": len(data)}
 
-        def work(tx: Transaction) -> int | None:
-            if data and tx.update("advance_content", params):
+        def work(tx: Transaction) -> tuple[bool, Row]:
+            if start + len(data) < content.size_of(name):  # the last piece waits for the disk
+                tx.rows("commit_lazily", {})
+            is_appended = bool(data and tx.update("advance_content", params))
+            if is_appended:
                 tx.rows("put_piece", params)
             for state in tx.rows("content_state", params):
-                return None if state.stored else int(state.received)
+                return is_appended, state
             raise _not_held(name)
 
-        return self._store._write(work, durable=False)
+        is_appended, state = self._store._write(work, durable=False)
+        if is_appended:
+            self._appended.add(name, start, data)
+        return None if state.stored else int(state.received)
 
     def _mark_stored(self, name: str) -> None:
-        if not self._update(name, "mark_stored"):
+        replaced = () if self._files is None else ("drop_pieces",)  # the damaged rows of a restored backup
+        if not self._update(name, *replaced, "mark_stored"):
             raise _not_held(name)
 
     def read(self, name: str, start: int) -> bytes:
@@ -214,7 +240,7 @@ class StoredContent(ContentStore):
         return content.name_of(Source(content.size_of(name), lambda: self._row_pieces(name))) == name
 
     def is_sound(self, name: str) -> bool:
-        """Read content and return whether it is stored and undamaged, without changing anything."""
+        """Read content and return whether it is stored and undamaged, without writing to the database."""
         files = self._files
         if files is None:
             return self._has_sound_rows(name)
@@ -222,17 +248,27 @@ class StoredContent(ContentStore):
             return self._has_sound_rows(name) or files.is_sound(name)  # bytes move from rows to a file
 
     def check(self, name: str) -> bool:
-        """Verify content, and delete it if it is damaged. See `ContentStore.check`."""
-        if not any(state.stored for state in self._rows("content_state", name)):
-            return False
-        if self._drop_spare_rows(name) or self.is_sound(name):
-            return True
-        self._update(name, "reset_content", "drop_pieces")
-        if (files := self._files) is not None:
-            with file_errors(files):
-                files.set_aside(name)
-                files.empty_trash()
+        """Verify content, and record the outcome. See `ContentStore.check`."""
+        for state in self._rows("content_state", name):
+            is_sound = self._drop_spare_rows(name) or self.is_sound(name)
+            if is_sound and not state.stored:
+                self._update(name, "mark_stored")
+            # The state of a file is recorded by its folder. Damaged rows stay until they are sent again.
+            if not is_sound and state.stored and (self._files is None or self._rows("has_pieces", name)):
+                self._update(name, "doubt_content")
+            return is_sound
         return False
+
+    def unusable(self, name: str) -> ContentError:
+        """Return the error for missing or damaged content, which names a directory that was left behind."""
+        root = self._store._content_root()
+        if root is None or root.exists():
+            return unusable(name)
+        return ContentError(
+            f"{shown(name)} is missing, because the directory {str(root)!r} does not exist. If the database "
+            "file was copied, moved or renamed, do the same with the '-content' directory that was next to "
+            "it, and try again."
+        )
 
     def _drop_spare_rows(self, name: str) -> bool:
         """Delete the rows of content that also has an intact file. Return whether any were deleted."""
@@ -240,28 +276,37 @@ class StoredContent(ContentStore):
         if files is None or not self._rows("has_pieces", name):
             return False
         with file_errors(files):
-            return files.is_sound(name) and bool(self._update(name, "drop_pieces"))
+            if not files.is_sound(name):
+                return False
+        try:
+            files.set_shared(name, True)  # see `_is_foreign`
+        except OSError:  # the disk is full
+            return False
+        return bool(self._update(name, "drop_pieces"))
 
     def fetch(self, name: str, *, suspect: bool = False, progress: Progress = no_progress) -> None:
         """Copy content into `folder`. In a SQLite plane, the rows are deleted once the file exists."""
         if self._files is None:
             super().fetch(name, suspect=suspect, progress=progress)
             return
-        if suspect:
-            self.check(name)
-        if self._rows("has_pieces", name):
-            super().fetch(name, suspect=suspect, progress=progress)
+        is_present = self.folder.has(name) or self._rows("has_pieces", name)
+        if (suspect or not is_present) and not self.check(name):
+            raise self.unusable(name)
+        if not self._rows("has_pieces", name):
+            return
+        is_foreign = (self.folder.path / name).exists()
+        super().fetch(name, suspect=suspect, progress=progress)
+        if is_foreign:  # it may not have been verified
+            self._drop_spare_rows(name)
+        else:
             self._update(name, "drop_pieces")
-        elif not self.folder.has(name):
-            raise unusable(name)
 
     def prune(self) -> None:
         """End the uses by jobs, schedules and submitters that are gone, and delete unused content."""
         store, now = self._store, self._store._now()
         files = self._files
         params = {"ns": self._ns, "cut": now}
-        known = {row.name for row in store._read(lambda tx: tx.rows("content_names", params))}
-        if known:
+        if store._read(lambda tx: tx.rows("has_content", params)):
             for upload in store._read(lambda tx: tx.rows("uploads", params)):
                 seconds = KEPT_SECONDS if upload.owner.startswith(KEPT_PREFIX) else UPLOAD_SECONDS
                 if upload.held_at < now - seconds or has_died(upload.owner.removeprefix(KEPT_PREFIX)):
@@ -270,11 +315,33 @@ class StoredContent(ContentStore):
         unused = {row.name for row in store._read(lambda tx: tx.rows("unused_content", params))}
         if files is not None:
             with file_errors(files):
-                unused |= files.names() - known  # their rows were lost in a power failure or a restore
                 files.empty_trash()
             for row in store._read(lambda tx: tx.rows("in_rows", params)):
                 self._drop_spare_rows(row.name)
         self._delete_unused(sorted(unused))
+
+    def unknown_files(self, older_than: float = -math.inf) -> dict[str, int]:
+        """Return the size of each file that the database does not list, and that is older than this age.
+
+        `prune` leaves these files, because they may belong to a database that was renamed or replaced.
+        """
+        files = self._files
+        if files is None:
+            return {}
+        with file_errors(files):
+            sizes = files.names(older_than)  # listed first, because a row is written before its file
+        for row in self._store._read(lambda tx: tx.rows("content_names", {"ns": self._ns})):
+            sizes.pop(row.name, None)
+        return sizes
+
+    def delete_unknown_files(self, older_than: float) -> int:
+        """Delete the files that `unknown_files` returns, and return their total size."""
+        sizes = self.unknown_files(older_than)
+        for name in sizes:
+            with file_errors(self.folder):
+                self.folder.set_shared(name, False)
+        self._delete_unused(sorted(sizes))
+        return sum(sizes.values())
 
     def _delete_unused(self, names: Sequence[str]) -> None:
         names = [name for name in names if not self._rows("is_used", name)]
@@ -285,11 +352,12 @@ class StoredContent(ContentStore):
                 params = {"ns": self._ns, "name": name}
                 is_locked = bool(tx.rows("content_state", params))  # waits for a concurrent new use
                 if not tx.rows("is_used", params):
+                    is_foreign = is_locked and files is not None and _is_foreign(tx, files, params)
                     if is_locked:  # otherwise it is already pruned, and any new row belongs to a new use
                         tx.rows("drop_pieces", params)
                         tx.rows("drop_content", params)
-                    if files is not None:  # under the write lock, so that the next `hold` sees the move
-                        files.set_aside(name)
+                    if files is not None and not is_foreign:
+                        files.set_aside(name)  # under the write lock, so that the next `hold` sees the move
 
         with contextlib.nullcontext() if files is None else file_errors(files):
             for first in range(0, len(names), _DELETED_AT_ONCE):
@@ -297,6 +365,16 @@ class StoredContent(ContentStore):
                 self._store._write(lambda tx, some=some: work(tx, some), durable=False)  # type: ignore[misc]
             if files is not None:
                 files.empty_trash()
+
+
+def _is_foreign(tx: Transaction, files: ContentFolder, params: dict[str, Any]) -> bool:
+    """Return whether the file of a content was written by another database that was at this path before.
+
+    This database then has no row for the content, or it is a restored backup that still has its own copy.
+    """
+    if not (files.path / params["name"]).exists():
+        return False
+    return not tx.rows("content_state", params) or bool(tx.rows("has_pieces", params))
 
 
 def _not_held(name: str) -> ContentError:

@@ -1,16 +1,18 @@
 """The checks of `lakeshore doctor` for the content of a store: its integrity and its size.
 
-They cover all namespaces and never write. Each engine runs the statements in ``sql/content_health.sql``.
+They cover all namespaces. They only write to record damage, so that the next submit of the data repairs it.
+Each engine runs the statements in ``sql/content_health.sql``.
 """
 
 from __future__ import annotations
 
+import contextlib
 import time
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
+from lakeshore.errors import ContentError, DispatchError
 from lakeshore.planes.content.folder import shown
-from lakeshore.planes.contract import Plane
 from lakeshore.planes.health import Finding
 from lakeshore.planes.store.base import StoreBase
 from lakeshore.planes.store.content import StoredContent
@@ -25,14 +27,16 @@ Query = Callable[[str, dict[str, Any]], list[Row]]
 
 HASH_SECONDS: Final = 5.0
 """How long a check reads content. The order is random, so each run covers different content."""
-_FILE_RATE: Final = 500e6
+FILE_RATE: Final = 500e6
 _ROW_RATE: Final = 100e6
 """The assumed read rates in bytes per second, for skipping content that would take too long."""
 _NAMED: Final = 3
 REPAIR: Final = (
-    "submit the same data again to repair the stored copy for all jobs that use it. Then requeue the jobs "
-    "that failed. Alternatively, restore an earlier backup, or cancel and prune the affected jobs"
+    "if the store was copied, moved or renamed, do the same with its '-content' directory. Otherwise, submit "
+    "the same data again to repair the stored copy for all jobs that use it, and requeue the jobs that "
+    "failed. Alternatively, restore an earlier backup, or delete the affected jobs"
 )
+DELETE_UNKNOWN: Final = "if you no longer need that database, run: lakeshore prune --unknown-files"
 
 
 class _ContentOf(StoredContent):
@@ -52,14 +56,16 @@ def checks(store: StoreBase, query: Query) -> Iterator[Finding]:
     yield _soundness(store, query, [entry for entry in entries if entry.is_used])
     if stored := [entry for entry in entries if entry.stored]:
         yield _space(query, stored)
+    if unknown := store.content_store.unknown_files():
+        yield Finding("unknown files", "note", describe_unknown(sum(unknown.values())), DELETE_UNKNOWN)
 
 
-def sizes(plane: Plane) -> dict[str, int]:
-    """Return the size in bytes of each content in a store's namespace. Other planes have no entries."""
-    if not isinstance(plane, StoreBase):
-        return {}
-    rows = plane._read(lambda tx: tx.rows("content_names", {"ns": plane._ns}))
-    return {row.name: size_of(row.name) for row in rows}
+def describe_unknown(n_bytes: int) -> str:
+    """Describe the files that ``prune --unknown-files`` would delete."""
+    return (
+        f"the store has {size(n_bytes)} of files that this database does not list, probably from a database "
+        "that was renamed or replaced"
+    )
 
 
 def describe(query: Query, ns: str, name: str) -> str:
@@ -73,13 +79,31 @@ def describe(query: Query, ns: str, name: str) -> str:
     return f"{shown(name)} used by {', '.join(list(users)[:_NAMED]) or 'no job'}{more}{where}"
 
 
-def was_dropped(query: Query, ns: str, name: str) -> bool:
-    """Return whether content that is not stored belongs to a schedule, or to a job's arguments or result.
+def incomplete_copy(command: str, lost: Sequence[str], outcome: str) -> ContentError:
+    """Return the error for a backup or a move that would lack the content that `lost` describes."""
+    more = f"; {len(lost) - _NAMED:,} more" if len(lost) > _NAMED else ""
+    return ContentError(
+        f"{command}: stored data is missing or damaged: {'; '.join(lost[:_NAMED])}{more}. {outcome} If the "
+        "database file was copied, moved or renamed, do the same with its '-content' directory. Otherwise, "
+        "run `lakeshore doctor` to see how to repair the data. To copy everything else, pass --allow-missing."
+    )
 
-    If so, a reader found it damaged and deleted it. Otherwise a worker may be uploading it, or may have died
-    during the upload.
+
+def is_needed(query: Query, ns: str, name: str) -> bool:
+    """Return whether a job or a schedule suffers if this content cannot be read.
+
+    It does not if a worker is still uploading the content, or died during the upload.
     """
-    for user in query("users", {"ns": ns, "name": name})[:_NAMED]:
+    params = {"ns": ns, "name": name}
+    users = [
+        user
+        for user in query("users", params)
+        if user.kind != "checkpoint" or user.state != State.SUCCEEDED  # the next prune ends this use
+    ]
+    if users and query("is_kept", params):
+        return True
+    # Earlier versions reset the row of content that they could not read, so it looks like an upload.
+    for user in users:
         if user.kind == "schedule":
             return True
         rows = query("bodies", {"ns": ns, "id": user.owner})
@@ -95,19 +119,20 @@ def _soundness(store: StoreBase, query: Query, entries: list[Row]) -> Finding:
     for entry in entries:
         ns, name, row_bytes = entry.ns, entry.name, entry.row_bytes
         params, content, length = {"ns": ns, "name": name}, _ContentOf(store, ns), size_of(name)
-        if not entry.stored:
-            if was_dropped(query, ns, name):
-                faulty.append(entry)
-            elif any(user.state != State.RUNNING for user in query("users", params)):
-                incomplete.append(entry)
-            continue
-        total += length
         is_sound = row_bytes == length or content.has_file(name)
-        if is_sound and time.monotonic() + length / (_ROW_RATE if row_bytes else _FILE_RATE) < until:
+        is_doubted = not (is_sound and entry.stored)
+        if is_doubted or time.monotonic() + length / (_ROW_RATE if row_bytes else FILE_RATE) < until:
             is_sound = content.is_sound(name)
-            read += length
-        if not is_sound and query("is_kept", params):  # otherwise it was pruned in the meantime
+            read += length if is_sound else 0
+        if is_sound:
+            total += length
+        elif is_needed(query, ns, name):  # otherwise it may have been pruned in the meantime
             faulty.append(entry)
+        elif not entry.stored and any(user.state != State.RUNNING for user in query("users", params)):
+            incomplete.append(entry)
+        if is_sound != bool(entry.stored):
+            with contextlib.suppress(DispatchError):  # the store is read-only or full
+                content.check(name)
     checked = f"all {size(total)}" if read == total else f"{size(read)} of {size(total)}"
     checked += " read and checked"
     if faulty:

@@ -38,6 +38,7 @@ from lakeshore.planes.contract import (
     check_id,
     check_name,
 )
+from lakeshore.planes.space import DROPPED_TAG, variables_deleted
 from lakeshore.planes.store import checkpoints, dependencies, limits
 from lakeshore.planes.store.affinity import Affinity, SeenJobs
 from lakeshore.planes.store.changes import ChangeStore
@@ -48,6 +49,7 @@ from lakeshore.planes.store.journals import JournalStore
 from lakeshore.planes.store.lists import ALL, ListStore
 from lakeshore.planes.store.rules import RuleStore
 from lakeshore.planes.store.sentinels import BATCHED, WAITING
+from lakeshore.planes.store.space import SpaceStore
 from lakeshore.planes.workers import DescribedWorker, share_of
 from lakeshore.states import TERMINAL, State
 from lakeshore.version import __version__
@@ -100,14 +102,12 @@ class _EndingStep(NamedTuple):
         return None if fence is None else f"{id}:{fence}:{self.statement}"
 
 
-class Store(JournalStore, ChangeStore, RuleStore, ListStore, HolderStore):
+class Store(JournalStore, ChangeStore, RuleStore, ListStore, HolderStore, SpaceStore):
     """A plane that stores its jobs, workers and journals in a SQL database."""
 
     _ns: str
     _notifier: notifier.Notifier
     _seen: dict[tuple[str, str], float]
-    _prune_batch = 100
-    """The number of jobs pruned per transaction, so that a prune does not block other writers for long."""
 
     def _submit(self, queue: str, job: Submission) -> str:
         return self._submit_many(queue, [job])[0]
@@ -718,7 +718,9 @@ class Store(JournalStore, ChangeStore, RuleStore, ListStore, HolderStore):
 
             if not tx.update("requeue", params):
                 return False
-            queue = tx.rows("place", params)[0].queue
+            place = tx.rows("place", params)[0]
+            if any(tag.name == DROPPED_TAG for tag in tx.rows("tags", {"seq": place.seq})):
+                raise variables_deleted(inv_id)
             if resume and checkpoints.cut_back(tx, self._ns, inv_id, is_requeued=True):
                 tx.rows("reopen_journals", self._journal_ids(inv_id))
             else:
@@ -727,7 +729,7 @@ class Store(JournalStore, ChangeStore, RuleStore, ListStore, HolderStore):
                 restart = "restart_journals_but_variables" if resume else "restart_journals"
                 tx.rows(restart, self._journal_ids(inv_id))
             dependencies.requeue(tx, self._ns, inv_id, requeue_row)
-            tx.notify(self._queue_topic(queue))
+            tx.notify(self._queue_topic(place.queue))
             return True
 
         return self._write(work)
@@ -793,19 +795,20 @@ class Store(JournalStore, ChangeStore, RuleStore, ListStore, HolderStore):
 
     def _prune(self, older_than: float, states: list[str], limit: int | None) -> int:
         cut, most, removed = self._now() - older_than, ALL if limit is None else limit, 0
-        for state in states:
-            while removed < most:
-                batch = min(self._prune_batch, most - removed)
-                params = {"ns": self._ns, "state": state, "cut": cut, "limit": batch}
-                rows = self._read(lambda tx, params=params: tx.rows("prunable", params))  # type: ignore[misc]
-                if not rows:
-                    break
-                removed += self._write(lambda tx, rows=rows: self._prune_rows(tx, rows, cut))  # type: ignore[misc]
-        if TERMINAL.issubset(states) and removed < most:
-            while self._write(lambda tx: self._prune_topics(tx, cut)):
-                pass
-        self._prune_rest(older_than)
-        self.content_store.prune()
+        with self._freeing_space():
+            for state in states:
+                while removed < most:
+                    batch = min(self._prune_batch, most - removed)
+                    params = {"ns": self._ns, "state": state, "cut": cut, "limit": batch}
+                    rows = self._read(lambda tx, params=params: tx.rows("prunable", params))  # type: ignore[misc]
+                    if not rows:
+                        break
+                    removed += sum(self._in_batches(rows, lambda some, tx: self._prune_rows(tx, some, cut)))
+            self.content_store.prune()  # on a full disk, this makes room for the rest
+            if TERMINAL.issubset(states) and removed < most:
+                while self._write(lambda tx: self._prune_topics(tx, cut)):
+                    pass
+            self._prune_rest(older_than)
         return removed
 
     def _prune_rest(self, older_than: float) -> None:

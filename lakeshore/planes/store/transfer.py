@@ -22,6 +22,7 @@ import msgpack
 
 from lakeshore.errors import GO_ON_THERE, DispatchError
 from lakeshore.planes import protocol
+from lakeshore.planes.store import content_health, engine
 from lakeshore.planes.store.engine import RESERVED, without_note
 from lakeshore.states import State
 
@@ -224,9 +225,33 @@ class Endpoint(ABC):
     def _prepare(self, found: ClosedNote | None) -> None:  # noqa: B027 - as `settle`
         """Prepare the tables to be filled. This runs inside the transaction of `close_for`."""
 
-    def lost(self) -> list[str]:
-        """Describe the content that `rows` skipped because it is missing or damaged."""
-        return []
+    @abstractmethod
+    def _is_sound(self, ns: str, name: str) -> bool:
+        """Read a content, and return whether its bytes match its name."""
+
+    @abstractmethod
+    def _query_content(self, name: str, params: dict[str, Any]) -> list[engine.Row]:
+        """Run a statement of ``sql/content_health.sql``."""
+
+    def check_content(self, ns: str | None, show: Show, *, allow_missing: bool) -> list[str]:
+        """Read the content that jobs and schedules need, and describe what is missing or damaged.
+
+        Raises
+        ------
+        ContentError
+            If there is such content, unless `allow_missing` is true.
+        """
+        query = self._query_content
+        entries = [entry for entry in query("contents", {}) if entry.is_used and ns in (None, entry.ns)]
+        lost = []
+        for done, entry in enumerate(entries):
+            show("checking large data", done, len(entries))
+            place = entry.ns, entry.name
+            if not self._is_sound(*place) and content_health.is_needed(query, *place):
+                lost.append(content_health.describe(query, *place))
+        if lost and not allow_missing:
+            raise content_health.incomplete_copy("migrate", lost, "Nothing was moved.")
+        return lost
 
     def busy(self, ns: str | None) -> EndpointBusy:
         """Return the store's running jobs and active workers."""
@@ -394,6 +419,7 @@ def transfer(
     lapse: bool = False,
     wait: float = 0.0,
     again: bool = False,
+    allow_missing: bool = False,
     is_gone: Callable[[dict[str, Any]], bool] = lambda worker: False,
     show: Show = lambda what, done, total: None,
     switching: Callable[[], contextlib.AbstractContextManager[None]] = contextlib.nullcontext,
@@ -413,6 +439,8 @@ def transfer(
     again : bool
         Fill a target that has lost its rows or was replaced since the source was moved to it. Jobs that had
         finished in the target run again.
+    allow_missing : bool
+        Move the rest if content is missing or damaged in the source.
     is_gone : callable
         Returns whether a worker's process has exited.
     show : callable
@@ -424,7 +452,8 @@ def transfer(
     Raises
     ------
     DispatchError
-        If the source is in use, the target has other rows, or the copy differs from the source.
+        If the source is in use or lacks content, the target has other rows, or the copy differs from the
+        source.
     PlaneUnavailable
         If a store is unavailable or full. Repeat the call to resume the move.
     """
@@ -450,8 +479,10 @@ def transfer(
         with source.locked():
             if source_note is None and not lapse and source.busy(ns).running:
                 continue  # a job was claimed before the lock
+            lost = source.check_content(ns, show, allow_missing=allow_missing)
             notes = (source_note, target_note)
             moved = _move(source, target, ns, keep=keep, notes=notes, show=show, switching=switching)
+        moved.lost = lost
         moved.seconds = time.monotonic() - began
         return moved
 
@@ -598,7 +629,6 @@ def _move(
             if theirs.rows % _SHOWN_EVERY == 0 or table.name == "content_piece":
                 show("verifying", theirs.rows, ours.rows)
     _same(source, target, ours, theirs, is_copy=is_copy)
-    moved.lost = source.lost()
     if not is_copy:
         target.settle()
     with switching():

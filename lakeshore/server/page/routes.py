@@ -32,6 +32,7 @@ from lakeshore.server.http import JSON, PROTOCOL, Refusal, in_json, refused
 from lakeshore.server.openapi import TEXT, ApiRoute, Operation, content_of
 from lakeshore.server.page.entry import EntryCodes
 from lakeshore.server.page.views import ARRANGED, SEARCHED, comparison, job, jobs, overview
+from lakeshore.server.space import SpaceRoutes
 from lakeshore.server.tokens import EVERYWHERE
 from lakeshore.states import State
 from lakeshore.text import (
@@ -111,9 +112,9 @@ _HEADERS: Final = PROTOCOL | {
 """These headers prevent a browser from executing anything that a job or a client supplied."""
 
 
-def page_routes(context: ServerContext) -> list[ApiRoute]:
+def page_routes(context: ServerContext, space: SpaceRoutes) -> list[ApiRoute]:
     """Return the routes of the web page."""
-    page = Page(context)
+    page = Page(context, space)
     view = protocol.Route("GET", "/page/view")
     queue = protocol.Route("POST", "/page/{ns}/queue")
     schedule = protocol.Route("POST", "/page/{ns}/schedule")
@@ -143,8 +144,10 @@ def page_routes(context: ServerContext) -> list[ApiRoute]:
 class Page:
     """The request handlers of one server's web page."""
 
-    def __init__(self, context: ServerContext) -> None:
-        self._context, self._codes = context, EntryCodes()
+    def __init__(self, context: ServerContext, space: SpaceRoutes) -> None:
+        self._context = context
+        self._space = space
+        self._codes = EntryCodes()
 
     async def issue_code(self, call: Call) -> dict[str, Any]:
         """Return a one-time code for a link that opens the page."""
@@ -214,7 +217,8 @@ class Page:
         elif any(query[name] for name in ("jobs", "before", *SEARCHED)):
             name, content = "jobs.html", await context.read(jobs, plane, query)
         else:
-            name, content = "overview.html", await context.read(overview, plane)
+            space = await context.read(self._space.shown, plane, ns)
+            name, content = "overview.html", await context.read(overview, plane, space)
         return template(name).render(
             ns=ns,
             namespaces=sorted({ns, *namespaces}),

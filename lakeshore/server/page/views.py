@@ -19,6 +19,7 @@ from lakeshore.operations.find import stored_members
 from lakeshore.operations.members import Members
 from lakeshore.operations.metrics import status_of
 from lakeshore.operations.scores import metrics_text, progress_text, scores_of
+from lakeshore.operations.space import largest_table, space_text
 from lakeshore.operations.status import origin_of
 from lakeshore.operations.summary import (
     call_of,
@@ -32,6 +33,7 @@ from lakeshore.operations.why import why
 from lakeshore.planes import protocol
 from lakeshore.planes.contract import JobRow, check_id, check_name, check_tags
 from lakeshore.planes.search import Search
+from lakeshore.planes.space import Space
 from lakeshore.planes.workers import is_gone
 from lakeshore.server.http import Refusal
 from lakeshore.server.namespaces import NamespaceStore
@@ -51,12 +53,14 @@ _SEARCHED: Final = 5000
 """Number of recent jobs that are searched for an id prefix."""
 
 
-def overview(plane: NamespaceStore) -> dict[str, Any]:
-    """Return the queues, the schedules, the workers and the newest jobs."""
+def overview(plane: NamespaceStore, space: Space) -> dict[str, Any]:
+    """Return the queues, the schedules, the workers, the newest jobs and the size of the store."""
     return {
         "queues": summarize_queues(plane, plane.job_counts.get().value),
         "schedules": [(each, each.last_id and plane.listed(each.last_id)) for each in plane.schedules()],
         "workers": [worker for worker in plane.workers() if not is_gone(worker)],
+        "store_size": space_text(space),
+        "largest": largest_table(plane, space),
         **_table(plane, plane.invocations(limit=RECENT)),
     }
 

@@ -382,6 +382,20 @@ def shipped(repository: Repository) -> Iterator[PackedTree]:
         yield PackedTree(stamp, frozenset(file.path for file in files), tree.notes, archive)
 
 
+def ignored_among(folder: Path, names: list[str]) -> set[str]:
+    """Return those of the relative paths that git ignores. If git cannot tell, that is all of them."""
+    if not names or not any(os.path.lexists(path / ".git") for path in (folder, *folder.parents)):
+        return set()
+    # Unlike `git check-ignore`, this accepts a tree that has submodules and links to directories.
+    listing = ["ls-files", "-z", "--others", "--ignored", "--exclude-standard", "--directory"]
+    try:
+        ignored = set(map(os.fsdecode, _split(_run(folder, listing, {}).stdout)))
+    except (OSError, CodeUnavailable):
+        return set(names)
+    folders = tuple(name for name in ignored if name.endswith("/"))
+    return {name for name in names if name in ignored or name.startswith(folders) or "./" in folders}
+
+
 def clean_url(url: str) -> str:
     """Return a remote's URL without user, password, query and fragment, any of which may be a secret.
 

@@ -314,7 +314,7 @@ def test_errors_are_json_where_json_is_asked_for(cli, plane):
 
 
 def test_prune_deletes_in_batches_until_done(cli, plane, monkeypatch):
-    monkeypatch.setattr("lakeshore.operations.actions._PRUNE_LIMIT", 2)
+    monkeypatch.setattr("lakeshore.operations.space._PRUNE_LIMIT", 2)
     for n in range(5):
         plane.submit("gpu", b"x", id=f"j{n}")
         plane.cancel(f"j{n}")

@@ -50,7 +50,7 @@ class Notebook:
 
     def forget(self):
         """Forget which cells have run, as a restart does."""
-        self.ok("s = get_ipython()._lakeshore_session; s.jobs = type(s.jobs)()")
+        self.ok("s = get_ipython()._lakeshore_session; s.jobs = type(s.jobs)(s.lineage.replaced)")
 
     def value(self, expression):
         return self.kernel.value(expression)
@@ -129,7 +129,6 @@ import subprocess
 open("model.pt", "w").write("trained")
 subprocess.run("echo log >out/log.txt", shell=True, check=True)
 open("../notes.txt", "w").write("notes")
-open("huge.bin", "wb").truncate(2**31)
 """
 
 
@@ -137,16 +136,15 @@ def test_written_files_are_listed_kept_and_fetched(notebook, connect):
     notebook.write({"model.pt": "old", "out/.keep": ""})
     os.utime(notebook.folder / "model.pt", (1e9, 1e9))
     output = notebook.run(WRITING)
-    assert all(name in output for name in ("model.pt", "out/log.txt", "../notes.txt", "huge.bin"))
+    assert all(name in output for name in ("model.pt", "out/log.txt", "../notes.txt"))
     job = notebook.value("_lakeshore")
-    assert "host's version of model.pt" in notebook.run("found = open('model.pt').read()")
+    assert "host's version" not in notebook.run("found = open('model.pt').read()")
     assert notebook.value("found") == "trained"
 
     notebook.write({"out/log.txt": "mine"})
     assert "--force" in notebook.ok(f"%lakeshore fetch {job}")
     names = ("model.pt", "out/log.txt", "../notes.txt")
     assert [(notebook.folder / name).read_text() for name in names] == ["trained", "mine", "notes"]
-    assert not (notebook.folder / "huge.bin").exists()
     notebook.ok(f"%lakeshore fetch {job} out --force")
     assert (notebook.folder / "out/log.txt").read_text() == "log\n"
     assert notebook.kernel.run(f"%lakeshore fetch {job} other.pt").ename == "KeyNotFound"
@@ -156,6 +154,8 @@ def test_written_files_are_listed_kept_and_fetched(notebook, connect):
     notebook.run("open('model.pt', 'w').write('retrained')")
     assert "model.pt changed" in notebook.run("found = open('model.pt').read()")
     assert notebook.value("found") == "retrained"
+    notebook.ok(f"%lakeshore fetch {job} model.pt")  # only the job's stored copy has this version
+    assert (notebook.folder / "model.pt").read_text() == "trained"
 
     notebook.write({"model.pt": "edited"})
     os.utime(notebook.folder / "model.pt", (4e9, 4e9))
@@ -190,13 +190,15 @@ def test_a_sweep_gives_the_newest_version_of_a_file_that_two_jobs_stored(noteboo
 
 def test_jobs_run_in_the_given_directory_and_leave_its_files_alone(notebook, lab, connect):
     lab.run("mkdir -p given && printf theirs >given/a.csv")
-    notebook.write({"a.csv": "mine", "b.csv": "b", "large/x.bin": ""})
-    os.truncate(notebook.folder / "large/x.bin", 2**30)
-    assert "large was not sent" in notebook.run("folder = 'large'")
+    notebook.write({"a.csv": "mine", "b.csv": "b"})
     notebook.connect("--cd ~/given")
-    assert "host's version of a.csv" in notebook.run("found = open('a.csv').read() + open('b.csv').read()")
+    for name in ("'a.csv'", "'VSC.A'[::-1].lower()"):
+        reply = notebook.kernel.run(f"%%lakeshore run gpu\nopen({name}).read()", SECONDS)
+        assert reply.status == "error" and "host's version of a.csv" in reply.text
+    assert "host's version of a.csv" in notebook.run("!cat $(echo VSC.A | rev | tr A-Z a-z)")
+    notebook.write({".lakeshoreinclude": "!a.csv"})
+    assert "a.csv on the host differs" in notebook.run("found = open('a.csv').read() + open('b.csv').read()")
     assert notebook.value("found") == "theirsb"
-    assert "host's version of a.csv" in notebook.run("open('A.CSV'.lower()).read()")
     assert lab.run("ls -A given; cat given/a.csv").split() == ["a.csv", "theirs"]
 
     q = lakeshore.SyncQueue("gpu", dispatch=connect(cd="~/given"))
@@ -260,13 +262,23 @@ def test_a_notebook_job_takes_the_files_beside_its_notebook(tmp_path, connect):
     (tmp_path / "a.csv").write_text("a")
     cfg = lakeshore.notebook_job(tmp_path / "train.ipynb").__envelope__(id="a", plane=connect()).cfg
     manifest = Manifest.read(cfg["files"], {}.get)
-    assert (list(manifest.files), list(manifest.modules)) == (["a.csv"], ["helper"])
+    assert (list(manifest.files), list(manifest.modules)) == (["a.csv", "helper.py"], ["helper"])
     assert cfg["origin"]["folder"] == str(tmp_path)
 
 
 def test_a_file_that_only_the_host_still_has_is_named_when_a_cell_uses_it(notebook):
     cell = "import os\nresumed = os.path.exists('state.txt')\nopen('state.txt', 'w').close()"
     assert "used state.txt" not in notebook.run(cell)
+    (notebook.folder / "state.txt").unlink()
     assert "used state.txt" in notebook.run(cell) and notebook.value("resumed")
     notebook.run("!rm state.txt")
     assert "used state.txt" not in notebook.run(cell) and not notebook.value("resumed")
+
+
+def test_a_file_that_a_variable_has_open_is_sent(notebook):
+    notebook.write({"data/lines.txt": "a\nb\nc\n"})
+    notebook.connect()
+    notebook.ok("import os; held = {'f': open(os.path.abspath('data/lines.txt'))}")
+    notebook.run("first = next(held['f']); own = open(os.__file__)")
+    notebook.run("second = next(held['f']); is_open = not own.closed")
+    assert notebook.value("[first, second, held['f'].read(), is_open]") == ["a\n", "b\n", "c\n", True]

@@ -39,3 +39,21 @@ def test_a_new_kernel_loads_and_cancels_jobs_on_the_host(lab, home, tmp_path):
         wait_until(lambda: morning.value("'data-state=\"cancelled\"' in later.text.value"), SECONDS)
         ok(morning, "%lakeshore disconnect")
         wait_until(lambda: morning.value("live.over"), SECONDS)
+
+
+def test_the_stored_copies_of_a_host_s_files_are_shown_and_freed_at_once(lab, home, tmp_path):
+    cell = "%%lakeshore run gpu\nimport os\nopen('model.pt', 'wb').write(os.urandom(3_000_000));"
+
+    def megabytes():
+        ok(kernel, "status = %lakeshore status")
+        return round(kernel.value("status['size_bytes']") / 1e6)
+
+    with contextlib.closing(Kernel(home, tmp_path)) as kernel:
+        ok(kernel, START)
+        before = megabytes()
+        for _ in range(3):
+            ok(kernel, cell)
+        assert megabytes() - before >= 9  # more, if the file that came back was sent with the next job
+        assert "MiB freed" in kernel.run("%lakeshore delete _lakeshore").text
+        ok(kernel, "%lakeshore prune --older-than 0")
+        assert megabytes() <= before + 1

@@ -29,7 +29,8 @@ from lakeshore import (
     thunk,
 )
 from lakeshore.errors import ClaimLost, ContentError
-from lakeshore.planes.content.folder import ContentFolder
+from lakeshore.operations.doctor import examine
+from lakeshore.planes.content.folder import PIECE_BYTES, ContentFolder
 from lakeshore.planes.content.store import ContentStore, Use
 from lakeshore.planes.http.content import RemoteContent
 from lakeshore.planes.store.content import StoredContent
@@ -148,6 +149,12 @@ def harm(path, how):
         path.unlink()
     else:
         path.write_bytes(data if how == "changed" else data[:1000])
+
+
+def empty_cache(home):
+    """Remove the submitter's copies, as if the worker were on another machine."""
+    for path in cached(home):
+        path.unlink()
 
 
 def cached(home):
@@ -310,18 +317,48 @@ def test_a_job_that_is_due_by_a_schedule_keeps_its_data(site, monkeypatch):
         pytest.param("changed", "process", marks=pytest.mark.slow),
     ],
 )
-def test_damaged_content_fails_the_job_and_a_new_submit_repairs_it(site, how, isolation):
+def test_damaged_content_fails_the_job_and_a_new_submit_repairs_it(site, how, isolation, home):
     data = array(0, 5 * MB)
     first = site.q.submit(thunk(np.sum, data))
+    empty_cache(home)
     site.harm(how)
     site.work(1, isolation)
     with pytest.raises(InvocationFailed, match=f"ContentError.*{name(data)[:8]}.*damaged"):
         site.q.result(first, timeout=0)
     second = site.q.submit(thunk(np.sum, data))
+    empty_cache(home)
     site.q.requeue(first)
     site.work(2)
     assert site.q.result(first) == site.q.result(second) == data.sum()
     assert site.n_bytes() == 5 * MB
+
+
+@everywhere
+def test_submitting_the_data_again_after_doctor_repairs_it(site):
+    def verdicts():
+        return [
+            each.state for each in examine(lambda: site.plane, another_plane="") if each.check == "content"
+        ]
+
+    data = array(0)
+    first = site.q.submit(thunk(np.sum, data))
+    site.harm("changed")
+    assert verdicts() == ["fault"]
+    second = site.q.submit(thunk(np.sum, data))
+    assert verdicts() == ["ok"]
+    site.work(2)
+    assert site.q.result(first, timeout=0) == site.q.result(second, timeout=0) == data.sum()
+
+
+@pytest.mark.parametrize("site", ["postgres"], indirect=True)
+def test_a_read_during_a_restore_loses_no_rows(site):
+    job = site.q.submit(thunk(np.arange, 250_000.0))
+    site.work()
+    site.sql("CREATE TABLE late AS SELECT * FROM content_piece; DELETE FROM content_piece")
+    with pytest.raises(ContentError):
+        site.q.result(job)
+    site.sql("INSERT INTO content_piece SELECT * FROM late")
+    assert site.q.result(job)[-1] == 249_999
 
 
 @everywhere
@@ -338,11 +375,12 @@ def test_a_damaged_result_is_an_error_until_it_is_computed_again(site, how):
 
 
 @everywhere
-def test_an_upload_starts_over_where_its_beginning_is_damaged(site):
+def test_an_upload_starts_over_where_its_beginning_is_damaged(site, home):
     data, store = array(0), site.plane.content_store
     store.hold(Use("upload", "earlier"), [name(data)])
     store.write(name(data), 0, bytes(1000))
     job = site.q.submit(thunk(np.sum, data))
+    empty_cache(home)
     site.work()
     assert site.q.result(job) == data.sum()
 
@@ -354,6 +392,7 @@ def test_an_upload_starts_over_where_its_beginning_is_damaged(site):
 @isolations
 def test_content_moves_once_in_each_direction(site, transfers, isolation, home):
     jobs = [site.q.submit(thunk(np.sum, array(0))) for _ in range(2)]
+    empty_cache(home)
     site.work(2, isolation)
     assert transfers == {"write": [0], "read": [0]}
     harm(*cached(home), "changed")
@@ -361,6 +400,50 @@ def test_content_moves_once_in_each_direction(site, transfers, isolation, home):
     site.work(1, isolation)
     assert transfers == {"write": [0], "read": [0, 0]}
     assert [site.q.result(job) for job in jobs] == [array(0).sum()] * 3
+
+
+@with_cache
+def test_a_worker_beside_the_submitter_downloads_nothing(site, transfers, monkeypatch):
+    monkeypatch.setattr(StoredContent, "_row_pieces", None)  # and an upload is not read back
+    data = array(0, 9 * MB)
+    job = site.q.submit(thunk(np.sum, data))
+    site.work()
+    assert (site.q.result(job, timeout=0), transfers["read"]) == (data.sum(), [])
+
+
+@with_cache
+def test_a_submit_needs_no_cache(site, tmp_path, monkeypatch):
+    (tmp_path / "file").touch()
+    monkeypatch.setenv("LAKESHORE_CACHE", str(tmp_path / "file" / "cache"))
+    site.q.submit(thunk(np.sum, array(0)))
+    assert site.n_bytes() == 2 * MB
+
+
+@everywhere
+def test_data_that_changes_while_it_is_stored_is_refused(site):
+    data = array(0, 9 * MB)
+    before = name(data)
+    store = site.plane.content_store
+    store.hold(Use("upload", "u"), [before])
+    with pytest.raises(ContentError, match="changed"):
+        store.send(before, Source.of(data), 0, lambda _: data.fill(1.0))
+    assert not store.check(before)
+
+
+@over_http
+def test_a_large_write_may_overlap_what_has_arrived(site):
+    data = array(0, 14 * MB)
+    view = data.data.cast("B")
+    store = site.plane.content_store
+    store.hold(Use("upload", "u"), [name(data)])
+    assert store.largest_write() > len(view)
+    assert store.write(name(data), 0, view[: 2 * PIECE_BYTES]) == 2 * PIECE_BYTES
+    assert store.write(name(data), 2 * PIECE_BYTES + 1, view[2 * PIECE_BYTES + 1 :]) == 2 * PIECE_BYTES
+    assert store.write(name(data), 0, view) is None
+    assert store.load(name(data)) == view
+    site.plane.content_store.release(Use("upload", "u"))
+    with pytest.raises(ContentError, match="pruned"):
+        store.write(name(data), 0, view)
 
 
 @with_cache
@@ -385,6 +468,7 @@ def test_a_job_gets_its_data_although_other_workers_evict_it(site, home, monkeyp
 
     monkeypatch.setattr(ContentStore, "fetch", evicted)
     job = site.q.submit(thunk(np.sum, array(0)))
+    empty_cache(home)
     site.work()
     assert site.q.result(job, timeout=0) == array(0).sum()
 
@@ -492,7 +576,9 @@ def full_disk():
 
 
 @pytest.mark.parametrize("site", ["sqlite", "http"], indirect=True)
-def test_a_full_disk_refuses_a_submit_or_a_result_and_keeps_the_checkpoint(site):
+def test_a_full_disk_refuses_a_submit_or_a_result_and_keeps_the_checkpoint(site, monkeypatch):
+    monkeypatch.setenv("LAKESHORE_SPACE_WAIT", "0s")
+
     def save():
         run.checkpoint(np.ones(250_000))
         return 1
@@ -516,6 +602,7 @@ def test_a_full_disk_refuses_a_submit_or_a_result_and_keeps_the_checkpoint(site)
 @with_cache
 def test_a_job_is_tried_again_after_a_full_cache(site, home):
     job = site.q.submit(thunk(np.sum, array(0)))
+    empty_cache(home)
     with full_disk():
         site.work()
     row = site.q.status(job)

@@ -139,8 +139,10 @@ def test_a_backup_is_restored_over_a_folder_of_content(path, tmp_path, cli, how)
         damage(path, name, how)
     shutil.copyfile(tmp_path / "b.sqlite", path)
     assert np.array_equal(result(path, id), -DATA)
-    cli("prune", "--older-than", "1d", "--plane", path)
-    assert not file_of(path, later).exists()
+    cli("prune", "--older-than", "0s", "--plane", path)
+    assert file_of(path, later).exists()
+    left = "9.2 MiB" if how == "missing" else "18.3 MiB"  # the replaced database needs both files
+    assert left in findings(cli, path)["unknown files"]["found"]
 
 
 @pytest.mark.parametrize("most_open", [0, 100])
@@ -179,18 +181,28 @@ def test_a_backup_that_always_loses_content_is_not_made(path, tmp_path, monkeypa
     assert not list((tmp_path / "out").iterdir())
 
 
-@pytest.mark.parametrize("command", ["backup", "migrate"])
+@pytest.mark.parametrize(
+    ("command", "kind"), [("backup", "sqlite"), ("migrate", "sqlite"), ("migrate", "postgres")]
+)
 @pytest.mark.parametrize("how", ["missing", "damaged"])
-def test_lost_content_is_reported_and_the_rest_is_copied(path, tmp_path, cli, command, how):
-    (broken, name), (kept, _) = submit(path, DATA + 1), submit(path)
-    damage(path, name, how)
-    copy = tmp_path / "b.sqlite"
-    code, answer, err = cli(command, *((copy, "--plane", path) if command == "backup" else (path, copy)))
+def test_a_copy_that_would_lack_content_must_be_asked_for(store, tmp_path, cli, capsys, command, kind, how):
+    source, copy = store(kind), tmp_path / "b.sqlite"
+    (broken, name), (kept, _) = submit(source, DATA + 1), submit(source)
+    damage(source, name, how)
+    words = [command, *map(str, (copy, "--plane", source) if command == "backup" else (source, copy))]
+    assert run(words) != 0
+    assert broken in capsys.readouterr().err
+    assert not list(tmp_path.glob("*b.sqlite*"))
+    with opened(source) as plane:
+        assert name in plane.content_store.hold(Use("upload", "repair"), [name])
+    code, answer, err = cli(*words, "--allow-missing")
     assert code == 0
     assert [broken in each for each in answer["lost"]] == [True]
     assert "WARNING" in err
     assert findings(cli, copy)["content"]["state"] == "fault"
-    assert cli("backup", tmp_path / "c.sqlite", "--plane", copy)[1]["lost"] == answer["lost"]
+    assert (
+        cli("backup", tmp_path / "c.sqlite", "--plane", copy, "--allow-missing")[1]["lost"] == answer["lost"]
+    )
     submit(copy, DATA + 1)
     assert np.array_equal(result(copy, broken), -DATA - 1)
     assert np.array_equal(result(copy, kept), -DATA)
@@ -274,9 +286,8 @@ def test_doctor_names_the_jobs_of_lost_content_until_it_is_repaired(store, cli, 
         assert id in found["found"]
         assert sound not in found["found"]
         assert "requeue" in found["fix"]
-        with opened(where) as plane:
-            assert not plane.content_store.check(name)  # as a worker does, which drops it
     submit(where)
+    assert np.array_equal(result(where, id), -DATA)
     assert findings(cli, where)["content"]["state"] == "ok"
 
 

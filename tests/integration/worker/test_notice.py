@@ -233,6 +233,29 @@ def test_a_response_that_quotes_the_address_is_shown_without_it(q, webhook, body
     assert not re.search("t0k|s1gn|hush|bGFi", error, re.IGNORECASE)
 
 
+@pytest.mark.parametrize(
+    ("end", "body", "shown"),
+    [
+        (
+            "/sendMessage?chat_id=4711",
+            "Bad Request: chat not found (4711)",
+            "Bad Request: chat not found (…)",
+        ),
+        (
+            "/chat/webhooks?token=abc",
+            "Unknown Webhook: invalid token abc",
+            "Unknown Webhook: invalid token …",
+        ),
+        ("/my-run-is-done", "topic my_run_is_done is not known", "topic … is not known"),
+        ("/tulip?rose", "no tulip, no rose", "no …, no …"),
+        ("/abcdefghijklmnopqrst", "bad key abcdefghij...", "bad key …..."),
+    ],
+)
+def test_a_refusal_keeps_its_ordinary_words(q, webhook, end, body, shown):
+    webhook.answers, webhook.body = [400], body.encode()
+    assert first_attempt(q, webhook.url + end)["error"].endswith(f"400: {shown}")
+
+
 def test_a_password_and_other_alphabets_in_an_address(q, webhook):
     told = first_attempt(q, webhook.url.replace("//", "//lab:p%40ss@") + "?title=Läufe")
     ((path, headers, _),) = webhook.requests

@@ -114,21 +114,18 @@ def test_code_that_hides_what_it_uses(body, importer, reads_any):
 
 
 @pytest.mark.parametrize(
-    ("source", "only_assigns", "only_looks"),
+    ("source", "only_assigns"),
     [
-        ("a = b + 1", True, True),
-        ("a = f(b)", True, False),
-        ("a += b", True, False),
-        ("print(len(a), end='')", False, True),
-        ("a.fit(b)", False, False),
-        ("a[1:2] = b", False, False),
-        ("for a in b: pass", False, False),
-        ("with a: pass", False, False),
+        ("a = f(b)", True),
+        ("a += b", True),
+        ("a.fit(b)", False),
+        ("a[1:2] = b", False),
+        ("for a in b: pass", False),
+        ("with a: pass", False),
     ],
 )
-def test_the_effects_of_a_statement(source, only_assigns, only_looks):
-    effects = effects_of(compiled(source))
-    assert (effects.only_assigns, effects.only_looks) == (only_assigns, only_looks)
+def test_the_effects_of_a_statement(source, only_assigns):
+    assert effects_of(compiled(source)).only_assigns == only_assigns
 
 
 @pytest.mark.parametrize(

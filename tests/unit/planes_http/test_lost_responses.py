@@ -131,6 +131,13 @@ def test_every_request_takes_effect_once_though_its_response_is_lost(lossy, conn
     assert plane.newest({"m": None}, {}, most=2).rows["m"][1]["tags"] == ["t"]
     assert plane.page_link().startswith(lossy.url)
 
+    assert plane.space().size_bytes > 0
+    assert plane.prunable(0).n_jobs == store.prunable(0).n_jobs > 0
+    assert plane.drop_superseded().n_jobs == 0
+    assert plane.delete_unknown_files(0) == 0
+    assert plane.delete(["o", "m"]).refused.keys() == {"m"}
+    assert store.get("o") is None
+
     holder = Holder("w", "gpu", "elsewhere", "kernel", 1)
     assert plane.report_holder(holder) is False
     assert [each.process for each in plane.holders()] == ["kernel"]

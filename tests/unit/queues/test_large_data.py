@@ -119,8 +119,12 @@ def test_a_large_frame_comes_back_the_same_and_can_be_changed(q, shape):
         table[("z", 0) if table.columns.nlevels > 1 else "new"] = 1
         return float(table.iloc[0, 1])
 
-    changed, back = results(q, q.submit_many([thunk(change, frame), thunk(identity, frame)]))
-    assert (changed, back.attrs, len(stored(q))) == (-1, frame.attrs, 1)
+    jobs = [q.submit(thunk(change, frame))]
+    once = stored(q)
+    jobs.append(q.submit(thunk(identity, frame)))
+    assert stored(q) == once != []
+    changed, back = results(q, jobs)
+    assert (changed, back.attrs) == (-1, frame.attrs)
     pd.testing.assert_frame_equal(
         back, frame, check_exact=True, check_index_type=True, check_column_type=True
     )
@@ -153,7 +157,7 @@ def test_a_model_of_many_small_arrays_is_stored_once(q):
         return model
 
     jobs = q.submit_many([thunk(change, model, number) for number in (1, 2, 3)])
-    assert len(stored(q)) == 2
+    assert 1 <= sum(stored(q)) / sum(array.nbytes for array in model.weights) < 1.05
     for number, back in enumerate(results(q, jobs), 1):
         assert (back.weights[0] == number).all()
         assert all(map(np.array_equal, back.weights[1:], model.weights[1:]))

@@ -43,12 +43,16 @@ def recorded(job):
         ("os.listdir('data')", "b.touch()", ["data"], []),
         ("b.write_text('out')", "b.write_text('other')", [], ["data/b (written by that job)"]),
         ("b.write_text('out')", "b.unlink()", ["data/b"], []),
-        ("a.open('a').close()", "a.write_text('longer')", [], []),
+        ("a.open('a').close()", "a.write_text('longer')", [], ["data/a (written by that job)"]),
+        ("a.unlink()", "a.touch()", ["data/a"], []),
+        ("b.touch(); b.unlink()", "b.touch()", [], []),
+        ("b.mkdir()", "b.rmdir()", ["data/b"], []),
+        ("os.path.getmtime(a)", "os.utime(a, (1, 1))", ["data/a"], []),
     ],
 )
 def test_a_finished_job(job, since, changed, unsure):
     uses = recorded(job)
-    exec(since, {"a": Path("data/a"), "b": Path("data/b")})
+    exec(since, {"os": os, "a": Path("data/a"), "b": Path("data/b")})
     assert stale_files(uses, LocalFiles(), is_finished=True) == Differences(changed, unsure)
 
 
@@ -58,15 +62,14 @@ def test_a_running_job_may_have_added_to_a_directory_itself():
     assert stale_files(uses, LocalFiles(), is_finished=False) == Differences(unsure=["data"])
 
 
-def test_only_what_a_job_read_on_another_machine_is_unchecked():
-    assert stale_files(recorded("a.read_text()"), ForeignFiles(), is_finished=True).unchecked
-    assert stale_files(recorded("b.write_text('')"), ForeignFiles(), is_finished=True) == Differences()
+@pytest.mark.parametrize("job", ["a.read_text()", "a.write_text('')"])
+def test_files_on_another_machine_are_unverified(job):
+    found = stale_files(recorded(job), ForeignFiles(), is_finished=True)
+    assert found.unverified == [f"{Path('data/a').absolute()} on another machine"]
 
 
 def test_files_beyond_the_limit_are_never_taken_as_unchanged():
-    uses = {TOO_MANY: FileUse("read")}
-    assert stale_files(uses, LocalFiles(), is_finished=True).unsure
-    assert stale_files(uses, ForeignFiles(), is_finished=True).unchecked
+    assert stale_files({TOO_MANY: FileUse("read")}, LocalFiles(), is_finished=True).unverified
 
 
 @pytest.mark.parametrize(
@@ -77,6 +80,9 @@ def test_files_beyond_the_limit_are_never_taken_as_unchanged():
         (FileUse("exists"), "exists"),
         (FileUse("output", Stamp(1, 2, None)), {"output": [1, 2, None]}),
         (FileUse("changing"), None),
+        (FileUse("maybe", Stamp(0, None, b"3")), "maybe 0  33"),
+        (FileUse("maybe", Stamp(1, 2, None)), "maybe 1 2 "),
+        (FileUse("tree", period=(1, 2)), "tree 1 2"),
     ],
 )
 def test_a_use_has_the_bytes_that_earlier_releases_read(use, stored):

@@ -5,16 +5,12 @@ from __future__ import annotations
 import hashlib
 import os
 import time
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from lakeshore import Dispatch
 from lakeshore.planes.files import FILES, JOBS, job_key, job_of
-from lakeshore.server import Options, create_app
 from lakeshore.server.blobs import FileStore, FolderStore, ObjectKey
-from lakeshore.server.files import FileRoutes
 
 DAYS = 86400.0
 
@@ -27,12 +23,6 @@ def base(tmp_path: Path) -> Path:
 @pytest.fixture
 def files(base: Path) -> FileStore:
     return FileStore(FolderStore(base))
-
-
-@pytest.fixture
-def plane() -> Iterator[Dispatch]:
-    with Dispatch(":memory:") as plane:
-        yield plane
 
 
 def place(key: str, storage: str = JOBS) -> ObjectKey:
@@ -67,24 +57,16 @@ def test_other_keys_identify_no_job(key: str) -> None:
     assert job_of(key) is None
 
 
-def test_only_the_files_of_pruned_jobs_are_removed(base: Path, files: FileStore, plane: Dispatch) -> None:
-    plane.submit("gpu", b"e", id="kept")
-    kept = store(files, place(job_key("kept", "out")), b"kept")
-    gone = store(files, place(job_key("gone", "out")), b"gone")
-    shared = store(files, place("out", FILES), b"shared")
-    storages = FileRoutes(create_app(plane, Options(auth=False, storage=str(base))).context)
-    signer, _ = storages._open()
-    storages._opened = (signer, files)
-    storages.sweep()
-    assert contents(base) == {kept, gone, shared}, "what is new stays, whatever is said of it"
-    age(base, 2 * DAYS)
-    storages.sweep()
-    assert contents(base) == {kept, shared}
-    assert files.find(place(job_key("gone", "out"))) is None
-    assert files.find(place(job_key("kept", "out"))) is not None
+def test_content_that_a_copy_brings_before_its_key_stays(base: Path, files: FileStore) -> None:
+    where = place("f", FILES)
+    digest = store(files, where, b"data")
+    (base / where.record).unlink()
+    age(base, 2 * DAYS)  # as rsync does
+    assert files.sweep("default", lambda storage, key: False) == 0
+    assert contents(base) == {digest}
 
 
-def test_content_is_removed_with_its_last_key(base: Path, files: FileStore) -> None:
+def test_content_is_removed_with_its_last_key(base: Path, files: FileStore, monkeypatch) -> None:
     one, two = place(job_key("a", "f")), place("f", FILES)
     digest = store(files, one, b"same")
     assert store(files, two, b"same") == digest
@@ -92,7 +74,8 @@ def test_content_is_removed_with_its_last_key(base: Path, files: FileStore) -> N
     assert files.sweep("default", lambda storage, key: storage == JOBS) == 0
     assert contents(base) == {digest}
     other = store(files, two, b"other")
-    age(base, 2 * DAYS)
+    later = time.time() + 2 * DAYS
+    monkeypatch.setattr(time, "time", lambda: later)
     assert files.sweep("default", lambda storage, key: False) == len(b"same")
     assert contents(base) == {other}
 

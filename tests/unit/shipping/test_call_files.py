@@ -98,14 +98,14 @@ def test_a_local_store_gets_no_files(q):
 def test_a_large_file_is_read_again_only_after_an_edit(tmp_path, monkeypatch):
     monkeypatch.setattr(file_versions, "_SETTLED_SECONDS", 0.0)
     path = tmp_path / "large.bin"
-    path.write_bytes(b"a" * file_versions.INLINE_BYTES)
+    path.write_bytes(b"a" * 300_000)
     os.utime(path, (1e9, 1e9))
-    reads, read_bytes = [], Path.read_bytes
-    monkeypatch.setattr(Path, "read_bytes", lambda self: reads.append(self) or read_bytes(self))
+    reads, original = [], Path.open
+    monkeypatch.setattr(Path, "open", lambda self, *a, **k: reads.append(self) or original(self, *a, **k))
     first, second = (Shipment(tmp_path, ["large.bin"], kind="function") for _ in range(2))
-    assert reads == [path] and first.manifest == second.manifest
+    assert reads.count(path) == 1 and first.manifest == second.manifest
     assert second.content("large.bin") == first.content("large.bin")
-    path.write_bytes(b"b" * file_versions.INLINE_BYTES)
+    path.write_bytes(b"b" * 300_000)
     assert Shipment(tmp_path, ["large.bin"], kind="function").content("large.bin")[:1] == b"b"
 
 

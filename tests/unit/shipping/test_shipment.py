@@ -21,6 +21,7 @@ DATA = ["data/x.csv", "data/y.json"]
 @pytest.fixture
 def folder(tmp_path, monkeypatch):
     monkeypatch.setattr(shipment, "FILE_BYTES", 100)
+    monkeypatch.setattr(shipment, "MOST_BYTES", 100)
     for name in FILES:
         path = (tmp_path / "project" / name).resolve()
         path.parent.mkdir(parents=True, exist_ok=True)
@@ -60,8 +61,8 @@ def test_the_files_that_code_names(folder, source, sent, left):
 
 def test_the_files_that_values_name(folder):
     options = argparse.Namespace(paths={"train": [Path("data/x.csv")]})
-    manifest = manifest_of(folder, "", options, folder / "a.csv")
-    assert (list(manifest.files), list(manifest.left)) == (["data/x.csv"], [str(folder / "a.csv")])
+    manifest = manifest_of(folder, "", options, folder / "a.csv", Path(__file__))
+    assert (list(manifest.files), list(manifest.left)) == (["a.csv", "data/x.csv"], [__file__])
 
 
 def test_a_manifest_keeps_its_stored_form():
@@ -105,7 +106,7 @@ def test_the_copies_of_a_killed_job_are_removed(folder, tmp_path):
     host.mkdir()
     killed = Copies(tmp_path, host, manifest_of(folder, "open('data/x.csv')"), is_users=True)
     with killed._use.with_suffix(".new").open("w") as use:  # closing it releases the lock, as a kill does
-        killed._try_to_place(use, {str(host / "data/x.csv"): b"x"}, print)
+        killed._try_to_place(use, {}.get, print)
     assert (host / "data/x.csv").exists()
     with Copies(tmp_path, host, manifest_of(folder, ""), is_users=True).placed({}.get, print):
         assert list(host.iterdir()) == []
@@ -150,7 +151,7 @@ def test_a_job_on_another_node_neither_removes_nor_replaces_a_copy_in_use(folder
 def test_the_lock_and_the_copies_of_an_ended_allocation_are_removed(tmp_path, in_allocation):
     killed, copy = in_allocation("1"), tmp_path / "host" / "a.csv"
     with killed._use.with_suffix(".new").open("w") as use:
-        killed._try_to_place(use, {str(copy): b"x"}, print)
+        killed._try_to_place(use, {}.get, print)
     lock = tmp_path / cluster_sharing.STATE / "copies.lock"
     lock.symlink_to("1")
     cluster_sharing.forget_ended(tmp_path, {"1", "2"})
@@ -171,4 +172,5 @@ def test_a_data_set_does_not_crowd_out_the_model(folder, monkeypatch):
     assert [(each.name, each.content is not None) for each in found] == [
         ("model.pt", True),
         ("set/1.png", False),
+        ("data/.cache", False),
     ]

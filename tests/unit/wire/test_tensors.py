@@ -40,9 +40,9 @@ def test_tensors_of_every_layout_are_read_back(make):
     torch = pytest.importorskip("torch")
     sent = eval(make)
     got = round_trip([sent])[0]
-    assert (got.dtype, got.shape, got.requires_grad) == (sent.dtype, sent.shape, False)
+    assert (got.dtype, got.shape, got.requires_grad) == (sent.dtype, sent.shape, sent.requires_grad)
     assert torch.equal(got, sent.detach())
-    got[...] = 0
+    got.detach().zero_()
 
 
 @pytest.mark.parametrize(

@@ -10,6 +10,7 @@ import time
 from dataclasses import dataclass
 
 import pytest
+from small_disk import mounted
 from waiting import wait_until
 
 from lakeshore import Dispatch, InvocationFailed, SyncQueue, WaitTimeout, run, run_worker, thunk
@@ -365,18 +366,13 @@ def test_a_live_reader_gets_no_value_of_two_attempts(q, monkeypatch, isolation):
 @pytest.fixture
 def released_client(monkeypatch):
     """Submit as a client does that reads no content, so that large values are frames."""
-    monkeypatch.setattr(sys.modules["lakeshore.functions.thunk"], "WIRE_VERSION", 1)
+    monkeypatch.setattr(sys.modules["lakeshore.functions.thunk"], "ACCEPTS", 1)
 
 
 @pytest.fixture
 def small_disk(tmp_path):
-    folder = tmp_path / "disk"
-    folder.mkdir()
-    mount = ["mount", "-t", "tmpfs", "-o", "size=24m,mode=0700", "tmpfs", str(folder)]
-    if os.geteuid() != 0 or subprocess.run(mount, capture_output=True, check=False).returncode != 0:
-        pytest.skip("may not mount a small disk here")
-    yield folder
-    subprocess.run(["umount", "-l", str(folder)], check=True)
+    with mounted(tmp_path / "disk", 24) as disk:
+        yield disk.path
 
 
 @pytest.mark.slow

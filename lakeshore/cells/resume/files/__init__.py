@@ -4,7 +4,7 @@ The *lost part* is what an attempt ran after its last snapshot. The next attempt
 should find the files as they were at the snapshot.
 
 1. After a snapshot, `undo_log` records how to undo each change before it happens. It learns of changes from
-   `events`, `writers` and `native`.
+   `events`, `writers` and `lakeshore.tracking.native`.
 2. A resuming job undoes them in `rollback`, unless another process may have written to the same file.
 3. What the lost part created is never deleted or hidden, because people keep markers in files. `remains`
    lets the cell create it again, and reacts if the cell uses it, or a file that could not be restored.

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final, TypedDict
 
 from lakeshore.cells.resume.aspects import Aspect, Rebuild, Session
-from lakeshore.cells.resume.files import backups, native, paths
+from lakeshore.cells.resume.files import backups, paths
 from lakeshore.cells.resume.files.events import Observer
 from lakeshore.cells.resume.files.memory_maps import MemoryMaps
 from lakeshore.cells.resume.files.remains import Remains, StoredRemains
@@ -74,7 +74,7 @@ class FileContents(Aspect):
     def watching(self) -> Iterator[None]:
         """Follow the cell's changes to files."""
         observer = self._observer
-        with self._exits, accesses.watching_events(observer.on_event), native.reporting(observer.on_event):
+        with self._exits, accesses.watching_events(observer.on_event):
             try:
                 yield
             finally:

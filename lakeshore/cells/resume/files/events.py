@@ -10,7 +10,7 @@ import threading
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
-from lakeshore.cells.resume.files import native, paths
+from lakeshore.cells.resume.files import paths
 from lakeshore.cells.resume.files.remains import Remains
 from lakeshore.cells.resume.files.undo_log import UndoLog
 from lakeshore.cells.resume.files.writers import Writers, descriptor_of
@@ -55,7 +55,7 @@ class Observer:
             "os.symlink": self._symlink,
             "os.truncate": self._truncate,
             "sqlite3.connect": self._connect,
-            native.COMMAND_ENDED: self._end_command,
+            accesses.COMMAND_ENDED: self._end_command,
         }
 
     def on_event(self, event: str, arguments: tuple[Any, ...]) -> None:
@@ -73,10 +73,10 @@ class Observer:
 
     def on_access(self, access: Access, path: str) -> None:
         """Handle a use of a file. This is the listener for `accesses.watching`."""
-        if access not in ("read", "look") or not self._remains or not _is_observed():
+        if access not in ("read", "argument", "look") or not self._remains or not _is_observed():
             return
         with self._handling():
-            if access == "read":
+            if access != "look":
                 self._remains.before_read(paths.target_of(path))
             else:
                 self._remains.before_look(paths.target_of(path))

@@ -19,6 +19,7 @@ from lakeshore.cells import libraries
 from lakeshore.cells.resume.aspects import Aspect, Session
 from lakeshore.cells.resume.process.addresses import address_of
 from lakeshore.cells.resume.process.user_code import Code, UserCode, home_of, ignoring_errors, is_users
+from lakeshore.cells.set_up.record import current
 from lakeshore.text import duration, some
 
 _WITHOUT_LOST_STATE: Final = (
@@ -189,6 +190,8 @@ def _may_set_up_library(call: BareCall, code: Code) -> bool:
     with ignoring_errors():
         name = _library_function(call, code)
         if name is None or name.startswith(_WITHOUT_LOST_STATE):
+            return False
+        if any(str(each.subject) == name for each in current.calls):  # the snapshot repeats it
             return False
         if _SETS_UP.search(name.rpartition(".")[2]):
             return True

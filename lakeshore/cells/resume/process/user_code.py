@@ -6,16 +6,17 @@ import builtins
 import contextlib
 import functools
 import sys
-import warnings
 from collections.abc import Iterator, Mapping
 from types import CodeType, FunctionType, MethodType, ModuleType
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from lakeshore.analysis import bytecode, parsing
 from lakeshore.analysis.modules import MAIN_MODULES, is_own, namespace_of
 from lakeshore.analysis.side_effects import Dotted, SideEffects, side_effects_of
 from lakeshore.cells import libraries
-from lakeshore.cells.resume.aspects import Session
+
+if TYPE_CHECKING:  # it imports cloudpickle, which `%load_ext lakeshore` should not wait for
+    from lakeshore.cells.resume.aspects import Session
 
 CACHED_FUNCTION: Final = type(functools.cache(len))
 _CLASS_DICT: Final = vars(type)["__dict__"]
@@ -179,5 +180,5 @@ def is_users(value: object) -> bool:
 @contextlib.contextmanager
 def ignoring_errors() -> Iterator[None]:
     """Ignore the errors and warnings of reading an attribute, which may be deprecated or computed."""
-    with contextlib.suppress(Exception), warnings.catch_warnings(action="ignore"):
+    with contextlib.suppress(Exception), parsing.without_warnings():
         yield

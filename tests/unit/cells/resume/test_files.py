@@ -23,7 +23,7 @@ from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
 from lakeshore.context import job_context, run
 from lakeshore.shipping.manifest import Manifest, SentFile
 from lakeshore.shipping.workspace import HostedJob, workspace
-from lakeshore.tracking import accesses
+from lakeshore.tracking import accesses, native
 from lakeshore.tracking.patches import reporting_looks
 from lakeshore.tracking.reads import Reads
 from lakeshore.wire.content import name_of
@@ -62,7 +62,7 @@ class Job:
         self.reads = Reads(lambda uses: None, [])
         with job_context(prefix="", root=None, invocation_id=self.job, fence=self._fence), reporting_looks():
             self._aspects = [FileContents(self), FileRecords(self)]
-            with self._aspects[0].watching():
+            with native.reporting(), self._aspects[0].watching():
                 if self._saved is not None:
                     with accesses.unobserved():
                         for aspect, (objects, facts) in zip(self._aspects, self._saved):

@@ -1,4 +1,4 @@
-"""Patch the functions that write a file, or start or await a program, without raising an audit event."""
+"""Patch the functions that open a file, or start or await a program, without raising an audit event."""
 
 from __future__ import annotations
 
@@ -10,10 +10,7 @@ from types import ModuleType
 from typing import Any, Final, NamedTuple
 
 from lakeshore.patching import ImportHook, Patches
-from lakeshore.tracking.accesses import EventListener
-
-COMMAND_ENDED: Final = "lakeshore.command_ended"
-"""The event for the end of any program that the cell has started. It has no arguments."""
+from lakeshore.tracking import accesses
 
 _Event = tuple[str, tuple[Any, ...]]
 _OVERWRITE: Final = os.O_WRONLY | os.O_CREAT | os.O_TRUNC
@@ -40,26 +37,26 @@ def _spawn(child: Any, command: str, args: Any = (), *_: Any, **__: Any) -> _Eve
     return "os.system", ([command, *args],)
 
 
-def _before(describe: Callable[..., _Event], listener: EventListener, original: Any) -> Any:
+def _before(describe: Callable[..., _Event], original: Any) -> Any:
     """Wrap a function. `describe` has the same parameters, and returns the equivalent audit event."""
 
     @functools.wraps(original)
     def replacement(*args: Any, **kwargs: Any) -> Any:
         with contextlib.suppress(Exception):  # it is given a buffer, or reports an invalid argument itself
-            listener(*describe(*args, **kwargs))
+            accesses.audit(*describe(*args, **kwargs))
         return original(*args, **kwargs)
 
     return replacement
 
 
-def _after_exit(listener: EventListener, original: Any) -> Any:
+def _after_exit(original: Any) -> Any:
     """Wrap a method that returns False or None once its program has ended."""
 
     @functools.wraps(original)
     def replacement(*args: Any, **kwargs: Any) -> Any:
         is_running = original(*args, **kwargs)
         if not is_running:
-            listener(COMMAND_ENDED, ())
+            accesses.audit(accesses.COMMAND_ENDED, ())
         return is_running
 
     return replacement
@@ -69,7 +66,7 @@ class _Site(NamedTuple):
     """A function to wrap. It is an inner one, since the cell may have imported the public one by name."""
 
     name: str
-    wrap: Callable[[EventListener, Any], Any]
+    wrap: Callable[[Any], Any]
     class_name: str | None = None
 
 
@@ -87,13 +84,13 @@ _SITES: Final = {
 
 
 @contextlib.contextmanager
-def reporting(listener: EventListener) -> Iterator[None]:
-    """Give `listener` an audit event for each call of these functions in the block."""
+def reporting() -> Iterator[None]:
+    """Report each call of these functions in the block as if it had raised an audit event."""
     patches = Patches()
 
     def patch(site: _Site, module: ModuleType) -> None:
         owner = module if site.class_name is None else getattr(module, site.class_name)
-        patches.add(lambda: owner, site.name, functools.partial(site.wrap, listener))
+        patches.add(lambda: owner, site.name, site.wrap)
 
     def patch_all(sites: list[_Site], module: ModuleType) -> None:
         for site in sites:

@@ -1,0 +1,68 @@
+"""Finds the syntax tree of compiled code, in the source that `linecache` has for its file."""
+
+from __future__ import annotations
+
+import ast
+import functools
+import linecache
+from collections.abc import Iterable
+from types import CodeType
+
+from lakeshore.analysis.parsing import parse_source
+
+Function = ast.FunctionDef | ast.AsyncFunctionDef | ast.Lambda
+
+
+@functools.lru_cache(maxsize=64)
+def _parsed(text: str) -> list[ast.stmt]:
+    tree = parse_source(text)
+    return [] if tree is None else tree.body
+
+
+def statements_in(file: str) -> list[ast.stmt]:
+    """Return the top-level statements of a file or a cell, or none if its source is not available."""
+    return _parsed("".join(linecache.getlines(file)))
+
+
+def statements_of(code: CodeType) -> list[ast.stmt]:
+    """Return the statements of a cell from which a shell has compiled `code`."""
+    places = {(line, column) for line, _, column, _ in code.co_positions() if line and column is not None}
+    found = []
+    for node in statements_in(code.co_filename):
+        start = (node.lineno, node.col_offset)
+        end = (node.end_lineno or 0, node.end_col_offset or 0)
+        if any(start <= place < end for place in places):
+            found.append(node)
+    return found
+
+
+def functions_of(code: CodeType) -> list[Function]:
+    """Return the definition of a function. Lambdas that start on one line cannot be told apart."""
+    found = []
+    for statement in statements_in(code.co_filename):
+        if _first_line(statement) <= code.co_firstlineno <= (statement.end_lineno or 0):
+            functions = (node for node in ast.walk(statement) if isinstance(node, Function))
+            found += [node for node in functions if _first_line(node) == code.co_firstlineno]
+    return found
+
+
+def _first_line(node: ast.stmt | ast.expr) -> int:
+    return min(each.lineno for each in (node, *getattr(node, "decorator_list", ())))
+
+
+def parents_in(trees: Iterable[ast.AST]) -> dict[ast.AST, ast.AST]:
+    """Return all nodes below the roots of some trees, each with its parent."""
+    return {child: node for tree in trees for node in ast.walk(tree) for child in ast.iter_child_nodes(node)}
+
+
+def last_name(node: ast.AST | None) -> str:
+    """Return the name of a variable or an attribute, or the key in ``log["start"]``. Otherwise return ""."""
+    match node:
+        case ast.Name(id=name) | ast.Attribute(attr=name) | ast.Subscript(slice=ast.Constant(str(name))):
+            return name
+    return ""
+
+
+def called_name(node: ast.AST | None) -> str:
+    """Return the `last_name` of the function in a call, or "" for any other node."""
+    return last_name(node.func) if isinstance(node, ast.Call) else ""

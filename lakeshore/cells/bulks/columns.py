@@ -1,0 +1,117 @@
+"""Go through a container level by level, with one built-in call for all objects of a type in a level."""
+
+from __future__ import annotations
+
+import collections
+from collections.abc import Collection, Iterable
+from itertools import chain, compress
+from typing import Any, Final, NamedTuple
+
+from lakeshore.analysis.primitives import ATOMS
+from lakeshore.cells.bulks.scalars import is_scalar
+
+CONTAINERS: Final[frozenset[type]] = frozenset(
+    {list, tuple, dict, set, collections.defaultdict, collections.Counter, collections.OrderedDict}
+)
+"""The built-in types that a bulk may consist of."""
+SETS: Final = (set, frozenset)
+_ATOM: Final = 0
+_FOREIGN: Final = 1
+
+
+class Group(NamedTuple):
+    """Objects of one type."""
+
+    kind: type
+    objects: list[Any]
+
+    @property
+    def is_mutable(self) -> bool:
+        """Whether the objects need numbers."""
+        return not issubclass(self.kind, (tuple, frozenset)) and not is_scalar(self.kind)
+
+
+class Contents(NamedTuple):
+    """What the objects of a group refer to directly.
+
+    Attributes
+    ----------
+    lengths : list of int
+        How many entries of each column belong to each object.
+    columns : list of list
+        The items of all objects, or else their keys and their values.
+    extras : list
+        For each object of a subclass of `dict`, its default factory or whether it has attributes.
+    """
+
+    lengths: list[int]
+    columns: list[list[Any]]
+    extras: list[Any]
+
+
+class Division(NamedTuple):
+    """A column, divided by type. `codes` tells which list each entry is in, unless all are in one."""
+
+    atoms: list[Any]
+    foreign: list[Any]
+    groups: list[Group]
+    codes: bytes = b""
+
+
+def contents_of(group: Group) -> Contents:
+    """Return the contents of containers, or the attributes of instances."""
+    kind = group.kind
+    objects = group.objects
+    if issubclass(kind, (list, tuple, *SETS)):
+        return Contents(list(map(len, objects)), [_joined(objects)], [])
+    extras: list[Any] = []
+    if kind is collections.defaultdict:
+        extras = [each.default_factory for each in objects]
+    elif kind not in CONTAINERS:
+        objects = list(map(vars, objects))
+        kind = dict
+    elif kind is not dict:
+        extras = list(map(bool, map(vars, objects)))
+    values = _joined(map(kind.values, objects))  # type: ignore[attr-defined]
+    return Contents(list(map(len, objects)), [_joined(objects), values], extras)
+
+
+def _joined(iterables: Iterable[Iterable[Any]]) -> list[Any]:
+    return list(chain.from_iterable(iterables))
+
+
+def divide(column: list[Any], kinds: Collection[type], inner: Collection[type]) -> Division:
+    """Divide a column whose entries have these `kinds`. Those of the `inner` types form groups.
+
+    Raises
+    ------
+    ValueError
+        If there would be more than 254 groups.
+    """
+    if ATOMS.issuperset(kinds):
+        return Division(column, [], [])
+    of_groups = [kind for kind in kinds if kind in inner]
+    if len(kinds) == len(of_groups) == 1:
+        return Division([], [], [Group(of_groups[0], column)])
+    code_of = {kind: _ATOM if kind in ATOMS else _FOREIGN for kind in kinds}
+    code_of |= {kind: code for code, kind in enumerate(of_groups, _FOREIGN + 1)}
+    codes = bytes(map(code_of.__getitem__, map(type, column)))
+
+    def having(code: int) -> list[Any]:
+        if code not in codes:
+            return []
+        mask = bytearray(256)
+        mask[code] = 1
+        return list(compress(column, codes.translate(mask)))
+
+    groups = [Group(kind, having(code_of[kind])) for kind in of_groups]
+    return Division(having(_ATOM), having(_FOREIGN), groups, codes)
+
+
+def kinds_in(column: list[Any]) -> Collection[type]:
+    """Return the types of a column's entries. Unless all are atoms, they are in order of appearance."""
+    kinds = set(map(type, column))
+    if len(kinds) == 1 or kinds <= ATOMS:
+        return kinds
+    types = list(map(type, column))
+    return sorted(kinds, key=types.index)

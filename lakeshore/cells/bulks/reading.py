@@ -1,0 +1,330 @@
+"""Recognize a bulk, and compute a digest that does not depend on which of its immutable values are shared."""
+
+from __future__ import annotations
+
+import collections
+import functools
+import marshal
+import operator
+import pickle
+from collections.abc import Callable, Collection, Iterable, Mapping
+from dataclasses import dataclass, field
+from itertools import chain, compress, count, islice, repeat
+from typing import Any, Final
+
+import xxhash
+
+from lakeshore.analysis.primitives import ATOMS
+from lakeshore.cells.bulks.columns import CONTAINERS, SETS, Contents, Group, contents_of, divide, kinds_in
+from lakeshore.cells.bulks.scalars import exact_values, is_scalar
+from lakeshore.cells.table import LONG_TUPLE, named_nans
+
+ROOTS: Final = CONTAINERS | {frozenset}
+LEAST_ITEMS: Final = 200
+"""A shorter container is not examined."""
+_LEAST_OBJECTS: Final = 1000
+_LEAST_OBJECTS_PER_SHARED: Final = 4
+_BATCH: Final = 1024
+_MOST_GROUPS: Final = 500
+_MOST_BYTES_PER_OBJECT: Final = 1024
+"""With more, a Python call for each object costs little, and finds the long texts that are repeated."""
+_TUPLE_HOOKS: Final = frozenset(
+    {"__reduce__", "__reduce_ex__", "__getstate__", "__setstate__", "__iter__", "__len__"}
+)
+_WITHOUT_REFERENCES: Final = 2
+"""The last version of `marshal` that records neither shared nor interned objects."""
+
+Seen = dict[int, tuple[int, Any]]
+
+
+@dataclass(eq=False)
+class Bulk:
+    """A large container that has been read.
+
+    Attributes
+    ----------
+    length : int
+        The length that the container had.
+    parts, ids : list
+        Its mutable parts in the order of their numbers, and the `id` of each.
+    layout : list of str
+        The types of the parts, with their counts.
+    kinds : dict
+        The types of the container and of all containers, instances and scalars in it, each with an index.
+    foreign : dict
+        The other objects that are not atoms, including default factories, by `id`.
+    has_named_nan : bool
+        Whether it has one of the `named_nans`.
+    is_shared : bool
+        Whether the value that has the container also refers into it, so that it cannot be pickled separately.
+    """
+
+    root: Any
+    length: int
+    parts: list[Any] = field(default_factory=list)
+    ids: list[int] = field(default_factory=list)
+    layout: list[str] = field(default_factory=list)
+    kinds: dict[type, int] = field(default_factory=dict)
+    foreign: dict[int, Any] = field(default_factory=dict)
+    digest: bytes = b""
+    size_bytes: int = 0
+    has_named_nan: bool = False
+    has_tuples_in_sets: bool = False
+    is_shared: bool = False
+
+    @property
+    def outside(self) -> tuple[Any, ...]:
+        """The objects that it refers to, and that need to be pickled one by one."""
+        classes = (kind for kind in self.kinds if kind not in ROOTS)
+        return (*classes, *self.foreign.values())
+
+    @property
+    def summary(self) -> tuple[Any, ...]:
+        """What stands for the container in a digest."""
+        return (self.digest, *self.outside)
+
+    @functools.cached_property
+    def positions(self) -> dict[int, int]:
+        """The index of each part, by its `id`."""
+        return dict(zip(self.ids, count()))
+
+
+class _NoBulk(Exception):
+    """The container must be read object by object."""
+
+
+def read_bulk(
+    root: Any, seen: Seen, numbered: Mapping[int, int], is_plain: Callable[[object], bool]
+) -> Bulk | None:
+    """Return the bulk of a container, or None if it is not one.
+
+    Parameters
+    ----------
+    seen : dict
+        `Probe.seen`. Its objects are foreign, and the parts are added to it.
+    numbered : mapping
+        `Table.numbers`. Its objects are foreign too.
+    is_plain : callable
+        Returns whether an instance is pickled as its class and its ``__dict__``.
+    """
+    n_seen = len(seen)
+    try:
+        return _Reader(root, seen, numbered, is_plain).read()
+    except (_NoBulk, ValueError):
+        _truncate(seen, n_seen)
+        return None
+
+
+def _truncate(seen: Seen, length: int) -> None:
+    while len(seen) > length:
+        seen.popitem()
+
+
+class _Reader:
+    def __init__(
+        self, root: Any, seen: Seen, numbered: Mapping[int, int], is_plain: Callable[[object], bool]
+    ) -> None:
+        self._bulk = Bulk(root, len(root))
+        self._seen = seen
+        self._numbered = numbered
+        self._is_plain = is_plain
+        self._inner = set(CONTAINERS)
+        self._examined = {*ATOMS, *CONTAINERS}
+        self._indexes: dict[int, int] = {}
+        self._n_objects = 0
+        self._hash = xxhash.xxh3_128()
+
+    def read(self) -> Bulk:
+        bulk = self._bulk
+        groups = [Group(type(bulk.root), [bulk.root])]
+        for group in groups:
+            groups += self._read_group(group)
+            if len(groups) > _MOST_GROUPS:
+                raise _NoBulk
+        if self._n_objects < _LEAST_OBJECTS:
+            raise _NoBulk
+        bulk.digest = self._hash.digest()
+        return bulk
+
+    def write(self, data: bytes) -> None:
+        """Add bytes to the digest; called by the pickler."""
+        self._bulk.size_bytes += len(data)
+        if self._bulk.size_bytes > (1 + self._n_objects) * _MOST_BYTES_PER_OBJECT:
+            raise _NoBulk
+        self._hash.update(data)
+
+    def _add(self, value: object) -> None:
+        pickler = pickle.Pickler(self, 5)
+        pickler.fast = True  # no memo, which would show which strings are shared
+        pickler.dump(value)
+
+    def _read_group(self, group: Group) -> list[Group]:
+        """Read the contents of a group, and return the groups among them."""
+        kinds = self._bulk.kinds
+        self._add((group.kind.__name__, kinds.setdefault(group.kind, len(kinds))))
+        if is_scalar(group.kind):
+            self._read_scalars(group)
+            return []
+        if issubclass(group.kind, tuple):
+            _check_tuples(group.objects)
+        if group.kind in SETS and group.objects[0] is self._bulk.root and self._read_texts():
+            return []
+        contents = contents_of(group)
+        self._n_objects += sum(map(len, contents.columns))
+        self._add(contents.lengths)
+        if group.kind is collections.defaultdict:
+            self._add_foreign(contents.extras)
+        elif any(contents.extras):
+            raise _NoBulk
+        if group.kind in SETS:
+            self._read_sets(contents)
+            return []
+        return [inner for column in contents.columns for inner in self._read_column(column)]
+
+    def _read_scalars(self, group: Group) -> None:
+        values = exact_values(group.kind, group.objects)
+        if values is None:
+            raise _NoBulk
+        self._add(values)
+
+    def _add_foreign(self, objects: list[Any]) -> None:
+        """Record foreign objects. One that every row has, such as a member of an enum, is listed once."""
+        ids = list(map(id, objects))
+        distinct = dict(zip(ids, objects, strict=True))
+        for key, obj in distinct.items():
+            self._indexes.setdefault(key, len(self._indexes))
+            self._bulk.foreign[key] = obj
+        self._add(list(map(self._indexes.__getitem__, ids)))
+
+    def _read_column(self, column: list[Any]) -> list[Group]:
+        kinds = kinds_in(column)
+        for kind in kinds:
+            if kind not in self._examined:
+                self._examine(next(each for each in column if type(each) is kind))
+        division = divide(column, kinds, self._inner)
+        shared = self._add_parts(division.groups)
+        if shared:
+            return self._read_without(column, shared)
+        if len(division.foreign) == self._n_objects > 0:  # little would be gained
+            raise _NoBulk
+        self._add_foreign(division.foreign)
+        self._add((division.codes, len(division.groups), len(division.foreign), division.atoms))
+        if float in kinds:
+            self._look_for_nans(division.atoms)
+        return division.groups
+
+    def _read_without(self, column: list[Any], shared: set[int]) -> list[Group]:
+        """Read a column in which the objects with these ids are foreign, whatever their types."""
+        are_shared = bytes(map(shared.__contains__, map(id, column)))
+        if len(shared) * _LEAST_OBJECTS_PER_SHARED > self._n_objects:
+            raise _NoBulk
+        self._add(are_shared)
+        self._add_foreign(list(compress(column, are_shared)))
+        return self._read_column(list(compress(column, map(operator.not_, are_shared))))
+
+    def _examine(self, obj: object) -> None:
+        kind = type(obj)
+        self._examined.add(kind)
+        if _is_named_tuple(kind) or is_scalar(kind) or self._is_plain(obj):
+            self._inner.add(kind)
+
+    def _add_parts(self, groups: list[Group]) -> set[int]:
+        """Make the mutable objects parts. If some are shared, add none and return the ids of those."""
+        bulk = self._bulk
+        seen = self._seen
+        mutable = [group for group in groups if group.is_mutable]
+        objects = list(chain.from_iterable(group.objects for group in mutable))
+        ids = list(map(id, objects))
+        n_seen = len(seen)
+        known = (self._numbered, seen, bulk.foreign)
+        if all(each.keys().isdisjoint(ids) for each in known if each):
+            seen.update(zip(ids, repeat((0, bulk))))
+        if len(seen) != n_seen + len(ids):
+            _truncate(seen, n_seen)
+            return self._shared_among(ids)
+        bulk.parts += objects
+        bulk.ids += ids
+        bulk.layout += [f"{group.kind.__name__}*{len(group.objects)}" for group in mutable]
+        return set()
+
+    def _shared_among(self, ids: list[int]) -> set[int]:
+        """Return the ids that are repeated, or that something outside of the bulk has too."""
+        counts = collections.Counter(ids)
+        shared = set(compress(counts, map((1).__lt__, counts.values())))
+        for known in (self._numbered, self._seen, self._bulk.foreign):
+            shared.update(filter(known.__contains__, counts))
+        if not shared.isdisjoint(self._bulk.ids):  # it is already a part
+            raise _NoBulk
+        return shared
+
+    def _look_for_nans(self, atoms: list[Any]) -> None:
+        # A NaN equals nothing, so `in` finds only the very object.
+        self._bulk.has_named_nan |= any(nan in atoms for nan in named_nans().values())
+
+    def _read_texts(self) -> bool:
+        """Read a container that is a set of strings, or else return False.
+
+        The items of a set are scattered in memory. All steps for a batch find them in the processor's cache.
+        """
+        bulk = self._bulk
+        total = 0
+        size_bytes = 0
+        items = iter(bulk.root)
+        while batch := list(islice(items, _BATCH)):
+            if set(map(type, batch)) != {str}:
+                return False
+            encoded = list(map(str.encode, batch))
+            total += sum(map(xxhash.xxh3_64_intdigest, encoded))
+            size_bytes += sum(map(len, encoded))
+        self._n_objects += bulk.length
+        self._add((bulk.length, total))
+        bulk.size_bytes += size_bytes
+        return True
+
+    def _read_sets(self, contents: Contents) -> None:
+        """Add the sum of the hashes of each set's items, since their order differs between processes."""
+        (items,) = contents.columns
+        kinds = set(map(type, items))
+        self._check_set_items(items, kinds)
+        encoded: Iterable[bytes]
+        if kinds == {str}:
+            encoded = map(str.encode, items)
+        else:
+            encoded = map(marshal.dumps, items, repeat(_WITHOUT_REFERENCES))
+        hashes = map(xxhash.xxh3_64_intdigest, encoded)
+        sums = list(map(sum, map(islice, repeat(hashes), contents.lengths)))
+        self._add((kinds == {str}, sums))
+        self._bulk.size_bytes += _estimated_bytes(items)
+
+    def _check_set_items(self, items: list[Any], kinds: Collection[type]) -> None:
+        """Raise unless the items are atoms, or tuples of them."""
+        if float in kinds:
+            self._look_for_nans(items)
+        if ATOMS.issuperset(kinds):
+            return
+        division = divide(items, kinds, {tuple})
+        if division.foreign:
+            raise _NoBulk
+        (tuples,) = division.groups
+        self._bulk.has_tuples_in_sets = True
+        _check_tuples(tuples.objects)
+        inner = list(chain.from_iterable(tuples.objects))
+        self._check_set_items(inner, set(map(type, inner)))
+
+
+def _estimated_bytes(items: list[Any]) -> int:
+    """Return about the size of the pickle of a set's items, from a sample."""
+    step = 1 + len(items) // _LEAST_OBJECTS
+    return len(pickle.dumps(items[::step], 5)) * step
+
+
+def _check_tuples(tuples: list[Any]) -> None:
+    """Raise if long tuples are repeated, since their items would be listed once for each reference."""
+    are_long = sum(map(len, tuples)) > LONG_TUPLE * len(tuples)
+    if are_long and len(set(map(id, tuples))) < len(tuples):
+        raise _NoBulk
+
+
+def _is_named_tuple(kind: type) -> bool:
+    attributes = vars(kind)
+    return kind.__bases__ == (tuple,) and "_fields" in attributes and _TUPLE_HOOKS.isdisjoint(attributes)

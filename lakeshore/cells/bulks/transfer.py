@@ -1,0 +1,101 @@
+"""Serialize a bulk in one call, within the pickle of the value that has it."""
+
+from __future__ import annotations
+
+import collections
+import io
+import marshal
+import operator
+import pickle
+from itertools import compress
+from typing import Any, Final, NamedTuple
+
+from lakeshore.cells.bulks.columns import SETS, Group, contents_of, divide, kinds_in
+from lakeshore.cells.bulks.reading import Bulk
+from lakeshore.cells.bulks.scalars import is_scalar
+from lakeshore.cells.table import named_nans
+
+_MARSHAL_VERSION: Final = 4
+_FOR_MARSHAL: Final = frozenset({list, tuple, dict})
+"""`marshal` writes these three times as fast as `pickle`, since it records only shared objects."""
+
+
+class Loaded(NamedTuple):
+    """A container that was loaded as a bulk, and its parts in the order of their numbers."""
+
+    root: Any
+    parts: list[Any]
+
+
+def reduce_bulk(bulk: Bulk) -> tuple[Any, ...]:
+    """Return the reduction of a bulk, which loads as `Loaded`."""
+    outside = tuple({id(obj): obj for obj in bulk.outside}.values())
+    is_marshaled = _FOR_MARSHAL.issuperset(bulk.kinds) and not outside and not bulk.has_named_nan
+    data = marshal.dumps(bulk.root, _MARSHAL_VERSION) if is_marshaled else _pickled(bulk, outside)
+    return load_bulk, (pickle.PickleBuffer(data), is_marshaled, outside, tuple(bulk.kinds), len(bulk.parts))
+
+
+class _NanPickler(pickle.Pickler):
+    """Keeps the identity of the `named_nans`, at the cost of a call for each object."""
+
+    def __init__(self, file: io.BytesIO, protocol: int) -> None:
+        super().__init__(file, protocol)
+        self._modules = {id(nan): module for module, nan in named_nans().items()}
+
+    def persistent_id(self, obj: object) -> str | None:
+        return self._modules.get(id(obj))
+
+
+def _pickled(bulk: Bulk, outside: tuple[Any, ...]) -> bytes:
+    file = io.BytesIO()
+    make = _NanPickler if bulk.has_named_nan else pickle.Pickler
+    pickler = make(file, 5)
+    # The pickler refers to the objects outside by their indexes, as if it had already written them.
+    pickler.memo = {id(obj): (index, obj) for index, obj in enumerate(outside)}
+    # The memo takes most of the time, and the atoms in one set are all different.
+    pickler.fast = len(bulk.kinds) == 1 and type(bulk.root) in SETS and not bulk.has_tuples_in_sets
+    pickler.dump(bulk.root)
+    return file.getvalue()
+
+
+class _Unpickler(pickle.Unpickler):
+    def __init__(self, data: Any, outside: tuple[Any, ...]) -> None:
+        # Assigning to `memo` has no effect in the C unpickler, so these instructions fill it.
+        remember = pickle.NONE + pickle.BINPERSID + pickle.MEMOIZE + pickle.POP
+        super().__init__(io.BytesIO(remember * len(outside) + data))
+        self._outside = iter(outside)
+
+    def persistent_load(self, module: str | None) -> Any:
+        if module is None:
+            return next(self._outside)
+        return __import__(module).nan
+
+
+def load_bulk(
+    data: Any, is_marshaled: bool, outside: tuple[Any, ...], kinds: tuple[type, ...], n_parts: int
+) -> Loaded:
+    """Load the result of `reduce_bulk`."""
+    if is_marshaled:  # noqa: SIM108 - one step per statement
+        root = marshal.loads(data)  # noqa: S302 - it is a part of a pickle, which is trusted
+    else:
+        root = _Unpickler(data, outside).load()
+    inner = {kind for kind in kinds if not is_scalar(kind)}
+    # A foreign object has the type of a part if it is shared, or is loaded as another type than it had.
+    disguised = {id(obj) for obj in outside if type(obj) in inner}
+    parts: list[Any] = []
+    todo = collections.deque([Group(type(root), [root])])
+    while todo and len(parts) < n_parts:
+        group = todo.popleft()
+        if group.kind in SETS:
+            continue
+        for column in contents_of(group).columns:
+            if disguised:
+                are_foreign = map(disguised.__contains__, map(id, column))
+                column = list(compress(column, map(operator.not_, are_foreign)))
+            for found in divide(column, kinds_in(column), inner).groups:
+                todo.append(found)
+                if found.is_mutable:
+                    parts += found.objects
+    if len(parts) != n_parts:
+        raise pickle.UnpicklingError("a large container was changed while it was being pickled")
+    return Loaded(root, parts)

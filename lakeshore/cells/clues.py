@@ -1,0 +1,65 @@
+"""What a cell's code and variables show about the inputs that its job cannot be observed to use."""
+
+from __future__ import annotations
+
+import os
+import re
+from dataclasses import dataclass, field
+from itertools import islice
+from types import CodeType, ModuleType
+from typing import Any, Final
+
+from lakeshore.analysis import bytecode, modules
+from lakeshore.analysis.object_graph import is_text, reachable
+from lakeshore.cells.ending import variables_in
+from lakeshore.cells.request import Cell
+from lakeshore.tracking import network
+from lakeshore.tracking.accesses import LONGEST_PATH
+from lakeshore.tracking.places import Places
+
+_MOST_OBJECTS: Final = 3000
+_SCRIPT: Final = re.compile(r"run_cell_magic\('(bash|sh|script)'")
+_TIMES: Final = re.compile(r"\bst_[mc]time|\bls +-\w*t")
+"""Code that asks for the times of files, other than through `os.path`."""
+
+
+@dataclass(slots=True)
+class Clues:
+    """The result of `clues_of`.
+
+    Attributes
+    ----------
+    hosts : set of str
+        The hosts of the URLs in the cell's own code and variables, which C code may read.
+    uses_times : bool
+        Whether the code asks for the times of files.
+    """
+
+    places: Places
+    hosts: set[str] = field(default_factory=set)
+    uses_times: bool = False
+
+
+def clues_of(cell: Cell, namespace: dict[str, Any]) -> Clues:
+    """Search a cell's strings, and the start of its variables, functions and modules."""
+    clues = Clues(Places(os.getcwd(), tuple(cell.get("own_files", ()))))  # noqa: PTH109 - a string is needed
+    clues.places.add(cell["texts"])
+    clues.hosts = network.data_hosts_in(cell["texts"])
+    if _SCRIPT.search(cell["code"]):  # its shell gets it on standard input
+        clues.hosts |= network.hosts_of_script(cell["texts"])
+    clues.uses_times = bool(_TIMES.search(cell["code"]))
+    texts: set[str] = set()
+    for value in islice(reachable(variables_in(namespace).values()), _MOST_OBJECTS):
+        if is_text(value):
+            texts.add(str(value))
+        elif type(value) is CodeType:
+            texts |= bytecode.string_literals(value)
+            clues.uses_times |= any(map(_TIMES.match, bytecode.identifiers(value)))
+        elif issubclass(type(value), ModuleType) and modules.is_own(value):
+            names = modules.namespace_of(value)
+            texts.update(
+                str(names[name]) for name in list(names) if name[:2] != "__" and is_text(names[name])
+            )
+    # Most of these are data, such as the names of images, so only their directories are looked up.
+    clues.places.add_folders(sorted(text for text in texts if len(text) < LONGEST_PATH))
+    return clues

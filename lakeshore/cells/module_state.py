@@ -1,0 +1,194 @@
+"""Pickle a module by its name, and one of the user's own modules together with its state.
+
+The state is all of its data, and whatever else has changed since its import (`module_origins`). Loading it
+gives every other place the value from the import, so the result does not depend on earlier jobs.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import importlib
+import os
+import re
+import sys
+from collections.abc import Callable
+from pathlib import PurePath
+from types import ModuleType
+from typing import Any, Final
+
+from lakeshore.analysis.modules import is_own, location_of, names_installed_module, namespace_of
+from lakeshore.analysis.primitives import ATOMS
+from lakeshore.cells import environment, libraries, rebuild
+from lakeshore.cells.module_origins import Origin, Place, is_same, origin_of
+from lakeshore.cells.module_places import ABSENT, is_data, put, survives_copying
+from lakeshore.cells.trained.reductions import Call
+from lakeshore.shipping.moved_paths import moved
+
+CanSend = Callable[[object], bool]
+
+_DEVICE: Final = re.compile(r"(cpu|cuda|mps|xpu)(:\d+)?")
+
+
+def reduce_module(module: ModuleType, can_send: CanSend, *, is_near: bool) -> Any:
+    """Return how to pickle a module that the other process can import, or None for any other module.
+
+    The other process `is_near` if it is on this machine.
+    """
+    name = namespace_of(module).get("__name__")
+    if not isinstance(name, str) or not _is_imported_as(name, module):
+        return None
+    if not is_own(module):
+        return rebuild.module, (name,)
+    origin = origin_of(name)
+    places = sorted(origin.places(), key=lambda place: place.path)
+    present = {place.path: place.value for place in places}
+    left = {path for path, value in origin.outdated.items() if is_same(value, present.get(path, ABSENT))}
+    values = {}
+    for place in places:
+        if place.path in left or _stays(origin, place, is_near=is_near):
+            continue
+        if _is_sendable(origin, place, can_send):
+            values[place.path] = place.value
+        elif origin.is_changed(place):
+            left.add(place.path)
+    deleted = origin.paths() - present.keys() - left
+    # The values may refer to the module's functions by name, so the reset comes before they are loaded.
+    skipped = left.union(path for path in values if is_data(origin.imported(path)))
+    reset = Call(reset_places, (name, sorted(skipped)))
+    return own_module, (name,), (reset, values, sorted(deleted), sorted(left)), None, None, set_places
+
+
+def left_behind(name: str, can_send: CanSend) -> list[str]:
+    """Return the changed places of a module that cannot be sent, by their full names."""
+    origin = origin_of(name)
+    changed = filter(origin.is_changed, origin.places())
+    return [f"{name}.{place.path}" for place in changed if not _is_sendable(origin, place, can_send)]
+
+
+def _is_imported_as(name: str, module: ModuleType) -> bool:
+    """Return whether importing a name gives this module, or its successor.
+
+    A package may replace itself in `sys.modules` after the notebook has imported it, as Transformers does.
+    """
+    current = sys.modules.get(name)
+    if current is module:
+        return True
+    file = location_of(module).file
+    return file is not None and file == location_of(current).file and names_installed_module(name)
+
+
+def _is_sendable(origin: Origin, place: Place, can_send: CanSend) -> bool:
+    if type(place.value) in ATOMS:
+        return True
+    return (origin.is_rebound(place) or survives_copying(place.owner, place.value)) and can_send(place.value)
+
+
+def _stays(origin: Origin, place: Place, *, is_near: bool) -> bool:
+    """Return whether the other process must use the value that its own import has computed."""
+    if origin.is_rebound(place):
+        return False
+    is_of_function = place.path.endswith("defaults__")
+    if not is_data(place.value) or (is_of_function and place.value is None):
+        return True
+    if place.path in origin.received:  # the other process may have assigned what this one has imported
+        return False
+    items = [place.value]
+    if is_of_function:
+        items = list(place.value.values() if type(place.value) is dict else place.value)
+    for item in items:
+        if type(item) not in ATOMS and id(item) in origin.borrowed:
+            return True
+        if not is_near and _is_of_machine(item):
+            return True
+        if "." in place.path and _is_credential(item):  # a global is stored like a variable
+            return True
+    return False
+
+
+def _is_of_machine(value: object) -> bool:
+    """Return whether a value is a device, or a path on the host of an agent."""
+    if moved.get() is not None and _is_absolute(value):
+        return True
+    if type(value) is str:
+        return _DEVICE.fullmatch(value) is not None
+    return libraries.is_instance(value, "torch", "device")
+
+
+def _is_absolute(value: object) -> bool:
+    return (type(value) is str or issubclass(type(value), PurePath)) and str(value).startswith(os.sep)
+
+
+def _is_credential(value: object) -> bool:
+    if type(value) is not str or len(value) < 8:
+        return False
+    return any(each == value and environment.is_private(name, each) for name, each in os.environ.items())
+
+
+def own_module(name: str) -> ModuleType:
+    """Import one of the user's modules, whose output the other process has already displayed."""
+    if name in sys.modules:
+        return sys.modules[name]
+    with contextlib.redirect_stdout(None):
+        return importlib.import_module(name)
+
+
+def imported_function(module: str, path: str) -> Any:
+    """Return the function that a module's import defines, even if another one has taken its place."""
+    home = own_module(module)
+    found = origin_of(module).function_at(path) if is_own(home) else ABSENT
+    if found is ABSENT:
+        return functools.reduce(getattr, path.split("."), home)
+    return found
+
+
+def reset_places(name: str, skipped: list[str]) -> None:
+    """Give the places of a module their values from the import, apart from the `skipped` ones."""
+    if not _may_change(own_module(name)):
+        return
+    origin = origin_of(name)
+    present = {place.path: place.value for place in origin.places()}
+    for path in (present.keys() | origin.paths()).difference(skipped):
+        imported = origin.imported(path)
+        if imported is not ABSENT or path not in origin.paths():  # otherwise the value has been freed
+            _put(origin, path, present, imported)
+
+
+def set_places(module: ModuleType, state: tuple[None, dict[str, Any], list[str], list[str]]) -> None:
+    """Apply the state that `reduce_module` has read."""
+    if not _may_change(module):
+        return
+    _, values, deleted, left = state
+    origin = origin_of(module.__name__)
+    present = {place.path: place.value for place in origin.places()}
+    origin.received = set()
+    for path, sent in values.items():
+        value = _on_this_host(sent, origin.imported(path))
+        _put(origin, path, present, value)
+        if is_same(value, sent):
+            origin.received.add(path)
+    for path in deleted:
+        _put(origin, path, present, ABSENT)
+    origin.outdated = {path: present.get(path, ABSENT) for path in left}
+
+
+def _may_change(module: ModuleType) -> bool:
+    return is_own(module) and not rebuild.is_keeping_modules()  # a worker may have it as a package
+
+
+def _put(origin: Origin, path: str, present: dict[str, Any], value: object) -> None:
+    start, dot, name = path.rpartition(".")
+    owner = origin.owners.get(start + dot)  # a module may define a class only on some machines
+    if owner is not None and not is_same(present.get(path, ABSENT), value):
+        put(owner, name, value)
+
+
+def _on_this_host(sent: Any, own: Any) -> Any:
+    """Return a value with the host's counterpart of each path that the module derives from ``__file__``."""
+    if moved.get() is None or type(sent) is not type(own):
+        return sent
+    if type(sent) is tuple and len(sent) == len(own):
+        return tuple(map(_on_this_host, sent, own))
+    if _is_absolute(sent) and rebuild.is_moved(str(sent), str(own)):
+        return own
+    return sent

@@ -1,0 +1,5 @@
+"""Objects that have a file open for reading. The other process opens the same file again.
+
+`sources` identifies the file by its path and content, so that the digest of a variable covers the file.
+`reducers` knows how each kind of object is opened.
+"""

@@ -1,0 +1,127 @@
+"""Decide whether a call of a library sets that library up, from its name, its code and what it changes."""
+
+from __future__ import annotations
+
+import re
+import sys
+from collections.abc import Iterator
+from types import FunctionType
+from typing import Any, Final
+
+from lakeshore.analysis import bytecode
+from lakeshore.analysis.modules import is_installed, is_standard_or_ours, namespace_of
+from lakeshore.analysis.side_effects import side_effects_of
+from lakeshore.cells import libraries
+from lakeshore.cells.resume.process.addresses import Address
+from lakeshore.cells.resume.process.user_code import home_of, ignoring_errors, layers_of
+from lakeshore.cells.set_up.record import package_of
+
+_IGNORED: Final = re.compile(
+    # They belong to one process.
+    r"(IPython|ipykernel|ipywidgets|google\.colab|lakeshore|atexit|signal|faulthandler|colorama|gc)\b"
+    r"|sys\.(std|modules|meta_path|settrace|setprofile|\w+hook)|torch\.(cuda|mps)\.(set_|reset_|init|manual_)"
+    # They travel with the environment, or with the other settings.
+    r"|sys\.(path|setrecursionlimit)|os\.environ|pandas\.options|mpmath\.mp\.|matplotlib\..*rcParams"
+    r"|torch\.backends\.(cudnn\.(deterministic|benchmark$|enabled)|.*(_tf32|fp32_precision|_sdp))"
+)
+_IGNORED_CALLS: Final = re.compile(
+    r"(builtins|functools|os|posix|asyncio|nest_asyncio|random|warnings|dotenv|numpy)\."
+    r"|logging\.(basicConfig|getLogger|root|config)|.*\.set_verbosity|pandas\..*set_option"
+    r"|matplotlib\.(pyplot|rc|style|use)|pylab\.|matplotlib_inline\.|seaborn\..*set_(style|palette|context)"
+    r"|sklearn\..*set_config|sympy\..*init_printing|jax\.(_src\.)?config\."
+    r"|torch\.(set_(?!num_interop)|manual_seed|seed|random\.|use_deterministic|autograd\.|nn\.init\.)"
+    r"|torch\.(_dynamo|compiler)\.reset|polars\.(.*Config|.*set_random_seed|.*string_cache)"
+    r"|(tensorflow\.)?keras\.(src\.)?(config\.|backend\.|mixed_precision\.|dtype_policies\.)"
+    r"|(keras|transformers|accelerate|\w*lightning\w*)\..*(set_(random_)?seed|seed_everything)"
+)
+"""Functions whose effects travel with the other settings, or are no set-up, such as drawing a figure."""
+_SETTER: Final = re.compile(
+    r"(set|enable|disable|(un)?register|config|use(_|$)|init(?!ial_)|(un)?patch|activate|add_|reset|update$)"
+    r"|(?!get).*([sS]eed(?<!initial_seed)|_limits?$)"
+)
+"""Names that announce a set-up. Only these are recognized in compiled code, whose state cannot be seen."""
+_ACTION: Final = re.compile(r"(^|_)(download|log|login|save|write|dump|show|plot|print|finish|close)(_|$)")
+"""Names of calls that are made for what they do outside the process, whatever they also remember."""
+_CONTAINERS: Final = (dict, list, set)
+_MOST_ITEMS: Final = 1000
+
+
+def is_tracked(address: Address) -> bool:
+    """Return whether an address is in an installed library, and no other mechanism is responsible for it."""
+    module = sys.modules.get(address.module)
+    return module is not None and not _IGNORED.match(str(address)) and is_installed(module)
+
+
+def is_setter(name: str) -> bool:
+    """Return whether the name of a function announces that it sets something up."""
+    return bool(_SETTER.match(name))
+
+
+def is_seeding(function: Address) -> bool:
+    """Return whether a function seeds a random generator."""
+    return "seed" in str(function).rpartition(".")[2].lower()
+
+
+def may_set_up(function: Address, name: str) -> bool:
+    """Return whether a call needs a closer look. `name` is its last attribute."""
+    return not _IGNORED_CALLS.match(str(function)) and (is_setter(name) or not _ACTION.search(name))
+
+
+class Probe:
+    """The state near a library's function before it is called: its modules, and the object that it is of.
+
+    Attributes
+    ----------
+    is_opaque : bool
+        Whether a change cannot be seen, because the function is compiled or of the standard library.
+    is_of_container : bool
+        Whether it is a method of a list, a set or a dict.
+    patches_imports : bool
+        Whether it assigns an attribute of something that it imports, as ``tqdm.pandas`` does.
+    """
+
+    def __init__(self, function: Address) -> None:
+        self._package = package_of(function.module)
+        self._owners: list[Any] = []
+        self.is_of_container = False
+        functions = []
+        with ignoring_errors():
+            receiver = function.parent.follow()
+            if not is_standard_or_ours(self._package):  # its modules are full of caches
+                functions = [each for each in layers_of(function.follow()) if type(each) is FunctionType]
+            self._owners = [each.__globals__ for each in functions]
+            self.is_of_container = type(receiver) in _CONTAINERS
+            if issubclass(type(receiver), _CONTAINERS) or (functions and not namespace_of(receiver)):
+                self._owners.append({"receiver": receiver})
+        self.is_opaque = not functions
+        self.patches_imports = any(map(_patches_imports, functions))
+        self._before = dict(self._state())
+
+    def has_changed(self) -> bool:
+        """Return whether that state has changed."""
+        now = dict(self._state())
+        return any(now.get(key) != value for key, value in self._before.items())
+
+    def _state(self) -> Iterator[tuple[tuple[int, str], list[int]]]:
+        for owner in self._owners:
+            for name, value in list(owner.items()):
+                if not name.startswith("__") and "cache" not in name.lower():
+                    yield (id(owner), name), self._numbers_of(value, depth=1)
+
+    def _numbers_of(self, value: Any, depth: int) -> list[int]:
+        """Return the ids of a value and its items, or of the attributes of one of the library's objects."""
+        numbers = [id(value)]
+        kind: Any = next((each for each in _CONTAINERS if issubclass(type(value), each)), None)
+        if kind is not None:
+            numbers.append(kind.__len__(value))
+            if kind.__len__(value) <= _MOST_ITEMS:
+                numbers += map(id, list(dict.values(value) if kind is dict else kind.__iter__(value)))
+        elif depth and type(value) is not FunctionType and package_of(home_of(value)) == self._package:
+            for each in list(libraries.attributes_of(value).values()):
+                numbers += self._numbers_of(each, depth - 1)
+        return numbers
+
+
+def _patches_imports(function: FunctionType) -> bool:
+    imported = bytecode.arguments_of([function.__code__], {"IMPORT_FROM"})
+    return any(name.variable in imported for name in side_effects_of(function.__code__).assigned)

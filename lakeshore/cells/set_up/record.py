@@ -1,0 +1,236 @@
+"""The set-up of this process's libraries, in the form in which another process can apply it."""
+
+from __future__ import annotations
+
+import contextlib
+import enum
+import functools
+from collections.abc import Iterator
+from pathlib import PurePath
+from types import BuiltinFunctionType, EllipsisType, FunctionType
+from typing import Any, Final, NamedTuple
+
+from lakeshore.analysis.primitives import ATOMS, PLAIN_TYPES
+from lakeshore.cells import environment, surroundings
+from lakeshore.cells.resume.process.addresses import Address
+from lakeshore.patching import Patches
+
+_LARGEST_BYTES: Final = 1024 * 1024
+"""The size limit for one value, since it is sent with every cell."""
+_MOST_ITEMS: Final = 10_000
+_MOST_LEVELS: Final = 8
+_PLAIN_CLASSES: Final = (
+    type, FunctionType, BuiltinFunctionType, staticmethod, classmethod, property, functools.partial,
+    functools.partialmethod, PurePath, enum.Enum, EllipsisType,
+)  # fmt: skip
+
+
+class Call(NamedTuple):
+    """A statement to repeat.
+
+    Attributes
+    ----------
+    digest : bytes
+        Identifies the statement together with its variables.
+    subject : Address
+        The library's function, for messages.
+    libraries, values : dict
+        Its variables: the parts of libraries, which a process may lack, and all others.
+    """
+
+    digest: bytes
+    subject: Address
+    source: str
+    libraries: dict[str, Address]
+    values: dict[str, Any]
+
+
+class Assignment(NamedTuple):
+    """An attribute of a library, and its value. `digest` is None if it has its original value again."""
+
+    digest: bytes | None
+    address: Address
+    value: Any
+
+
+class Omission(NamedTuple):
+    """A change that cannot be copied, and how often it was made."""
+
+    package: str
+    times: int
+
+
+def package_of(module: str) -> str:
+    """Return the top-level package of a module's name."""
+    return module.partition(".")[0]
+
+
+def is_same(first: object, second: object) -> bool:
+    """Return whether assigning one value in place of the other changes nothing."""
+    return first is second or (type(first) in ATOMS and type(first) is type(second) and first == second)
+
+
+def _leaves(value: Any, level: int = 0) -> Iterator[Any]:
+    is_container = type(value) in PLAIN_TYPES and type(value) not in ATOMS
+    if not is_container or len(value) > _MOST_ITEMS or level > _MOST_LEVELS:
+        yield value
+        return
+    for item in value.items() if type(value) is dict else value:
+        yield from _leaves(item, level + 1)
+
+
+def is_plain(value: object) -> bool:
+    """Return whether a value consists of plain data and code. Other objects may hold data or credentials."""
+    return all(type(each) in ATOMS or issubclass(type(each), _PLAIN_CLASSES) for each in _leaves(value))
+
+
+def texts_in(value: object) -> list[str]:
+    """Return the strings and paths in a plain value."""
+    return [str(each) for each in _leaves(value) if issubclass(type(each), (str, PurePath))]
+
+
+def has_credential(name: str, texts: list[str]) -> bool:
+    """Return whether the strings of a named value may contain a credential. One may name another."""
+    names = " ".join([name, *texts]) if len(texts) < _MOST_ITEMS // 100 else name
+    return any(environment.is_private(names, text) for text in texts)
+
+
+class Record:
+    """The changes to libraries that this process has made or received.
+
+    Attributes
+    ----------
+    shell : InteractiveShell
+        The shell that runs the user's statements.
+    is_kernel : bool
+        Whether the objects of this process are the user's own, as opposed to copies that each job may renew.
+    calls : list of Call
+        The last occurrence of each statement, in order.
+    originals : dict
+        The value that each assigned attribute had at first.
+    omissions : dict
+        The changes of both processes that cannot be copied, by what a note calls them.
+    missing : dict
+        The package of each change that this process lacks and has not reported yet, likewise.
+    """
+
+    def __init__(self) -> None:
+        self.shell: Any = None
+        self.is_kernel = False
+        self.calls: list[Call] = []
+        self.originals: dict[Address, object] = {}
+        self.omissions: dict[str, Omission] = {}
+        self.missing: dict[str, str] = {}
+
+    def digest_of(self, value: object) -> bytes | None:
+        """Return the digest of a value, or None if it cannot be sent."""
+        # This imports cloudpickle, which `%load_ext lakeshore` should not wait for.
+        from lakeshore.cells.picklers import digest_of
+
+        return digest_of([value], self.shell.user_ns, _LARGEST_BYTES)
+
+    def add(self, call: Call) -> None:
+        """Record a statement that has run in this process."""
+        self.calls = [each for each in self.calls if each.digest != call.digest]
+        self.calls.append(call)
+
+    def omit(self, label: str, subject: Address, *, is_new: bool = True) -> None:
+        """Record a change that cannot be copied. Unless it `is_new`, a process names it only once."""
+        known = self.omissions.get(label)
+        if known is None:
+            self.omissions[label] = Omission(package_of(subject.module), 1)
+        elif is_new:
+            self.omissions[label] = known._replace(times=known.times + 1)
+
+    def read_omissions(self) -> dict[str, Omission]:
+        """Return the setting with the changes that cannot be copied. Raise `KeyError` if there are none."""
+        if not self.omissions:
+            raise KeyError
+        return dict(self.omissions)
+
+    def write_omissions(self, omissions: dict[str, Omission]) -> None:
+        """Take note of the changes that another process has made, and that this one lacks."""
+        for label, omission in omissions.items():
+            if label not in self.omissions or self.omissions[label].times < omission.times:
+                self.omissions[label] = omission
+                self.missing[label] = omission.package
+
+    def read(self) -> tuple[list[Call], list[Assignment]]:
+        """Return the setting with the changes that can be copied. Raise `KeyError` if there are none."""
+        assignments = list(filter(None, map(self._assignment_of, sorted(self.originals, key=str))))
+        if not self.calls and not assignments:
+            raise KeyError
+        return list(self.calls), assignments
+
+    def _assignment_of(self, address: Address) -> Assignment | None:
+        value = address.read()
+        if is_same(value, self.originals[address]):
+            return Assignment(None, address, None)
+        if is_plain(value) and not has_credential(str(address.steps[-1]), texts_in(value)):
+            digest = self.digest_of(value)
+            if digest is not None:
+                return Assignment(digest, address, value)
+        self.omit(f"the value of `{address}`", address, is_new=False)
+        return None
+
+    def write(self, steps: tuple[list[Call], list[Assignment]]) -> None:
+        """Apply the set-up of another process, as far as this one lacks it."""
+        calls, assignments = steps
+        new = self._new_calls(calls)
+        if new:
+            # A call may change a setting that was changed back later, and which is therefore not sent.
+            settings = surroundings.read()
+            settings.pop(surroundings.SET_UP, None)
+            for call in new:
+                self.add(call)
+                with self._applying(f"the effect of `{call.subject}`", call.subject):
+                    self._run(call)
+            surroundings.write(settings)
+        for assignment in assignments:
+            with self._applying(f"the value of `{assignment.address}`", assignment.address):
+                self._assign(assignment)
+
+    def _new_calls(self, calls: list[Call]) -> list[Call]:
+        """Return the calls from the first one on that has not run here, or not in this order."""
+        own = iter(self.calls)
+        for index, call in enumerate(calls):
+            done = next((each for each in own if each.digest == call.digest), None)
+            if done is None:
+                return calls[index:]
+            # A job may have a new copy of a registered class, of which its variables are instances.
+            classes = [name for name, value in call.values.items() if issubclass(type(value), type)]
+            if not self.is_kernel and any(call.values[name] is not done.values[name] for name in classes):
+                done.values.update(call.values)
+                with contextlib.suppress(Exception):  # the library does not let a name be registered twice
+                    self._run(call)
+        return []
+
+    def _run(self, call: Call) -> None:
+        names = {name: address.follow() for name, address in call.libraries.items()}
+        patches = Patches()
+        # The notebook already has the displays of the call, such as the scripts of a plotting library.
+        patches.add(lambda: self.shell.display_pub, "publish", lambda _: lambda *_, **__: None, on_top=True)
+        try:
+            exec(call.source, names | call.values)  # noqa: S102 - the user's own statement
+        finally:
+            patches.restore()
+
+    def _assign(self, assignment: Assignment) -> None:
+        address = assignment.address
+        address.parent.follow()  # it imports the module
+        present = address.read()
+        original = self.originals.setdefault(address, present)
+        if assignment.digest is None:
+            address.write(original)
+        elif not self.is_kernel or self.digest_of(present) != assignment.digest:
+            address.write(assignment.value)
+
+    @contextlib.contextmanager
+    def _applying(self, label: str, subject: Address) -> Iterator[None]:
+        try:
+            yield
+        except Exception as error:  # noqa: BLE001 - another version of the library may raise anything
+            self.missing[f"{label} ({type(error).__name__})"] = package_of(subject.module)
+
+
+current: Final = Record()

@@ -1,0 +1,257 @@
+"""Watch the top-level statements of a kernel or a job for changes to libraries."""
+
+from __future__ import annotations
+
+import ast
+import contextlib
+import functools
+import os
+import sys
+import time
+from collections.abc import Awaitable, Callable, Iterator
+from types import CodeType
+from typing import Any, Final
+
+from lakeshore.analysis import bytecode, parsing, syntax
+from lakeshore.analysis.modules import namespace_of
+from lakeshore.analysis.primitives import ATOMS
+from lakeshore.analysis.side_effects import Dotted
+from lakeshore.cells import framework_settings, surroundings
+from lakeshore.cells.resume.process.addresses import Address, address_of
+from lakeshore.cells.resume.process.user_code import Code, UserCode, home_of, ignoring_errors, is_users_module
+from lakeshore.cells.resume.rewrite import timed_magic
+from lakeshore.cells.set_up import effects, statements
+from lakeshore.cells.set_up.effects import Probe
+from lakeshore.cells.set_up.record import current, is_same, package_of
+from lakeshore.cells.set_up.statements import DEFINITIONS, Arguments, Part
+from lakeshore.patching import Patches, tolerating
+from lakeshore.text import some
+from lakeshore.tracking import accesses
+
+_RunCode = Callable[..., Awaitable[Any]]
+
+_ACTION: Final = "record the set-up of libraries"
+_LONGEST_SECONDS: Final = 10.0
+"""A call that takes longer is work rather than set-up, even if it includes imports."""
+_HARMLESS_EVENTS: Final = ("os.putenv", "os.listdir", "os.scandir")
+_EFFECT: Final = "the effect of"
+_UNKNOWN: Final = object()
+
+_imported: dict[str, Address] = {}
+"""The origin of each variable that ``from ... import`` has assigned. A list does not know its module."""
+
+
+@contextlib.contextmanager
+def recording(shell: Any, *, is_kernel: bool) -> Iterator[None]:
+    """Add the statements that a shell runs during the block to the record of this process."""
+    is_on = True
+
+    def replace(run_code: _RunCode) -> _RunCode:
+        @functools.wraps(run_code)
+        async def recorded(code: CodeType, *args: Any, **kwargs: Any) -> Any:
+            watch = None
+            with tolerating(_ACTION):
+                watch = _watch(code, shell.user_ns) if is_on else None
+            if watch is None:
+                return await run_code(code, *args, **kwargs)
+            with accesses.watching_events(watch.note_event):
+                has_failed = await run_code(code, *args, **kwargs)
+            with tolerating(_ACTION):
+                watch.finish(has_failed=bool(has_failed))
+            return has_failed
+
+        return recorded
+
+    current.shell = shell
+    current.is_kernel = is_kernel
+    patches = Patches()
+    patches.add(lambda: shell, "run_code", replace, on_top=True)
+    try:
+        with surroundings.watching():
+            yield
+    finally:
+        is_on = False  # our wrapper stays in use if another extension has wrapped it
+        patches.restore()
+
+
+def _watch(code: CodeType, namespace: dict[str, Any]) -> _Watch | None:
+    statement = next(iter(syntax.statements_of(code)), None)
+    if isinstance(statement, ast.ImportFrom):
+        for each in statement.names:
+            _imported[each.asname or each.name] = Address(statement.module or "", (each.name,))
+    if statement is None or isinstance(statement, (ast.Import, ast.ImportFrom)):
+        return None
+    codes = [code]
+    if timed_magic(statement) is not None:
+        text = ast.literal_eval(statement.value.args[-1])  # type: ignore[attr-defined]
+        codes = parsing.compile_cell(text)
+        statement = ast.If(ast.Constant(True), getattr(parsing.parse_cell(text), "body", []), [])
+    return _Watch(statement, [Code(each, namespace) for each in codes], namespace)
+
+
+def _address_of(name: Dotted, code: Code) -> Address | None:
+    """Return the address that a dotted name means, if it starts with a part of a library."""
+    value = code.variable(name)
+    if type(value) in ATOMS:
+        return None
+    homes = [address_of(name._replace(attributes=()), code), _imported.get(name.variable)]
+    if callable(value):
+        with ignoring_errors():
+            homes.append(Address(value.__module__, (value.__name__,)))
+    for home in filter(None, homes):
+        with ignoring_errors():
+            if home.module in sys.modules and not is_users_module(home.module) and home.follow() is value:
+                return home.then(*name.attributes)
+    return None
+
+
+def _packages_used_by(codes: list[Code]) -> set[str]:
+    """Return the packages that code imports, and those of the globals that it reads."""
+    modules = set(bytecode.arguments_of([each.code for each in codes], {"IMPORT_NAME"}))
+    for each in codes:
+        for name in bytecode.globals_read(each.code):
+            value = each.names.get(name)
+            kind = value if issubclass(type(value), type) else type(value)
+            with ignoring_errors():
+                modules.update(map(home_of, (value, *kind.__mro__)))  # type: ignore[union-attr]
+                modules.add(namespace_of(value).get("__name__", ""))
+    return {package_of(str(name)) for name in modules}
+
+
+def _label_of(subject: Address) -> str:
+    return f"{_EFFECT} `{subject}`"
+
+
+class _Watch:
+    """One statement. Create it before the statement runs."""
+
+    def __init__(self, statement: ast.stmt, own: list[Code], namespace: dict[str, Any]) -> None:
+        self._statement = statement
+        self._own = own
+        self._namespace = namespace
+        self._identifiers = {name for each in own for name in bytecode.identifiers(each.code)}
+        self._reached = own
+        self._parts: list[Part] = []
+        self._inner: set[Address] = set()
+        if not isinstance(statement, DEFINITIONS):  # it does not run the functions that it refers to
+            code = UserCode(own)
+            self._reached = code.codes
+            self._parts = list(statements.parts_of(statement, self._locate))
+            self._inner = set(self._inner_calls())
+            framework_settings.threads.is_chosen |= "set_num_threads" in code.identifiers
+        subjects = {part.subject for part in self._parts} | self._inner
+        self._probes = {subject: Probe(subject) for subject in subjects}
+        self._before = {address: address.read() for address in self._assigned()}
+        # The user has followed the advice of a note, or has never needed it.
+        self._made_up = {each for each in subjects if current.missing.pop(_label_of(each), None)}
+        if not isinstance(statement, DEFINITIONS):
+            self._name_missing(subjects)
+        self._n_modules = len(sys.modules)
+        self._is_harmless = True
+        self._started = time.monotonic()
+
+    def _name_missing(self, subjects: set[Address]) -> None:
+        """Name what this process lacks of the libraries that the statement uses."""
+        seeded = [call.subject for call in current.calls if effects.is_seeding(call.subject)]
+        if not current.missing and not seeded:
+            return
+        packages = _packages_used_by(self._reached)
+        for subject in seeded:
+            if package_of(subject.module) in packages and subject not in subjects:
+                current.omit(f"the random state since `{subject}`", subject, is_new=False)
+        labels = [label for label, package in current.missing.items() if package in packages]
+        for label in labels:
+            del current.missing[label]
+        if labels:
+            place = "the notebook" if current.is_kernel else "this job"
+            sys.stderr.write(
+                f"lakeshore: {some(labels)} could not be copied to {place}. If this cell depends on that, "
+                "repeat the set-up in this cell\n"
+            )
+
+    def _locate(self, variable: str) -> Address | None:
+        # A save point has the position of the next statement, and a resuming cell skips some statements.
+        if variable not in self._identifiers or "is_skipping" in self._identifiers:
+            return None
+        return _address_of(Dotted(variable, (), is_local=False), self._own[0])
+
+    def _assigned(self) -> Iterator[Address]:
+        for each in self._reached:
+            for name in each.effects.assigned:
+                address = _address_of(name, each)
+                if address is not None and effects.is_tracked(address):
+                    yield address
+
+    def _inner_calls(self) -> Iterator[Address]:
+        """Yield the functions of libraries that the user's own functions may call for their effect."""
+        for each in self._reached:
+            if each.code.co_name == "<module>":
+                continue
+            for call in each.effects.calls:
+                address = _address_of(call.function, each)
+                if address is None or not address.steps or not effects.is_tracked(address):
+                    continue
+                if effects.may_set_up(address, str(address.steps[-1])):
+                    yield address
+
+    def note_event(self, event: str, arguments: tuple[Any, ...]) -> None:
+        """Notice an audit event that must not happen twice, or a file that another machine may lack."""
+        if not self._is_harmless or event in _HARMLESS_EVENTS:
+            return
+        if event == "open" and accesses.accesses_of(arguments[2]) == ["read"]:
+            path = os.path.abspath(str(arguments[0]))  # noqa: PTH100 - without resolving links
+            if not accesses.is_users_file(path):
+                return
+        self._is_harmless = accesses.is_importing() or accesses.is_in_background()
+
+    def finish(self, *, has_failed: bool) -> None:
+        """Record the changes that the statement has made."""
+        statement = self._statement
+        self._is_harmless &= time.monotonic() - self._started < _LONGEST_SECONDS
+        parts = self._parts
+        assigned = list(self._before)
+        imports = bytecode.arguments_of([each.code for each in self._own], {"IMPORT_NAME"})
+        if imports or len(sys.modules) != self._n_modules:  # it may have changed what it has just imported
+            parts = list(statements.parts_of(statement, self._locate))
+            assigned = list(self._assigned())
+        for address in assigned:
+            before = self._before.get(address, _UNKNOWN)
+            if not is_same(before, address.read()):
+                current.originals.setdefault(address, before)
+        for subject in self._inner:
+            probe = self._probes[subject]
+            is_unseen = effects.is_setter(str(subject.steps[-1])) and probe.is_opaque
+            if is_unseen or effects.is_seeding(subject) or probe.patches_imports or probe.has_changed():
+                self._omit(subject)
+        if isinstance(statement, DEFINITIONS):
+            calls = statements.registrations_of(statement)
+            parts = [part for call in calls for part in statements.parts_of(call, self._locate)]
+        for part in parts:
+            is_top = part.statement is statement or isinstance(statement, DEFINITIONS)
+            if not (has_failed and is_top):
+                self._record(part, is_top=is_top)
+
+    def _record(self, part: Part, *, is_top: bool) -> None:
+        """Record a part that has set a library up. One within a block may have run any number of times."""
+        probe = self._probes.get(part.subject) or Probe(part.subject)
+        arguments = Arguments(part, self._namespace, self._locate)
+        has_changed = probe.has_changed() or arguments.changes_tables
+        if part.name is None or probe.patches_imports or arguments.sets_database:
+            is_set_up = True
+        elif probe.is_of_container:
+            is_set_up = has_changed
+        else:  # a call with a model or a graph acts on that object
+            is_set_up = effects.is_setter(part.name) and (probe.is_opaque or not arguments.has_data)
+        call = None
+        # A call that was not repeated may have opened a connection, whose later use raises no audit event.
+        omitted = {each.package for label, each in current.omissions.items() if label.startswith(_EFFECT)}
+        may_be_connected = package_of(part.subject.module) in omitted
+        if is_set_up and is_top and self._is_harmless and not may_be_connected:
+            call = arguments.call()
+        if call is not None:
+            current.add(call)
+        elif is_set_up or has_changed:
+            self._omit(part.subject)
+
+    def _omit(self, subject: Address) -> None:
+        current.omit(_label_of(subject), subject, is_new=subject not in self._made_up)

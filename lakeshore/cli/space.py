@@ -1,0 +1,167 @@
+"""Commands that show and free the space of a store."""
+
+from __future__ import annotations
+
+import contextlib
+from typing import Annotated, Any
+
+import typer
+from typer import Argument, Option
+
+from lakeshore.cli import output
+from lakeshore.cli.jobs import Yes, confirm, find_all, read_states
+from lakeshore.cli.options import Ids, Json, States, read_value, with_any_plane, with_plane
+from lakeshore.cli.output import FAILED, answer, progress_bar
+from lakeshore.errors import DispatchError
+from lakeshore.operations import space
+from lakeshore.operations.summary import summarize_queues
+from lakeshore.planes.base import capabilities
+from lakeshore.planes.contract import Plane
+from lakeshore.planes.space import Removal
+from lakeshore.planes.store.content_health import DELETE_UNKNOWN, describe_unknown
+from lakeshore.states import TERMINAL
+from lakeshore.text import parse_age, plural, size, visible
+
+DryRun = Annotated[
+    bool, Option("--dry-run", help="Report the jobs and the bytes, without deleting anything.")
+]
+
+
+@with_any_plane
+def status(
+    plane: Plane,
+    ref: Annotated[
+        str | None, Argument(hidden=True, help="A job, which is an error that suggests `show`.")
+    ] = None,
+    json: Json = False,
+) -> None:
+    """Show the queues, the size of the store and its largest jobs."""
+    if ref is not None:
+        raise typer.BadParameter(f"status takes no job. To see one, run: lakeshore show {ref}")
+    counts = plane.queues()
+    found = space.space_of(plane)
+
+    def show(_: object) -> None:
+        output.print_queues(summarize_queues(plane, counts))
+        if found is not None:
+            typer.echo(f"\nstore size: {space.space_text(found)}")
+            if found.largest:
+                output.print_table(space.largest_table(plane, found), if_empty="", optional=("job",))
+
+    answer({"queues": counts, **({} if found is None else found.to_data())}, show, json=json)
+
+
+@with_plane
+def delete(
+    plane: Plane, refs: Ids = None, dry_run: DryRun = False, yes: Yes = False, json: Json = False
+) -> None:
+    """Delete finished jobs, including their values and logs.
+
+    A name selects all jobs that have it. Jobs with the tag `keep`, and jobs that others wait for, stay.
+    """
+    if not refs:
+        raise typer.BadParameter(
+            "specify the ids or names of the jobs to delete. To see the largest jobs, run: lakeshore status"
+        )
+    ids = list(dict.fromkeys(id for ref in refs for id in find_all(plane, ref)))
+    if len(ids) > len(refs) and not (yes or dry_run):
+        confirm("delete", len(ids), f" that match {visible(', '.join(refs))}, in any queue")
+    removal = capabilities(plane).delete(ids, dry_run=dry_run)
+    if not dry_run:
+        capabilities(plane).compact()
+    data = _data(removal, "deleted", dry_run=dry_run) | {"refused": removal.refused}
+    answer(data, space.deleted_text(removal, dry_run=dry_run), json=json)
+    _report_unknown(plane)
+    if removal.refused:
+        raise typer.Exit(FAILED)
+
+
+def _data(removal: Removal, name: str, *, dry_run: bool) -> dict[str, Any]:
+    if dry_run:
+        return {name: 0, "would_delete": removal.n_jobs, "would_free_bytes": removal.freed_bytes}
+    return {name: removal.n_jobs, "freed_bytes": removal.freed_bytes}
+
+
+@with_plane
+def prune(
+    plane: Plane,
+    older_than: Annotated[
+        str | None,
+        Option(
+            metavar="AGE",
+            help="Delete jobs that finished more than AGE ago. Examples: 30d, 12h, 90m, 45s.",
+            show_default="30d with --dry-run, otherwise required",
+        ),
+    ] = None,
+    state: States = None,
+    superseded: Annotated[
+        bool,
+        Option(
+            "--superseded", help="Delete no jobs, but the large variables of cells that have run again since."
+        ),
+    ] = False,
+    unknown_files: Annotated[
+        bool,
+        Option(
+            "--unknown-files",
+            help="Delete no jobs, but the data and files of a database that was renamed or replaced.",
+        ),
+    ] = False,
+    dry_run: DryRun = False,
+    json: Json = False,
+) -> None:
+    """Delete old finished jobs, including their values and logs.
+
+    Jobs with the tag `keep` stay.
+    """
+    if unknown_files:
+        if superseded or state:
+            raise typer.BadParameter("--unknown-files cannot be combined with --superseded or --state.")
+        _prune_unknown(plane, read_value(parse_age, older_than or "0s", "--older-than"), dry_run, json)
+        return
+    if superseded:
+        if older_than is not None or state:
+            raise typer.BadParameter("--superseded cannot be combined with --older-than or --state.")
+        removal = capabilities(plane).drop_superseded(dry_run=dry_run)
+        data = _data(removal, "superseded", dry_run=dry_run)
+        answer(data, space.superseded_text(removal, dry_run=dry_run), json=json)
+        return
+    states = read_states(state, TERMINAL)
+    if older_than is None and not dry_run:
+        raise typer.BadParameter(
+            "the prune command requires --older-than, for example --older-than 30d, or --superseded."
+        )
+    age = read_value(parse_age, older_than or "30d", "--older-than")
+    if dry_run:
+        removal = space.prunable(plane, age, states)
+        data = {"deleted": 0, "would_delete": removal.n_jobs}
+        text = f"{removal.n_jobs} {plural(removal.n_jobs, 'job')} would be deleted"
+        if older_than is None:
+            text += " (finished more than 30d ago)"
+        if removal.freed_bytes:
+            data["would_free_bytes"] = removal.freed_bytes
+            text += f"; {size(removal.freed_bytes)} would be freed"
+    else:
+        with progress_bar("deleting", quiet=json) as show:
+            pruned = space.prune(plane, age, states, lambda count: show(count, None, f"{count:,} jobs"))
+        data = {"deleted": pruned.deleted}
+        text = f"{pruned.deleted} {plural(pruned.deleted, 'job')} deleted"
+        if pruned.freed_bytes:
+            data["freed_bytes"] = pruned.freed_bytes
+            text += f"; {size(pruned.freed_bytes)} of large data freed"
+    answer(data, text, json=json)
+    _report_unknown(plane)
+
+
+def _report_unknown(plane: Plane) -> None:
+    with contextlib.suppress(DispatchError):  # the server is too old, or the token is a worker's
+        if n_bytes := capabilities(plane).delete_unknown_files(0, dry_run=True, quick=True):
+            typer.echo(f"lakeshore: {describe_unknown(n_bytes)}; {DELETE_UNKNOWN}", err=True)
+
+
+def _prune_unknown(plane: Plane, older_than: float, dry_run: bool, json: bool) -> None:
+    n_bytes = capabilities(plane).delete_unknown_files(older_than, dry_run=dry_run)
+    if dry_run:
+        answer({"would_free_bytes": n_bytes}, f"{size(n_bytes)} of unknown files would be deleted", json=json)
+    else:
+        answer({"freed_bytes": n_bytes}, f"{size(n_bytes)} of unknown files deleted", json=json)

@@ -1,0 +1,29 @@
+"""Decide whether a cell runs again because its job on a host lacked a file of the project."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from lakeshore.cells.stored import Stored
+from lakeshore.errors import InvocationFailed, TransportError
+from lakeshore.notebook.run.inputs import Inputs
+from lakeshore.planes.contract import JobRow
+from lakeshore.states import State
+
+_MOST_SECONDS: Final = 60.0
+"""After a longer job, the user would rather have its variables so far."""
+
+
+def is_repeatable(row: JobRow, stored: Stored, inputs: Inputs) -> bool:
+    """Return whether a failed job can be replaced by another, as if it had never run."""
+    if row["state"] != State.FAILED or stored.written or stored.removed:
+        return False
+    has_started = stored.hardware is not None
+    if has_started and inputs.departure.groups:  # it may have changed variables that only its worker has
+        return False
+    return (row["finished_at"] or 0.0) - (row["started_at"] or 0.0) < _MOST_SECONDS or not has_started
+
+
+def error_of(row: JobRow) -> TransportError:
+    """Return the error that names what a job has lacked."""
+    return TransportError(InvocationFailed.from_row(row).message)

@@ -1,0 +1,149 @@
+"""Show the space of a store, and free it by deleting jobs."""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections.abc import Callable, Collection, Iterable
+from typing import Final, NamedTuple
+
+from lakeshore.errors import DispatchError, NotSupported, UnknownInvocation
+from lakeshore.install import install_command
+from lakeshore.operations.find import rows_of
+from lakeshore.operations.summary import call_of, listed_envelope
+from lakeshore.planes.base import capabilities
+from lakeshore.planes.contract import Plane, ids_of
+from lakeshore.planes.space import KEEP_TAG, Removal, Space
+from lakeshore.states import TERMINAL
+from lakeshore.text import one_line, plural, size
+
+N_LARGEST: Final = 5
+LARGEST_COLUMNS: Final = ("id", "job", "size", "not shared")
+_PRUNE_LIMIT: Final = 2000
+"""Maximum number of jobs that one call deletes."""
+_PAGE_BYTES: Final = 4096
+"""Less than a page of the database frees nothing on the disk."""
+
+
+def space_of(plane: Plane, n_jobs: int = N_LARGEST) -> Space | None:
+    """Return the space of a store, or None if the plane cannot report it."""
+    try:
+        return capabilities(plane).space(n_jobs)
+    except NotSupported:
+        return None
+
+
+def space_text(space: Space) -> str:
+    """Format a store's space as ``1.2 GiB, with 40.0 GiB free on its disk``."""
+    if space.free_bytes is None:
+        return size(space.size_bytes)
+    return f"{size(space.size_bytes)}, with {size(space.free_bytes)} free on its disk"
+
+
+def largest_table(plane: Plane, space: Space) -> list[dict[str, str]]:
+    """Return the cells of the `LARGEST_COLUMNS` for each of the largest jobs."""
+    rows = []
+    for job in space.largest:
+        call = one_line(call_of(listed_envelope(plane, job.id)), 60)
+        cells = (job.id, call, size(job.size_bytes), size(job.own_bytes))
+        rows.append(dict(zip(LARGEST_COLUMNS, cells, strict=True)))
+    return rows
+
+
+def delete_all(plane: Plane, ids: str | Iterable[str], *, dry_run: bool) -> Removal:
+    """Delete jobs. Raise before anything is deleted if one of them is unknown or must stay."""
+    wanted = list(dict.fromkeys(ids_of(ids, "ids")))
+    removal = capabilities(plane).delete(wanted, dry_run=True)
+    if removal.n_jobs + len(removal.refused) < len(wanted):
+        unknown = next(id for id in wanted if plane.get(id) is None)
+        raise UnknownInvocation(f"delete: job {unknown!r} not found, so nothing was deleted. Check the id.")
+    for id, reason in removal.refused.items():
+        raise DispatchError(f"delete: nothing was deleted, because job {id} {reason}")
+    if dry_run:
+        return removal
+    # If a response is lost, the repeated request finds nothing to count.
+    refused = capabilities(plane).delete(wanted).refused
+    capabilities(plane).compact()
+    for id, reason in refused.items():
+        raise DispatchError(f"delete: the other jobs were deleted, but job {id} {reason}")
+    return removal
+
+
+def deleted_text(removal: Removal, *, dry_run: bool) -> str:
+    """Describe the outcome of `BasePlane.delete`, with a line for each of the first jobs that stay."""
+    jobs = f"{removal.n_jobs:,} {plural(removal.n_jobs, 'job')}"
+    lines = [f"{id} {reason}" for id, reason in removal.refused.items()]
+    if len(lines) > N_LARGEST + 1:
+        lines[N_LARGEST:] = [f"{len(lines) - N_LARGEST:,} more jobs cannot be deleted either."]
+    if not removal.n_jobs:
+        return "\n".join([*lines, "no job would be deleted" if dry_run else "no job was deleted"])
+    if dry_run:
+        return "\n".join([*lines, f"{jobs} would be deleted; {size(removal.freed_bytes)} would be freed"])
+    return "\n".join([*lines, f"{jobs} deleted; {size(removal.freed_bytes)} freed"])
+
+
+def superseded_text(removal: Removal, *, dry_run: bool) -> str:
+    """Describe the outcome of `BasePlane.drop_superseded`."""
+    if not removal.n_jobs:
+        return "no cell that has run again has large variables that can be deleted"
+    variables = f"the variables of {removal.n_jobs:,} superseded {plural(removal.n_jobs, 'job')}"
+    if dry_run:
+        return f"{variables} would be deleted; {size(removal.freed_bytes)} would be freed"
+    return f"{variables} were deleted; {size(removal.freed_bytes)} freed"
+
+
+def prunable(plane: Plane, older_than: float, states: Collection[str] | None = None) -> Removal:
+    """Return what `prune` would delete with the same arguments. An old control plane reports no bytes."""
+    try:
+        removal = capabilities(plane).prunable(older_than, states or TERMINAL)
+    except NotSupported:
+        before = time.time() - older_than
+        rows = rows_of(plane, state=set(states or TERMINAL), limit=sys.maxsize)
+        return Removal(sum((row["finished_at"] or before) < before for row in rows), 0, {})
+    return removal if removal.freed_bytes >= _PAGE_BYTES else removal._replace(freed_bytes=0)
+
+
+class Pruned(NamedTuple):
+    """The outcome of `prune`. `freed_bytes` is that of large data, and 0 for an old control plane."""
+
+    deleted: int
+    freed_bytes: int
+
+
+def prune(
+    plane: Plane,
+    older_than: float,
+    states: Collection[str] | None = None,
+    on_progress: Callable[[int], object] | None = None,
+) -> Pruned:
+    """Delete the jobs that finished more than `older_than` seconds ago, and reclaim their disk space.
+
+    `states` defaults to all finished states. Jobs are deleted in batches, so that workers are not blocked.
+    """
+    before = space_of(plane, 0)
+    if before is None and capabilities(plane).remote is not None:
+        _check_none_is_kept(plane)
+    deleted = 0
+    batch = _PRUNE_LIMIT
+    while batch == _PRUNE_LIMIT:
+        batch = plane.prune(older_than=older_than, states=states or TERMINAL, limit=_PRUNE_LIMIT)
+        deleted += batch
+        if on_progress is not None:
+            on_progress(deleted)
+    capabilities(plane).compact()
+    if before is None:
+        return Pruned(deleted, 0)
+    return Pruned(deleted, max(0, before.large_bytes - capabilities(plane).space(0).large_bytes))
+
+
+def _check_none_is_kept(plane: Plane) -> None:
+    """Refuse to prune through an old control plane if it would delete a job that is marked to be kept."""
+    try:
+        kept = plane.invocations(tags=[KEEP_TAG], limit=1)
+    except NotSupported:  # it has no tags
+        return
+    if kept:
+        raise NotSupported(
+            f"nothing was pruned, because this control plane is too old to spare the jobs that have the tag "
+            f"{KEEP_TAG}, such as {kept[0]['id']}. Upgrade its server: {install_command(upgrade=True)}"
+        )

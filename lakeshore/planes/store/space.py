@@ -1,0 +1,167 @@
+"""Measure the space of a store, and delete chosen jobs or the variables of superseded cells."""
+
+from __future__ import annotations
+
+import contextlib
+import heapq
+import json
+import shutil
+from abc import abstractmethod
+from collections.abc import Callable, Collection, Mapping
+from functools import partial
+from operator import attrgetter
+from typing import Any, Final, TypeVar
+
+from lakeshore.errors import PlaneUnavailable
+from lakeshore.planes.blobs import free_bytes
+from lakeshore.planes.contract import LONGEST_SPAN
+from lakeshore.planes.space import DROPPED_TAG, KEEP_TAG, JobSize, Removal, Space
+from lakeshore.planes.store import checkpoints
+from lakeshore.planes.store.base import StoreBase
+from lakeshore.planes.store.engine import Row, Transaction
+from lakeshore.planes.store.superseded import superseded_jobs
+from lakeshore.states import TERMINAL
+
+T = TypeVar("T")
+Job = TypeVar("Job")
+_FULL_BYTES: Final = 1024 * 1024
+_CANDIDATES: Final = 3
+"""How many jobs are measured for each one that is listed as large."""
+_LEAST_LISTED_BYTES: Final = 100 * 1024
+
+
+class SpaceStore(StoreBase):
+    """The methods of a plane that show and free its space."""
+
+    _prune_batch = 100
+    """The number of jobs deleted per transaction, so that other writers are not blocked for long."""
+
+    @abstractmethod
+    def _prune_rows(self, tx: Transaction, rows: list[Row], cut: float) -> int:
+        """Delete those of the jobs that finished before `cut` and that nothing protects, and count them."""
+
+    def _space(self, n_jobs: int) -> Space:
+        return self.space_with_files(n_jobs, {})
+
+    def space_with_files(self, n_jobs: int, files: Mapping[str, JobSize]) -> Space:
+        """Return `space`, and add the `files` that a server stores to the size of each job."""
+        large = self._read(lambda tx: tx.rows("content_bytes", {}))[0]
+        database = self._read(lambda tx: tx.rows("database_bytes", {}))[0]
+        size_bytes = int(database.n + large.n - (large.in_rows if database.has_pieces else 0))
+        space = Space(size_bytes, int(large.n), None, None, self._largest(n_jobs, files) if n_jobs else [])
+        root = self._content_root()
+        if root is not None:
+            with contextlib.suppress(OSError):
+                disk = shutil.disk_usage(root if root.exists() else root.parent)
+                return space._replace(free_bytes=disk.free, disk_bytes=disk.total)
+        return space
+
+    def _largest(self, n_jobs: int, files: Mapping[str, JobSize]) -> list[JobSize]:
+        by_size = attrgetter("size_bytes", "own_bytes", "id")
+        params = {"ns": self._ns, "n": _CANDIDATES * n_jobs}
+        ids = {row.id for row in self._read(lambda tx: tx.rows("large_jobs", params))}
+        ids |= {job.id for job in heapq.nlargest(_CANDIDATES * n_jobs, files.values(), key=by_size)}
+        jobs = []
+        for id in ids:
+            sizes = self._of_jobs("listed_sizes", [id])[0]
+            its_files = files.get(id, JobSize(id, 0, 0))
+            size_bytes = int(sizes.row_bytes + sizes.used_bytes) + its_files.size_bytes
+            own_bytes = int(sizes.row_bytes + sizes.own_bytes) + its_files.own_bytes
+            if sizes.n_jobs and size_bytes >= _LEAST_LISTED_BYTES:
+                jobs.append(JobSize(id, size_bytes, own_bytes))
+        return heapq.nlargest(n_jobs, jobs, key=by_size)
+
+    def _prunable(self, older_than: float, states: list[str]) -> Removal:
+        params = {"ns": self._ns, "cut": self._now() - older_than, "states": ",".join(states)}
+        sizes = self._read(lambda tx: tx.rows("prunable_sizes", params))[0]
+        unused = self._read(lambda tx: tx.rows("unused_bytes", params))[0]
+        return Removal(sizes.n_jobs, int(sizes.row_bytes + sizes.own_bytes + unused.n), {})
+
+    def _delete(self, ids: list[str], dry_run: bool) -> Removal:
+        rows = self._of_jobs("listed_obstacles", ids)
+        refused = _obstacles(rows)
+        chosen = [row.id for row in rows if row.id not in refused]
+        sizes = self._of_jobs("listed_sizes", chosen)[0]
+        removal = Removal(len(chosen), int(sizes.row_bytes + sizes.own_bytes), refused)
+        if dry_run or not chosen:
+            return removal
+        with self._freeing_space():
+            for obstacles in self._in_batches(chosen, self._delete_rows):
+                refused |= obstacles
+            self.content_store.prune()
+        return removal._replace(n_jobs=len(rows) - len(refused))
+
+    def _delete_rows(self, ids: list[str], tx: Transaction) -> dict[str, str]:
+        """Delete jobs, and return the obstacles of those that have been requeued or protected meanwhile."""
+        rows = tx.rows("listed_obstacles", self._listing(ids))
+        self._prune_rows(tx, rows, self._now() + LONGEST_SPAN)  # the clock may have been set back
+        return _obstacles(tx.rows("listed_obstacles", self._listing(ids)))
+
+    def _drop_superseded(self, dry_run: bool) -> Removal:
+        if not dry_run:
+            with self._freeing_space():
+                self.content_store.prune()  # so that kernels that have died no longer keep their variables
+        rows = self._of_jobs("listed_obstacles", self._read(partial(superseded_jobs, ns=self._ns)))
+        unprotected = [row.id for row in rows if _obstacle(row) is None]
+        # A job stays whole if all of its data is needed elsewhere, since nothing would be gained.
+        chosen = [row.id for row in self._of_jobs("listed_owners", unprotected)]
+        freed_bytes = int(self._of_jobs("listed_sizes", chosen)[0].own_bytes)
+        if chosen and not dry_run:
+            with self._freeing_space():
+                self._in_batches(chosen, self._drop_variables)
+                self.content_store.prune()
+        return Removal(len(chosen), freed_bytes, {})
+
+    def _drop_variables(self, ids: list[str], tx: Transaction) -> None:
+        for id in sorted(ids):
+            tx.rows("needed", {"ns": self._ns, "id": id})  # on PostgreSQL, this keeps a requeue waiting
+        for row in tx.rows("listed_obstacles", self._listing(ids)):
+            if _obstacle(row) is None:
+                tx.rows("add_tag", {"ns": self._ns, "seq": row.seq, "name": DROPPED_TAG})
+                checkpoints.drop(tx, self._ns, row.id)
+                tx.rows("drop_job_uses", {"ns": self._ns, "id": row.id})
+
+    def _delete_unknown_files(self, older_than: float, dry_run: bool, quick: bool) -> int:
+        if dry_run:
+            return sum(self.content_store.unknown_files(older_than).values())
+        with self._freeing_space():
+            return self.content_store.delete_unknown_files(older_than)
+
+    def _listing(self, ids: Collection[str]) -> dict[str, Any]:
+        return {"ns": self._ns, "ids": json.dumps(list(ids))}
+
+    def _of_jobs(self, statement: str, ids: Collection[str]) -> list[Row]:
+        return self._read(lambda tx: tx.rows(statement, self._listing(ids)))
+
+    def _in_batches(self, jobs: list[Job], delete: Callable[[list[Job], Transaction], T]) -> list[T]:
+        """Call `delete` in one transaction for each batch of jobs. A full disk makes the batches smaller."""
+        results = []
+        most = self._prune_batch
+        done = 0
+        while batch := jobs[done : done + most]:
+            try:
+                results.append(self._write(partial(delete, batch)))
+                done += len(batch)
+            except PlaneUnavailable:
+                root = self._content_root()
+                if len(batch) == 1 or root is None or free_bytes(root.parent) > _FULL_BYTES:
+                    raise
+                most = len(batch) // 2
+                self.content_store.prune()  # frees the files of the earlier batches
+        return results
+
+
+def _obstacles(rows: list[Row]) -> dict[str, str]:
+    reasons = {row.id: _obstacle(row) for row in rows}
+    return {id: reason for id, reason in reasons.items() if reason is not None}
+
+
+def _obstacle(row: Row) -> str | None:
+    """Return why a row of the statement ``listed_obstacles`` must not be deleted, or None."""
+    if row.state not in TERMINAL:
+        return f"is {row.state}. Cancel it first, or wait until it has finished."
+    if row.waiter is not None:
+        return f"is needed by job {row.waiter}, which has not finished. Wait for that job, or cancel it."
+    if row.is_kept:
+        return f"has the tag {KEEP_TAG}. Remove the tag first."
+    return None

@@ -1,0 +1,56 @@
+"""Compare the user's modules as an earlier job got them with those of the present cell."""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+from typing import Any
+
+from lakeshore.cells.module_origins import origin_of
+from lakeshore.cells.picklers import probe
+from lakeshore.cells.request import Cell, has_module_places
+from lakeshore.cells.table import Table
+from lakeshore.reuse.stale_files import Differences
+from lakeshore.wire.parcel_records import Kind, label_of
+
+
+def compare_modules(theirs: Cell, cell: Cell, found: Differences) -> None:
+    """Add the modules whose source differs to `found`. One that only one kernel has loaded is no change."""
+    old = theirs["identity"]
+    new = cell["identity"]
+    if has_module_places(theirs):
+        found.changed += _differing("the module", old["used_modules"], new["used_modules"])
+        found.unsure += _differing("the set-up code of the module", old["set_ups"], new["set_ups"])
+        return
+    found.changed += _differing("the module", old["modules"], new["modules"])
+    # An earlier release has sent only some kinds of changes.
+    found.unsure += [f"the module {name}" for name in new["used_modules"] if origin_of(name).has_changed()]
+
+
+def _differing(label: str, old: dict[str, bytes], new: dict[str, bytes]) -> list[str]:
+    return [f"{label} {name}" for name in sorted(old.keys() & new.keys()) if old[name] != new[name]]
+
+
+def comparable_with(theirs: Cell, cell: Cell, namespace: dict[str, Any]) -> Cell:
+    """Return a cell with the digests of variables that the release of an earlier job would have computed."""
+    if has_module_places(theirs) or not cell["identity"]["used_modules"]:
+        return cell
+    old = theirs["identity"]["variables"]
+    table = Table(namespace, shares_files=cell["machine"] is not None)
+    table.has_module_places = False
+    variables = {}
+    for name, now in cell["identity"]["variables"].items():
+        is_module = Kind.MODULE.includes(name)
+        if is_module and name not in old:  # it has sent fewer modules
+            continue
+        variables[name] = now.copy()
+        if name in old and old[name]["content"] != now["content"] and "held" not in now:
+            with contextlib.suppress(Exception):  # a user's object may raise anything
+                value = sys.modules[label_of(name)] if is_module else namespace[name]
+                variables[name]["content"] = probe(value, table).digest
+    comparable = cell.copy()
+    comparable["identity"] = cell["identity"].copy()
+    comparable["identity"]["variables"] = variables
+    # The shapes of the records cover the parts of modules, so they would always differ.
+    comparable["records"] = theirs["records"]
+    return comparable

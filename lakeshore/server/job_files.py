@@ -1,0 +1,90 @@
+"""The files that a server stores, by job: their sizes, and their immediate removal."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import time
+from collections import defaultdict
+from collections.abc import Set
+from functools import cached_property
+from typing import Final, NamedTuple
+
+from lakeshore.planes.files import JOBS, job_of
+from lakeshore.planes.space import JobSize
+from lakeshore.server.blobs import BlobStore, ObjectKey
+
+_LINK_SECONDS: Final = 60.0
+"""The longest time between the touch of a content and the write of a new key that refers to it."""
+
+
+class _File(NamedTuple):
+    """A key, the job that it belongs to if there is one, and the time at which it was written."""
+
+    key: ObjectKey
+    job: str | None
+    at: float
+
+
+class JobFiles:
+    """A listing of the files of one namespace, which is empty if `blobs` is None. Its methods block."""
+
+    def __init__(self, blobs: BlobStore | None, ns: str) -> None:
+        self._blobs = blobs
+        self._listed_at = time.time()
+        self._by_digest = defaultdict[str, list[_File]](list)
+        self._size_of: dict[str, int] = {}
+        if blobs is None:
+            return
+        folder = f"{ObjectKey(ns, '', '').folder}/keys"
+        for name in blobs.names(folder):
+            with contextlib.suppress(FileNotFoundError):  # it was removed meanwhile
+                record = json.loads(blobs.read(f"{folder}/{name}"))
+                key = ObjectKey(ns, record["storage"], record["key"])
+                job = job_of(key.name) if key.storage == JOBS else None
+                self._by_digest[record["digest"]].append(_File(key, job, record["at"]))
+                self._size_of[record["digest"]] = record["size"]
+
+    @property
+    def size_bytes(self) -> int:
+        """The size of all files. Equal files are stored once."""
+        return sum(self._size_of.values())
+
+    @cached_property
+    def sizes(self) -> dict[str, JobSize]:
+        """The size of each job's files, by id."""
+        sizes: dict[str, JobSize] = {}
+        for digest, files in self._by_digest.items():
+            owners = {file.job for file in files}
+            size_bytes = self._size_of[digest]
+            own_bytes = size_bytes if len(owners) == 1 else 0
+            for id in filter(None, owners):
+                known = sizes.get(id, JobSize(id, 0, 0))
+                sizes[id] = JobSize(id, known.size_bytes + size_bytes, known.own_bytes + own_bytes)
+        return sizes
+
+    def written_before(self, moment: float) -> set[str]:
+        """Return the jobs that have written all of their files before a time."""
+        later = {file.job for files in self._by_digest.values() for file in files if file.at > moment}
+        return {id for id in self.sizes if id not in later}
+
+    def freed_by(self, ids: Set[str]) -> int:
+        """Return the size of the files that only these jobs have."""
+        return sum(self._size_of[digest] for digest in self._only_of(ids))
+
+    def _only_of(self, ids: Set[str]) -> list[str]:
+        return [digest for digest, files in self._by_digest.items() if all(file.job in ids for file in files)]
+
+    def remove(self, ids: Set[str]) -> None:
+        """Remove the keys of deleted jobs, and the content that no other key refers to."""
+        if self._blobs is None:
+            return
+        for files in self._by_digest.values():
+            for file in files:
+                if file.job in ids:
+                    self._blobs.remove(file.key.record, 0.0)
+        for digest in self._only_of(ids):
+            last = max(self._by_digest[digest], key=lambda file: file.at)
+            # A content that was touched after its last key may have a new key that this listing lacks.
+            since = max(last.at, self._listed_at - _LINK_SECONDS)
+            self._blobs.remove(last.key.content(digest), time.time() - since)

@@ -1,0 +1,203 @@
+"""The routes that show and free the space of a store, including the files that the server stores for jobs."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import time
+from collections.abc import Callable
+from typing import Any, Final
+
+from lakeshore.errors import PlaneUnavailable
+from lakeshore.operations.space import N_LARGEST
+from lakeshore.planes import protocol
+from lakeshore.planes.space import Removal, Space
+from lakeshore.server.cache import QueryCache
+from lakeshore.server.context import PRODUCERS, WORKERS, Call, ServerContext
+from lakeshore.server.fields import Fields, choice, flag, invocation_id, nested, seconds, several, whole
+from lakeshore.server.files import FileRoutes
+from lakeshore.server.job_files import JobFiles
+from lakeshore.server.namespaces import COUNT_SHARE, NamespaceStore
+from lakeshore.server.openapi import ApiRoute, content_of
+from lakeshore.states import TERMINAL
+
+_QUICK_SECONDS: Final = 0.05
+"""A measurement that takes longer than this is cached."""
+_PATIENCE_SECONDS: Final = 1.5
+"""How long a report of the space waits for the listing of files, before it leaves the files out."""
+_LISTING_SECONDS: Final = 3600.0
+"""How long the listing of an object store may take."""
+_AGE: Final = seconds("Only jobs that finished at least this many seconds ago.")
+_STATES: Final = several(choice(sorted(TERMINAL)), "Only jobs in these states.", default=sorted(TERMINAL))
+_DRY_RUN: Final = flag("Whether to only report what would be deleted.", default=False)
+PRUNE: Final = Fields(
+    older_than=_AGE,
+    states=_STATES,
+    limit=whole("Maximum number of jobs to delete.", 0, 2**64 - 1, default=None),
+)
+PRUNABLE: Final = Fields(older_than=_AGE, states=_STATES)
+DELETE: Final = Fields(ids=several(invocation_id(), "The jobs to delete."), dry_run=_DRY_RUN)
+SUPERSEDED: Final = Fields(dry_run=_DRY_RUN)
+UNKNOWN_FILES: Final = Fields(
+    older_than=seconds("Only files that were written at least this many seconds ago."),
+    dry_run=_DRY_RUN,
+    quick=flag("Whether to leave out an object store, which is slow to list.", default=False),
+)
+SPACE: Final = Fields(n_jobs=whole("How many of the largest jobs to list.", 0, 100, default=5))
+
+
+class SpaceRoutes:
+    """The handlers of the routes for space."""
+
+    def __init__(self, context: ServerContext, files: FileRoutes) -> None:
+        self._context = context
+        self._files = files
+        self._shown: dict[str, QueryCache[Space]] = {}
+        self._listings: dict[str, QueryCache[JobFiles]] = {}
+
+    def routes(self) -> list[ApiRoute]:
+        """Return the routes."""
+        route = self._context.route
+        counted = content_of(count=whole())
+        removal = content_of(n_jobs=whole(), freed_bytes=whole(), refused=nested(Fields()))
+        space = content_of(
+            size_bytes=whole(),
+            large_bytes=whole(),
+            free_bytes=whole(default=None),
+            disk_bytes=whole(default=None),
+            largest=several(nested(Fields(id=invocation_id(), size_bytes=whole(), own_bytes=whole()))),
+        )
+        return [
+            route(protocol.SPACE, self.space, body=SPACE, answers=space),
+            route(protocol.PRUNE, self.prune, PRODUCERS | WORKERS, body=PRUNE, answers=counted),
+            route(protocol.PRUNABLE, self.prunable, PRODUCERS | WORKERS, body=PRUNABLE, answers=removal),
+            route(protocol.DELETE, self.delete, PRODUCERS, body=DELETE, answers=removal, payload=True),
+            route(protocol.SUPERSEDED, self.drop_superseded, PRODUCERS, body=SUPERSEDED, answers=removal),
+            route(
+                protocol.UNKNOWN_FILES, self.delete_unknown, PRODUCERS, body=UNKNOWN_FILES, answers=removal
+            ),
+        ]
+
+    async def space(self, call: Call) -> dict[str, Any]:
+        """Return the size of the store, the free space of its disk, and the namespace's largest jobs."""
+        space = await self._context.read(self._measure, call.plane, call.ns, call.body["n_jobs"])
+        return space.to_data()
+
+    def shown(self, plane: NamespaceStore, ns: str) -> Space:
+        """Return the space for the web page, which asks every few seconds. Blocks."""
+        if ns not in self._shown:
+            self._shown[ns] = QueryCache(
+                functools.partial(self._measure, plane, ns, N_LARGEST), _cached_seconds
+            )
+        return self._shown[ns].get().value
+
+    def _measure(self, plane: NamespaceStore, ns: str, n_jobs: int) -> Space:
+        """Return the space of a namespace, including its files. Blocks."""
+        if ns not in self._listings:
+            self._listings[ns] = QueryCache(functools.partial(self._list, ns), _cached_seconds)
+        files = JobFiles(None, ns)
+        with contextlib.suppress(PlaneUnavailable):
+            files = self._listings[ns].get(_PATIENCE_SECONDS).value
+        space = plane.space_with_files(n_jobs, files.sizes)
+        return space._replace(
+            size_bytes=space.size_bytes + files.size_bytes, large_bytes=space.large_bytes + files.size_bytes
+        )
+
+    async def prune(self, call: Call) -> dict[str, Any]:
+        """Delete old finished jobs."""
+        known = await self._jobs_with_files(call)
+        count = await self._context.write(call.plane.prune, **call.body)
+        if count:
+            await self._in_storage(lambda: self._list(call.ns).remove(_absent(call.plane, known)))
+            await self._context.write(call.plane.compact)
+        return {"count": count}
+
+    async def _jobs_with_files(self, call: Call) -> set[str]:
+        """Return the existing jobs that have files. Other files may belong to a replaced database."""
+        known: set[str] = set()
+
+        def find() -> None:
+            ids = set(self._list(call.ns).sizes)
+            known.update(ids - _absent(call.plane, ids))
+
+        await self._in_storage(find)
+        return known
+
+    async def prunable(self, call: Call) -> dict[str, Any]:
+        """Return the number of jobs that a prune would delete, and the bytes that it would free."""
+        plane = call.plane
+        removal = await self._context.read(plane.prunable, call.body["older_than"], call.body["states"])
+        before = time.time() - call.body["older_than"]
+
+        def is_old(id: str) -> bool:
+            row = plane.listed(id)
+            return row is not None and row["state"] in call.body["states"] and row["finished_at"] <= before
+
+        def measure_files() -> int:
+            files = self._list(call.ns)
+            old = set(filter(is_old, files.sizes))
+            return files.freed_by(old - plane.delete(old, dry_run=True).refused.keys())
+
+        return _with_files(removal, await self._in_storage(measure_files))
+
+    async def delete(self, call: Call) -> dict[str, Any]:
+        """Delete finished jobs by id. Ids that do not exist are ignored."""
+        is_dry_run = call.body["dry_run"]
+        known = await self._jobs_with_files(call)
+        removal = await self._context.write(call.plane.delete, call.body["ids"], dry_run=is_dry_run)
+        ids = known.intersection(call.body["ids"]) - removal.refused.keys()
+
+        def free_files() -> int:
+            files = self._list(call.ns)
+            if not is_dry_run:
+                files.remove(_absent(call.plane, ids))
+            return files.freed_by(ids)
+
+        file_bytes = await self._in_storage(free_files)
+        if removal.n_jobs and not is_dry_run:
+            await self._context.write(call.plane.compact)
+        return _with_files(removal, file_bytes)
+
+    async def drop_superseded(self, call: Call) -> dict[str, Any]:
+        """Delete the large variables of the cells that have run again since."""
+        removal = await self._context.write(call.plane.drop_superseded, dry_run=call.body["dry_run"])
+        return removal._asdict()
+
+    async def delete_unknown(self, call: Call) -> dict[str, Any]:
+        """Delete the large data and the files of jobs that the database does not list."""
+        older_than = call.body["older_than"]
+        is_dry_run = call.body["dry_run"]
+
+        def free_files() -> int:
+            files = JobFiles(self._files.blobs(is_local_only=call.body["quick"]), call.ns)
+            ids = _absent(call.plane, files.written_before(time.time() - older_than))
+            if not is_dry_run:
+                files.remove(ids)
+            return files.freed_by(ids)
+
+        file_bytes = await self._context.use_storage(free_files, more_seconds=_LISTING_SECONDS)
+        n_bytes = await self._context.write(call.plane.delete_unknown_files, older_than, dry_run=is_dry_run)
+        return Removal(0, n_bytes + file_bytes, {})._asdict()
+
+    def _list(self, ns: str) -> JobFiles:
+        with contextlib.suppress(OSError, ValueError):  # jobs do not depend on the storage of files
+            return JobFiles(self._files.blobs(is_local_only=True), ns)
+        return JobFiles(None, ns)
+
+    async def _in_storage(self, work: Callable[[], int | None]) -> int:
+        """Return the bytes that `work` reports, or 0 if it fails. The daily sweep makes up for a failure."""
+        with contextlib.suppress(PlaneUnavailable, OSError):
+            return await self._context.use_storage(work) or 0
+        return 0
+
+
+def _absent(plane: NamespaceStore, ids: set[str]) -> set[str]:
+    return {id for id in ids if plane.row_of(id) is None}
+
+
+def _cached_seconds(value: object, took: float) -> float:
+    return 0.0 if took < _QUICK_SECONDS else COUNT_SHARE * took
+
+
+def _with_files(removal: Removal, file_bytes: int) -> dict[str, Any]:
+    return removal._replace(freed_bytes=removal.freed_bytes + file_bytes)._asdict()

@@ -1,0 +1,53 @@
+"""Find the strings that may be paths in a configuration file, a shell script or a list of files."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+from typing import Final
+
+MOST_EXAMINED: Final = 100
+"""More files than this, in a directory or named one by one, are taken for data, which is not examined."""
+_MOST_BYTES: Final = 256 * 1024
+_MOST_PATHS: Final = 5000
+_CONFIGURATIONS: Final = (".json", ".yaml", ".yml", ".toml", ".ini", ".cfg", ".conf", ".gin", ".env", ".sh")
+_VALUE: Final = re.compile(
+    r"""
+    (?: "(?P<double>[^"\n]++)" | '(?P<single>[^'\n]++)' | (?P<bare>[\w./~*+@-]++) )
+    (?P<of_key> [ \t]*+[:=] )?
+    """,
+    re.VERBOSE,
+)
+_COMMENT: Final = re.compile(r"(?:^|\s)#.*")
+_PATH: Final = re.compile(r"[\w./~*+@-]++")
+_LIKE_PATH: Final = re.compile(r"\w/|/\w|\.[^\W\d]")
+
+
+def is_configuration(name: str) -> bool:
+    """Return whether a file's values may be paths even if they are single words."""
+    return name.endswith(_CONFIGURATIONS)
+
+
+def paths_in(path: Path) -> set[str]:
+    """Return the strings in a small text file that may be paths."""
+    try:
+        if path.stat().st_size > _MOST_BYTES:
+            return set()
+        text = path.read_text("utf-8")
+    except (OSError, UnicodeError):
+        return set()
+    if not is_configuration(path.name):
+        # Such a file may be anybody's text, so it cannot ask for anything above the job's directory.
+        inside = (word for word in paths_among_words(text) if ".." not in word)
+        return set(sorted(inside)[:_MOST_PATHS])
+    values = set()
+    for match in _VALUE.finditer(_COMMENT.sub("", text)):
+        value = match["double"] or match["single"] or match["bare"]
+        if not match["of_key"] and value.isprintable():
+            values.add(value)
+    return set(sorted(values)[:_MOST_PATHS])
+
+
+def paths_among_words(text: str) -> set[str]:
+    """Return the words of any text that have a slash or an extension."""
+    return {word.rstrip(".") for word in _PATH.findall(text) if _LIKE_PATH.search(word)}

@@ -1,0 +1,292 @@
+"""Move the absolute paths in a job's values to the host, and those in its results back.
+
+Containers and objects are changed in place. A value that the job leaves alone gets its very original back,
+so the move is no change of the job's.
+"""
+
+from __future__ import annotations
+
+import ast
+import contextlib
+import functools
+import operator
+import os
+import sys
+from collections import defaultdict, deque
+from collections.abc import Callable, Collection, Iterator
+from itertools import islice
+from pathlib import PurePath
+from types import CodeType, FunctionType, MemberDescriptorType, MethodType, ModuleType
+from typing import Any, Final
+
+from lakeshore.analysis.constants import with_constants
+from lakeshore.analysis.modules import (
+    is_own,
+    is_users_definition,
+    loaded_class,
+    loaded_own_modules,
+    namespace_of,
+)
+from lakeshore.analysis.primitives import ATOMS
+from lakeshore.shipping.manifest import MOST_FILES
+from lakeshore.shipping.moved_paths import Move, moved, relocate
+
+_MOST_OBJECTS: Final = 100_000
+_MOST_ITEMS: Final = 500_000
+"""The limits of a walk. A path beyond them stays as it is, and its use fails with an explanation."""
+_WITHOUT_PATHS: Final = ATOMS - {str}
+_OF_THE_PROCESS: Final = (
+    "logging.",
+    "IPython.",
+    "ipykernel.",
+    "lakeshore.",
+    "threading.",
+    "importlib.",
+    "os.",
+)
+"""Packages whose instances lead to the state of the whole process."""
+
+
+class MovedValues:
+    """Moves values in both directions for one job."""
+
+    def __init__(self, move: Move) -> None:
+        self._move = move
+        self._originals: dict[int, tuple[object, object]] = {}
+        """The original of each moved value by its `id`, with the value, so that the `id` is not reused."""
+
+    @property
+    def has_moved(self) -> bool:
+        """Whether `to_host` has found a path."""
+        return bool(self._originals)
+
+    def to_host(self, value: Any) -> Any:
+        """Return a value with the paths of the host."""
+        return _Walk(self._text_to_host, self._originals, is_return=False).through(value)
+
+    def _text_to_host(self, text: str) -> str | None:
+        changed = self._move.to_host(text)
+        is_hosts = self._move.to_submitter(text) != text  # the user has written it, so it must stay
+        return changed if is_hosts or changed != text else None
+
+    def to_submitter(self, value: Any) -> Any:
+        """Return a value with the paths of the submitter's machine."""
+        return _Walk(self._text_to_submitter, self._originals, is_return=True).through(value)
+
+    def _text_to_submitter(self, text: str) -> str | None:
+        changed = self._move.to_submitter(text)
+        return changed if changed != text else None
+
+
+MoveBack = Callable[[Any], Any]
+MoveCall = Callable[[object], MoveBack]
+
+
+def move_call(call: object, *, modules: Collection[str], move: Move) -> MoveBack:
+    """Move the paths in a job's function and arguments in place. Return what moves its result back."""
+    relocate(call, modules, move)
+    values = MovedValues(move)
+    if move.old != move.new:
+        values.to_host(call)
+    # A call that got no path from its submitter returns those of the host as they are.
+    return values.to_submitter if values.has_moved else lambda result: result
+
+
+class _Walk:
+    """One pass through a value. `convert` returns a string's replacement, or None if it has no path."""
+
+    def __init__(
+        self,
+        convert: Callable[[str], str | None],
+        originals: dict[int, tuple[object, object]],
+        *,
+        is_return: bool,
+    ) -> None:
+        self._convert = convert
+        self._originals = originals
+        self._is_return = is_return
+        self._waiting: deque[Any] = deque()
+        self._n_items_left = _MOST_ITEMS
+        self._seen: dict[int, object] = {}
+
+    def through(self, value: Any) -> Any:
+        result = self._replacement(value)
+        while self._waiting:
+            with contextlib.suppress(Exception):  # a user's object may raise anything
+                self._enter(self._waiting.popleft())
+        return result
+
+    def _replacement(self, value: Any) -> Any:
+        """Return what replaces an immutable value. Any other is entered later."""
+        kind = type(value)
+        if kind in _WITHOUT_PATHS or (kind is str and os.sep not in value):
+            return value
+        if self._is_return and id(value) in self._originals:
+            original = self._originals[id(value)][1]
+            if issubclass(kind, tuple):  # it may also contain mutable values
+                self._rebuilt(value, kind)
+            return original
+        if kind is str or issubclass(kind, (PurePath, tuple, frozenset, CodeType)):
+            try:
+                new = self._rebuilt(value, kind)
+            except Exception:  # noqa: BLE001 - a subclass may have another constructor
+                return value
+            if new is not None and not self._is_return:
+                self._originals[id(new)] = (new, value)
+            return value if new is None else new
+        if id(value) not in self._seen and len(self._seen) < _MOST_OBJECTS:
+            self._seen[id(value)] = value
+            self._waiting.append(value)
+        return value
+
+    def _rebuilt(self, value: Any, kind: Any) -> Any:
+        if kind is str:
+            return self._convert(value)
+        if issubclass(kind, PurePath):
+            text = self._convert(str(value))
+            return None if text is None else kind(text)
+        if kind is CodeType:
+            return with_constants(value, self._changed)
+        items = self._changed(value)
+        return items and getattr(kind, "_make", kind)(items)
+
+    def _changed(self, items: Any) -> list[Any] | None:
+        """Return the replacements of all items, or None if there is none."""
+        old = list(islice(items, MOST_FILES + 1))
+        if len(old) > min(MOST_FILES, self._n_items_left):
+            return None
+        kinds = set(map(type, old)) - _WITHOUT_PATHS
+        if not kinds or (kinds == {str} and not any(os.sep in item for item in old if type(item) is str)):
+            return None
+        self._n_items_left -= len(old)
+        new = list(map(self._replacement, old))
+        return new if any(map(operator.is_not, old, new)) else None
+
+    def _enter(self, obj: Any) -> None:
+        kind = type(obj)
+        if issubclass(kind, ModuleType):
+            return
+        if issubclass(kind, type):
+            if is_users_definition(obj):
+                self._enter_attributes(vars(obj), functools.partial(setattr, obj))
+        elif kind is FunctionType:
+            self._enter_function(obj)
+        elif kind in (MethodType, staticmethod, classmethod):
+            self._replacement(obj.__func__)
+        elif kind is loaded_class("numpy", "ndarray"):
+            self._enter_array(obj)
+        elif kind in (loaded_class("pandas", "DataFrame"), loaded_class("pandas", "Series")):
+            self._enter_table(obj)
+        elif not f"{kind.__module__}.".startswith(_OF_THE_PROCESS):
+            self._enter_container(obj, kind)
+            self._replacement(kind)
+            slots = (each for each in vars(kind).values() if type(each) is MemberDescriptorType)
+            if is_users_definition(kind):
+                attributes = {slot.__name__: getattr(obj, slot.__name__, None) for slot in slots}
+                self._enter_attributes(attributes, functools.partial(object.__setattr__, obj))
+            if kind.__dictoffset__:
+                self._replacement(object.__getattribute__(obj, "__dict__"))
+
+    def _enter_container(self, obj: Any, kind: type) -> None:
+        if issubclass(kind, list):
+            if items := self._changed(list.__iter__(obj)):
+                list.__setitem__(obj, slice(None), items)
+        elif kind is set:
+            if items := self._changed(obj):
+                obj.clear()
+                obj.update(items)
+        elif issubclass(kind, dict) and dict.__contains__(obj, "__builtins__"):  # the globals of some code
+            if dict.get(obj, "__name__") == "__main__" or is_own(sys.modules.get(obj.get("__name__"))):
+                self._enter_attributes(obj, obj.__setitem__)
+        elif issubclass(kind, dict):
+            if values := self._changed(dict.values(obj)):
+                dict.update(obj, zip(list(dict.keys(obj)), values, strict=True))
+            if kind in (dict, defaultdict) and (keys := self._changed(obj)):
+                pairs = list(zip(keys, obj.values(), strict=True))
+                obj.clear()
+                obj.update(pairs)
+
+    def _enter_attributes(self, attributes: Any, assign: Callable[[str, Any], object]) -> None:
+        for name, value in list(attributes.items()):
+            if not name.startswith("__") or type(value) is FunctionType:
+                new = self._replacement(value)
+                if new is not value:
+                    assign(name, new)
+
+    def _enter_function(self, function: Any) -> None:
+        if is_users_definition(function):
+            # The functions of an imported module keep their code, which `moved_code` has moved.
+            if not is_own(sys.modules.get(function.__globals__.get("__name__"))):
+                function.__code__ = self._replacement(function.__code__)
+                self._replacement(function.__globals__)
+            function.__defaults__ = self._replacement(function.__defaults__)
+            self._replacement(function.__kwdefaults__)
+            for cell in function.__closure__ or ():
+                cell.cell_contents = self._replacement(cell.cell_contents)
+
+    def _enter_array(self, array: Any) -> None:
+        if array.dtype.kind == "O" and array.ndim == 1 and (items := self._changed(array)):
+            for index, item in enumerate(items):
+                array[index] = item
+
+    def _enter_table(self, table: Any) -> None:
+        """Move the columns that start with a path."""
+        if table.ndim == 1:
+            if items := self._column(table):
+                table.iloc[:] = items
+            return
+        for index, dtype in enumerate(table.dtypes):
+            if dtype.kind == "O" and (items := self._column(table.iloc[:, index])):
+                table.iloc[:, index] = items
+
+    def _column(self, column: Any) -> list[Any] | None:
+        if column.dtype.kind != "O" or self._changed(column.iloc[:10]) is None:
+            return None
+        return self._changed(column)
+
+
+def moved_code(code: CodeType) -> CodeType:
+    """Return code whose literals have the paths of the running job's host, if it is on one."""
+    move = moved.get()
+    if move is None:
+        return code
+    result: CodeType = MovedValues(move).to_host(code)
+    return result
+
+
+class _MovedLiterals(ast.NodeTransformer):
+    def __init__(self, move: Move) -> None:
+        self._move = move
+
+    def visit_Constant(self, node: ast.Constant) -> ast.Constant:
+        if type(node.value) is str:
+            node.value = self._move.to_host(node.value)
+        return node
+
+
+@contextlib.contextmanager
+def with_paths_of_host(shell: Any) -> Iterator[None]:
+    """Move the paths in a shell's variables, the user's modules, the environment and the shell's code."""
+    move = moved.get()
+    if move is None or move.old == move.new:
+        yield
+        return
+    values = MovedValues(move)
+    literals = _MovedLiterals(move)
+    modules = [sys.modules[name] for name in loaded_own_modules()]
+    namespaces = [shell.user_ns, *map(namespace_of, modules)]
+    values.to_host(namespaces)
+    environment = {name: text for name, text in os.environ.items() if move.to_host(text) != text}
+    os.environ.update({name: move.to_host(text) for name, text in environment.items()})
+    before = dict(os.environ)
+    shell.ast_transformers.append(literals)
+    try:
+        yield
+    finally:
+        shell.ast_transformers.remove(literals)
+        values.to_submitter([shell.values, *namespaces])
+        for name, text in list(os.environ.items()):
+            if text != before.get(name):
+                os.environ[name] = move.to_submitter(text)
+            elif name in environment:
+                os.environ[name] = environment[name]

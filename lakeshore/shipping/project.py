@@ -1,0 +1,179 @@
+"""List the files of a project that a job does not name.
+
+A job may compute a path, or leave it to a program. The small files therefore go with it, and the names of the
+others. If it uses one of those, `lakeshore.shipping.unsent_files` stops it, and its next job gets the file.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import posixpath
+from collections import deque
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+from itertools import islice
+from pathlib import Path
+from typing import Final
+
+from lakeshore.shipping.hidden import CLUTTER, HiddenFiles, is_hidden
+from lakeshore.shipping.manifest import MOST_FILES, ListedFile
+from lakeshore.shipping.private_files import may_be_credential
+
+_MOST_ENTRIES: Final = 2000
+"""The limit for the listing. Each entry costs every job some time on the host."""
+_FILE_BYTES: Final = 8 * 1024 * 1024
+_TOTAL_BYTES: Final = 32 * 1024 * 1024
+"""The limits for the files that are sent although the job does not name them."""
+_OF_TOOLS: Final = frozenset({"node_modules", *CLUTTER})
+_IN_ENVIRONMENTS: Final = ("pyvenv.cfg", "conda-meta")
+
+
+@dataclass(slots=True)
+class Wanted:
+    """What the jobs of some code have lacked.
+
+    Attributes
+    ----------
+    paths : set of str
+        The files and directories to send as if the code named them.
+    folders : set of str
+        The directories to list in full.
+    uploads : set of str
+        The files to upload even if the host seems to have them.
+    """
+
+    paths: set[str] = field(default_factory=set)
+    folders: set[str] = field(default_factory=set)
+    uploads: set[str] = field(default_factory=set)
+
+    def add(self, missing: Iterable[str]) -> bool:
+        """Add the paths that a job has lacked. Return whether the next job gets more than that one."""
+        n_before = len(self.paths) + len(self.folders) + len(self.uploads)
+        for name in missing:
+            if name.endswith("/"):  # the job has listed it, or looked for a path in it
+                self.folders.add(name.rstrip("/"))
+            elif not may_be_credential(name):
+                self.paths |= {name, *self._with_others(name)}
+                self.uploads.add(name)
+        return len(self.paths) + len(self.folders) + len(self.uploads) > n_before
+
+    def needs_all_of(self, folder: str) -> bool:
+        """Return whether the jobs seem to go through a directory, rather than pick one of its files."""
+        inside = f"{folder}/"
+        is_listed = any(f"{name}/".startswith(inside) for name in self.folders)
+        return is_listed or folder in self.paths or sum(name.startswith(inside) for name in self.paths) > 1
+
+    def _with_others(self, name: str) -> list[str]:
+        """Return a path or pattern for the files like this one, if the job has lacked one of them before."""
+        extension = posixpath.splitext(name)[1]
+        folder = posixpath.dirname(name)
+        others = (other for other in self.paths - {name} if posixpath.splitext(other)[1] == extension)
+        alike = list(map(posixpath.dirname, others))
+        common = max((posixpath.commonpath([folder, other]) for other in alike), key=len, default="")
+        if common.strip("./"):
+            listed = (each for each in self.folders if f"{common}/".startswith(f"{each}/"))
+            return [min(listed, key=len, default=common)]
+        if extension and folder in alike:
+            return [posixpath.join(folder, f"*{extension}")]
+        return []
+
+
+class Rest:
+    """The entries of some directories that are not sent yet, nearest first, up to a limit.
+
+    Parameters
+    ----------
+    is_sent : callable
+        Returns whether the job already gets a file.
+    in_full : iterable of str
+        The directories to which the limit does not apply.
+
+    Attributes
+    ----------
+    folders : set of str
+        All directories that were found.
+    unlisted : list of str
+        Those of them whose entries were not listed.
+    hidden : list of str
+        The files and directories that must stay on this machine.
+    """
+
+    def __init__(
+        self, folder: Path, hidden: HiddenFiles, is_sent: Callable[[str], bool], in_full: Iterable[str] = ()
+    ) -> None:
+        self.files: dict[str, ListedFile] = {}
+        self.folders: set[str] = set()
+        self.unlisted: list[str] = []
+        self.hidden: list[str] = []
+        self._folder = folder
+        self._hidden = hidden
+        self._is_sent = is_sent
+        self._in_full = tuple(f"{name}/" for name in in_full)
+        self._room = _MOST_ENTRIES
+
+    def add(self, tops: Iterable[str]) -> None:
+        """List these directories and those below them."""
+        waiting = deque(name for name in tops if not self._hidden.withholds(name))
+        while waiting:
+            name = waiting.popleft()
+            if name not in self.folders:
+                waiting += self._list(name)
+
+    def _list(self, name: str) -> list[str]:
+        """Add the entries of one directory, and return the directories among them."""
+        if name != "." and any(os.path.lexists(self._folder / name / each) for each in _IN_ENVIRONMENTS):
+            return []
+        self.folders.add(name)
+        is_full = f"{name}/".startswith(self._in_full)
+        most = MOST_FILES - len(self.files) if is_full else self._room
+        entries = _entries(self._folder, name, self._is_sent, most + 1)
+        if len(entries) > most:
+            self.unlisted.append(name)
+            return []
+        if not is_full:
+            self._room -= len(entries)
+        folders = []
+        for inner, entry in sorted(entries.items()):
+            with contextlib.suppress(OSError):  # it has just been removed, or is a dangling link
+                found = entry.stat()
+                may_be_hidden = is_hidden(entry.name) or entry.is_symlink() or self._hidden.excludes(inner)
+                if may_be_hidden and self._hidden.withholds(inner):
+                    self.hidden.append(inner)
+                elif entry.is_file():
+                    self.files[inner] = ListedFile(found.st_size, found.st_mtime)
+                elif entry.is_dir() and not _leads_upward(entry):
+                    folders.append(inner)
+        return folders
+
+    def small_files(self, names: Iterable[str]) -> list[str]:
+        """Return those of some `files` that are worth sending in case the job needs them."""
+        chosen: list[str] = []
+        room_bytes = _TOTAL_BYTES
+        for name in sorted(names, key=lambda name: (self.files[name].size_bytes, name)):
+            n_bytes = self.files[name].size_bytes
+            if n_bytes > min(room_bytes, _FILE_BYTES) or len(chosen) >= _MOST_ENTRIES:
+                break
+            if not name.endswith(".ipynb"):  # each save changes it
+                chosen.append(name)
+                room_bytes -= n_bytes
+        return sorted(chosen)
+
+
+def _entries(
+    folder: Path, name: str, is_sent: Callable[[str], bool], most: int
+) -> dict[str, os.DirEntry[str]]:
+    """Return at most so many entries of a directory that are not sent, by their relative paths."""
+    prefix = "" if name == "." else f"{name}/"
+    try:
+        with os.scandir(folder / name) as listing:
+            usable = (each for each in listing if each.name not in _OF_TOOLS and each.name.isprintable())
+            pairs = ((prefix + entry.name, entry) for entry in usable if not is_sent(prefix + entry.name))
+            return dict(islice(pairs, most))
+    except OSError:
+        return {}
+
+
+def _leads_upward(entry: os.DirEntry[str]) -> bool:
+    path = Path(entry.path)
+    return entry.is_symlink() and path.parent.resolve().is_relative_to(path.resolve())

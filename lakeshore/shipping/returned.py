@@ -1,0 +1,194 @@
+"""This machine's records of the files that have come back from hosts. They outlive a kernel.
+
+A file that has not been downloaded yet is *pending*. In its place is a symbolic link that leads nowhere. So
+no program can read an outdated version, a listing shows the file, and ``ls -l`` shows how to get it.
+``%load_ext lakeshore`` imports this module, so it must stay light.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import stat
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Self
+
+from lakeshore import settings
+from lakeshore.planes.default import agent_url
+from lakeshore.planes.place import short_id
+from lakeshore.shipping.file_versions import local_content
+from lakeshore.wire.content import size_of
+
+if TYPE_CHECKING:
+    from lakeshore.operations.stored import StoredFacts, Written
+    from lakeshore.planes.contract import JobRow
+
+LINK_PREFIX: Final = ".lakeshore-"
+ABSENT: Final = ""
+
+Local = Literal["current", "replaceable", "own"]
+"""What is at a local path: a job's version, nothing or a version that the host has had, or the user's."""
+
+
+def state_of(path: str | Path) -> str:
+    """Return a text that changes when a file is edited, replaced or removed. That of a link is its target."""
+    try:
+        found = os.lstat(path)
+        if stat.S_ISLNK(found.st_mode):
+            return str(Path(path).readlink())
+    except OSError:
+        return ABSENT
+    return f"{found.st_size} {found.st_mtime_ns}"
+
+
+def real_place(path: str | Path) -> str:
+    """Return an absolute path in which all links are followed, except one in the last component."""
+    folder, last = os.path.split(path)
+    return str(Path(os.path.realpath(folder), last))
+
+
+class Origin(NamedTuple):
+    """The job that a file comes from: its plane, its id, when it finished, and its directory on the host."""
+
+    url: str
+    job: str
+    finished_at: float
+    folder: str
+
+    @classmethod
+    def of(cls, row: JobRow, stored: StoredFacts) -> Self:
+        """Return the origin of a job's files."""
+        return cls(agent_url(stored.plane) or "", stored.id, row["finished_at"] or 0.0, stored.folder or "")
+
+
+class HostFile(NamedTuple):
+    """A file that a job wrote, which belongs in the local directory `project`."""
+
+    origin: Origin
+    project: str
+    name: str
+    size_bytes: int
+    modified_ns: int
+    is_stored: bool
+
+    @property
+    def path(self) -> str:
+        """The file's place on this machine."""
+        return real_place(Path(self.project, self.name))
+
+    @property
+    def link(self) -> str:
+        """The target of the link that stands for the file while it is pending."""
+        return f"{LINK_PREFIX}{short_id(self.name)} (to download, run %lakeshore fetch {self.origin.job})"
+
+
+class Arrival(NamedTuple):
+    """The job that last wrote or removed a file, and the local file's `state_of` as a result."""
+
+    origin: Origin
+    state: str
+
+
+class Returned:
+    """What jobs on hosts have done to the files of a local directory. Names are relative to it."""
+
+    def __init__(self, project: Path) -> None:
+        self.project = project
+        self._file = _folder() / f"{short_id(str(project))}.json"
+        self.arrivals = {name: Arrival(Origin(*origin), state) for name, (origin, state) in _read(self._file)}
+        self._unsaved: dict[str, Arrival] = {}
+
+    def is_unchanged(self, name: str, *, on: str | None = None) -> bool:
+        """Return whether a local path is as a job `on` some plane has left it: a file, pending or removed."""
+        arrival = self.arrivals.get(name)
+        if arrival is None or on not in (None, arrival.origin.url):
+            return False
+        return arrival.state == state_of(self.project / name)
+
+    def compare(self, name: str, file: Written | None, sent: str | None) -> Local:
+        """Compare a local path with the `file` that a job has left, and with the content that was `sent`."""
+        path = self.project / name
+        state = state_of(path)
+        if not os.path.exists(path):  # noqa: PTH110 - it raises no error
+            return "replaceable" if state == ABSENT or state.startswith(LINK_PREFIX) else "own"
+        if file is not None and state == f"{file.size_bytes} {file.modified_ns}":
+            return "current"
+        if file is not None and _has_content(path, file.content):
+            return "current"
+        if self.is_unchanged(name) or _has_content(path, sent):
+            return "replaceable"
+        return "own"
+
+    def has_seen(self, name: str, origin: Origin) -> bool:
+        """Return whether the version of this job, or that of a later one, has already arrived."""
+        arrival = self.arrivals.get(name)
+        if arrival is None or arrival.origin.url != origin.url:  # the clocks of two hosts do not compare
+            return False
+        return arrival.origin.finished_at >= origin.finished_at
+
+    def note(self, name: str, origin: Origin) -> None:
+        """Record that the present state of a local path comes from a job."""
+        arrival = Arrival(origin, state_of(self.project / name))
+        self.arrivals[name] = arrival
+        self._unsaved[name] = arrival
+
+    def save(self) -> None:
+        """Store what was noted, and keep what other kernels have stored meanwhile."""
+        if self._unsaved:
+            _write(self._file, dict(_read(self._file)) | self._unsaved)
+            self._unsaved = {}
+
+
+def _has_content(path: Path, content: str | None) -> bool:
+    if not content:
+        return False
+    return path.stat().st_size == size_of(content) and local_content(path) == content
+
+
+def pending_list() -> Path:
+    """Return the file that lists the pending files. It only exists while there are some."""
+    return _folder() / "pending.json"
+
+
+def has_pending() -> bool:
+    """Return whether any file may be pending."""
+    try:
+        return os.access(pending_list(), os.F_OK)
+    except ValueError:  # an invalid setting, which must not stop a plain cell
+        return False
+
+
+def read_pending() -> dict[str, HostFile]:
+    """Return the files whose links are still in place, by their local paths."""
+    files = {path: HostFile(Origin(*origin), *rest) for path, (origin, *rest) in _read(pending_list())}
+    return {path: file for path, file in files.items() if state_of(path) == file.link}
+
+
+def update_pending(new: Sequence[HostFile] = ()) -> None:
+    """Add files whose links are in place, and forget those whose links are gone."""
+    files = read_pending() | {file.path: file for file in new if state_of(file.path) == file.link}
+    if files:
+        _write(pending_list(), files)
+    else:
+        pending_list().unlink(missing_ok=True)
+
+
+def _folder() -> Path:
+    return settings.read().home / "returned"
+
+
+def _read(file: Path) -> list[tuple[str, Any]]:
+    # Without its record, a file counts as the user's own, which is the safe side.
+    with contextlib.suppress(OSError, ValueError):
+        return list(json.loads(file.read_bytes()).items())
+    return []
+
+
+def _write(file: Path, records: Mapping[str, Any]) -> None:
+    file.parent.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    file.parent.mkdir(exist_ok=True)
+    draft = file.with_suffix(f".{os.getpid()}")
+    draft.write_text(json.dumps(records))
+    draft.replace(file)

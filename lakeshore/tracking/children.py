@@ -1,0 +1,89 @@
+"""Collect what the Python processes that a cell starts or forks report about their files and connections."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import importlib.util
+import os
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+import psutil
+
+from lakeshore import posix
+from lakeshore.tracking import accesses
+from lakeshore.tracking.startup import sitecustomize
+
+_STARTUP: Final = str(Path(sitecustomize.__file__).parent)
+_PIECE_BYTES: Final = 1 << 20
+
+
+@functools.cache
+def _reports_path() -> Path:
+    """Return where this process's children report. It stays the same, since a pool may serve many cells."""
+    folder = posix.private_folder("reports")
+    for left in folder.iterdir():  # by jobs that were killed
+        if left.name.isdigit() and not psutil.pid_exists(int(left.name)):
+            left.unlink(missing_ok=True)
+    path = folder / str(os.getpid())
+    posix.after_fork(functools.partial(_report_from_fork, str(path)))
+    return path
+
+
+@functools.cache  # a process that is forked again keeps its hook
+def _report_from_fork(path: str) -> None:
+    reporter = sitecustomize.Reporter(path)
+    sys.addaudithook(reporter.on_event)
+    for name in ("exists", "isfile", "isdir"):
+        setattr(os.path, name, reporter.looking(getattr(os.path, name)))
+
+
+class Children:
+    """The reports during one cell."""
+
+    def __init__(self) -> None:
+        self._path = _reports_path()
+        self._path.unlink(missing_ok=True)
+        self._file = os.open(self._path, os.O_RDONLY | os.O_CREAT, 0o600)
+        self._unfinished = b""
+        self.prepare_environment()
+
+    def prepare_environment(self) -> None:
+        """Make Python programs report. The cell does not see this in `os.environ`, and may undo it there."""
+        os.putenv("PYTHONPATH", os.pathsep.join(filter(None, [_STARTUP, os.environ.get("PYTHONPATH")])))
+        os.putenv(sitecustomize.VARIABLE, str(self._path))
+
+    def reports(self) -> Iterator[tuple[str, str]]:
+        """Yield the kind and the subject of each new report. The kinds include those of `Access`."""
+        while piece := os.read(self._file, _PIECE_BYTES):
+            fields = (self._unfinished + piece).split(b"\0")
+            n_complete = (len(fields) - 1) // 2 * 2
+            self._unfinished = b"\0".join(fields[n_complete:])
+            texts = map(os.fsdecode, fields[:n_complete])
+            for kind, subject in zip(texts, texts, strict=True):
+                yield from _accesses_in(kind, subject)
+
+    def close(self) -> None:
+        """Stop the reports, and restore the environment."""
+        os.close(self._file)
+        self._path.unlink(missing_ok=True)
+        for name in ("PYTHONPATH", sitecustomize.VARIABLE):
+            if name in os.environ:
+                os.putenv(name, os.environ[name])
+            else:
+                os.unsetenv(name)
+
+
+def _accesses_in(kind: str, subject: str) -> Iterator[tuple[str, str]]:
+    if not kind.isdigit():
+        yield kind, subject
+        return
+    found = accesses.accesses_of(int(kind))
+    if found == ["read"] and subject.endswith(".pyc"):
+        with contextlib.suppress(ValueError):  # it is not in a cache
+            subject = importlib.util.source_from_cache(subject)
+    for access in found:
+        yield access, subject

@@ -1,0 +1,172 @@
+"""Cuts large data into pieces that its other versions are likely to share, and assembles it again.
+
+Data is only cut between its *segments*, such as the columns of a table. An array has none, so it stays one
+piece, which a worker can map. A piece may be an earlier piece with patches; see `lakeshore.wire.patches`.
+"""
+
+from __future__ import annotations
+
+import bisect
+import contextlib
+import io
+import pickle
+import struct
+import zlib
+from collections.abc import Callable, Iterable
+from itertools import accumulate, pairwise
+from typing import Any, Final
+
+import msgpack
+
+from lakeshore.wire import patches
+from lakeshore.wire.codecs_tables import buffer_offsets
+from lakeshore.wire.large import LARGE, Source
+
+Piece = bytes | list[str]
+"""A few literal bytes, or the name of a content followed by the names of its patches."""
+Recipe = list[Piece]
+"""The consecutive pieces of some data."""
+
+LITERAL_BYTES: Final = 1024
+"""A piece below this size is a part of the recipe."""
+_LEAST_TARGET: Final = LARGE // 4
+_USUAL_TARGET: Final = 2 * LARGE
+_USUAL_PIECES: Final = 32
+_MOST_PIECES: Final = 512
+_FRAME_BYTES: Final = 128 * 1024
+"""A pickler's own frames are smaller than this, so a write of this size is the data of a single object."""
+_ITEM_BYTES: Final = 8 * 1024
+"""A packed container is cut between its items if they have at least this average size."""
+_SAMPLE_BYTES: Final = 256
+_EXT32: Final = 0xC9
+_EXT32_HEADER_BYTES: Final = 6
+
+
+class Segmented(bytearray):
+    """Bytes that know where their segments start. A pickler can write to it as to a file.
+
+    Attributes
+    ----------
+    cuts : list of int
+        The offsets between the segments.
+    origin : object
+        The value that the bytes were made from, for messages.
+    """
+
+    def __init__(self, origin: object = None) -> None:
+        self.cuts: list[int] = []
+        self.origin = origin
+
+    def write(self, data: Any) -> None:
+        """Append the output of a pickler. The data of each large object becomes a segment."""
+        start = len(self)
+        self.extend(pickle.PickleBuffer(data).raw())
+        if len(self) - start >= _FRAME_BYTES:
+            self.cuts += [start, len(self)]
+
+
+def source_of(buffer: Any, cuts: Iterable[int] = ()) -> Source:
+    """Return a buffer with its segments: at `cuts`, at those of its owner, and within Arrow streams."""
+    view = memoryview(buffer).cast("B")
+    edges = {0, len(view), *cuts, *getattr(view.obj, "cuts", ())}
+    for start, end in pairwise(sorted(edges)):
+        if end - start >= _FRAME_BYTES:
+            with contextlib.suppress(ValueError, IndexError, struct.error):  # it is no Arrow stream
+                edges.update([start + offset for offset in buffer_offsets(view[start:end])])
+    inside = sorted(edge for edge in edges if 0 <= edge <= len(view))
+    if len(inside) <= 2:
+        return Source.of(view)
+    return joined([Source.of(view[start:end]) for start, end in pairwise(inside)])
+
+
+def item_offsets(container: Any, packed: bytes) -> list[int]:
+    """Return where the items of a packed container start, or nothing if they are too small to matter."""
+    if type(container) not in (list, tuple, dict) or len(container) * _ITEM_BYTES > len(packed):
+        return []
+    reader = msgpack.Unpacker(io.BytesIO(packed), max_buffer_size=len(packed))
+    if packed[0] == _EXT32:  # a tuple
+        reader.read_bytes(_EXT32_HEADER_BYTES)
+    count = 2 * reader.read_map_header() if type(container) is dict else reader.read_array_header()
+    offsets = []
+    for _ in range(count):
+        offsets.append(reader.tell())
+        reader.skip()
+    return offsets
+
+
+def joined(sources: list[Source]) -> Source:
+    """Return consecutive sources as one, of which they are the segments."""
+    segments = tuple(each for source in sources for each in source.segments or [source] if each.size)
+    size = sum(segment.size for segment in segments)
+    return Source(size, lambda: (view for segment in segments for view in segment), segments)
+
+
+def cut(source: Source) -> list[Source]:
+    """Return the pieces of a source: each large segment, and runs of the small ones."""
+    if not source.segments:
+        return [source]
+    # Each piece costs a file and a row for each job, so larger data gets larger pieces.
+    wanted = max(_LEAST_TARGET, min(source.size // _USUAL_PIECES, _USUAL_TARGET), source.size // _MOST_PIECES)
+    target = 1 << (wanted.bit_length() - 1)  # a power of two, so that it rarely differs between versions
+    runs: list[list[Source]] = [[]]
+    for segment in source.segments:
+        if segment.size >= target:
+            runs += [[segment], []]
+            continue
+        runs[-1].append(segment)
+        # The segment alone decides whether a run ends, so adding or changing one affects only its own run.
+        if _checksum(segment) % target < segment.size:
+            runs.append([])
+    return [joined(run) for run in runs if run]
+
+
+def _checksum(segment: Source) -> int:
+    view = next(iter(segment))
+    middle = len(view) // 2
+    return zlib.crc32(view[middle : middle + _SAMPLE_BYTES], segment.size)
+
+
+def names_in(recipes: Iterable[Recipe]) -> list[str]:
+    """Return the names of all content that recipes need, in order."""
+    return [name for recipe in recipes for piece in recipe if isinstance(piece, list) for name in piece]
+
+
+def is_plain_recipe(recipe: Recipe) -> bool:
+    """Return whether a recipe is just one content, which is all that earlier releases can read."""
+    return len(recipe) == 1 and len(names_in([recipe])) == 1
+
+
+class Assembled:
+    """The data of a recipe. `open_content` must return writable bytes that nothing else uses.
+
+    Attributes
+    ----------
+    edges : list of int
+        The offset of each piece, followed by the total size.
+    """
+
+    def __init__(self, recipe: Recipe, open_content: Callable[[str], memoryview]) -> None:
+        self._views = [_opened(piece, open_content) for piece in recipe]
+        self.edges = [0, *accumulate(map(len, self._views))]
+
+    def read(self, start: int, end: int) -> memoryview:
+        """Return a range of the bytes. They are copied only if they span several pieces."""
+        first = bisect.bisect_right(self.edges, start) - 1
+        views = []
+        for index in range(first, bisect.bisect_left(self.edges, end)):
+            offset = self.edges[index]
+            views.append(self._views[index][max(0, start - offset) : end - offset])
+        return views[0] if len(views) == 1 else memoryview(bytearray().join(views))
+
+    def whole(self) -> memoryview:
+        """Return all of the bytes."""
+        return self.read(0, self.edges[-1])
+
+
+def _opened(piece: Piece, open_content: Callable[[str], memoryview]) -> memoryview:
+    if isinstance(piece, bytes):
+        return memoryview(bytearray(piece))
+    view = open_content(piece[0])
+    for name in piece[1:]:
+        patches.apply(open_content(name), view)
+    return view

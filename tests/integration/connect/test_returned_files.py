@@ -1,0 +1,147 @@
+"""What a job does to files on the host is what plain cells see, and is verified before the job is reused."""
+
+import contextlib
+import os
+
+from tests.integration.connect.test_files import SECONDS, Notebook, notebook  # noqa: F401 - a fixture
+
+# ruff: noqa: F811 - as above
+
+CHANGING = """\
+import os, shutil
+open("scores.csv", "w").write("0.9")
+!echo second >>log.txt
+os.replace("draft.txt", "final.txt")
+shutil.rmtree("old")
+os.makedirs("plots/empty")
+for n in range(300):
+    open(os.path.join("plots", str(n)), "w").write(str(n))
+open("../beyond.txt", "w").close()
+"""
+
+
+def files_in(folder):
+    return {str(path.relative_to(folder)): path.read_text() for path in folder.rglob("*") if path.is_file()}
+
+
+def test_changes_come_back_however_the_job_ends(notebook):
+    notebook.write({"scores.csv": "0.5", "log.txt": "first\n", "draft.txt": "text", "old/a.txt": "a"})
+    assert "../beyond.txt on the host" in notebook.run(CHANGING)
+    expected = {"scores.csv": "0.9", "log.txt": "first\nsecond\n", "final.txt": "text"}
+    assert files_in(notebook.folder) == expected | {f"plots/{n}": str(n) for n in range(300)}
+    assert (notebook.folder / "plots/empty").is_dir() and not (notebook.folder / "old").exists()
+    assert not (notebook.folder / "../beyond.txt").exists()
+    notebook.forget()
+    assert "attached to job" in notebook.run(CHANGING)
+
+    cancel = "lakeshore.SyncQueue('gpu').cancel(lakeshore.run.invocation_id); time.sleep(600)"
+    for n, ending in enumerate(("1 / 0", cancel, "os.kill(os.getpid(), 9)")):
+        cell = f"import lakeshore, os, time\n!echo {n} >scores.csv\n{ending}"
+        assert notebook.kernel.run(f"%%lakeshore run gpu\n{cell}", SECONDS).status == "error"
+        assert (notebook.folder / "scores.csv").read_text() == f"{n}\n"
+    notebook.ok("%%lakeshore submit gpu --cell -w\nopen('scores.csv', 'w').write('submitted')")
+    assert (notebook.folder / "scores.csv").read_text() == "submitted"
+
+
+LARGE = """\
+import os
+os.makedirs("out", exist_ok=True)
+os.makedirs("more", exist_ok=True)
+for name in ("a.bin", "b.bin", "c.bin", "d.bin", "e.bin", "out/f.bin", "more/g.bin"):
+    with open(name, "wb") as file:
+        file.write(b"new")
+        file.truncate(17 * 2**20)
+del file
+"""
+
+
+def test_a_large_file_is_downloaded_when_a_cell_needs_it(notebook, home):
+    def pending():
+        return "".join(sorted(path.stem for path in notebook.folder.rglob("*.bin") if path.is_symlink()))
+
+    notebook.write({"a.bin": "old"})
+    assert "when a cell uses it" in notebook.run(LARGE)
+    notebook.ok("import os, pathlib\nOUT = pathlib.Path('out')\n!ls -l a.bin")
+    notebook.forget()
+    assert "attached to job" in notebook.run(LARGE)
+    assert pending() == "abcdefg"
+    assert "new" in notebook.ok("!head -c 3 a.bin")
+    assert str(17 * 2**20) in notebook.ok("os.path.getsize('B.BIN'.lower())")
+    assert "'new'" in notebook.ok("open('C.BIN'.lower()).read(3)")
+    assert "new" in notebook.ok("!head -c 3 {OUT}/*")
+    assert "[True]" in notebook.ok("[entry.is_file() for entry in os.scandir('more')]")
+    assert pending() == "de"
+    notebook.forget()
+    assert "attached to job" in notebook.run(LARGE)
+
+    restarted = Notebook(home, notebook.folder.parent / "other")
+    with contextlib.closing(restarted.kernel):
+        restarted.ok("%load_ext lakeshore")
+        reply = restarted.kernel.run("open('../project/d.bin')", SECONDS)
+        assert reply.ename == "FileNotFoundError"
+        assert f"%lakeshore fetch {notebook.value('_lakeshore')}" in reply.text
+        restarted.ok("open('../project/d.bin', 'w').write('mine')")
+    assert "--force" in notebook.ok("%lakeshore fetch _lakeshore")
+    assert (pending(), (notebook.folder / "d.bin").read_text()) == ("", "mine")
+
+
+def test_a_job_is_only_reused_if_its_files_are_verified_on_both_sides(notebook, lab):
+    def is_reused(rate=1):
+        notebook.forget()
+        notebook.ok(f"rate = {rate}")
+        cell = "import os\nnames = sorted(os.listdir('data'))\n"
+        cell += "open('model.pt', 'w').write(open(os.path.expanduser('~/set.txt')).read() * rate)"
+        return "attached to job" in notebook.run(cell)
+
+    lab.run("printf a >set.txt")
+    notebook.write({"data/x.csv": "x"})
+    model = notebook.folder / "model.pt"
+    assert [is_reused(), is_reused(), is_reused(5), is_reused(1)] == [False, True, False, False]
+    assert model.read_text() == "a"
+    on_host = f"$(find .lakeshore -path '*/notebooks{model}')"
+    for change in (
+        lambda: lab.run("printf b >set.txt"),
+        lambda: lab.run(f"rm {on_host}"),
+        lambda: lab.run(f"printf c >{on_host}"),
+        lambda: notebook.write({"data/y.csv": "y"}),
+        lambda: model.write_text("edited"),
+        model.unlink,
+    ):
+        change()
+        assert not is_reused()
+        assert model.read_text() == "b"
+    assert is_reused()
+
+
+TRAINING = """\
+import sqlite3
+sqlite3.connect("runs.db").execute("create table if not exists runs (loss)").connection.close()
+open("model.pt", "w").write(open("all.txt").read())
+"""
+EVALUATION = """\
+import os
+found = open("model.pt").read()
+is_tuned = os.path.exists("TUNED".lower())
+dated = os.path.getmtime("data/a.csv")
+"""
+PIPELINE = ("!cat data/*.csv >all.txt", TRAINING, EVALUATION)
+
+
+def test_a_pipeline_of_programs_is_reused_until_its_data_changes(notebook):
+    def reused():
+        notebook.forget()
+        return ["attached to job" in notebook.run(cell) for cell in PIPELINE]
+
+    notebook.write({"data/a.csv": "a"})
+    assert reused() == [False] * 3
+    assert reused() == [True] * 3
+    for change, expected in (({"data/b.csv": "b"}, "ab"), ({"data/a.csv": "c"}, "cb")):
+        notebook.write(change)
+        assert reused() == [False] * 3
+        assert notebook.value("found") == expected
+    notebook.write({"notes.md": "unrelated"})
+    assert reused() == [True] * 3
+    (notebook.folder / "tuned").mkdir()
+    assert reused() == [True, True, False]
+    os.utime(notebook.folder / "data/a.csv", (1e9, 1e9))
+    assert reused() == [True, True, False]

@@ -1,0 +1,178 @@
+"""Showing and freeing the space of a store, on every plane."""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import io
+
+import numpy as np
+import postgres_server
+import pytest
+
+from lakeshore import Dispatch, DispatchError, HttpDispatch, SyncQueue, UnknownInvocation, thunk
+from lakeshore.operations import space
+from lakeshore.planes.content.store import Use
+from lakeshore.planes.files import FILES, JOBS, job_key
+from lakeshore.planes.postgres import PostgresDispatch
+from lakeshore.server import Options, create_app
+from lakeshore.server.run import background
+from lakeshore.wire.envelope import content_in
+
+pytestmark = pytest.mark.usefixtures("home")
+
+MB = 1_000_000
+CELL = "cell:" + "0" * 20
+
+
+@pytest.fixture(params=["sqlite", "postgres", "http"])
+def q(request, tmp_path):
+    with contextlib.ExitStack() as stack:
+        if request.param == "postgres":
+            plane = stack.enter_context(PostgresDispatch(postgres_server.shared().fresh()))
+        else:
+            plane = stack.enter_context(Dispatch(tmp_path / "store.sqlite"))
+        if request.param == "http":
+            app = create_app(plane, Options(auth=False, storage=str(tmp_path / "storage")))
+            url = stack.enter_context(background(app))
+            plane = stack.enter_context(contextlib.closing(HttpDispatch(url)))
+        yield SyncQueue("q", dispatch=plane)
+
+
+def array(seed, megabytes=2):
+    return np.random.default_rng(seed).random(megabytes * MB // 8)
+
+
+def count(*arrays):
+    return len(arrays)
+
+
+def finished(q, call, *, result=b"", error=None, **options):
+    id = q.submit(call, **options)
+    q.plane.claim("q", "w")
+    if error is None:
+        q.plane.ack(id, "w", result=result)
+    else:
+        q.plane.nack(id, "w", error=error, retry=False)
+    return id
+
+
+def megabytes(n_bytes):
+    return round(n_bytes / MB)
+
+
+def test_sizes_count_shared_data_once_and_deletion_frees_it(q):
+    shared = array(0, 4)
+    first = finished(q, thunk(count, shared, array(1)))
+    second = finished(q, thunk(count, shared, array(2, 3)))
+    without_content = finished(q, thunk(count), result=b"r" * 900_000)
+    finished(q, thunk(count))
+    found = q.plane.space()
+    assert [(job.id, megabytes(job.size_bytes), megabytes(job.own_bytes)) for job in found.largest] == [
+        (second, 7, 3), (first, 6, 2), (without_content, 1, 1),
+    ]  # fmt: skip
+    assert megabytes(found.large_bytes) == 9
+    assert 9 * MB < found.size_bytes < 12 * MB
+    assert (found.free_bytes is None) == isinstance(q.plane, PostgresDispatch)
+
+    assert megabytes(q.delete([first, second], dry_run=True).freed_bytes) == 9
+    assert megabytes(space.prunable(q.plane, 0).freed_bytes) == 10
+    assert space.prunable(q.plane, 0, ["failed"]) == space.prunable(q.plane, 3600) == (0, 0, {})
+    removal = q.delete(first)
+    assert (removal.n_jobs, megabytes(removal.freed_bytes)) == (1, 2)
+    assert q.status(first) is None
+    assert megabytes(q.plane.space().large_bytes) == 7
+    assert all(map(q.plane.content_store.check, content_in(q.plane.envelope(second))))
+    pruned = space.prune(q.plane, 0)
+    assert (pruned.deleted, megabytes(pruned.freed_bytes)) == (3, 7)
+
+
+def test_jobs_that_are_unfinished_needed_or_kept_stay(q):
+    plain, needed = (finished(q, thunk(count)) for _ in range(2))
+    kept = finished(q, thunk(count), tags=["keep"])
+    running = q.submit(1)
+    q.claim(lease=600)
+    waiting = q.submit(2, after=[needed, running])
+    for id, reason in {running: "running", waiting: "queued", needed: waiting, kept: "keep"}.items():
+        with pytest.raises(DispatchError, match=f"{id}.*{reason}"):
+            q.delete([plain, id])
+    with pytest.raises(UnknownInvocation, match="typo"):
+        q.delete([plain, "typo"])
+    with pytest.raises(ValueError, match="ids"):
+        q.delete([plain, 3])
+    assert space.prunable(q.plane, 0).n_jobs == 1
+
+    removal = q.plane.delete([plain, running, waiting, needed, kept, "typo"])
+    assert (removal.n_jobs, removal.refused.keys()) == (1, {running, waiting, needed, kept})
+    assert q.plane.prune(older_than=0) == 0
+    q.tag(kept, remove="keep")
+    assert q.plane.prune(older_than=0) == 1
+
+
+def test_only_superseded_cells_lose_their_data(q):
+    seeds = iter(range(100))
+
+    def cell(cell_id, *, code=CELL, notebook="a.ipynb", kernel="k", data=None, error=None, tags=()):
+        data = array(next(seeds)) if data is None else data
+        origin = {"notebook": notebook, "cell_id": cell_id}
+        job = thunk(count, data).with_cfg(origin=origin, process=kernel)
+        return finished(q, job, error=error, tags=[code, *tags])
+
+    shared = array(100)
+    vscode = "vscode-notebook-cell:/a.ipynb#W1"
+    superseded = {
+        "edited since": cell("one", code="cell:" + "1" * 20),
+        "failed": cell("one", error="E"),
+        "without an id": cell(None),
+        "edited in VS Code": cell(vscode, code="cell:" + "2" * 20),
+    }
+    unfetched = cell("one")
+    q.plane.content_store.hold(Use("upload", "kept:elsewhere"), content_in(q.plane.envelope(unfetched)))
+    cell(vscode, code="cell:" + "3" * 20, kernel="before the notebook was reopened")
+    cell("one", tags=["keep"])
+    cell("one", data=shared)
+    cell("one", notebook="b.ipynb")
+    cell("one", notebook=None, kernel="of a notebook without a name")
+    cell("one", notebook=None, kernel="of its copy")
+    cell("the same code in another cell")
+    cell("one", data=shared)
+    cell("one", error="E")  # a failure supersedes nothing
+    cell(vscode, code="cell:" + "4" * 20)
+
+    before = q.plane.space().large_bytes
+    planned = q.plane.drop_superseded(dry_run=True)
+    assert q.plane.space().large_bytes == before
+    assert q.plane.drop_superseded() == planned
+    assert {row["id"] for row in q.invocations(tags=["variables-deleted"])} == set(superseded.values())
+    assert megabytes(planned.freed_bytes) == megabytes(before - q.plane.space().large_bytes) == 8
+    assert q.plane.drop_superseded().n_jobs == 0
+    with pytest.raises(DispatchError, match="superseded"):
+        q.requeue(superseded["failed"])
+    assert q.status(superseded["failed"])["state"] == "failed"
+
+
+@pytest.mark.parametrize("q", ["http"], indirect=True)
+def test_the_files_of_jobs_are_counted_and_freed_at_once(q, tmp_path):
+    def job_with(data, *storages):
+        id = q.submit(1)
+        claimed = q.claim(lease=600)
+        digest = hashlib.sha256(data).hexdigest()
+        for storage in (JOBS, *storages):
+            q.plane.put_file(storage, job_key(id, "model.pt"), io.BytesIO(data), len(data), digest)
+        claimed.ack()
+        return id
+
+    def stored_megabytes():
+        return megabytes(sum(file.stat().st_size for file in tmp_path.glob("storage/**/contents/*/*")))
+
+    first = job_with(b"a" * 3 * MB)
+    twins = [job_with(b"b" * 2 * MB) for _ in range(2)]
+    job_with(b"c" * MB, FILES)  # `run.read` still finds it
+    found = q.plane.space()
+    assert (found.large_bytes, found.largest[0]) == (6 * MB, (first, 3 * MB, 3 * MB))
+    assert megabytes(space.prunable(q.plane, 0).freed_bytes) == 5
+    assert megabytes(q.delete([first, twins[0]]).freed_bytes) == 3
+    assert stored_megabytes() == 3
+    assert q.plane.get_file(JOBS, job_key(twins[1], "model.pt"), io.BytesIO())
+    assert space.prune(q.plane, 0) == (2, 2 * MB)
+    assert stored_megabytes() == 1

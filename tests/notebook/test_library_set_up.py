@@ -1,0 +1,46 @@
+"""What a notebook sets up in libraries reaches its jobs and returns from them, or a note names it."""
+
+import pytest
+from running import RUN, project
+
+pytestmark = pytest.mark.slow
+
+LIBRARY = """
+LEVEL = 0
+api_key = None
+_state = {"mode": "plain"}
+
+def set_mode(mode):
+    _state["mode"] = mode
+
+def mode():
+    return _state["mode"]
+
+def init():
+    with open("started", "a") as file:
+        file.write("x")
+"""
+NOTE = "could not be copied"
+
+
+def test_set_up_is_copied_or_named_and_never_done_twice(tmp_path):
+    packages = tmp_path / "site-packages"
+    packages.mkdir()
+    (packages / "library.py").write_text(LIBRARY)
+    with project(tmp_path) as start:
+        k = start(PYTHONPATH=str(packages))
+        k.ok("import csv, library\nlibrary.LEVEL = 1\nlibrary.set_mode('dark')\ncsv.field_size_limit(999)")
+        state = "library.LEVEL, library.mode(), csv.field_size_limit()"
+        seen = k.run(RUN + state)
+        assert seen.value == "(1, 'dark', 999)"
+        assert NOTE not in seen.text
+        k.ok(RUN + "library.LEVEL = 2\nlibrary.set_mode('light')")
+        assert k.ok(state) == "(2, 'light', 999)"
+
+        k.ok("library.init()\nlibrary.api_key = 'secret'")
+        assert NOTE not in k.run(RUN + "csv.field_size_limit()").text
+        seen = k.run(RUN + "library.api_key is None")
+        assert seen.value == "True"
+        assert "`library.init`" in seen.text
+        assert "`library.api_key`" in seen.text
+        assert (k.folder / "started").read_text() == "x"

@@ -1,0 +1,91 @@
+"""After Restart and Run All, a cell's files are those of a plain kernel, whoever reads or writes them."""
+
+import pytest
+from running import HOLD, RUN, project
+
+pytestmark = pytest.mark.slow
+
+TOKEN = "import os; token = os.urandom(8).hex()\n"
+
+
+@pytest.fixture
+def folder(tmp_path):
+    return tmp_path / "project"
+
+
+@pytest.fixture
+def run_all(tmp_path):
+    """Give a function that runs cells in a new kernel, and returns the last value."""
+    with project(tmp_path) as start:
+
+        def run_all(*cells):
+            kernel = start()
+            value = kernel.ok(*cells)
+            kernel.close()
+            return value
+
+        yield run_all
+
+
+def test_a_checkpoint_belongs_to_the_reused_job(run_all):
+    pytest.importorskip("torch")
+    job = RUN + "torch.save({'lr': lr}, 'model.pt')"
+    for lr in (1, 5, 1):
+        assert run_all(f"import torch\nlr = {lr}", job, "torch.load('model.pt')['lr']") == str(lr)
+
+
+def test_outputs_of_scripts_and_appended_rows_are_written_again(run_all, folder):
+    (folder / "train.py").write_text("open('weights.bin', 'w').write('1')\n")
+    cells = (
+        "import sys\nwith open('log.csv', 'w') as f:\n    f.write('epoch\\n')",
+        RUN + "!{sys.executable} train.py",
+        RUN + "for epoch in range(3):\n    with open('log.csv', 'a') as f:\n        f.write(f'{epoch}\\n')",
+    )
+    for _ in range(2):
+        run_all(*cells)
+        assert (folder / "log.csv").read_text().split() == ["epoch", "0", "1", "2"]
+        (folder / "weights.bin").unlink()
+
+
+def test_inputs_of_scripts_and_c_libraries_are_verified(run_all, folder):
+    pd = pytest.importorskip("pandas")
+    h5py = pytest.importorskip("h5py")
+    pytest.importorskip("duckdb")
+    (folder / "train.py").write_text("import net\nprint(net.WIDTH)\n")
+    (folder / "sales").mkdir()
+    (folder / "data").mkdir()
+    jobs = (
+        "out = !{sys.executable} train.py\nvalue = int(out[-1])",
+        "value = len(pd.read_parquet('sales'))",
+        'value = duckdb.sql("""\n    select max(a) from \'data.csv\'\n""").fetchall()[0][0]',
+        "value = len(h5py.File(DATA / 'train.h5')['x'])",
+    )
+    cells = ["import duckdb, h5py, pathlib, sys, pandas as pd\nDATA = pathlib.Path('data'); seen = []"]
+    for job in jobs:
+        cells += [RUN + TOKEN + job, "seen.append((value, token))"]
+
+    for n in (1, 2):
+        (folder / "net.py").write_text(f"WIDTH = {n}" + " " * n)
+        pd.DataFrame({"a": [n]}).to_parquet(folder / "sales" / f"{n}.parquet")
+        (folder / "data.csv").write_text(f"a\n{n}\n")
+        with h5py.File(folder / "data" / f"{n}.h5", "w") as file:
+            file["x"] = [0] * n
+        (folder / "data" / f"{n}.h5").replace(folder / "data" / "train.h5")
+        seen = run_all(*cells, "seen")
+        assert [value for value, _ in eval(seen)] == [n] * len(jobs)
+    assert run_all(*cells, "seen") == seen
+
+
+def test_a_running_job_whose_log_was_emptied_is_not_attached_to_silently(tmp_path, folder):
+    header = "open('log.csv', 'w').write('epoch ')"
+    # The pause lets the job report the file.
+    cell = RUN + "import time\nopen('log.csv', 'a').write('0 '); time.sleep(0.5)\n" + HOLD
+    with project(tmp_path) as start:
+        first = start()
+        first.ok(header)
+        first.kill_in(cell)
+
+        second = start()
+        second.ok(header)
+        seen = second.run(cell, answer="y", then=(folder / "go").touch)
+        assert "log.csv (overwritten while that job was writing it)" in seen.text
