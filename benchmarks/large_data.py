@@ -2,6 +2,7 @@
 
     python benchmarks/large_data.py                                 100 MB, all systems there are
     python benchmarks/large_data.py --megabytes 1000 --only sqlite,dask,loky
+    python benchmarks/large_data.py --only served --release 49769ae also as of an earlier commit
     python benchmarks/large_data.py --json figures.json             the same, for a program
 
 Each system has two warm worker processes. lakeshore and loky get the array as a plain argument; dask gets it
@@ -23,10 +24,12 @@ from importlib import metadata
 from pathlib import Path
 
 from peers.board import Figure
+from peers.release import checked_out
 from peers.side import Side, SideError
 
 PLANES = {"sqlite": "SQLite", "postgres": "PostgreSQL", "served": "control plane"}
 PEERS = {"dask": "dask", "loky": "loky", "ray": "Ray", "bare": "one hash and write"}
+EARLIER = {f"{name}@": f"earlier {title}" for name, title in PLANES.items()}
 SYSTEMS = PLANES | PEERS
 COLUMNS = {
     "first": "first, s",
@@ -41,23 +44,27 @@ TIMES = ("first", "again")
 Figures = dict[str, dict[str, float]]
 
 
-def one_round(name: str, megabytes: int, python: str) -> dict[str, float]:
+def one_round(name: str, megabytes: int, python: str, package: Path | None) -> dict[str, float]:
     """Start a system, let it sweep twice, and end it, so that it takes no time from the next one."""
     with (
         tempfile.TemporaryDirectory(prefix="lakeshore-bench-") as folder,
-        contextlib.closing(Side(f"sweeps.{name}", Path(folder), python)) as side,
+        contextlib.closing(Side(f"sweeps.{name}", Path(folder), python, package=package)) as side,
     ):
         return dict(side.ask("sweep", within=90 + megabytes, megabytes=megabytes))
 
 
-def in_turns(names: list[str], rounds: int, megabytes: int, python: str) -> tuple[Figures, dict[str, str]]:
+def in_turns(
+    names: list[str], rounds: int, megabytes: int, python: str, release: Path
+) -> tuple[Figures, dict[str, str]]:
     """Return each system's best times and largest sizes, and why any was left out."""
     figures: Figures = {}
     skipped: dict[str, str] = {}
     for _ in range(rounds):
         for name in [name for name in names if name not in skipped]:
             try:
-                measured = one_round(name, megabytes, sys.executable if name in PLANES else python)
+                interpreter = python if name in PEERS else sys.executable
+                package = release if name in EARLIER else None
+                measured = one_round(name.removesuffix("@"), megabytes, interpreter, package)
             except SideError as exc:
                 skipped[name] = str(exc)
                 figures.pop(name, None)
@@ -70,10 +77,10 @@ def in_turns(names: list[str], rounds: int, megabytes: int, python: str) -> tupl
 
 def print_table(figures: Figures) -> None:
     """Print what was measured, a line for each system."""
-    print(f"{'':<20}" + "".join(f"{title:>13}" for title in COLUMNS.values()))
+    print(f"{'':<22}" + "".join(f"{title:>13}" for title in COLUMNS.values()))
     for name, its in figures.items():
         cells = (f"{its[key]:.3f}" if key in its else "" for key in COLUMNS)
-        print((f"{SYSTEMS[name]:<20}" + "".join(f"{cell:>13}" for cell in cells)).rstrip())
+        print((f"{(SYSTEMS | EARLIER)[name]:<22}" + "".join(f"{cell:>13}" for cell in cells)).rstrip())
     print("\nSizes are multiples of the array. The store's includes SQLite's WAL, but not PostgreSQL's.")
     print("The cache is the workers'. The peak is that of the submitter's whole process, with the array.\n")
 
@@ -89,6 +96,10 @@ def print_ratios(figures: Figures) -> None:
                 for peer in peers
             )
             print((f"{f'{PLANES[plane]}, {key}':<28}" + "".join(f"{cell:>20}" for cell in cells)).rstrip())
+    for plane in PLANES:
+        if plane in figures and f"{plane}@" in figures:
+            ratio = figures[f"{plane}@"]["first"] / figures[plane]["first"]
+            print(f"{PLANES[plane]}, first: {ratio:.2f} times as fast as the earlier commit")
     print()
 
 
@@ -99,7 +110,8 @@ def targets(figures: Figures) -> list[Figure]:
     reached = [
         (f"{title} against {peer}'s first", mine[key] / figures[peer]["first"], goal)
         for title, key, peer, goal in (
-            ("first sweep", "first", "dask", 1.0),
+            ("first sweep", "first", "dask", 0.7),
+            ("first sweep", "first", "bare", 2.0),
             ("the same sweep again", "again", "loky", 2.0),
         )
         if peer in figures
@@ -122,6 +134,7 @@ def main() -> None:
     parser.add_argument("--megabytes", type=int, default=100, help="of the array, default 100")
     parser.add_argument("--rounds", type=int, default=3, help="turns of each system, default 3")
     parser.add_argument("--only", default=",".join(SYSTEMS), help=f"of {','.join(SYSTEMS)}")
+    parser.add_argument("--release", metavar="COMMIT", help="measure each plane as of this commit too")
     parser.add_argument("--json", type=Path, metavar="FILE", help="write the figures here too")
     parser.add_argument("--peers-python", default=sys.executable, help="the interpreter that has the peers")
     options = parser.parse_args()
@@ -137,14 +150,17 @@ def main() -> None:
     print(f"Python {platform.python_version()}, {os.cpu_count()} cores, load {os.getloadavg()[0]:.1f}")
     print(", ".join(f"{package} {version}" for package, version in versions.items()))
     print(f"an array of {options.megabytes} MB; rounds: {options.rounds}\n", flush=True)
-    figures, skipped = in_turns(names, options.rounds, options.megabytes, options.peers_python)
+    if options.release:
+        names += [f"{name}@" for name in names if name in PLANES]
+    with checked_out(options.release) as release:
+        figures, skipped = in_turns(names, options.rounds, options.megabytes, options.peers_python, release)
     print_table(figures)
     print_ratios(figures)
     for figure in targets(figures) if options.megabytes == 100 else ():
         print("\n".join(figure.lines()))
     print(f"load {os.getloadavg()[0]:.1f} at the end")
     for name, reason in skipped.items():
-        print(f"skipped: {SYSTEMS[name]}: {reason}")
+        print(f"skipped: {(SYSTEMS | EARLIER)[name]}: {reason}")
     if options.json:
         told = {"megabytes": options.megabytes, "versions": versions, "figures": figures, "skipped": skipped}
         options.json.write_text(json.dumps(told, indent=2) + "\n")

@@ -42,6 +42,8 @@ class SideError(RuntimeError):
 class Side:
     """What asks one system, which runs in its own process (and process group).
 
+    `package` is the directory from which that process imports lakeshore, if not the installed one.
+
     Raises
     ------
     SideError
@@ -49,11 +51,18 @@ class Side:
     """
 
     def __init__(
-        self, name: str, folder: Path, python: str = sys.executable, start_within: float = 60
+        self,
+        name: str,
+        folder: Path,
+        python: str = sys.executable,
+        start_within: float = 60,
+        package: Path | None = None,
     ) -> None:
         self.name = name
         folder.mkdir(mode=0o700, exist_ok=True)
-        path = os.pathsep.join(filter(None, (str(HERE), os.environ.get("PYTHONPATH"))))
+        path = os.pathsep.join(
+            filter(None, (str(HERE), package and str(package), os.environ.get("PYTHONPATH")))
+        )
         self.log = folder / f"{name}.{time.monotonic_ns()}.log"
         with self.log.open("wb") as log:
             self.process = subprocess.Popen(
