@@ -3,39 +3,38 @@
 from __future__ import annotations
 
 import argparse
-import keyword
-import math
 import re
-import unicodedata
 from collections.abc import Callable, Collection, Iterator, Mapping
-from typing import Any, NoReturn
+from typing import Any
 
 from IPython.core.error import UsageError
 
+from lakeshore.notebook.arguments import (
+    Parser,
+    add_ref,
+    assignment,
+    duration,
+    finite_number,
+    parsed_by,
+    positive_integer,
+)
+from lakeshore.notebook.run.flags import add_auto, add_load, add_run
+from lakeshore.notebook.submit.flags import add_submit
 from lakeshore.notebook.words import expand_all, split
 from lakeshore.operations.connect import HELP
-from lakeshore.operations.usage import extra_argument, missing_arguments
+from lakeshore.operations.usage import extra_argument
 from lakeshore.states import TERMINAL, State, parse_states
 from lakeshore.text import nearest, nearest_command, parse_age, parse_duration, parse_moment, parse_size
 
 CELL_COMMANDS = ("run", "submit", "local")
 """The subcommands that take the cell body."""
 
-_RESERVED = re.compile(r"__\w+__|get_ipython|In|Out|exit|quit|_+|_i+|_[iod]h|_i?\d+")
 _NUMBER = re.compile(r"[+-]?(\d+\.?\d*|\.\d+)(e[+-]?\d+)?|[+-]?inf|nan", re.IGNORECASE)
 _QUANTITIES: Mapping[str, Callable[[str], float]] = {
     **dict.fromkeys(("-w", "--wait", "--timeout", "--delay", "--older-than", "--idle"), parse_duration),
     **dict.fromkeys(("--max-size", "--keep"), parse_size),
 }
 """The flags whose value may be two words, such as ``90 min`` and ``10 GB``."""
-_KEEP_HELP = (
-    "A list of names, such as model,losses, stores only those variables. A size, such as 100M, stores the "
-    "smallest variables that together fit in that size. 'none' stores no variables."
-)
-
-
-class HelpWanted(Exception):
-    """Raised for `-h`. The message is the help text."""
 
 
 def parse_line(line: str, cell: str | None, evaluate: Callable[[str], Any]) -> tuple[str, argparse.Namespace]:
@@ -104,337 +103,20 @@ def check(command: str, cell: str | None = "") -> None:
         raise UsageError(f"{command} does not take a cell body. Use the line magic: %lakeshore {command}")
 
 
-class Parser(argparse.ArgumentParser):
-    """An `ArgumentParser` that raises an exception instead of exiting, which would stop the kernel."""
-
-    def error(self, message: str) -> NoReturn:
-        """Raise `UsageError` with the message and a short usage line that omits the flags."""
-        if missing := re.fullmatch("the following arguments are required: (.*)", message):
-            # Some versions of argparse also list the arguments that may be empty.
-            optional = {action.metavar for action in self._actions if action.nargs == "*"}
-            names = [name for name in missing[1].split(", ") if name not in optional]
-            message = missing_arguments(names, "%lakeshore")
-        words = [self.prog]
-        for action in self._actions:
-            if not action.option_strings:
-                name = str(action.metavar or action.dest)
-                forms = {"?": f"[{name}]", "*": f"[{name}…]", "+": f"{name}…"}
-                words.append(forms.get(str(action.nargs), name))
-        if any(action.option_strings and action.dest != "help" for action in self._actions):
-            words.append("[flags]")
-        sentence = message if message.endswith((".", "?")) else f"{message}."
-        # IPython rejects a cell magic without a body, even with -h.
-        more = f"%lakeshore help {self.prog.split()[-1]}" if self.prog.startswith("%%") else "-h"
-        raise UsageError(f"{sentence} Usage: {' '.join(words)} ({more} for details)")
-
-    def print_help(self, file: Any = None) -> NoReturn:
-        """Raise `HelpWanted` with the help text, which the magic displays."""
-        raise HelpWanted(self.format_help())
-
-
-def _variable(text: str) -> str:
-    if not text.isidentifier() or keyword.iskeyword(text):
-        raise argparse.ArgumentTypeError(f"expected a variable name, got {text!r}")
-    if _RESERVED.fullmatch(unicodedata.normalize("NFKC", text)):
-        raise argparse.ArgumentTypeError(
-            f"{text!r} is reserved by Python or IPython. Choose another name, such as 'job'"
-        )
-    return text
-
-
-def _text(text: str) -> str:
-    if not text:
-        raise argparse.ArgumentTypeError("expected a non-empty string")
-    return text
-
-
-def _finite(text: str) -> float:
-    try:
-        number = float(text)
-    except ValueError:
-        raise argparse.ArgumentTypeError(f"expected a number, got {text!r}") from None
-    if not math.isfinite(number):
-        raise argparse.ArgumentTypeError(f"expected a finite number, got {text!r}")
-    return number
-
-
-def _type(parse: Callable[[str], object]) -> Callable[[str], Any]:
-    """Wrap `parse` so that argparse reports its error messages unchanged."""
-
-    def convert(text: str) -> object:
-        try:
-            return parse(text)
-        except ValueError as error:
-            raise argparse.ArgumentTypeError(str(error)) from error
-
-    return convert
-
-
-_seconds = _type(parse_duration)
-
-
-def _seconds_or_inf(text: str) -> float:
-    return math.inf if text == "inf" else _seconds(text)
-
-
-def _fits(parse: Callable[[str], float], text: str) -> bool:
-    try:
-        return parse(text) >= 0
-    except ValueError:
-        return False
-
-
-def _count(text: str) -> int:
-    try:
-        number = int(text)
-    except ValueError:
-        raise argparse.ArgumentTypeError(f"expected an integer, got {text!r}") from None
-    if number < 1:
-        raise argparse.ArgumentTypeError(f"expected an integer >= 1, got {text!r}")
-    return number
-
-
-def _assignment(text: str) -> tuple[str, str]:
-    name, sign, value = text.partition("=")
-    if not sign or not name.strip().isidentifier() or not value.strip():
-        raise argparse.ArgumentTypeError(f"expected NAME=EXPRESSION, such as lr=0.1, got {text!r}")
-    return name.strip(), value.strip()
-
-
-def _kept(text: str) -> int | tuple[str, ...]:
-    """Parse `--keep` into a maximum size in bytes or a tuple of names. An empty tuple keeps nothing."""
-    if text[:1].isdigit():
-        return (text.strip("0") and _type(parse_size)(text)) or ()
-    names = () if text.lower() == "none" else tuple(name.strip() for name in text.split(","))
-    if not all(name.isidentifier() for name in names):
-        raise argparse.ArgumentTypeError(
-            f"expected comma-separated variable names, a size such as 100M, or 'none', got {text!r}"
-        )
-    return names
-
-
-def _allow_variables(p: Parser) -> None:
-    p.add_argument(
-        "--allow-pickled",
-        action="store_true",
-        help="load variables even if other users can write to the store or control plane. Those users "
-        "could then run their own code in this kernel. You need to pass this option only once for each "
-        "store or control plane.",
-    )
-
-
-def _run(p: Parser) -> None:
-    add = p.add_argument
-    add("queue", nargs="?", metavar="QUEUE", help="queue name (default: LAKESHORE_QUEUE, or 'default')")
-    add(
-        "--attach",
-        metavar="JOB",
-        help="reuse the earlier job JOB instead of starting a new one, even if the cell's inputs have "
-        "changed",
-    )
-    _job_of_cell(p)
-
-
-def _auto(p: Parser) -> None:
-    p.add_argument(
-        "queue",
-        nargs="?",
-        metavar="QUEUE|off",
-        help="queue for the following cells, or 'off' to run them in the kernel again. Without any "
-        "arguments, show whether auto is on.",
-    )
-    p.set_defaults(attach=None)
-    _job_of_cell(p)
-
-
-def _job_of_cell(p: Parser) -> None:
-    """Add the options that `run` and `auto` share."""
-    add = p.add_argument
-    add("--fresh", action="store_true", help="start a new job, even if an earlier job has the same inputs")
-    add("-n", "--name", type=_text, help="job name")
-    add(
-        "--tag",
-        metavar="TAG",
-        action="append",
-        default=[],
-        dest="tags",
-        help="tag the job. This option can be repeated.",
-    )
-    add("-p", "--priority", type=_finite, default=0.0, help="higher priorities run first (default: 0)")
-    add("--retries", type=int, default=0, metavar="N", help="retries after an exception (default: 0)")
-    add("--timeout", type=_seconds, metavar="SECONDS", help="time limit for each attempt")
-    add(
-        "--no-resume",
-        action="store_true",
-        help="take no snapshots, so that the cell starts again from its first line if its worker dies",
-    )
-    add(
-        "--keep",
-        type=_kept,
-        metavar="NAMES|SIZE|none",
-        help=f"which of the variables that the cell assigns or changes to store (default: all). {_KEEP_HELP}",
-    )
-    add(
-        "--env",
-        metavar="NAME",
-        action="append",
-        default=[],
-        help="store the environment variable NAME with the job, even if it looks like a credential. This "
-        "option can be repeated.",
-    )
-    add(
-        "--on-interrupt",
-        choices=("detach", "cancel"),
-        default="detach",
-        help="what to do when you interrupt the cell: 'detach' leaves the job running, and 'cancel' cancels "
-        "it (default: detach)",
-    )
-    _allow_variables(p)
-    add("--plane", metavar="PATH|URL", help="store or control plane to use instead of the default")
-
-
-def _load(p: Parser) -> None:
-    _one(p)
-    p.add_argument("names", nargs="*", type=_variable, metavar="NAME", help="load only these variables")
-    p.add_argument(
-        "--now", action="store_true", help="do not wait for an unfinished job, but load its latest snapshot"
-    )
-    _allow_variables(p)
-
-
 def _release(p: Parser) -> None:
     p.add_argument("queue", nargs="?", metavar="QUEUE", help="only the workers of this queue (default: all)")
 
 
 def _fetch(p: Parser) -> None:
-    _one(p)
+    add_ref(p)
     p.add_argument("files", nargs="*", metavar="FILE", help="fetch only these files, directories or patterns")
     p.add_argument("--force", action="store_true", help="replace local files that have changed")
-
-
-def _submit(p: Parser) -> None:
-    add = p.add_argument
-    add("queue", metavar="QUEUE", help="queue to submit to")
-    add("-o", "--out", metavar="VAR", type=_variable, help="assign the job id (or ids) to this variable")
-    add("-r", "--result", metavar="VAR", type=_variable, help="assign the result to VAR (requires --wait)")
-    add("-n", "--name", type=_text, help="job name (default: the function's name)")
-    add(
-        "-k",
-        "--key",
-        help="idempotency key: if a job with this key exists, show that job instead of submitting a new one",
-    )
-    add("-p", "--priority", type=_finite, default=0.0, help="higher priorities run first (default: 0)")
-    add(
-        "--delay",
-        type=_seconds,
-        default=0.0,
-        metavar="SECONDS",
-        help="wait this long before starting the job, such as 30 or 5m",
-    )
-    add(
-        "--tag",
-        metavar="TAG",
-        action="append",
-        default=[],
-        dest="tags",
-        help="tag the job, so that you can find it later. This option can be repeated.",
-    )
-    for flag, condition in (
-        ("--after", " has succeeded"),
-        ("--after-any", " has finished, even if JOB failed"),
-    ):
-        what = f"start the new job after JOB{condition}. This option can be repeated."
-        add(flag, metavar="JOB", action="append", default=[], help=what)
-    add(
-        "--notify",
-        action="store_true",
-        help="show a browser notification when all jobs have finished. If the worker's LAKESHORE_NOTIFY "
-        "environment variable specifies a webhook or command, the notification is also sent there.",
-    )
-    add("--cron", metavar="TIMES", help="submit on a cron schedule, such as '0 3 * * *' for 03:00 daily")
-    add("--tz", metavar="ZONE", help="with --cron: time zone, such as Europe/Berlin (default: UTC)")
-    add(
-        "--missed",
-        metavar="once|skip|all",
-        help="with --cron: what to do if scheduled times were missed. 'once' submits a single job, 'skip' "
-        "submits none, and 'all' submits one for each missed time (default: once)",
-    )
-    add("--overlap", action="store_true", help="with --cron: submit even if the previous job is unfinished")
-    add(
-        "-a",
-        "--arg",
-        metavar="NAME=EXPR",
-        type=_assignment,
-        action="append",
-        default=[],
-        help="pass an argument to the cell's function or to the notebook. This option can be repeated.",
-    )
-    add(
-        "--grid",
-        metavar="NAME=LIST",
-        type=_assignment,
-        action="append",
-        default=[],
-        help="submit one job per value in a list, such as lr=[0.1, 0.2]. Repeat this option to submit all "
-        "combinations.",
-    )
-    add("--fn", metavar="NAME", help="run the cell in the kernel, then submit the function called NAME")
-    add("--cell", action="store_true", help="submit the whole cell as one job")
-    add(
-        "--keep",
-        type=_kept,
-        metavar="NAMES|SIZE|none",
-        help=f"which variables to store when the whole cell runs as one job (default: all). {_KEEP_HELP}",
-    )
-    add(
-        "--retries",
-        type=int,
-        metavar="N",
-        help="retries after a failure (default: the worker's own retries setting, which defaults to 1)",
-    )
-    add("--timeout", type=_seconds, metavar="SECONDS", help="time limit for each attempt")
-    add(
-        "-w",
-        "--wait",
-        nargs="?",
-        const=math.inf,
-        type=_seconds_or_inf,
-        metavar="SECONDS",
-        help="wait until the job finishes, or for at most SECONDS",
-    )
-    add(
-        "--on-interrupt",
-        choices=("detach", "cancel"),
-        default="detach",
-        help="what to do on Ctrl-C during --wait: 'detach' leaves the job running, and 'cancel' cancels it "
-        "(default: detach)",
-    )
-    add(
-        "-q",
-        "--quiet",
-        action="store_true",
-        help="display nothing. The job id is still assigned to the variable _lakeshore.",
-    )
-    add("--text", action="store_true", help="display plain text instead of a widget")
-    add(
-        "--max-size",
-        type=_type(parse_size),
-        metavar="SIZE",
-        help="reject a job that is larger than this (default: no limit)",
-    )
-    add(
-        "--dry-run",
-        action="store_true",
-        help="show what would be submitted, without submitting it. Any code that must run in the kernel "
-        "first still runs. For example, `train(load_data())` still calls load_data().",
-    )
-    add("--plane", metavar="PATH|URL", help="store or control plane to use for this submission only")
 
 
 def _state(p: Parser, allowed: Collection[State]) -> None:
     p.add_argument(
         "--state",
-        type=_type(lambda text: parse_states(text, allowed)),
+        type=parsed_by(lambda text: parse_states(text, allowed)),
         action="extend",
         metavar="STATE",
         help=f"filter by state: {', '.join(sorted(allowed))}. For several states, repeat this option or "
@@ -455,19 +137,19 @@ def _ls(p: Parser) -> None:
     )
     add("--name", metavar="NAME", help="filter by job name or function name")
     what = "filter by argument value. This option can be repeated."
-    add("-a", "--arg", metavar="NAME=EXPR", type=_assignment, action="append", default=[], help=what)
+    add("-a", "--arg", metavar="NAME=EXPR", type=assignment, action="append", default=[], help=what)
     what = "show only jobs submitted since this time, given as an age (2d, 3h) or a date (2026-05-04)"
-    add("--since", metavar="AGE", type=_type(parse_moment), help=what)
+    add("--since", metavar="AGE", type=parsed_by(parse_moment), help=what)
     add(
         "--until",
         metavar="AGE",
-        type=_type(parse_moment),
+        type=parsed_by(parse_moment),
         help="show only jobs submitted before this time, given as an age (2d) or a date",
     )
     add(
         "-n",
         "--limit",
-        type=_count,
+        type=positive_integer,
         default=20,
         metavar="N",
         help="maximum number of jobs (default: 20)",
@@ -480,7 +162,7 @@ def _ls(p: Parser) -> None:
 
 
 def _stream(p: Parser) -> None:
-    _one(p)
+    add_ref(p)
     p.add_argument(
         "--since",
         type=int,
@@ -493,16 +175,8 @@ def _stream(p: Parser) -> None:
 
 
 def _logs(p: Parser) -> None:
-    _one(p)
-    p.add_argument("-n", "--tail", type=_count, metavar="N", help="show only the last N lines")
-
-
-def _one(p: Parser) -> None:
-    p.add_argument(
-        "ref",
-        metavar="REF",
-        help="job id, unique id prefix, idempotency key, or variable that holds a job id",
-    )
+    add_ref(p)
+    p.add_argument("-n", "--tail", type=positive_integer, metavar="N", help="show only the last N lines")
 
 
 def _wait(p: Parser) -> None:
@@ -513,19 +187,19 @@ def _wait(p: Parser) -> None:
         help="job ids, unique id prefixes, idempotency keys, or variables that hold job ids",
     )
     p.add_argument(
-        "--timeout", type=_seconds, metavar="SECONDS", help="maximum time to wait (the jobs keep running)"
+        "--timeout", type=duration, metavar="SECONDS", help="maximum time to wait (the jobs keep running)"
     )
 
 
 def _result(p: Parser) -> None:
-    _one(p)
+    add_ref(p)
     p.add_argument(
-        "--timeout", type=_seconds, default=30.0, metavar="SECONDS", help="maximum time to wait (default: 30)"
+        "--timeout", type=duration, default=30.0, metavar="SECONDS", help="maximum time to wait (default: 30)"
     )
 
 
 def _notebook(p: Parser) -> None:
-    _one(p)
+    add_ref(p)
     p.add_argument("file", metavar="FILE", help="path of the file to write")
     p.add_argument("--html", action="store_true", help="also write an HTML version next to FILE")
 
@@ -555,7 +229,7 @@ def _requeue(p: Parser) -> None:
 
 
 def _tag(p: Parser) -> None:
-    _one(p)
+    add_ref(p)
     p.add_argument("tags", nargs="*", metavar="TAG", help="tags to add")
     p.add_argument(
         "--remove", metavar="TAG", action="append", help="remove this tag. This option can be repeated."
@@ -568,10 +242,12 @@ def _queue(p: Parser) -> None:
 
 def _limit(p: Parser) -> None:
     _queue(p)
-    p.add_argument("--running", type=_count, metavar="N", help="maximum number of jobs that run at once")
+    p.add_argument(
+        "--running", type=positive_integer, metavar="N", help="maximum number of jobs that run at once"
+    )
     p.add_argument(
         "--per-minute",
-        type=_finite,
+        type=finite_number,
         metavar="N",
         help="maximum number of jobs to start per minute, at even intervals",
     )
@@ -594,7 +270,9 @@ def _worker(p: Parser) -> None:
     start = actions.add_parser("start", help="start a worker for a queue")
     start.add_argument("queue", metavar="QUEUE")
     how = start.add_mutually_exclusive_group()
-    how.add_argument("--threads", type=_count, default=1, metavar="N", help="number of threads (default: 1)")
+    how.add_argument(
+        "--threads", type=positive_integer, default=1, metavar="N", help="number of threads (default: 1)"
+    )
     how.add_argument(
         "--process", action="store_true", help="use a separate process, for jobs that hold the GIL"
     )
@@ -636,17 +314,17 @@ def _connect(p: Parser) -> None:
     add("--python", metavar="PATH", help=HELP["python"])
     add("--cd", metavar="DIR", help=HELP["cd"])
     add("--gpus", metavar="N,…", help=HELP["gpus"])
-    add("--workers", type=_count, default=1, metavar="N", help=f"{HELP['workers']} (default: 1)")
+    add("--workers", type=positive_integer, default=1, metavar="N", help=f"{HELP['workers']} (default: 1)")
     add(
         "--gpus-per-worker",
-        type=_count,
+        type=positive_integer,
         default=1,
         metavar="N",
         help=f"{HELP['gpus_per_worker']} (default: 1)",
     )
     add("--slurm", metavar="OPTIONS", help=HELP["slurm"])
-    add("--allocations", type=_count, metavar="N", help=HELP["allocations"])
-    add("--idle", type=_seconds, metavar="DURATION", help=HELP["idle"])
+    add("--allocations", type=positive_integer, metavar="N", help=HELP["allocations"])
+    add("--idle", type=duration, metavar="DURATION", help=HELP["idle"])
     add("--setup", metavar="COMMANDS", help=HELP["setup"])
     add("--take-over", action="store_true", help=HELP["take_over"])
 
@@ -662,7 +340,7 @@ def _disconnect(p: Parser) -> None:
 def _prune(p: Parser) -> None:
     p.add_argument(
         "--older-than",
-        type=_type(parse_age),
+        type=parsed_by(parse_age),
         metavar="AGE",
         help="minimum age of the jobs to delete, such as 12h (default: 30d)",
     )
@@ -708,10 +386,10 @@ SCHEDULE_ACTIONS: Mapping[str, str] = {
 """Maps each action of `schedules` to its help."""
 
 COMMANDS: Mapping[str, tuple[Callable[[Parser], None], str]] = {
-    "run": (_run, "run the cell as a job, wait for it, and load its variables"),
-    "auto": (_auto, "run every following cell as if it started with %%lakeshore run"),
+    "run": (add_run, "run the cell as a job, wait for it, and load its variables"),
+    "auto": (add_auto, "run every following cell as if it started with %%lakeshore run"),
     "local": (_no_arguments, "run the cell in the kernel, even if auto is on"),
-    "submit": (_submit, "submit the cell to a queue"),
+    "submit": (add_submit, "submit the cell to a queue"),
     "recent": (_no_arguments, "show this notebook's recent jobs, with buttons to open, load and cancel them"),
     "status": (_no_arguments, "show queues, workers, the size of the store and suggested next steps"),
     "ls": (_ls, "list jobs, newest first"),
@@ -719,15 +397,15 @@ COMMANDS: Mapping[str, tuple[Callable[[Parser], None], str]] = {
     "logs": (_logs, "show a job's printed output"),
     "wait": (_wait, "wait for jobs to finish"),
     "result": (_result, "return a job's result"),
-    "load": (_load, "load the variables that a submitted cell assigned or changed"),
+    "load": (add_load, "load the variables that a submitted cell assigned or changed"),
     "release": (_release, "free the memory that this notebook's variables use on workers"),
     "fetch": (_fetch, "download the files that a job wrote on a connected machine"),
-    "table": (_one, "return the arguments and latest metrics of jobs as a pandas DataFrame"),
+    "table": (add_ref, "return the arguments and latest metrics of jobs as a pandas DataFrame"),
     "notebook": (_notebook, "save a job's executed notebook, including partial output"),
-    "show": (_one, "show a job's details"),
+    "show": (add_ref, "show a job's details"),
     "cancel": (_cancel, "cancel jobs"),
     "requeue": (_requeue, "run failed or cancelled jobs again"),
-    "why": (_one, "explain why a job is not running, and suggest a fix"),
+    "why": (add_ref, "explain why a job is not running, and suggest a fix"),
     "tag": (_tag, "add or remove a job's tags"),
     "delete": (_delete, "delete finished jobs, with their variables and logs"),
     "pause": (_queue, "pause a queue; running jobs continue"),
@@ -789,6 +467,13 @@ def parse(command: str, words: list[str]) -> argparse.Namespace:
             used.error(extra_argument(unknown[0], names))
         command_parser.error(f"unknown argument {unknown[0]!r}.{hint}")
     return namespace
+
+
+def _fits(parse: Callable[[str], float], text: str) -> bool:
+    try:
+        return parse(text) >= 0
+    except ValueError:
+        return False
 
 
 def _bind_values(command: str, words: list[str]) -> list[str]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import html
+import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
@@ -128,3 +129,9 @@ def _html_table(rows: Iterable[Sequence[Any]], heads: Sequence[str] = ()) -> str
     head = f'<thead><tr style="text-align:left">{head}</tr></thead>' if head else ""
     body = "".join(f"<tr>{''.join(map(cell, row))}</tr>" for row in rows)
     return f'<table class="lakeshore-table">{head}<tbody>{body}</tbody></table>'
+
+
+def say(lines: Iterable[str]) -> None:
+    """Print each line as a message from lakeshore."""
+    for line in lines:
+        sys.stdout.write(f"lakeshore: {line}\n")

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from IPython.core.error import UsageError
 
-from lakeshore.notebook import commands
+from lakeshore.notebook import arguments, commands
 from lakeshore.notebook.words import split
 
 
@@ -105,7 +105,7 @@ def test_usage_errors(line: str, terms: list[str]) -> None:
 @pytest.mark.parametrize("command", commands.COMMANDS)
 @pytest.mark.parametrize("flag", ["-h", "--help"])
 def test_help_on_each(command: str, flag: str) -> None:
-    with pytest.raises(commands.HelpWanted, match=f"lakeshore {command}"):
+    with pytest.raises(arguments.HelpWanted, match=f"lakeshore {command}"):
         commands.parse(command, [flag])
 
 

@@ -1,0 +1,106 @@
+"""The arguments of `run`, `auto` and `load`."""
+
+from __future__ import annotations
+
+from lakeshore.notebook.arguments import (
+    KEEP_HELP,
+    Parser,
+    add_ref,
+    duration,
+    finite_number,
+    kept_variables,
+    nonempty_text,
+    variable_name,
+)
+
+
+def _allow_variables(p: Parser) -> None:
+    p.add_argument(
+        "--allow-pickled",
+        action="store_true",
+        help="load variables even if other users can write to the store or control plane. Those users "
+        "could then run their own code in this kernel. You need to pass this option only once for each "
+        "store or control plane.",
+    )
+
+
+def add_run(p: Parser) -> None:
+    """Add the arguments of `run`."""
+    add = p.add_argument
+    add("queue", nargs="?", metavar="QUEUE", help="queue name (default: LAKESHORE_QUEUE, or 'default')")
+    add(
+        "--attach",
+        metavar="JOB",
+        help="reuse the earlier job JOB instead of starting a new one, even if the cell's inputs have "
+        "changed",
+    )
+    _job_of_cell(p)
+
+
+def add_auto(p: Parser) -> None:
+    """Add the arguments of `auto`."""
+    p.add_argument(
+        "queue",
+        nargs="?",
+        metavar="QUEUE|off",
+        help="queue for the following cells, or 'off' to run them in the kernel again. Without any "
+        "arguments, show whether auto is on.",
+    )
+    p.set_defaults(attach=None)
+    _job_of_cell(p)
+
+
+def _job_of_cell(p: Parser) -> None:
+    """Add the options that `run` and `auto` share."""
+    add = p.add_argument
+    add("--fresh", action="store_true", help="start a new job, even if an earlier job has the same inputs")
+    add("-n", "--name", type=nonempty_text, help="job name")
+    add(
+        "--tag",
+        metavar="TAG",
+        action="append",
+        default=[],
+        dest="tags",
+        help="tag the job. This option can be repeated.",
+    )
+    add("-p", "--priority", type=finite_number, default=0.0, help="higher priorities run first (default: 0)")
+    add("--retries", type=int, default=0, metavar="N", help="retries after an exception (default: 0)")
+    add("--timeout", type=duration, metavar="SECONDS", help="time limit for each attempt")
+    add(
+        "--no-resume",
+        action="store_true",
+        help="take no snapshots, so that the cell starts again from its first line if its worker dies",
+    )
+    add(
+        "--keep",
+        type=kept_variables,
+        metavar="NAMES|SIZE|none",
+        help=f"which of the variables that the cell assigns or changes to store (default: all). {KEEP_HELP}",
+    )
+    add(
+        "--env",
+        metavar="NAME",
+        action="append",
+        default=[],
+        help="store the environment variable NAME with the job, even if it looks like a credential. This "
+        "option can be repeated.",
+    )
+    add(
+        "--on-interrupt",
+        choices=("detach", "cancel"),
+        default="detach",
+        help="what to do when you interrupt the cell: 'detach' leaves the job running, and 'cancel' cancels "
+        "it (default: detach)",
+    )
+    _allow_variables(p)
+    add("--plane", metavar="PATH|URL", help="store or control plane to use instead of the default")
+
+
+def add_load(p: Parser) -> None:
+    """Add the arguments of `load`."""
+    add_ref(p)
+    p.add_argument("names", nargs="*", type=variable_name, metavar="NAME", help="load only these variables")
+    p.add_argument(
+        "--now", action="store_true", help="do not wait for an unfinished job, but load its latest snapshot"
+    )
+    _allow_variables(p)

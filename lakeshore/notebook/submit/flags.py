@@ -1,0 +1,141 @@
+"""The arguments of `submit`."""
+
+from __future__ import annotations
+
+import math
+
+from lakeshore.notebook.arguments import (
+    KEEP_HELP,
+    Parser,
+    assignment,
+    duration,
+    duration_or_inf,
+    finite_number,
+    kept_variables,
+    nonempty_text,
+    parsed_by,
+    variable_name,
+)
+from lakeshore.text import parse_size
+
+
+def add_submit(p: Parser) -> None:
+    """Add the arguments of `submit`."""
+    add = p.add_argument
+    add("queue", metavar="QUEUE", help="queue to submit to")
+    add("-o", "--out", metavar="VAR", type=variable_name, help="assign the job id (or ids) to this variable")
+    add(
+        "-r", "--result", metavar="VAR", type=variable_name, help="assign the result to VAR (requires --wait)"
+    )
+    add("-n", "--name", type=nonempty_text, help="job name (default: the function's name)")
+    add(
+        "-k",
+        "--key",
+        help="idempotency key: if a job with this key exists, show that job instead of submitting a new one",
+    )
+    add("-p", "--priority", type=finite_number, default=0.0, help="higher priorities run first (default: 0)")
+    add(
+        "--delay",
+        type=duration,
+        default=0.0,
+        metavar="SECONDS",
+        help="wait this long before starting the job, such as 30 or 5m",
+    )
+    add(
+        "--tag",
+        metavar="TAG",
+        action="append",
+        default=[],
+        dest="tags",
+        help="tag the job, so that you can find it later. This option can be repeated.",
+    )
+    for flag, condition in (
+        ("--after", " has succeeded"),
+        ("--after-any", " has finished, even if JOB failed"),
+    ):
+        what = f"start the new job after JOB{condition}. This option can be repeated."
+        add(flag, metavar="JOB", action="append", default=[], help=what)
+    add(
+        "--notify",
+        action="store_true",
+        help="show a browser notification when all jobs have finished. If the worker's LAKESHORE_NOTIFY "
+        "environment variable specifies a webhook or command, the notification is also sent there.",
+    )
+    add("--cron", metavar="TIMES", help="submit on a cron schedule, such as '0 3 * * *' for 03:00 daily")
+    add("--tz", metavar="ZONE", help="with --cron: time zone, such as Europe/Berlin (default: UTC)")
+    add(
+        "--missed",
+        metavar="once|skip|all",
+        help="with --cron: what to do if scheduled times were missed. 'once' submits a single job, 'skip' "
+        "submits none, and 'all' submits one for each missed time (default: once)",
+    )
+    add("--overlap", action="store_true", help="with --cron: submit even if the previous job is unfinished")
+    add(
+        "-a",
+        "--arg",
+        metavar="NAME=EXPR",
+        type=assignment,
+        action="append",
+        default=[],
+        help="pass an argument to the cell's function or to the notebook. This option can be repeated.",
+    )
+    add(
+        "--grid",
+        metavar="NAME=LIST",
+        type=assignment,
+        action="append",
+        default=[],
+        help="submit one job per value in a list, such as lr=[0.1, 0.2]. Repeat this option to submit all "
+        "combinations.",
+    )
+    add("--fn", metavar="NAME", help="run the cell in the kernel, then submit the function called NAME")
+    add("--cell", action="store_true", help="submit the whole cell as one job")
+    add(
+        "--keep",
+        type=kept_variables,
+        metavar="NAMES|SIZE|none",
+        help=f"which variables to store when the whole cell runs as one job (default: all). {KEEP_HELP}",
+    )
+    add(
+        "--retries",
+        type=int,
+        metavar="N",
+        help="retries after a failure (default: the worker's own retries setting, which defaults to 1)",
+    )
+    add("--timeout", type=duration, metavar="SECONDS", help="time limit for each attempt")
+    add(
+        "-w",
+        "--wait",
+        nargs="?",
+        const=math.inf,
+        type=duration_or_inf,
+        metavar="SECONDS",
+        help="wait until the job finishes, or for at most SECONDS",
+    )
+    add(
+        "--on-interrupt",
+        choices=("detach", "cancel"),
+        default="detach",
+        help="what to do on Ctrl-C during --wait: 'detach' leaves the job running, and 'cancel' cancels it "
+        "(default: detach)",
+    )
+    add(
+        "-q",
+        "--quiet",
+        action="store_true",
+        help="display nothing. The job id is still assigned to the variable _lakeshore.",
+    )
+    add("--text", action="store_true", help="display plain text instead of a widget")
+    add(
+        "--max-size",
+        type=parsed_by(parse_size),
+        metavar="SIZE",
+        help="reject a job that is larger than this (default: no limit)",
+    )
+    add(
+        "--dry-run",
+        action="store_true",
+        help="show what would be submitted, without submitting it. Any code that must run in the kernel "
+        "first still runs. For example, `train(load_data())` still calls load_data().",
+    )
+    add("--plane", metavar="PATH|URL", help="store or control plane to use for this submission only")
