@@ -146,6 +146,15 @@ def parse_assignment(text: str) -> tuple[str, str]:
     return name.strip(), value
 
 
+def parse_filter(text: str) -> tuple[str, str]:
+    """Like `parse_assignment`, but the name may be a cell's parameter such as ``cfg.lr`` or ``cfg["lr"]``."""
+    name, sign, value = text.partition("=")
+    name = re.sub(r"""\[(["'])(.*?)\1\]""", r".\2", name.strip())
+    if not sign or not re.split(r"[.\[]", name)[0].isidentifier():
+        raise ValueError(f"{text!r}: expected NAME=VALUE, such as lr=0.1")
+    return name, value
+
+
 def parse_argument(text: str) -> tuple[str, Any]:
     """Parse a ``NAME=VALUE`` search filter. A value that is not a literal is returned as a string.
 
@@ -154,7 +163,7 @@ def parse_argument(text: str) -> tuple[str, Any]:
     ValueError
         If the name or the equals sign is missing.
     """
-    name, value = parse_assignment(text)
+    name, value = parse_filter(text)
     try:
         return name, parse_literal(value)
     except ValueError:

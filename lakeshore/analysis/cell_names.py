@@ -150,6 +150,16 @@ def magic_of(call: ast.Call) -> Magic | None:
     return None
 
 
+def timed_body(tree: ast.Module) -> ast.Constant | None:
+    """Return the text of a cell that is entirely under ``%%time`` or ``%%capture``, or None."""
+    match tree.body:
+        case [ast.Expr(value=ast.Call(args=[_, _, ast.Constant(value=str()) as body]) as call)]:
+            magic = magic_of(call)
+            if magic is not None and magic.name in ("time", "capture"):
+                return body
+    return None
+
+
 def _reads_any(call: ast.Call) -> bool:
     if not isinstance(call.func, ast.Name):
         return False

@@ -52,6 +52,7 @@ _INTERNAL_OPTIONS: Final = (
     "holder",
     "lazy_content",
     "hash_seed",
+    "grid",
 )
 """Entries of a job's `cfg` that lakeshore sets itself."""
 _LABELS: Final = {"losses": "lost workers"}

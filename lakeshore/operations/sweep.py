@@ -63,6 +63,8 @@ class SweepJob:
         The name of the job or its function, or ``""`` for a plain payload.
     arguments : dict
         The arguments by name, except arrays and tables.
+    unswept : set of str
+        The parameters of a ``%%lakeshore run`` cell that ``--grid`` did not set.
     metrics : dict of str to Metric
         The yielded, logged and captured numbers, and the `result_columns`. A yielded value that is not a
         dict has the key ``"value"``. That and the result's columns hold a number or a short string.
@@ -83,6 +85,7 @@ class SweepJob:
     row: dict[str, Any] | None = None
     name: str = ""
     arguments: dict[str, Any] = field(default_factory=dict)
+    unswept: set[str] = field(default_factory=set)
     metrics: dict[str, Metric] = field(default_factory=dict)
     progress: Progress | None = None
     is_complete: bool = False
@@ -137,7 +140,7 @@ class SweepJob:
             self._yielded, self.cursor, self.progress_cursor = {}, -1, -1
             self._reported = Reported(is_coarse=True)
         if "envelope" in row:
-            self.name, self.arguments = _call_in(row.pop("envelope"))
+            self.name, self.arguments, self.unswept = _call_in(row.pop("envelope"))
             self._settings = None
         if row["state"] != State.RUNNING:
             self._yielded_progress = self._reported.progress = None
@@ -294,13 +297,18 @@ def _parts(jobs: list[SweepJob]) -> Iterator[list[SweepJob]]:
     return (jobs[start : start + JOBS_AT_ONCE] for start in range(0, len(jobs), JOBS_AT_ONCE))
 
 
-def _call_in(data: bytes | None) -> tuple[str, dict[str, Any]]:
-    """Return the name and the arguments in an envelope."""
+def _call_in(data: bytes | None) -> tuple[str, dict[str, Any], set[str]]:
+    """Return the name, the arguments and `SweepJob.unswept` of an envelope."""
     try:
         envelope = wire.Envelope.from_bytes(data or b"", copy=False)
     except LakeshoreError:
-        return "", {}
-    return envelope.name.rpartition("<locals>.")[2], envelope.arguments()
+        return "", {}, set()
+    arguments = envelope.arguments()
+    unswept = set()
+    if "process" in envelope.cfg:
+        swept = envelope.cfg.get("grid")
+        unswept = arguments.keys() - (swept if type(swept) is dict else ())
+    return envelope.name.rpartition("<locals>.")[2], arguments, unswept
 
 
 def _text(value: Any) -> str:
@@ -349,7 +357,9 @@ def table(plane: Plane, ids: str | Iterable[str | Mapping[str, Any]]) -> pandas.
         table[name] = list(values)
 
     for name in arguments:
-        add(name, (job.arguments.get(name) for job in jobs))
+        # In a cell that starts with `loss = 1.0`, the column `loss` must still be the metric.
+        is_start = name in metrics and all(name in job.unswept for job in jobs if name in job.arguments)
+        add(f"{name}_" if is_start else name, (job.arguments.get(name) for job in jobs))
     numbers = [{key: metric.value for key, metric in job.metrics.items()} for job in jobs]
     for job, values in zip(jobs, numbers, strict=True):
         if job.split_result:

@@ -11,6 +11,7 @@ from typing import Any
 from lakeshore import settings, wire
 from lakeshore.cells import environment
 from lakeshore.cells.job import run_cell
+from lakeshore.cells.parameters import parameters_of
 from lakeshore.cells.parcel import Parcel
 from lakeshore.cells.request import Snapshots
 from lakeshore.errors import (
@@ -84,7 +85,10 @@ def submit(
         kernel=_kernel_id(),
         lazy_content=True,
         holds=[*departure.contents(), *batch.split.parts],
-        shown=[wire.pack([]), wire.pack({})],
+        shown=[
+            wire.pack([]),
+            wire.pack(parameters_of(inputs.cell, inputs.table.namespace, departure.claims)),
+        ],
         params=[],
         logging=None,
     )
