@@ -53,6 +53,8 @@ _INTERNAL_OPTIONS: Final = (
     "lazy_content",
     "hash_seed",
     "grid",
+    "background",
+    "predecessors",
 )
 """Entries of a job's `cfg` that lakeshore sets itself."""
 _LABELS: Final = {"losses": "lost workers"}

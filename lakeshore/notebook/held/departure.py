@@ -19,7 +19,7 @@ from lakeshore.cells.resident.group_parcels import split_off
 from lakeshore.cells.resident.mirror import Delta, Plan
 from lakeshore.cells.resident.request import GivenGroup, Residency, StoredDelta, to_runs
 from lakeshore.cells.table import Table, without_collections
-from lakeshore.errors import CaptureError, VariableGone
+from lakeshore.errors import CaptureError, TransportError, VariableGone, VariableTooLarge
 from lakeshore.notebook.held.ledger import Claim, Group, Ledger, Link
 from lakeshore.notebook.held.placeholder import Placeholder, claim_of
 from lakeshore.notebook.run.notes import listed
@@ -163,6 +163,13 @@ class Departure:
             if claim.group is not None and claim.name != name:  # such as `_`, which the worker does not know
                 groups.append(claim.group)
         return self._fetch(groups)
+
+    def fetch_all(self) -> bool:
+        """Fetch the job's groups, as far as they fit in memory. Return whether there were any."""
+        try:
+            return self._fetch(list(self.groups))
+        except (VariableTooLarge, TransportError):  # the job can still get them from the store
+            return False
 
     def fetch_as_for(self, earlier: Cell) -> bool:
         """Fetch the variables that an earlier job got from its notebook. Return whether there were any."""

@@ -89,7 +89,7 @@ class KeptVariables:
     @cached_property
     def _are_kept(self) -> bool:
         envelope = listed_envelope(self._stored.plane, self._stored.id)
-        return envelope is not None and "keep" in envelope.cfg
+        return envelope is not None and ("keep" in envelope.cfg or "background" in envelope.cfg)
 
     def exist(self, row: Mapping[str, Any], now: float) -> bool | None:
         """Return whether any variables were stored, or None while a cancelled cell may still store some."""

@@ -1,29 +1,18 @@
-"""`%%lakeshore run`: submit the cell or attach to its earlier job, show its output and load its variables."""
+"""`%%lakeshore run`: prepare the cell, find or submit its job, follow the job and take its variables."""
 
 from __future__ import annotations
 
 import argparse
-import atexit
-import sys
-from collections.abc import Callable
-from types import FunctionType, ModuleType
-from typing import Any, NamedTuple
+from collections.abc import Iterable
+from typing import Any
 
 from IPython.core.error import UsageError
 
 from lakeshore import settings
 from lakeshore.analysis.parsing import WORD
-from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells import environment
 from lakeshore.cells.ending import Applied
-from lakeshore.cells.input_digests import input_digest
-from lakeshore.cells.parcel import Parcel
-from lakeshore.cells.request import sources_of
-from lakeshore.cells.resume import snapshots
-from lakeshore.cells.resume.inspection import incomplete_notes
-from lakeshore.cells.shell import register_sources
 from lakeshore.cells.stored import Stored
-from lakeshore.cells.table import without_collections
 from lakeshore.errors import (
     Detached,
     InvocationCancelled,
@@ -31,31 +20,23 @@ from lakeshore.errors import (
     LakeshoreError,
     VariableGone,
 )
-from lakeshore.notebook import fetch
-from lakeshore.notebook.held import download
-from lakeshore.notebook.held.arrival import Arrival
-from lakeshore.notebook.held.commands import release_at_exit
-from lakeshore.notebook.held.departure import Departure
-from lakeshore.notebook.held.ledger import Ledger
+from lakeshore.notebook import fetch, job_refs
 from lakeshore.notebook.origin import origin
 from lakeshore.notebook.recorded_source import recorded
+from lakeshore.notebook.run import background, lookups, resend
 from lakeshore.notebook.run import code as cell_code
-from lakeshore.notebook.run import lookups, resend, results
 from lakeshore.notebook.run.attach import Attachment
-from lakeshore.notebook.run.inputs import Inputs, JobOptions, collect
-from lakeshore.notebook.run.interrupts import uninterrupted
+from lakeshore.notebook.run.inputs import Inputs, JobOptions, collect_reachable
 from lakeshore.notebook.run.killed import last_snapshot
-from lakeshore.notebook.run.notes import listed
+from lakeshore.notebook.run.notes import Remark, listed
 from lakeshore.notebook.run.outputs import Follower
-from lakeshore.notebook.run.restore import restore_inputs
-from lakeshore.notebook.run.session import Session, session_of
+from lakeshore.notebook.run.session import session_of
 from lakeshore.notebook.run.status import Status
-from lakeshore.notebook.run.submission import submit
+from lakeshore.notebook.run.submission import Prepared, Submitter, waits_for_all
+from lakeshore.notebook.run.taking import Result, Taker, ledger_of
 from lakeshore.notebook.space import warn_if_low
 from lakeshore.notebook.submit.source import FUTURES
 from lakeshore.notebook.variables import require_consent
-from lakeshore.operations.stored import Ending
-from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import JobRow, Plane, check_name
 from lakeshore.planes.hosted import host_of
 from lakeshore.reuse.cell_identity import cell_tag
@@ -69,16 +50,14 @@ from lakeshore.wire.large import LARGE
 from lakeshore.wire.parcel_records import ERROR, VALUE
 
 
-class _Result(NamedTuple):
-    """The changes of a finished job. If it was killed, they are those of its `snapshot`."""
-
-    ending: Ending
-    parcel: Callable[[], Parcel]
-    snapshot: snapshots.State | None
-
-
 class Run:
-    """One execution of a cell under ``%%lakeshore run``."""
+    """One execution of a cell under ``%%lakeshore run``.
+
+    Attributes
+    ----------
+    notes : list of str
+        Sentences for the status line, or for the lines above the panel.
+    """
 
     def __init__(self, shell: Any, options: argparse.Namespace, plane: Plane) -> None:
         self._shell = shell
@@ -86,115 +65,134 @@ class Run:
         self._options = options
         self._plane = plane
         self._queue = check_name(options.queue or settings.read().queue or "default", "queue")
-        self._notes: list[str] = []
-        self._ledger = _ledger_of(self._session, shell)
+        self._ledger = ledger_of(shell)
+        self.notes: list[str] = []
 
     def run(self, header: str | None, body: str, number: str) -> BaseException | None:
         """Run the cell. Return the error that it raised, or None. `header` is None under ``auto``."""
         __tracebackhide__ = True
+        cell = self.prepare(header, body, number)
+        if cell is None:
+            return None
+        with self._ledger.revealed():
+            id, inputs, earlier = self._find_or_submit(cell)
+            changeable = background.changeable(cell.code, inputs)
+        self._shell.user_ns["_lakeshore"] = id
+        if self._options.background:
+            if earlier is not None:
+                self.notes.insert(0, background.attached_note(earlier.row))
+            self.show_in_background(cell, [id], changeable)
+            return None
+
+        status = Status(self._shell, id, self._queue)
+        status.notes = self.notes
+        status.hides_if_short = cell.options.is_automatic
+        status.is_attached = earlier is not None
+        row, stored = self._follow(id, status, earlier, changeable)
+        self._session.jobs.note_finished(cell.key, row)
+        self._session.unloaded.forget(id)
+        environment.discard(id)
+        if self._session.wanted[cell.key.tag].add(stored.missing):
+            if resend.is_repeatable(row, stored, inputs):
+                status.notes = [f"the job needs {some(stored.missing)}, so the cell runs again"]
+                status.show(row, last=True)
+                return Run(self._shell, self._options, self._plane).run(header, body, number)
+            self.notes.append(f"if you run the cell again, it gets {some(stored.missing)}")
+        try:
+            applied = self._take(row, stored, inputs, earlier)
+        finally:
+            status.show(row, last=True)
+        warn_if_low(self._plane, has_grown=inputs.parcel.size + _stored_bytes(stored) >= LARGE)
+        if row["state"] != State.SUCCEEDED or not stored.is_complete:
+            return _error(row, stored, applied, inputs)
+        return None
+
+    def prepare(self, header: str | None, body: str, number: str) -> Prepared | None:
+        """Read and check the cell and its options. Return None if it has no code."""
+        __tracebackhide__ = True
         shell = self._shell
         plane = self._plane
+        options = self._options
         flags = shell.compile.flags & FUTURES
         is_automatic = header is None
         filename = f"<lakeshore cell {number}>"
         code = cell_code.read(shell, body, filename=filename, flags=flags, has_header=not is_automatic)
         if not code.tree.body:
             return None
-        _check_keep(self._options.keep, body, shell.user_ns)
-        self._notes += self._session.hashes.check_job(code.tree, code.inner)
-        require_consent(shell, plane, is_given=self._options.allow_pickled)
+        _check_keep(options.keep, body, shell.user_ns)
+        self.notes += self._session.hashes.check_job(code.tree, code.inner)
+        require_consent(shell, plane, is_given=options.allow_pickled)
         host = host_of(plane)
         host.prepare()
-        placement = host.placement()
-        found = capabilities(plane)
-        key = CellKey(cell_tag(code.tree, is_quiet=code.is_quiet, placement=placement), _cell_id(shell))
-        wanted = self._session.wanted.setdefault(key.tag, Wanted())
-        options = JobOptions(
-            allowed=self._options.env,
-            may_retry=self._options.retries > 0,
-            is_local=found.path is not None or found.in_memory,
-            is_hosted=placement is not None,
-            is_automatic=is_automatic,
-            wanted=wanted,
+        after = self._ids_of(options.after)
+        after_any = self._ids_of(options.after_any)
+        self._session.unloaded.check_needs(code.reads, [*after, *after_any])
+        key = CellKey(
+            cell_tag(code.tree, is_quiet=code.is_quiet, placement=host.placement()), _cell_id(shell)
         )
-        count = int(number.partition(".")[0])
+        wanted = self._session.wanted.setdefault(key.tag, Wanted())
+        job_options = JobOptions.on(plane)._replace(
+            allowed=options.env, may_retry=options.retries > 0, is_automatic=is_automatic, wanted=wanted
+        )
+        source = body if is_automatic else f"{header}\n{body}"
+        place = origin(shell, number=number, source=recorded(source, 1))
+        if isinstance(key.id, str):
+            place["cell_id"] = key.id
+        self._ledger.tidy()
+        return Prepared(code, key, job_options, int(number.partition(".")[0]), place, after, after_any)
 
-        ledger = self._ledger
-        ledger.tidy()
-        with ledger.revealed():
-            inputs = self._collect(code, count, options)
-            attachment = Attachment(shell, self._options, plane, self._queue)
-            earlier = attachment.find(
-                inputs, key, may_set_up=is_automatic and may_set_up(code.tree, shell.user_ns)
-            )
-            if earlier is None:
-                source = body if is_automatic else f"{header}\n{body}"
-                place = origin(shell, number=number, source=recorded(source, 1))
-                if isinstance(key.id, str):
-                    place["cell_id"] = key.id
-                self._notes += _detached_notes(self._session.jobs.take_detached(inputs.names))
-                process = self._session.jobs.process
-                id = submit(
-                    plane, self._queue, inputs, self._options, tag=key.tag, place=place, process=process
-                )
-            else:
-                id = earlier.row["id"]
-                self._queue = earlier.row["queue"]  # `--attach` may name a job of another queue
-                outdated = lookups.outdated_spares(earlier, inputs.cell, shell.user_ns)
-                if inputs.departure.fetch_as_for(earlier.cell) or outdated:
-                    inputs = self._collect(code, count, options._replace(without=outdated))
-                # They are no inputs of that job, so its values must not replace them.
-                inputs.names = [name for name in inputs.names if name not in earlier.unused]
-        self._notes += attachment.notes + inputs.notes
-        inputs.parcel.parts.clear()  # the pickles may be large, and the job may run for hours
-        shell.user_ns["_lakeshore"] = id
+    def _ids_of(self, refs: list[str]) -> tuple[str, ...]:
+        namespace = self._shell.user_ns
+        return tuple(id for ref in refs for id in job_refs.resolve(self._plane, ref, namespace, newest=True))
 
-        status = Status(shell, id, self._queue)
-        status.notes = self._notes
-        status.hides_if_short = is_automatic
-        status.is_attached = earlier is not None
-        row, stored = self._follow(id, status, earlier, _changeable(code, inputs))
-        self._session.jobs.note_finished(key, row)
-        environment.discard(id)
-        if wanted.add(stored.missing):
-            if resend.is_repeatable(row, stored, inputs):
-                status.notes = [f"the job needs {some(stored.missing)}, so the cell runs again"]
-                status.show(row, last=True)
-                return Run(shell, self._options, plane).run(header, body, number)
-            self._notes.append(f"if you run the cell again, it gets {some(stored.missing)}")
-        cell = inputs.cell if earlier is None else earlier.cell
-        self._notes += fetch.bring_back(row, stored, cell["identity"].get("shipment"))
-        if inputs.shipment is not None:
-            self._notes += fetch.unsent_differences(inputs.cell["identity"]["shipment"]["files"], stored)
-        if row["state"] == State.SUCCEEDED:  # otherwise the error says so
-            for name in _missed(stored):
-                self._notes.append(
-                    f"the cell looked for a variable, but {lookups.not_sent(name, inputs.left)}"
-                )
-
-        applied = Applied()
-        try:
-            result = self._result(row, stored)
-            if result is not None:
-                require_consent(shell, plane, id, is_given=self._options.allow_pickled)
-                with ledger.revealed():
-                    applied = self._take(id, result, inputs, earlier)
-                ledger.tidy()
-        finally:
-            status.show(row, last=True)
-        warn_if_low(plane, has_grown=inputs.parcel.size + _stored_bytes(stored) >= LARGE)
-        if row["state"] != State.SUCCEEDED or not stored.is_complete:
-            return _error(row, stored, applied, inputs)
-        return None
-
-    def _collect(self, code: cell_code.Code, count: int, options: JobOptions) -> Inputs:
-        """Return the cell's inputs. Fetch the held groups that a job on this plane cannot get otherwise."""
+    def collect(self, cell: Prepared) -> Inputs:
+        """Return the inputs of a cell. Call it while the ledger is revealed."""
         link = self._ledger.link(self._plane, self._queue)
-        while True:
-            departure = Departure(self._ledger, link, overwritten={*code.own, *code.deletes})
-            inputs = collect(self._shell, self._session.lineage, code, count, options, departure)
-            if not departure.fetch_unreachable():
-                return inputs
+        # The next plain cell would fetch them anyway, and only objects that are sent are updated in place.
+        fetches_all = self._options.background and link.is_local
+        return collect_reachable(
+            self._ledger, link, cell.code, cell.number, cell.options, fetches_all=fetches_all
+        )
+
+    def submitter(self) -> Submitter:
+        """Return the context manager that submits jobs of the cell."""
+        return Submitter(self._plane, self._queue, self._options, self._session.jobs.process)
+
+    def _find_or_submit(self, cell: Prepared) -> tuple[str, Inputs, Earlier | None]:
+        """Return the id of the cell's job, its inputs, and the job itself if it is an earlier one."""
+        namespace = self._shell.user_ns
+        inputs = self.collect(cell)
+        attachment = Attachment(self._shell, self._options, self._plane, self._queue)
+        sets_up = cell.options.is_automatic and may_set_up(cell.code.tree, namespace)
+        earlier = attachment.find(inputs, cell.key, may_set_up=sets_up)
+        if earlier is not None and self._options.attach is None and not waits_for_all(earlier.envelope, cell):
+            why = f"the earlier job {earlier.row['id']} was not submitted to run after the same jobs"
+            attachment.notes.append(Remark(f"the cell runs as a new job, because {why}"))
+            earlier = None
+        if earlier is None:
+            self.notes += _detached_notes(self._session.jobs.take_detached(inputs.names))
+            with self.submitter() as submitter:
+                id = submitter.add(cell, inputs)
+        else:
+            id = earlier.row["id"]
+            self._queue = earlier.row["queue"]  # `--attach` may name a job of another queue
+            outdated = lookups.outdated_spares(earlier, inputs.cell, namespace)
+            if inputs.departure.fetch_as_for(earlier.cell) or outdated:
+                inputs = self.collect(cell._replace(options=cell.options._replace(without=outdated)))
+            # They are no inputs of that job, so its values must not replace them.
+            inputs.names = [name for name in inputs.names if name not in earlier.unused]
+        self.notes += self._session.unloaded.notes({*inputs.names, *cell.code.reads}, reader=cell.key)
+        self.notes += attachment.notes + inputs.notes
+        inputs.parcel.parts.clear()  # the pickles may be large, and the job may run for hours
+        return id, inputs, earlier
+
+    def show_in_background(self, cell: Prepared, ids: list[str], changeable: Iterable[str]) -> None:
+        """Leave the jobs of a cell running, and show the notes and their live panel."""
+        for id in ids:
+            self._session.jobs.note_detached(id, ())
+        self._session.unloaded.add(self._plane, ids, cell.key, cell.code.own | cell.code.deletes, changeable)
+        background.show(self._plane, self._queue, ids, self.notes, notifies=self._options.notify)
+        warn_if_low(self._plane, has_grown=True)
 
     def _follow(
         self, id: str, status: Status, earlier: Earlier | None, variables: set[str]
@@ -228,58 +226,44 @@ class Run:
             ) from None
         return row, stored
 
-    def _result(self, row: JobRow, stored: Stored) -> _Result | None:
+    def _take(self, row: JobRow, stored: Stored, inputs: Inputs, earlier: Earlier | None) -> Applied:
+        """Bring the files and the variables of a finished job into the notebook."""
+        shell = self._shell
+        cell = inputs.cell if earlier is None else earlier.cell
+        self.notes += fetch.bring_back(row, stored, cell["identity"].get("shipment"))
+        if inputs.shipment is not None:
+            self.notes += fetch.unsent_differences(inputs.cell["identity"]["shipment"]["files"], stored)
+        if row["state"] == State.SUCCEEDED:  # otherwise the error says so
+            for name in _missed(stored):
+                self.notes.append(
+                    f"the cell looked for a variable, but {lookups.not_sent(name, inputs.left)}"
+                )
+        result = self._result(row, stored)
+        if result is None:
+            return Applied()
+        require_consent(shell, self._plane, row["id"], is_given=self._options.allow_pickled)
+        taker = Taker(shell, self._ledger.link(self._plane, self._queue), row["id"], self.notes)
+        with self._ledger.revealed():
+            applied = taker.take(result, inputs, earlier)
+            if result.ending["has_value"]:
+                value = applied.others.get(VALUE, _LeftBehind())
+                shell.displayhook.update_user_ns(value)
+                shell.displayhook.fill_exec_result(value)
+        self._ledger.tidy()
+        return applied
+
+    def _result(self, row: JobRow, stored: Stored) -> Result | None:
         """Return the changes that a finished job has stored, or else those of its snapshot, or None."""
         if stored.is_complete:
             assert stored.ending is not None
-            return _Result(stored.ending, stored.parcel, snapshot=None)
+            return Result(stored.ending, stored.parcel, snapshot=None)
         if not row["fence"] or row["state"] == State.SUCCEEDED:  # it never started, or needs no note
             return None
-        found = last_snapshot(self._ledger.link(self._plane, self._queue), row, self._notes)
+        found = last_snapshot(self._ledger.link(self._plane, self._queue), row, self.notes)
         if found is None:
             return None
         head, parcel = found
-        return _Result(head.ending, lambda: parcel, head.state)
-
-    def _take(self, id: str, result: _Result, inputs: Inputs, earlier: Earlier | None) -> Applied:
-        shell = self._shell
-        lineage = self._session.lineage
-        cell = inputs.cell if earlier is None else earlier.cell
-        link = self._ledger.link(self._plane, self._queue)
-        is_own = earlier is None or earlier.envelope.cfg["process"] == self._session.jobs.process
-        arrival = Arrival(self._ledger, link, id, cell, inputs.table, inputs.departure.plan, is_own)
-        ending = result.ending
-        with uninterrupted(), without_collections():
-            if earlier is not None:
-                register_sources(shell, sources_of(cell))
-                self._notes += restore_inputs(earlier, inputs, lineage)
-            arrival.restore_groups()
-            applied, notes = results.take(shell, ending, result.parcel(), inputs.table, cell["own_imports"])
-            self._notes += notes
-            if result.snapshot is None:
-                self._notes += arrival.record(ending, applied)
-            else:
-                changed = {name: shell.user_ns.get(name) for name in ending["descriptions"]}
-                self._notes += incomplete_notes(changed, shell.user_ns)
-                # If the user requeues the job, the cell should attach to it although these have changed.
-                digests = {name: input_digest(value, shell.user_ns) for name, value in changed.items()}
-                self._session.jobs.note_loaded(id, digests)
-                self._notes += arrival.record_snapshot(result.snapshot["superseded"], applied)
-        lineage.imports |= dict.fromkeys(name for name in cell["own_imports"] if name in sys.modules)
-        lineage.note_job(id, applied.assigned, inputs.names)
-        if ending["has_value"]:
-            value = applied.others.get(VALUE, _LeftBehind())
-            shell.displayhook.update_user_ns(value)
-            shell.displayhook.fill_exec_result(value)
-        return applied
-
-
-def _ledger_of(session: Session, shell: Any) -> Ledger:
-    """Return the kernel's record of held variables, which the first job creates."""
-    if session.hook.ledger is None:
-        session.hook.ledger = Ledger(shell, session.lineage.variables, download.fetch)
-        atexit.register(release_at_exit, session)
-    return session.hook.ledger
+        return Result(head.ending, lambda: parcel, head.state)
 
 
 class _LeftBehind:
@@ -297,16 +281,6 @@ def _check_keep(keep: object, body: str, namespace: dict[str, Any]) -> None:
             raise UsageError(
                 f"--keep names `{name}`, which is neither in this cell nor a variable.{nearest(name, known)}"
             )
-
-
-def _changeable(code: cell_code.Code, inputs: Inputs) -> set[str]:
-    """Return the variables that a cell assigns, and those of its inputs that are data that it may change."""
-    unchanging = (*ATOMS, ModuleType, FunctionType, type)
-    values = inputs.values
-    data = {
-        name for name in inputs.names if name not in values or not issubclass(type(values[name]), unchanging)
-    }
-    return data | code.own
 
 
 def _detached_notes(variables: dict[str, list[str]]) -> list[str]:

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import argparse
+from typing import Any
+
 from lakeshore.notebook.arguments import (
     KEEP_HELP,
     Parser,
@@ -12,6 +15,30 @@ from lakeshore.notebook.arguments import (
     nonempty_text,
     variable_name,
 )
+
+
+class _SuggestBackground(argparse.Action):
+    """Answers ``--detach``, which is what other tools call ``--background``."""
+
+    def __call__(self, parser: argparse.ArgumentParser, *_: Any, **__: Any) -> None:
+        parser.error("unknown option --detach. To go on working while the cell runs, use --background")
+
+
+def add_waiting(p: Parser) -> None:
+    """Add the options that make a job wait for others, and that report its end."""
+    add = p.add_argument
+    for flag, condition in (
+        ("--after", " has succeeded"),
+        ("--after-any", " has finished, even if JOB failed"),
+    ):
+        what = f"start the new job after JOB{condition}. This option can be repeated."
+        add(flag, metavar="JOB", action="append", default=[], help=what)
+    add(
+        "--notify",
+        action="store_true",
+        help="show a browser notification when all jobs have finished. If the worker's LAKESHORE_NOTIFY "
+        "environment variable specifies a webhook or command, the notification is also sent there.",
+    )
 
 
 def _allow_variables(p: Parser) -> None:
@@ -34,6 +61,13 @@ def add_run(p: Parser) -> None:
         help="reuse the earlier job JOB instead of starting a new one, even if the cell's inputs have "
         "changed",
     )
+    add(
+        "--background",
+        action="store_true",
+        help="return at once and show the job's live panel. To get its variables, use %%lakeshore load.",
+    )
+    add("--detach", action=_SuggestBackground, nargs=0, help=argparse.SUPPRESS)
+    add_waiting(p)
     _job_of_cell(p)
 
 
@@ -46,7 +80,7 @@ def add_auto(p: Parser) -> None:
         help="queue for the following cells, or 'off' to run them in the kernel again. Without any "
         "arguments, show whether auto is on.",
     )
-    p.set_defaults(attach=None)
+    p.set_defaults(attach=None, background=False, after=[], after_any=[], notify=False)
     _job_of_cell(p)
 
 

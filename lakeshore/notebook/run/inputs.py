@@ -12,7 +12,7 @@ import warnings
 from collections.abc import Collection
 from dataclasses import dataclass
 from pathlib import Path, PurePath
-from types import ModuleType
+from types import CodeType, ModuleType
 from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis.modules import namespace_of
@@ -26,12 +26,17 @@ from lakeshore.cells.trained.left_behind import left_behind_note
 from lakeshore.errors import CaptureError
 from lakeshore.functions.uses import imports_of
 from lakeshore.notebook.held.departure import Departure, base_name
+from lakeshore.notebook.held.ledger import Ledger, Link
 from lakeshore.notebook.held.placeholder import Placeholder
 from lakeshore.notebook.run.code import Code
 from lakeshore.notebook.run.collector import Collector
 from lakeshore.notebook.run.hashes import kernel_seed
 from lakeshore.notebook.run.modules import Modules
+from lakeshore.notebook.run.session import session_of
 from lakeshore.notebook.submit.source import FUTURES
+from lakeshore.planes.base import capabilities
+from lakeshore.planes.contract import Plane
+from lakeshore.planes.hosted import host_of
 from lakeshore.planes.place import machine_id
 from lakeshore.reuse.cell_identity import identify_inputs, identify_variable
 from lakeshore.reuse.clock_use import clock_of
@@ -76,6 +81,13 @@ class JobOptions(NamedTuple):
     without: frozenset[str] = frozenset()
     wanted: Wanted | None = None
 
+    @classmethod
+    def on(cls, plane: Plane) -> JobOptions:
+        """Return the options of a job without flags."""
+        found = capabilities(plane)
+        is_local = found.path is not None or found.in_memory
+        return cls([], may_retry=False, is_local=is_local, is_hosted=host_of(plane).placement() is not None)
+
 
 class KernelVariable(Exception):
     """Raised under ``%lakeshore auto`` for a cell that needs a variable which cannot leave the kernel."""
@@ -107,6 +119,8 @@ class Inputs:
         The files and modules for the host of an agent.
     used : set of str
         The modules that the cell imports, or that the variables which it needs refer to.
+    codes : dict
+        The code of the notebook's functions that each value of the parcel has.
     notes : list of str
         Sentences for the status line.
     """
@@ -120,8 +134,22 @@ class Inputs:
     private: environment.Changes
     shipment: Shipment | None
     used: set[str]
+    codes: dict[str, set[CodeType]]
     departure: Departure
     notes: list[str]
+
+
+def collect_reachable(
+    ledger: Ledger, link: Link, code: Code, count: int, options: JobOptions, *, fetches_all: bool = False
+) -> Inputs:
+    """Return a cell's inputs. Fetch the held groups that a job cannot get otherwise, or all that it needs."""
+    lineage = session_of(ledger.shell).lineage
+    while True:
+        departure = Departure(ledger, link, overwritten={*code.own, *code.deletes})
+        inputs = collect(ledger.shell, lineage, code, count, options, departure)
+        has_fetched = departure.fetch_unreachable() or (fetches_all and departure.fetch_all())
+        if not has_fetched:
+            return inputs
 
 
 @without_collections()
@@ -231,6 +259,7 @@ def collect(
         private=private,
         shipment=shipment,
         used=_used_modules(code, collector, shell.compile.flags & FUTURES),
+        codes={name: probe.codes for name, probe in packer.probes.items()},
         departure=departure,
         notes=notes,
     )

@@ -9,6 +9,7 @@ from typing import Any
 from lakeshore.cells.set_up.recorder import recording
 from lakeshore.notebook.held.hook import StatementHook
 from lakeshore.notebook.run.hashes import HashGuard
+from lakeshore.notebook.run.unloaded import Unloaded
 from lakeshore.reuse.kernel_jobs import KernelJobs
 from lakeshore.reuse.lineage import Lineage
 from lakeshore.shipping.project import Wanted
@@ -30,6 +31,7 @@ class Session:
     hook: StatementHook
     hashes: HashGuard
     jobs: KernelJobs
+    unloaded: Unloaded
     wanted: dict[str, Wanted] = field(default_factory=dict)
     _watches: contextlib.ExitStack = field(default_factory=contextlib.ExitStack)
 
@@ -47,6 +49,8 @@ def session_of(shell: Any) -> Session:
     if "_lakeshore_session" not in vars(shell):
         lineage = Lineage(shell)
         jobs = KernelJobs(lineage.replaced)
-        shell._lakeshore_session = Session(lineage, StatementHook(shell), HashGuard(shell), jobs)
+        shell._lakeshore_session = Session(
+            lineage, StatementHook(shell), HashGuard(shell), jobs, Unloaded(shell)
+        )
     session: Session = shell._lakeshore_session
     return session

@@ -1,12 +1,14 @@
-"""Submit the job of a cell."""
+"""Submit the jobs of a cell."""
 
 from __future__ import annotations
 
 import argparse
 import builtins
+import contextlib
 import functools
-import sys
-from typing import Any
+import warnings
+from collections.abc import Mapping
+from typing import Any, NamedTuple
 
 from lakeshore import settings, wire
 from lakeshore.cells import environment
@@ -18,17 +20,22 @@ from lakeshore.errors import (
     CaptureTooLarge,
     LakeshoreError,
 )
-from lakeshore.functions.thunk import thunk
+from lakeshore.functions.thunk import Thunk, thunk
 from lakeshore.functions.uses import packages_of
 from lakeshore.ids import new_id
+from lakeshore.notebook.panels.surface import shows_notices
+from lakeshore.notebook.run.code import Code
 from lakeshore.notebook.run.hashes import kernel_seed
-from lakeshore.notebook.run.inputs import Inputs
+from lakeshore.notebook.run.inputs import Inputs, JobOptions
+from lakeshore.notebook.tables import say
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane, Submission, check_tags
 from lakeshore.planes.requirements import Requirements
 from lakeshore.planes.workers import traceable_id
 from lakeshore.queues.batch import Batch
 from lakeshore.queues.differences import new_differences
+from lakeshore.queues.notice import NotifyWarning, submit_with_notice
+from lakeshore.reuse.kernel_jobs import CellKey
 from lakeshore.shipping.upload import LABEL
 from lakeshore.text import size
 from lakeshore.wire.parcel_records import Kind
@@ -37,90 +44,158 @@ _kernel_id = functools.cache(traceable_id)
 """Lets a worker on the same machine notice that this kernel was killed."""
 
 
-def submit(
-    plane: Plane,
-    queue: str,
-    inputs: Inputs,
-    options: argparse.Namespace,
-    *,
-    tag: str,
-    place: dict[str, Any],
-    process: str,
-) -> str:
-    """Submit a cell, and return the id of its job.
+class Prepared(NamedTuple):
+    """A cell that has been read and checked.
+
+    Attributes
+    ----------
+    number : int
+        Its number in the notebook.
+    place : dict
+        The ``origin`` option of its jobs.
+    after, after_any : tuple of str
+        The jobs that must have succeeded, or only finished, before it starts.
+    """
+
+    code: Code
+    key: CellKey
+    options: JobOptions
+    number: int
+    place: dict[str, Any]
+    after: tuple[str, ...]
+    after_any: tuple[str, ...]
+
+
+def waits_for_all(envelope: wire.Envelope, cell: Prepared) -> bool:
+    """Return whether a job was submitted to run after all the jobs that a cell should run after."""
+    after, after_any = envelope.cfg.get("predecessors", ((), ()))
+    return set(cell.after) <= set(after) and set(cell.after_any) <= {*after, *after_any}
+
+
+class Submitter:
+    """Submits the jobs that are added in its ``with`` block when the block ends, or none after an error.
 
     Parameters
     ----------
-    place : dict
-        Where the cell is in the notebook.
     process : str
         Tells a worker which jobs may share a process.
     """
-    parcel = inputs.parcel
-    departure = inputs.departure
-    departure.check()
-    _check_size(parcel)
-    if not options.no_resume:
-        inputs.cell["snapshots"] = Snapshots(every=settings.snapshot_every())
-    store = capabilities(plane).path
-    if store is not None:
-        inputs.cell["own_files"] = [str(store)]
-    id = new_id()
-    batch = Batch(plane)
-    modules = inputs.cell["identity"]["modules"]
-    inputs.cell["resident"] = departure.request(
-        inputs.table, inputs.values, modules, options.keep, batch.split
-    )
-    parts = parcel.packable()
-    call = thunk(run_cell, parts, cell=inputs.cell).with_options(
-        name=options.name or f"cell-{place['cell']}",
-        retries=options.retries,
-        timeout=options.timeout,
-        log=True,
-        transport="pickle",  # so that a worker applies its rules for pickles to the variables
-    )
-    call = call.with_cfg(
-        origin=place,
-        process=process,
-        kernel=_kernel_id(),
-        lazy_content=True,
-        holds=[*departure.contents(), *batch.split.parts],
-        shown=[
-            wire.pack([]),
-            wire.pack(parameters_of(inputs.cell, inputs.table.namespace, departure.claims)),
-        ],
-        params=[],
-        logging=None,
-    )
-    if inputs.shipment is not None:
-        call = call.with_cfg(files=inputs.shipment)
-    if kernel_seed() is not None:
-        call = call.with_cfg(hash_seed=kernel_seed())
-    holder = departure.holder()
-    if holder is not None:
-        call = call.with_cfg(holder=holder)
-    with batch:
+
+    def __init__(self, plane: Plane, queue: str, options: argparse.Namespace, process: str) -> None:
+        self._plane = plane
+        self._queue = queue
+        self._options = options
+        self._process = process
+        self._items: list[Submission] = []
+        self._stack = contextlib.ExitStack()
+
+    def __enter__(self) -> Submitter:
+        return self
+
+    def __exit__(self, kind: Any, error: BaseException | None, frames: Any) -> None:
+        if error is not None:
+            self._discard_environments()
+            self._stack.__exit__(kind, error, frames)
+            return
+        with self._stack:
+            try:
+                self._submit()
+            except LakeshoreError:
+                self._discard_environments()
+                raise
+
+    def _submit(self) -> None:
+        if not self._items:
+            return
+        notify = self._options.notify
+        with warnings.catch_warnings(record=True, action="always", category=NotifyWarning) as caught:
+            submit_with_notice(
+                self._plane, self._queue, self._items, notify, has_page=notify and shows_notices()
+            )
+        say(str(warning.message) for warning in caught)
+
+    def _discard_environments(self) -> None:
+        for item in self._items:
+            environment.discard(item.id)
+
+    def add(
+        self, cell: Prepared, inputs: Inputs, *, id: str | None = None, cfg: Mapping[str, Any] | None = None
+    ) -> str:
+        """Store a job's inputs as they are now, and return its id. `cfg` is added to the job's options."""
+        plane = self._plane
+        id = id or new_id()
+        batch = self._stack.enter_context(Batch(plane))
+        parts = inputs.parcel.packable()
+        call = self._call(cell, inputs, parts, batch).with_cfg(**(cfg or {}))
         envelope = call.__envelope__(id=id, plane=plane, split=batch.split)
         # Listings show the cell instead of the source of `run_cell`.
-        envelope.fn = {**envelope.fn, "source": None, "where": f"cell {place['cell']}"}
+        envelope.fn = {**envelope.fn, "source": None, "where": f"cell {cell.place['cell']}"}
         envelope.fn["uses"] = packages_of(inputs.used)
-        for text in new_differences(plane, queue, [Requirements.of(envelope.fn)]):
-            sys.stdout.write(f"lakeshore: {text}\n")
-        labels = dict(zip(map(builtins.id, parts), parcel.labels(), strict=True))
+        say(new_differences(plane, self._queue, [Requirements.of(envelope.fn)]))
+        labels = dict(zip(map(builtins.id, parts), inputs.parcel.labels(), strict=True))
         labels[builtins.id(LABEL)] = LABEL
         batch.split.label = lambda part: labels.get(builtins.id(part), "the cell's variables")
-        tags = check_tags([tag, *options.tags])
-        item = Submission(envelope=envelope.to_bytes(), id=id, priority=options.priority, tags=tags)
+        item = Submission(
+            envelope=envelope.to_bytes(),
+            id=id,
+            priority=self._options.priority,
+            tags=check_tags([cell.key.tag, *self._options.tags]),
+            after=cell.after,
+            after_any=cell.after_any,
+        )
         batch.store(item)
-        is_file = store is not None  # so the worker may be an automatic one
+        self._items.append(item)
+        is_file = capabilities(plane).path is not None  # so the worker may be an automatic one
         if (inputs.private and inputs.shipment is None) or is_file:
             environment.hand_over(id, inputs.private, with_all=is_file)
-        try:
-            plane.submit_many(queue, [item])
-        except LakeshoreError:
-            environment.discard(id)
-            raise
-    return id
+        return id
+
+    def _call(self, cell: Prepared, inputs: Inputs, parts: list[Any], batch: Batch) -> Thunk:
+        options = self._options
+        departure = inputs.departure
+        departure.check()
+        _check_size(inputs.parcel)
+        if not options.no_resume:
+            inputs.cell["snapshots"] = Snapshots(every=settings.snapshot_every())
+        store = capabilities(self._plane).path
+        if store is not None:
+            inputs.cell["own_files"] = [str(store)]
+        modules = inputs.cell["identity"]["modules"]
+        inputs.cell["resident"] = departure.request(
+            inputs.table, inputs.values, modules, options.keep, batch.split
+        )
+        call = thunk(run_cell, parts, cell=inputs.cell).with_options(
+            name=options.name or f"cell-{cell.place['cell']}",
+            retries=options.retries,
+            timeout=options.timeout,
+            log=True,
+            transport="pickle",  # so that a worker applies its rules for pickles to the variables
+        )
+        call = call.with_cfg(
+            origin=cell.place,
+            process=self._process,
+            kernel=_kernel_id(),
+            lazy_content=True,
+            holds=[*departure.contents(), *batch.split.parts],
+            shown=[
+                wire.pack([]),
+                wire.pack(parameters_of(inputs.cell, inputs.table.namespace, departure.claims)),
+            ],
+            params=[],
+            logging=None,
+        )
+        if inputs.shipment is not None:
+            call = call.with_cfg(files=inputs.shipment)
+        if kernel_seed() is not None:
+            call = call.with_cfg(hash_seed=kernel_seed())
+        holder = departure.holder()
+        if holder is not None:
+            call = call.with_cfg(holder=holder)
+        if options.background:
+            call = call.with_cfg(background=True)
+        if cell.after or cell.after_any:
+            call = call.with_cfg(predecessors=[list(cell.after), list(cell.after_any)])
+        return call
 
 
 def _check_size(parcel: Parcel) -> None:
