@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import logging
 import re
+import runpy
 import shutil
 from pathlib import Path
 from typing import Any
@@ -14,6 +16,8 @@ _DOCS = Path(__file__).resolve().parent
 (_DOCS / "notebooks").mkdir(exist_ok=True)
 for _path in (_DOCS.parent / "notebooks").glob("*.ipynb"):
     shutil.copy2(_path, _DOCS / "notebooks")
+_TABLES = runpy.run_path(str(_DOCS / "tables.py"))
+logging.getLogger("lakeshore.server").setLevel(logging.WARNING)  # one table is read from a temporary server
 
 project = "lakeshore"
 author = "the lakeshore authors"
@@ -45,7 +49,19 @@ def _to_copies(app: Any, name: str, source: list[str]) -> None:
     source[0] = source[0].replace("](../notebooks/", "](notebooks/").replace("](../docs/", "](../")
 
 
+def _with_tables(app: Any, name: str, source: list[str]) -> None:
+    """Fill in the tables that are generated from the code."""
+    source[0] = _TABLES["expand"](source[0])
+
+
+def _pages_with_tables(app: Any, *changes: Any) -> list[str]:
+    """Return the pages to read in every build, because their tables may change while their files do not."""
+    return [page.stem for page in _DOCS.glob("*.md") if _TABLES["PLACE"].search(page.read_text("utf-8"))]
+
+
 def setup(app: Any) -> None:
     """Register the hooks so that they run before napoleon and MyST."""
     app.connect("autodoc-process-docstring", _as_literals, priority=100)
     app.connect("source-read", _to_copies)
+    app.connect("source-read", _with_tables)
+    app.connect("env-get-outdated", _pages_with_tables)

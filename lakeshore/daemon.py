@@ -109,7 +109,7 @@ def parser() -> _Parser:
     add(
         "--allow-pickled",
         action="store_true",
-        help="with --url: also run pickled functions, such as functions defined in a notebook",
+        help="on a control plane or PostgreSQL: also run pickled functions, such as those of a notebook",
     )
     add(
         "--allow-module",

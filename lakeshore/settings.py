@@ -37,6 +37,45 @@ SLOTS: Final = "LAKESHORE_SLOTS"
 """The variable in which an agent tells a worker how many workers its queue may have on this machine."""
 HOLD: Final = "LAKESHORE_HOLD"
 
+DESCRIPTIONS: Final = {
+    "LAKESHORE_HOME": "The directory for `dispatch.sqlite`, code and files. The default is `~/.lakeshore`.",
+    _URL: "Where jobs are kept: the URL of a control plane, a `postgresql://…` URL, or `ssh://HOST`.",
+    _TOKEN: "The token for the control plane. If LAKESHORE_URL is set, it is sent only to that host.",
+    "LAKESHORE_NAMESPACE": "The namespace. The default is `default`.",
+    "LAKESHORE_INSECURE": "Set to `1`, `true`, `yes` or `on` to allow plain HTTP to another machine.",
+    "LAKESHORE_ALLOW_NETWORK_FS": "Set to `1` to allow a SQLite file on a network file system.",
+    "LAKESHORE_QUEUE": "The queue of a worker, a command or a `%%lakeshore run` cell that names none.",
+    "LAKESHORE_ROOT": "The default of --root, the directory for the files that jobs write.",
+    "LAKESHORE_RUNTIME_POLICY": "The default of a worker's --runtime-policy: `minor`, `strict` or `off`.",
+    "LAKESHORE_SSH": "The command that logs in to a host. It must accept the options of OpenSSH's `ssh`.",
+    "LAKESHORE_AGENT_PORT": "The port at which compute nodes reach the agent. The default is any free port.",
+    "LAKESHORE_LARGE_VARIABLE": (
+        "In a kernel: the size from which a cell's results stay with the worker. The default is "
+        f"{_LARGE_VARIABLE_BYTES // 2**20} MiB."
+    ),
+    "LAKESHORE_SNAPSHOT_EVERY": (
+        "The time between the snapshots of a cell, such as `5min`. With `0`, the outermost loop is saved at "
+        "every iteration. A kernel's value takes precedence over its worker's."
+    ),
+    "LAKESHORE_NO_INOTIFY": "Set to `1` if the file system of a cell's directory does not support inotify.",
+    "LAKESHORE_MAX_PAYLOAD": (
+        "The maximum size of a job, such as `512 MiB`. On a worker, it limits each result, yielded value and "
+        "checkpoint. There is no limit by default."
+    ),
+    "LAKESHORE_CACHE": "The directory for downloaded large data. The default is `cache` in LAKESHORE_HOME.",
+    "LAKESHORE_CACHE_SIZE": (
+        f"The maximum size of that cache. The default is {_CACHE_BYTES // 2**30} GiB. The least recently "
+        "used data is removed first."
+    ),
+    "LAKESHORE_SPACE_WAIT": (
+        f"How long a result waits for disk space. The default is {_SPACE_WAIT_SECONDS / 3600:g} hours."
+    ),
+    _NOTIFY: "On a worker: the webhook URL or the command that receives notifications.",
+    "LAKESHORE_KEEP": "On a worker: how long to keep finished jobs, such as `30d`. By default, all are kept.",
+    HOLD: "On a worker: how long to keep the objects of an idle notebook, such as `30m`.",
+}
+"""The variables that users may set. The guide's table is generated from this."""
+
 
 @dataclass(frozen=True, slots=True)
 class Settings:

@@ -2,6 +2,9 @@
 
 ``python`` and ``ipython`` blocks run as cells, in order. A line ``expression  # → value`` must produce that
 value. The commands and flags in ``bash`` blocks must exist. Other blocks are not run.
+
+The generated tables must have every magic, command, flag and environment variable. The names of the
+Python API are checked by test_public_names.py.
 """
 
 import ast
@@ -16,10 +19,13 @@ from itertools import takewhile
 from pathlib import Path
 
 import pytest
+import typer
+from guide import built_page
 from jupyter_client.manager import KernelManager
 
 from lakeshore import daemon
 from lakeshore.cli import app as cli
+from lakeshore.notebook import commands as magics
 
 ROOT = Path(__file__).parents[2]
 PAGES = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *sorted((ROOT / "docs").rglob("*.md"))]
@@ -168,6 +174,35 @@ def test_the_readme_links_to_every_page_of_the_guide():
     assert {page.name for page in (ROOT / "docs").glob("*.md")} - linked == {"index.md"}
 
 
-def test_the_worker_s_page_names_the_flags_of_a_token():
-    text = (ROOT / "docs/worker.md").read_text("utf-8")
-    assert [name for name in ("--token-file", "--insecure", "LAKESHORE_INSECURE") if name not in text] == []
+def documented_flags(page, command):
+    """Return the flags in the table of a command, in the built page."""
+    section = built_page(page).split(f"\n### `{command}`\n")[1].split("\n#")[0]
+    arguments = " ".join(re.findall(r"^\| `([^`]+)` \|", section, re.MULTILINE))
+    flags = set(re.findall(r"(?<![\w-])--?[a-z][a-z-]*", arguments))
+    if "also takes the common options" in section:
+        flags |= documented_flags(page, "lakeshore COMMAND")
+    return flags | {"-h", "--help"}
+
+
+def test_every_magic_is_documented_with_its_flags():
+    for name in magics.COMMANDS:
+        for parser in magics._with_actions(magics.parser(name)):
+            assert documented_flags("magics.md", parser.prog) == set(parser._option_string_actions)
+
+
+def test_every_shell_command_is_documented_with_its_flags():
+    pending = [("lakeshore", typer.main.get_command(cli.app))]
+    while pending:
+        title, command = pending.pop()
+        flags = {flag for each in command.params if not each.hidden for flag in each.opts if flag[0] == "-"}
+        assert flags <= documented_flags("cli.md", title), title
+        pending += [(f"{title} {name}", inner) for name, inner in getattr(command, "commands", {}).items()]
+    worker = daemon.parser()
+    assert documented_flags("cli.md", worker.prog) == set(worker._option_string_actions)
+
+
+def test_every_environment_variable_is_documented():
+    variable = re.compile(r"\bLAKESHORE_[A-Z][A-Z_]*")
+    sources = [path.read_text("utf-8") for path in (ROOT / "lakeshore").rglob("*.py")]
+    used = {name for source in sources for name in variable.findall(source)}
+    assert set(variable.findall(built_page("settings.md"))) == used

@@ -1,4 +1,4 @@
-"""The guide's page on the command line mentions every command and flag, and all of its examples run."""
+"""The guide's page on the command line has an example of every command, and all of its examples run."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ import typer
 from unit.planes_http.real_server import RealServer
 from waiting import wait_until
 
-from lakeshore import Dispatch, conformance, daemon
+from lakeshore import Dispatch, conformance
 from lakeshore.cli.app import app, run
 from lakeshore.conformance import jobs
 from lakeshore.planes.default import set_default_plane
@@ -46,18 +46,10 @@ def section_of(words):
 
 
 @pytest.mark.parametrize(("words", "command"), list(commands()), ids=str)
-def test_every_command_and_flag_is_on_the_page(words, command):
+def test_every_command_has_an_example_and_help(words, command):
     assert section_of(words), f"no example of {' '.join(words)}"
     assert command.help
-    for parameter in command.params:
-        flags = [flag for flag in parameter.opts if flag.startswith("--")]
-        assert all(re.search(rf"{flag}\b", PAGE) for flag in flags), (words, flags)
-        assert parameter.help, (words, parameter.name)
-
-
-def test_every_flag_of_the_daemon_is_on_the_page():
-    flags = re.findall(r"--[a-z][a-z-]+", daemon.parser().format_help())
-    assert [flag for flag in sorted(set(flags) - {"--help"}) if f"`{flag}" not in PAGE] == []
+    assert [parameter.name for parameter in command.params if not parameter.help] == []
 
 
 def submit_as_the_page_does():

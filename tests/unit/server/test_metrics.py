@@ -7,11 +7,11 @@ import re
 import threading
 import weakref
 from collections.abc import Iterator
-from pathlib import Path
 
 import httpx
 import postgres_server
 import pytest
+from guide import built_page
 from prometheus_client.parser import text_string_to_metric_families
 from waiting import wait_until
 
@@ -23,7 +23,6 @@ from lakeshore.server.cache import QueryCache
 from lakeshore.server.namespaces import NamespaceStore
 from lakeshore.server.run import background
 
-GUIDE = Path(__file__).parents[3] / "docs" / "control-plane.md"
 NAME = re.compile(r"[a-z][a-z0-9]*(_[a-z0-9]+)*")
 NO_UNITS = (
     "ms",
@@ -94,7 +93,7 @@ def told_in_the_guide() -> dict[str, str]:
 
 
 def section() -> str:
-    return GUIDE.read_text("utf-8").split("## Monitoring", 1)[1].split("\n## ", 1)[0]
+    return built_page("control-plane.md").split("## Monitoring", 1)[1].split("\n## ", 1)[0]
 
 
 @pytest.fixture

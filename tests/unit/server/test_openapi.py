@@ -3,18 +3,11 @@
 from __future__ import annotations
 
 import re
-from pathlib import Path
 
 import jsonschema  # type: ignore[import-untyped]
 import pytest
 
 from lakeshore.planes import protocol
-from lakeshore.planes.contract import LONGEST_SPAN
-from lakeshore.planes.protocol import LONGEST, MOST_VALUES, OBJECT_BYTES, SMALL_LIMIT
-from lakeshore.server import Options
-from lakeshore.server.blobs import UPLOADS
-from lakeshore.server.files import KEY_BYTES, LINE_BYTES
-from lakeshore.server.http import JSON_BYTES
 
 
 def test_it_names_every_route_of_the_protocol(shared):
@@ -80,28 +73,3 @@ def test_every_error_status_is_documented(shared):
     reply = shared.get("/openapi.json").reply["paths"]
     statuses = {status for path in reply.values() for each in path.values() for status in each["responses"]}
     assert statuses >= {str(status) for status in protocol.STATUSES.values()}
-
-
-def test_the_limits_of_the_documentation_are_those_in_force():
-    text = (Path(__file__).parents[3] / "docs" / "control-plane.md").read_text("utf-8")
-    table = text.partition("## Limits")[2].partition("\n## ")[0]
-    options = Options()
-    for limit in (
-        f"| {options.body_limit // 2**20} MiB |",
-        f"| {SMALL_LIMIT // 1024} KiB | 413 |",
-        f"| {JSON_BYTES // 1024} KiB | 413 |",
-        f"{MOST_VALUES:,}, of which {LONGEST:,} in one list",
-        f"| connections | {options.connections:,},",
-        f"| {options.streams} |",
-        f"| {options.hold:g} s |",
-        f"| {options.header_bytes // 1024} KiB within {options.header_seconds:g} s |",
-        "{0} s plus 1 s per KiB, with no pause longer than {0} s |".format(f"{options.body_seconds:g}"),
-        f"| {options.stall_seconds:g} s | The server closes",
-        f"| {UPLOADS} | 429",
-        f"| {OBJECT_BYTES // 2**30} GiB | 413 |",
-        f"| {KEY_BYTES} bytes of UTF-8, and 255 bytes per path segment | 400 |",
-        f"| {LINE_BYTES} bytes of UTF-8 | 400 |",
-        f"| {LONGEST_SPAN:,} seconds (ten years) | 400 |",
-        f"| {options.field_lease / 3600:g} h |",
-    ):
-        assert limit in table, limit
