@@ -19,7 +19,7 @@ from lakeshore.metrics.numbers import is_number
 from lakeshore.text import one_line, plural
 
 _CODE: Final = {ModuleType: "module", FunctionType: "function", type: "class"}
-_WITH_SHAPE: Final = ("numpy", "pandas", "polars", "pyarrow", "scipy", "torch", "jax", "jaxlib")
+WITH_SHAPE: Final = ("numpy", "pandas", "polars", "pyarrow", "scipy", "torch", "jax", "jaxlib")
 _UNITS: Final = {str: "character", bytes: "byte"} | dict.fromkeys((list, tuple, dict, set), "item")
 _MOST_SEARCHED: Final = 20_000
 """The maximum number of objects per variable that are searched for a changed one."""
@@ -32,13 +32,13 @@ def descriptions(
     wanted = set(map(id, changed))
     memory = arrays.Anchors(filter(arrays.is_array, changed))
     return {
-        name: one_line(_describe(value), 80)
+        name: one_line(describe(value), 80)
         for name, value in variables.items()
         if name in assigned or (wanted and _holds(value, wanted, memory))
     }
 
 
-def _describe(value: Any) -> str:
+def describe(value: Any) -> str:
     """Return a number's value, or else a value's type with its shape or length."""
     kind = type(value)
     for base, word in _CODE.items():
@@ -50,7 +50,7 @@ def _describe(value: Any) -> str:
     with contextlib.suppress(Exception):  # another package's object, such as a model, which has no shape
         if value is None or kind in (bool, int, float):
             return str(value)
-        if kind.__module__.partition(".")[0] in _WITH_SHAPE:
+        if kind.__module__.partition(".")[0] in WITH_SHAPE:
             if is_number(value):
                 return str(value)
             return f"{kind.__name__}, shape {tuple(value.shape)}"

@@ -18,6 +18,7 @@ from typing import Any
 from lakeshore.cells import early_settings, environment, surroundings
 from lakeshore.cells.clues import clues_of
 from lakeshore.cells.devices import idle_gpu
+from lakeshore.cells.frames import frames_of
 from lakeshore.cells.hardware import hardware
 from lakeshore.cells.lookups import LookupWatch
 from lakeshore.cells.module_use import ModuleUse
@@ -53,7 +54,7 @@ from lakeshore.tracking.patches import reporting_looks
 from lakeshore.tracking.reads import Reads
 from lakeshore.tracking.stamps import FileUse
 from lakeshore.wire.content import Split
-from lakeshore.wire.parcel_records import ERROR, MODULES, SHELL, VALUE, Kind, label_of
+from lakeshore.wire.parcel_records import ERROR, FRAMES, MODULES, SHELL, VALUE, Kind, label_of
 from lakeshore.worker import os_process, output
 from lakeshore.worker.output import Sink
 
@@ -269,6 +270,8 @@ def _execute(
         others[VALUE] = shell.values[0]
     if error is not None and not isinstance(error, JobCancelled):
         others[ERROR] = error
+        with tolerating("record the frames of the error"):
+            others[FRAMES] = frames_of(error, table.namespace)
     # A kernel of an earlier release cannot assemble content from pieces.
     split = Split(sink.content.is_possible, sink.content.folder if "resident" in cell else None)
     with without_collections():

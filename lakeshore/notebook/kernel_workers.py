@@ -28,7 +28,7 @@ from lakeshore.notebook import detached_workers
 from lakeshore.notebook.detached_workers import DetachedProcess
 from lakeshore.notebook.panels.surface import UI_THREAD, Display, surface
 from lakeshore.notebook.planes import flag, named_planes
-from lakeshore.notebook.tables import Table
+from lakeshore.notebook.tables import NO_MATH, Table
 from lakeshore.operations.holders import holders
 from lakeshore.operations.mismatch import inventories_of, inventory_cells
 from lakeshore.operations.summary import name_of
@@ -719,7 +719,7 @@ class WorkerPanel:
                 text = text.removesuffix(f"\n{hint}")
                 warning = f'<div style="color:var(--jp-warn-color0,#b45309)">{html.escape(hint)}</div>'
         return (
-            f'<div class="lakeshore-worker" role="status" style="{_STYLE}">'
+            f'<div class="lakeshore-worker {NO_MATH}" role="status" style="{_STYLE}">'
             f"{symbol} {html.escape(text)}{as_of}{warning}</div>"
         )
 

@@ -16,9 +16,10 @@ from IPython.core.magic import Magics, line_cell_magic, magics_class, needs_loca
 
 from lakeshore import settings
 from lakeshore.errors import Detached, LakeshoreError
-from lakeshore.notebook import commands, completion
+from lakeshore.notebook import commands, completion, first_line
 from lakeshore.notebook.arguments import HelpWanted
 from lakeshore.notebook.auto.mode import Redirect, auto_of
+from lakeshore.notebook.debugging import restore_debugger, watch_debugger
 from lakeshore.notebook.line_commands import LineCommands
 from lakeshore.notebook.planes import TAB_SECONDS, impatient, plane_of
 from lakeshore.notebook.run.session import session_of
@@ -189,6 +190,8 @@ def load(ipython: Any) -> None:
     session_of(ipython).watch_settings(ipython)
     session_of(ipython).hook.start()
     session_of(ipython).hashes.start()
+    watch_debugger(ipython, LakeshoreMagics.lakeshore.__code__)
+    first_line.add_transformers(ipython)  # before that of `auto`, which reads the first line
     auto_of(ipython).load()
     Detached.command = "%lakeshore cancel"
 
@@ -213,6 +216,8 @@ def _remove(ipython: Any) -> None:
     if magics in ipython.configurables:  # `Magics` adds itself, for %config
         ipython.configurables.remove(magics)
     restore_syntax_errors()
+    restore_debugger()
+    first_line.remove_transformers(ipython)
     auto_of(ipython).unload()
     session_of(ipython).hashes.stop()
     session_of(ipython).hook.stop()

@@ -5,7 +5,10 @@ from __future__ import annotations
 import html
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any
+from typing import Any, Final
+
+NO_MATH: Final = "mathjax_ignore tex2jax_ignore"
+"""The CSS classes that stop a front end from typesetting the text between dollar signs as mathematics."""
 
 
 def plain(value: Any) -> str:
@@ -68,7 +71,7 @@ class Table(list[dict[str, Any]]):
 
     def _repr_html_(self) -> str:
         if not self:
-            return f"<p>{html.escape(self._empty)}</p>"
+            return f'<p class="{NO_MATH}">{html.escape(self._empty)}</p>'
         heads, *rows = self.cells()
         return _html_table(rows, heads)
 
@@ -128,7 +131,7 @@ def _html_table(rows: Iterable[Sequence[Any]], heads: Sequence[str] = ()) -> str
     head = "".join(f"<th>{html.escape(name)}</th>" for name in heads)
     head = f'<thead><tr style="text-align:left">{head}</tr></thead>' if head else ""
     body = "".join(f"<tr>{''.join(map(cell, row))}</tr>" for row in rows)
-    return f'<table class="lakeshore-table">{head}<tbody>{body}</tbody></table>'
+    return f'<table class="lakeshore-table {NO_MATH}">{head}<tbody>{body}</tbody></table>'
 
 
 def say(lines: Iterable[str]) -> None:

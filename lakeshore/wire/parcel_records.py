@@ -27,7 +27,7 @@ class Kind(enum.Enum):
     HELD = "held:"
     """The list of the objects that a held group refers to. See `lakeshore.wire.held_records`."""
     CELL = "cell:"
-    """`UPDATES`, `VALUE`, `ERROR`, `MODULES` or `SHELL`."""
+    """`UPDATES`, `VALUE`, `ERROR`, `FRAMES`, `MODULES` or `SHELL`."""
 
     def name_for(self, label: str) -> str:
         """Return the name in a parcel of the variable, module or setting that users know as `label`."""
@@ -46,6 +46,8 @@ VALUE: Final = Kind.CELL.name_for("value")
 """The value of a cell's last expression."""
 ERROR: Final = Kind.CELL.name_for("error")
 """The exception that a cell has raised."""
+FRAMES: Final = Kind.CELL.name_for("frames")
+"""The frames of that exception. See `lakeshore.cells.frames`. Old workers omit it."""
 MODULES: Final = Kind.CELL.name_for("modules")
 """The user's modules that a cell has used although they were not among its inputs."""
 SHELL: Final = Kind.CELL.name_for("shell")

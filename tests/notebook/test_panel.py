@@ -161,7 +161,7 @@ def test_the_first_bundle_serves_every_reader(kernel: Kernel) -> None:
     assert not rest and message["content"]["transient"]["display_id"]
     assert set(stand_in["content"]["data"]) == {"image/png"}, "nbval does not compare images"
     assert data["application/vnd.jupyter.widget-view+json"]["model_id"]
-    assert data["text/html"].startswith('<div class="lakeshore-panel"') and "\n" not in data["text/html"]
+    assert data["text/html"].startswith('<div class="lakeshore-panel ') and "\n" not in data["text/html"]
     assert id in data["text/plain"] and "queued" in data["text/plain"]
     assert "%lakeshore worker start gpu" in data["text/plain"]
     kernel.ok("plane.cancel(id)")

@@ -13,7 +13,7 @@ def is_exempt(cell: str) -> bool:
     for line in cell.strip().splitlines():
         if _HEADER.fullmatch(line.strip()):
             return True
-        if line.strip() and not line.startswith("%%"):
+        if line.strip() and not line.lstrip().startswith(("%%", "#")):
             break
     return False
 

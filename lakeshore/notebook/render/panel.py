@@ -134,7 +134,7 @@ def opening_html(state: PanelState) -> str:
     """Return the line that replaces a live panel if the front end cannot show widgets."""
     id = escape(state.id)
     return (
-        f'<div class="lakeshore-panel" {_data(state)}><b>{escape(clip(state.name or "job", 80))}</b> · '
+        f'<div class="{PANEL}" {_data(state)}><b>{escape(clip(state.name or "job", 80))}</b> · '
         f"{escape(state.state)} · <code>{id}</code>; follow it with <code>%lakeshore stream {id}</code></div>"
     )
 

@@ -21,6 +21,7 @@ from lakeshore.errors import (
     VariableGone,
 )
 from lakeshore.notebook import fetch, job_refs
+from lakeshore.notebook.debugging import attach_frames
 from lakeshore.notebook.origin import origin
 from lakeshore.notebook.recorded_source import recorded
 from lakeshore.notebook.run import background, lookups, resend
@@ -47,7 +48,7 @@ from lakeshore.shipping.project import Wanted
 from lakeshore.states import TERMINAL, State
 from lakeshore.text import nearest, some
 from lakeshore.wire.large import LARGE
-from lakeshore.wire.parcel_records import ERROR, VALUE
+from lakeshore.wire.parcel_records import ERROR, FRAMES, VALUE
 
 
 class Run:
@@ -104,7 +105,9 @@ class Run:
             status.show(row, last=True)
         warn_if_low(self._plane, has_grown=inputs.parcel.size + _stored_bytes(stored) >= LARGE)
         if row["state"] != State.SUCCEEDED or not stored.is_complete:
-            return _error(row, stored, applied, inputs)
+            error = _error(row, stored, applied, inputs)
+            attach_frames(error, applied.others.get(FRAMES), self._shell.user_ns)
+            return error
         return None
 
     def prepare(self, header: str | None, body: str, number: str) -> Prepared | None:

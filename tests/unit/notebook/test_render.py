@@ -371,7 +371,7 @@ def test_text_always_has_id_state_and_last_values() -> None:
 
 def test_the_opening_is_one_line() -> None:
     html = render.opening_html(training())
-    assert "\n" not in html and ID in html and html.startswith('<div class="lakeshore-panel"')
+    assert "\n" not in html and ID in html and html.startswith('<div class="lakeshore-panel ')
 
 
 def test_every_colour_of_the_theme_has_a_fall_back() -> None:
