@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass
+from operator import gt
 from typing import Final
 
 from lakeshore.charts.axes import LARGEST
@@ -22,7 +23,7 @@ Point = tuple[float, float]
 
 @dataclass(frozen=True, slots=True)
 class Curve:
-    """One line of a plot.
+    """One metric in a plot. It has a line for each run: see `runs_of`.
 
     Attributes
     ----------
@@ -40,6 +41,16 @@ class Curve:
     is_strong: bool = False
 
 
+@dataclass(frozen=True, slots=True)
+class Line:
+    """The points of one run of a curve. `is_earlier` says that another run follows it."""
+
+    curve: Curve
+    label: str
+    points: Sequence[Point]
+    is_earlier: bool = False
+
+
 def stroke(style: int) -> str:
     """Return the SVG attributes of a line style."""
     dashes = _DASHES[style % STYLES // len(COLOURS)]
@@ -50,6 +61,24 @@ def points_of(metric: Metric, most: int) -> list[Point]:
     """Return up to `most` points of a metric, with its spikes. A value that cannot be drawn becomes nan."""
     points = zip(*thinned(metric.places, metric.points, most), strict=True)
     return [(x, y if abs(y) < LARGEST else math.nan) for x, y in points if abs(x) < LARGEST]
+
+
+def runs_of(points: Sequence[Point]) -> list[list[Point]]:
+    """Split a curve wherever x decreases, as when a loop over settings restarts the epochs.
+
+    Runs without a finite point are left out.
+    """
+    runs: list[list[Point]] = []
+    for point in points:
+        if not runs or point[0] < runs[-1][-1][0]:
+            runs.append([])
+        runs[-1].append(point)
+    return [run for run in runs if finite(run)]
+
+
+def count_runs(metric: Metric) -> int:
+    """Return how many runs a metric has."""
+    return 1 + sum(map(gt, metric.places, metric.places[1:]))
 
 
 def finite(points: Sequence[Point]) -> list[Point]:

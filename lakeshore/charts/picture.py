@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
 from html import escape
+from itertools import compress
 from typing import Final
 from urllib.parse import quote
 
 from lakeshore.charts.axes import Axis
-from lakeshore.charts.lines import COLOURS, Curve, Point, finite, points_of, stroke
+from lakeshore.charts.lines import COLOURS, Line, Point, finite, points_of, runs_of, stroke
 from lakeshore.metrics.numbers import Metric
 
 WIDTH, HEIGHT = 340, 200
@@ -27,17 +29,46 @@ _MOST_DOTS: Final = 4
 """In a plot with at most this many lines, each ends in a dot."""
 
 
-def left_margin(y: Axis) -> int:
-    """Return the margin that fits the labels of an axis, in percent."""
-    longest = max(len(label) for _, label in y.ticks)
-    return LEFTS[sum(longest > most for most in (3, 5, 7))]
+@dataclass(frozen=True, slots=True)
+class Plot:
+    """The lines and axes of a plot. Every line has a finite point.
+
+    Attributes
+    ----------
+    is_whole : bool
+        Whether all x values are integers.
+    is_cut : bool
+        Whether the y axis leaves out the highest values of diverged runs.
+    """
+
+    lines: Sequence[Line]
+    x: Axis
+    y: Axis
+    x_name: str
+    is_whole: bool
+    is_cut: bool
+
+    def stacked(self) -> list[Line]:
+        """Return the lines in the order in which they are drawn."""
+        return sorted(self.lines, key=lambda line: line.curve.is_strong)
+
+    def y_remark(self) -> str:
+        """Return the text beside the y axis."""
+        return ", ".join(compress(("log scale", "top cut off"), (self.y.is_log, self.is_cut)))
+
+    def label_length(self) -> int:
+        """Return the number of characters of the longest label of the y axis."""
+        return max(len(label) for _, label in self.y.ticks)
+
+    def left_margin(self) -> int:
+        """Return the margin that fits the labels and the remark of the y axis, in percent."""
+        room = self.label_length() + (2 if self.y_remark() else 0)
+        return LEFTS[sum(room > most for most in (3, 5, 7))]
 
 
-def plot_image(
-    lines: Sequence[tuple[Curve, Sequence[Point]]], x: Axis, y: Axis, *, x_name: str, alt: str
-) -> str:
-    """Return the ``<img>`` of a plot. Every line needs a finite point."""
-    left = left_margin(y)
+def plot_image(plot: Plot, alt: str) -> str:
+    """Return the ``<img>`` of a plot. ``controls.js`` relies on the order of its elements."""
+    x, y, left = plot.x, plot.y, plot.left_margin()
     width, height = 100 - left - RIGHT, 100 - TOP - BOTTOM
     rows = [(_percent(1 - y.fraction(value)), label) for value, label in y.ticks]
     columns = [(_percent(x.fraction(value)), label) for value, label in x.ticks]
@@ -45,11 +76,15 @@ def plot_image(
     grid += "".join(f"M{_UNITS_X * x.fraction(value):.0f} {_UNITS_Y}v12" for value, _ in x.ticks)
     paths = [_path(grid, "stroke='#888' stroke-opacity='.3'")]
     dots = []
-    for curve, points in sorted(lines, key=lambda line: line[0].is_strong):
-        thickness = 3 if curve.is_strong else 1.8 if len(lines) <= _MOST_DOTS else 1.3
-        paths.append(_path(_steps(points, x, y), f"{stroke(curve.style)} stroke-width='{thickness}'"))
-        drawn = finite(points)
-        if (len(lines) <= _MOST_DOTS or len(drawn) == 1) and drawn[-1][1] <= y.high:
+    is_sparse = sum(not line.is_earlier for line in plot.lines) <= _MOST_DOTS
+    for line in plot.stacked():
+        curve = line.curve
+        thickness = 3 if curve.is_strong else 1.8 if is_sparse else 1.3
+        paleness = " stroke-opacity='.45'" if line.is_earlier else ""
+        style = f"{stroke(curve.style)} stroke-width='{thickness}'{paleness}"
+        paths.append(_path(_steps(line.points, x, y), style))
+        drawn = finite(line.points)
+        if ((is_sparse and not line.is_earlier) or len(drawn) == 1) and drawn[-1][1] <= y.high:
             at = f"cx='{_percent(x.fraction(drawn[-1][0]))}' cy='{_percent(1 - y.fraction(drawn[-1][1]))}'"
             dots.append(f"<circle {at} r='3' fill='{COLOURS[curve.style % len(COLOURS)]}'/>")
     y_labels = "".join(f"<text y='{at}'>{label}</text>" for at, label in rows)
@@ -59,7 +94,9 @@ def plot_image(
         "font-family='system-ui,sans-serif' font-size='11' fill='#777'>"
         f"<g text-anchor='end' transform='translate(-6 4)'>{y_labels}</g>"
         f"<g text-anchor='middle' transform='translate(0 16)'>{x_labels}"
-        f"<text x='50%' y='100%' dy='14'>{escape(x_name)}</text></g>"
+        f"<text x='50%' y='100%' dy='14'>{escape(plot.x_name)}</text></g>"
+        "<svg y='50%' overflow='visible'><text text-anchor='middle' transform='rotate(-90)' "
+        f"y='{-14 - 6 * plot.label_length()}'>{plot.y_remark()}</text></svg>"
         f"<svg viewBox='0 0 {_UNITS_X} {_UNITS_Y}' preserveAspectRatio='none' overflow='visible' fill='none' "
         f"stroke-linejoin='round' stroke-linecap='round'>{''.join(paths)}</svg>{''.join(dots)}</svg>"
     )
@@ -72,8 +109,9 @@ def key_html(style: int) -> str:
 
 
 def sparkline(metric: Metric) -> str:
-    """Return a metric as an image as high as a line of text, or "" if it has fewer than two finite values."""
-    points = finite(points_of(metric, 32))
+    """Return a metric's last run as an image as high as a line of text, or "" if it is not yet a line."""
+    runs = runs_of(points_of(metric, 32))
+    points = finite(runs[-1]) if runs else []
     if len(points) < 2:
         return ""
     xs, ys = zip(*points, strict=True)

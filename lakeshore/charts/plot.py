@@ -1,4 +1,4 @@
-"""Plots as HTML: a legend, an image, and values on hover.
+"""Plots as HTML: a legend, an image, values on hover, and the data for `controls`.
 
 The HTML has neither scripts nor style attributes, so it suits a strict content security policy. Without
 `style.STYLE`, the legend and the image remain.
@@ -12,10 +12,11 @@ from html import escape
 from typing import Final
 
 from lakeshore.charts.axes import x_axis, y_axis
+from lakeshore.charts.controls import controls_html
 from lakeshore.charts.hover import strips_html
-from lakeshore.charts.lines import COLOURS, Curve, Point, finite, points_of
+from lakeshore.charts.lines import COLOURS, Curve, Line, Point, count_runs, finite, points_of, runs_of
 from lakeshore.charts.numbers import number
-from lakeshore.charts.picture import key_html, left_margin, plot_image
+from lakeshore.charts.picture import Plot, key_html, plot_image
 from lakeshore.metrics.names import Goal, goal, quantity, ranked, split_of
 from lakeshore.metrics.numbers import Metric, is_number
 from lakeshore.text import one_line
@@ -88,33 +89,49 @@ def plot_html(
         Decides which lines are listed on hover if there are many.
     """
     most = max(32, min(200, POINTS // max(1, len(curves))))
-    lines = [(curve, points) for curve in curves if finite(points := points_of(curve.metric, most))]
-    if not any(len(finite(points)) > 1 for _, points in lines):
+    lines = [line for curve in curves for line in _lines(curve, most)]
+    if not any(len(finite(line.points)) > 1 for line in lines):
         return ""
-    places = [place for _, points in lines for place, _ in points]
-    values, is_cut = _values([finite(points) for _, points in lines])
-    x = x_axis(min(places), max(places), is_whole=all(place == int(place) for place in places))
-    y = y_axis(values)
-    x_name = one_line(" or ".join(dict.fromkeys(curve.metric.axis or "index" for curve, _ in lines)), _LABEL)
+    places = [place for line in lines for place, _ in line.points]
+    is_whole = all(place == int(place) for place in places)
+    values, is_cut = _values([finite(line.points) for line in lines])
+    x = x_axis(min(places), max(places), is_whole=is_whole)
+    x_names = dict.fromkeys(line.curve.metric.axis or "index" for line in lines)
+    plot = Plot(lines, x, y_axis(values), one_line(" or ".join(x_names), _LABEL), is_whole, is_cut)
     title = one_line(title, _LABEL)
-    labelled = [(one_line(curve.label, _LABEL), points) for curve, points in lines]
-    subject = title or " and ".join(label for label, _ in labelled)
-    alt = f"{subject} by {x_name}, from {number(min(values))} to {number(max(values))}"
-    remarks = [x_name, *(["log scale"] if y.is_log else []), *(["higher values cut off"] if is_cut else [])]
+    labels = list(dict.fromkeys(one_line(line.curve.label, _LABEL) for line in lines))
+    subject = title or " and ".join(labels)
+    alt = f"{subject} by {plot.x_name}, from {number(min(values))} to {number(max(values))}"
     entries = [f"<b>{escape(title)}</b>"] if title else []
     entries += map(_entry, curves if legend else ())
+    strips = strips_html([(line.label, line.points) for line in lines], x, plot.x_name, goal=better)
     return (
         f'<div class="lk-plot"><div class="lk-legend">{" ".join(entries)}</div><div class="lk-area">'
-        f"{plot_image(lines, x, y, x_name=' · '.join(remarks), alt=alt)}"
-        f'<div class="lk-hover lk-left-{left_margin(y)}">'
-        f"{strips_html(labelled, x, x_name, goal=better)}</div></div></div>"
+        f'{plot_image(plot, alt)}<div class="lk-hover lk-left-{plot.left_margin()}">{strips}</div></div>'
+        f"{controls_html(plot, key=title or labels[0], goal=better)}</div>"
     )
+
+
+def _lines(curve: Curve, most: int) -> list[Line]:
+    """Return a line for each run of a curve, with up to `most` points in all."""
+    label = one_line(curve.label, _LABEL)
+    runs = runs_of(points_of(curve.metric, most))
+    if len(runs) == 1:
+        return [Line(curve, label, runs[0])]
+    # If some runs are not drawn, the numbers of the others are unknown.
+    is_whole = len(runs) == count_runs(curve.metric)
+    return [
+        Line(curve, f"{label}, run {n}" if is_whole else label, run, is_earlier=n < len(runs))
+        for n, run in enumerate(runs, 1)
+    ]
 
 
 def _entry(curve: Curve) -> str:
     label, value = escape(one_line(curve.label, _LABEL)), curve.metric.value
     newest = f"\u00a0<b>{number(value)}</b>" if is_number(value) else ""
-    return f'<span class="lk-num">{key_html(curve.style)}\u00a0{label}{newest}</span>'
+    n_runs = count_runs(curve.metric)
+    runs = f" (last of {n_runs} runs)" if n_runs > 1 else ""
+    return f'<span class="lk-num">{key_html(curve.style)}\u00a0{label}{newest}{runs}</span>'
 
 
 def _values(lines: Sequence[Sequence[Point]]) -> tuple[list[float], bool]:

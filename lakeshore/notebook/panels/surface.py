@@ -21,6 +21,7 @@ from typing import Any, Protocol
 from IPython.core.getipython import get_ipython
 
 from lakeshore.locks import Lock
+from lakeshore.notebook.panels.plot_script import PlotScript
 from lakeshore.notebook.render.panel import BLANK, STYLE, hiding, report_html, stand_in_html
 from lakeshore.states import State
 from lakeshore.worker import output
@@ -204,6 +205,7 @@ def publish(bundle: dict[str, Any], display_id: str | None = None, *, update: bo
         sys.stdout.write(f"{bundle['text/plain']}\n")
         return
     transient = {} if display_id is None else {"display_id": display_id}
+    bundle = PlotScript().added(bundle)
     shell.display_pub.publish(data=bundle, metadata={}, transient=transient, update=update)
 
 
@@ -236,6 +238,7 @@ class Display:
     def __init__(self) -> None:
         self.id = uuid.uuid4().hex
         self._header: dict[str, Any] | None = None
+        self._script = PlotScript()
 
     def show(self, bundle: dict[str, Any]) -> None:
         """Add the display to the current cell."""
@@ -250,6 +253,7 @@ class Display:
             return
         # Bypass the shell's publisher, which uses any request as the parent and which `%%capture` replaces.
         kernel = get_ipython().kernel
+        bundle = self._script.added(bundle, last=last)
         content = {"data": bundle, "metadata": {}, "transient": {"display_id": self.id}}
         parents: list[dict[str, Any] | None] = [header]
         if last and header != self._header:

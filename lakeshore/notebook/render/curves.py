@@ -15,7 +15,7 @@ from lakeshore.notebook.render.values import clip
 NO_BREAK: Final = "\u00a0"
 SEPARATOR: Final = '<span class="lk-sep"> · </span>'
 """Separates numbers if there is no stylesheet to add a gap."""
-RECORD_PLOTS, PLOT_BYTES = 3, 20_000
+RECORD_PLOTS, PLOT_BYTES = 3, 32_000
 """Maximum number and total size of the plots in a record."""
 
 

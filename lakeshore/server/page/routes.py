@@ -19,6 +19,7 @@ import jinja2
 from starlette.requests import Request
 from starlette.responses import Response
 
+from lakeshore.charts.controls import script
 from lakeshore.charts.numbers import cell_text
 from lakeshore.charts.style import STYLE
 from lakeshore.errors import LakeshoreError
@@ -49,7 +50,7 @@ from lakeshore.wire.envelope import short_text
 
 ASSETS: Final = {
     **dict.fromkeys(("page.css", "charts.css"), "text/css"),
-    **dict.fromkeys(("page.js", "choice.js", "msgpack.js"), "text/javascript"),
+    **dict.fromkeys(("page.js", "choice.js", "msgpack.js", "charts.js"), "text/javascript"),
 }
 """The page's files with their media types."""
 
@@ -259,6 +260,8 @@ def mark() -> str:
 def _read(name: str) -> bytes:
     if name == "charts.css":
         return STYLE.encode()
+    if name == "charts.js":
+        return script().encode()
     return files(__package__).joinpath("static", name).read_bytes()
 
 

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import colorsys
+import json
 import math
 import re
 from collections.abc import Iterable
 from html import unescape
+from typing import Any
 from urllib.parse import unquote
 from xml.etree import ElementTree
 
@@ -15,10 +17,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from lakeshore.charts.axes import x_axis, y_axis
+from lakeshore.charts.controls import TAG, script
 from lakeshore.charts.lines import COLOURS, STYLES, Curve, stroke
+from lakeshore.charts.picture import sparkline
 from lakeshore.charts.plot import grouped, metrics_html, plot_html
 from lakeshore.metrics.names import Goal
 from lakeshore.metrics.numbers import Metric
+from lakeshore.notebook.panels.plot_script import PlotScript
 
 HOSTILE = "</text></svg>\"'><script>alert(1)</script>&\u202e\x00\ud800\uffff"
 
@@ -42,6 +47,11 @@ def paths(html: str) -> list[str]:
 
 def hovers(html: str) -> list[str]:
     return [unescape(text) for text in re.findall(r'data-values="([^"]*)"', html)]
+
+
+def data(html: str) -> Any:
+    """Return what the controls of a plot read."""
+    return json.loads(unescape(re.findall(r"data-plot='([^']*)'", html)[0]))
 
 
 @pytest.mark.parametrize(
@@ -149,14 +159,52 @@ def test_a_diverged_run_does_not_flatten_the_others() -> None:
     assert "2.0" in texts and "cut off" in texts[-1] and "2: 1.000e+30" in hovers(html)[-1]
 
 
+def test_a_logarithmic_axis_is_labelled_beside_it() -> None:
+    html = metrics_html({"loss": metric("loss", [2.3, 0.02, 0.01, 0.004])})
+    upright = picture(html).findall(".//{*}text[@transform='rotate(-90)']")
+    assert [each.text for each in upright] == ["log scale"] and "epoch" in picture(html).itertext()
+
+
+def test_each_restart_of_the_epochs_begins_a_new_line() -> None:
+    loss = Metric("loss", 4, [9, 8, 7, 6, 5, 4], [1, 2, 1, 2, 1, 2], axis="epoch")
+    html = metrics_html({"loss": loss})
+    lines = picture(html).findall(".//{*}path")[1:]
+    assert [line.get("stroke-opacity") for line in lines] == [".45", ".45", None]
+    assert "<b>4</b> (last of 3 runs)" in html
+    assert hovers(html)[0] == "epoch 1\nloss, run 1: 9\nloss, run 2: 7\nloss, run 3: 5"
+    assert [values for _, _, values in data(html)["lines"]] == ["9 8", "7 6", "5 4"]
+    assert sparkline(loss) == sparkline(metric("loss", [5, 4]))
+
+
+@pytest.mark.parametrize(
+    ("values", "sent"),
+    [
+        ([2.34567, 0.987654, math.nan, 0.123456], "2.346 .9877 nan .1235"),
+        ([9, 5, 1.000312, 1.000211, 1.000123], "9 5 1.000312 1.000211 1.000123"),
+    ],
+)
+def test_the_controls_get_the_digits_that_a_zoom_needs(values: list[float], sent: str) -> None:
+    assert data(metrics_html({"loss": metric("loss", values)}))["lines"][0][2] == sent
+
+
+def test_only_the_first_and_the_last_plots_of_a_display_carry_the_script() -> None:
+    plain, plots = {"text/html": "queued"}, {"text/html": metrics_html({"loss": metric("loss", [2, 1])})}
+    display = PlotScript()
+    sent = [display.added(plain), display.added(plots), display.added(plots), display.added(plots, last=True)]
+    assert [script() in bundle["text/html"] for bundle in sent] == [False, True, False, True]
+    assert "</script" not in script() and "<!--" not in script()
+
+
 def test_one_point_is_not_a_plot() -> None:
     assert plot_html("loss", []) == metrics_html({"loss": metric("loss", [1, math.nan])}) == ""
 
 
 def test_names_stay_text_and_nothing_needs_an_inline_style() -> None:
     html = plot_html(HOSTILE, [Curve(metric(HOSTILE, [2, 1], HOSTILE), HOSTILE)])
-    assert set(re.findall(r"<(\w+)", html)) == {"div", "b", "span", "img", "i"} and "style=" not in html
-    assert "<script>" in list(picture(html).itertext())[-1] and "\u202e" not in html
+    assert set(re.findall(r"<([\w-]+)", html)) == {"div", "b", "span", "img", "i", TAG}
+    assert "style=" not in html and "\u202e" not in html
+    assert "<script>" in list(picture(html).itertext())[-1]
+    assert "\"'><script>" in data(html)["lines"][0][0]
 
 
 def test_line_styles_are_distinct_and_none_is_red() -> None:

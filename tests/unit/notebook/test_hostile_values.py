@@ -18,7 +18,7 @@ from hypothesis import strategies as st
 from lakeshore import Dispatch, SyncQueue, wire
 from lakeshore.notebook.panels import job_feeds as notebook_feed
 from lakeshore.notebook.panels.job_feeds import GroupFeed, JobFeed
-from lakeshore.notebook.render.curves import record_plots
+from lakeshore.notebook.render.curves import PLOT_BYTES, record_plots
 from lakeshore.notebook.render.images import Figure
 from lakeshore.notebook.render.sanitise import MAX_DEPTH, MAX_HTML_BYTES, balanced, sanitise
 from lakeshore.notebook.render.values import bundle_figure
@@ -110,7 +110,7 @@ def check(feed: JobFeed) -> None:
     feed.parts()["plot"]().encode()
     assert len(live) <= 16_000
     plots = len(record_plots(feed.panel.metrics).html.encode())
-    assert plots <= 20_000 and len(record) + len(text) - figure - plots <= 22_000
+    assert plots <= PLOT_BYTES and len(record) + len(text) - figure - plots <= 22_000
 
 
 @pytest.mark.slow

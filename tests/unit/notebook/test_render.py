@@ -224,7 +224,7 @@ def test_a_record_is_small_static_and_complete() -> None:
     assert ID in record and "succeeded" in record and "30 s" in record
 
 
-def test_the_largest_record_stays_under_36_kilobytes() -> None:
+def test_the_largest_record_stays_under_48_kilobytes() -> None:
     terminal = Terminal()
     terminal.feed("".join(f"\x1b[3{n % 8}m{'x' * 500}\n" for n in range(200)))
     metrics = {f"metric_{n}": Metric(f"metric_{n}") for n in range(60)}
@@ -240,9 +240,9 @@ def test_the_largest_record_stays_under_36_kilobytes() -> None:
         tail=[show("v" * 5000) for _ in range(20)],
         metrics=metrics,
     )
-    assert len(render.record_html(state, NOW).encode()) <= 36_000
+    assert len(render.record_html(state, NOW).encode()) <= 48_000
     wide = replace(state, tail=[show({f"key_{n}": n * 1.1 for n in range(60)}) for _ in range(20)])
-    assert len(render.record_html(wide, NOW).encode()) <= 36_000
+    assert len(render.record_html(wide, NOW).encode()) <= 48_000
     assert len(render_text.record_text(state, NOW)) < 20_000
 
 
