@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Any, Literal
+from typing import Any, Final, Literal
 
 from lakeshore import settings
 from lakeshore.errors import UnknownInvocation
@@ -19,15 +19,19 @@ from lakeshore.operations.holders import holders
 from lakeshore.operations.metrics import status_of
 from lakeshore.operations.mismatch import job_mismatch
 from lakeshore.operations.status import open_needs, origin_of, queue_limits
-from lakeshore.operations.summary import run_time
+from lakeshore.operations.summary import listed_envelope, run_time
 from lakeshore.planes.base import capabilities
-from lakeshore.planes.contract import Plane
+from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.holders import Holder, Wish
 from lakeshore.planes.hosted import host_of
 from lakeshore.planes.limits import Limits, name_in
 from lakeshore.planes.workers import PRESENT_SECONDS, absence, has_died, is_gone
 from lakeshore.states import State
-from lakeshore.text import duration, first_line, plural
+from lakeshore.text import duration, first_line, one_line, plural
+from lakeshore.wire.origin import Origin
+
+_MOST_NAMED: Final = 3
+"""How many of the jobs that occupy the workers are named."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,12 +92,15 @@ class Why:
         A command that helps, or an empty string if there is none.
     suggestion : Suggestion or None
         The same command as data.
+    running : tuple of str
+        For the cause ``turn``, the ids of the running jobs that occupy the workers.
     """
 
     cause: str
     text: str
     command: str = ""
     suggestion: Suggestion | None = field(default=None, compare=False)
+    running: tuple[str, ...] = field(default=(), compare=False)
 
     def __str__(self) -> str:
         return f"{self.text.removesuffix('.')}. Run: {self.command}" if self.command else self.text
@@ -242,20 +249,44 @@ def _of_queued(plane: Plane, row: Mapping[str, Any]) -> Iterator[Why]:
     if note is not None and note.is_delayed:
         yield Why("allocation", note.text)
     yield from _of_limits(plane, row, limits)
+    # The job may have started since its row was read.
+    running = [each for each in plane.invocations(queue, state=State.RUNNING) if each["id"] != row["id"]]
     if (holder := _awaited_holder(plane, row)) is not None:
         text = (
             f"the job is waiting for worker {holder.worker_id} on {holder.host}, because it needs objects "
             "that exist only in that worker's process"
         )
-        running = plane.invocations(queue, state=State.RUNNING)
-        other = next((each["id"] for each in running if each["worker_id"] == holder.worker_id), None)
-        if other is not None:
-            text += f". That worker is running {other} ({_name_of(plane, other)}{_progress_of(plane, other)})"
-        yield Why("turn", text)
-    if plane.count(queue, State.RUNNING):
-        yield Why("turn", "the job is waiting for a free worker; the workers are busy with other jobs")
+        held = tuple(each["id"] for each in running if each["worker_id"] == holder.worker_id)
+        if held:
+            text += f". That worker is running {_running_text(plane, held)}"
+        yield Why("turn", text, running=held)
+    ahead = _occupying(plane, row, running)
+    if ahead:
+        workers = "the worker is" if len(ahead) == 1 else "the workers are"
+        text = f"the job is waiting for a free worker; {workers} busy with {_running_text(plane, ahead)}"
+        yield Why("turn", text, running=ahead)
     polled = _since_poll(plane, queue)
     yield Why("turn", f"the job is waiting for a worker; a worker last polled the queue {polled} ago")
+
+
+def _occupying(plane: Plane, row: Mapping[str, Any], running: Sequence[JobRow]) -> tuple[str, ...]:
+    """Return the ids of the running jobs whose workers would accept a queued job, oldest first."""
+    accepts = capabilities(plane).would_take
+    return tuple(each["id"] for each in reversed(running) if accepts(each["worker_id"] or "", row["id"]))
+
+
+def _running_text(plane: Plane, ids: Sequence[str]) -> str:
+    """Name running jobs, as in "job 01J... (cell-3 of train.ipynb, 45 %)"."""
+    named = []
+    for id in ids[:_MOST_NAMED]:
+        envelope = listed_envelope(plane, id)
+        notebook = "" if envelope is None else one_line(Origin.of(envelope).notebook, 80)
+        name = _name_of(plane, id)
+        if notebook:
+            name += f" of {notebook}"
+        named.append(f"{id} ({name}{_progress_of(plane, id)})")
+    more = f" and {len(ids) - len(named)} more" if len(ids) > len(named) else ""
+    return f"{plural(len(ids), 'job')} {', '.join(named)}{more}"
 
 
 def _awaited_holder(plane: Plane, row: Mapping[str, Any]) -> Holder | None:

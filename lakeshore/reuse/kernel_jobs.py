@@ -13,6 +13,7 @@ from lakeshore.states import State
 
 if TYPE_CHECKING:
     from lakeshore.planes.contract import JobRow
+    from lakeshore.wire.origin import Origin
 
 
 class CellKey(NamedTuple):
@@ -36,12 +37,15 @@ class KernelJobs:
         Tells a worker which jobs may share a process.
     inspected : dict
         For each job that the user has loaded without running its cell, the digest of each loaded variable.
+    origins : dict
+        The cells of the unfinished jobs that this kernel has examined, by job id.
     """
 
     def __init__(self, replaced: Mapping[str, float]) -> None:
         self.replaced = replaced
         self.process = os.urandom(8).hex()
         self.inspected: dict[str, dict[str, bytes | None]] = {}
+        self.origins: dict[str, Origin] = {}
         self._finished_cells: set[CellKey] = set()
         self._finished: set[str] = set()
         self._unsuccessful: dict[CellKey, JobRow] = {}  # the last job of a cell, which the user may requeue
@@ -61,6 +65,10 @@ class KernelJobs:
         """Record variables that the user has loaded, so that running the cell still attaches to the job."""
         self.inspected.setdefault(id, {}).update(digests)
         self._unmentioned.get(id, set()).difference_update(digests)
+
+    def note_mentioned(self, id: str) -> None:
+        """Record that the user has been reminded of a job, so that `take_detached` omits it."""
+        self._unmentioned.pop(id, None)
 
     def take_detached(self, variables: Iterable[str]) -> dict[str, list[str]]:
         """Return those of the variables that each detached job may change. A job is returned only once."""

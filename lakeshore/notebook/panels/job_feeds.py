@@ -248,7 +248,7 @@ class JobFeed:
         """Explain why a queued job has not started, or what has become of a running job's worker."""
         notes = []
         if row["state"] == State.QUEUED:
-            notes += self._wait_notes.of(row)
+            notes += self._wait_notes.of(row, names_running=True)
             if not self._wait_notes.is_about_allocation and not self._worker_present():
                 notes.append(no_worker_note(row["queue"], self.plane))
         fault = absence(row, self._clock())
@@ -761,7 +761,7 @@ class GroupFeed:
         waiting = next((row for row in rows if row["state"] == State.QUEUED), None)
         notes = []
         if waiting is not None:
-            notes += self._wait_notes.of(waiting)
+            notes += self._wait_notes.of(waiting, names_running=not running)
         for row in _earliest_leases(running):
             fault = absence(row, now)
             if fault:

@@ -31,6 +31,7 @@ from lakeshore.notebook import job_refs
 from lakeshore.notebook.render.values import clip
 from lakeshore.operations.status import open_needs
 from lakeshore.operations.summary import name_of
+from lakeshore.operations.why import Why
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.sqlite import Dispatch
@@ -150,8 +151,15 @@ class Cursor:
         return opener
 
 
+def turn_text(why: Why) -> str:
+    """Return the note for a job that waits behind running jobs."""
+    if len(why.running) > 1:
+        return why.text
+    return f"{why.text}. To stop that job, run %lakeshore cancel {why.running[0]}"
+
+
 class WaitNotes:
-    """Notes on why a queued job has not started: its dependencies, a paused or limited queue, or SLURM.
+    """Notes on why a queued job has not started: dependencies, a limit or pause, SLURM, or other jobs.
 
     Attributes
     ----------
@@ -166,15 +174,18 @@ class WaitNotes:
         self._notes: list[str] = []
         self.is_about_allocation = False
 
-    def of(self, row: Mapping[str, Any]) -> list[str]:
-        """Return the notes for a queued job. They are cached for `WORKERS_SECONDS`, even across rows."""
+    def of(self, row: Mapping[str, Any], *, names_running: bool) -> list[str]:
+        """Return the notes for a queued job. They are cached for `WORKERS_SECONDS`, even across rows.
+
+        With `names_running`, a note names the jobs that occupy the workers.
+        """
         now = time.monotonic()
         if now - self._read_at > WORKERS_SECONDS:
             self._read_at = now
-            self._notes = self._read(row)
+            self._notes = self._read(row, names_running=names_running)
         return self._notes
 
-    def _read(self, row: Mapping[str, Any]) -> list[str]:
+    def _read(self, row: Mapping[str, Any], *, names_running: bool) -> list[str]:
         self.is_about_allocation = False
         needs = open_needs(self._plane, row["id"])
         if needs:
@@ -191,6 +202,8 @@ class WaitNotes:
             return [why.text]
         if why.cause in ("paused", "limit", "rate"):
             return [f"{why.text}; change this with `{why.command}`"]
+        if why.running and names_running:
+            return [turn_text(why)]
         return []
 
 

@@ -1,24 +1,28 @@
-"""Choose the earlier job that a cell attaches to, asking the user if the comparison is not conclusive."""
+"""Choose the earlier job that a cell attaches to, and those that it replaces. In doubt, ask the user."""
 
 from __future__ import annotations
 
 import argparse
+from collections.abc import Collection
 from typing import Any
 
 from IPython.core.error import UsageError
 
 from lakeshore.notebook import job_refs
-from lakeshore.notebook.panels.surface import can_ask
+from lakeshore.notebook.panels.surface import WidgetSurface, can_ask, surface
+from lakeshore.notebook.run import previous
 from lakeshore.notebook.run.inputs import Inputs
 from lakeshore.notebook.run.notes import Remark, listed
+from lakeshore.notebook.run.previous import job_text
 from lakeshore.notebook.run.session import session_of
+from lakeshore.notebook.run.submission import Prepared
 from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.space import check_variables
 from lakeshore.reuse import earlier_cells
 from lakeshore.reuse.earlier_cells import Earlier
 from lakeshore.reuse.kernel_jobs import CellKey
 from lakeshore.states import TERMINAL
-from lakeshore.text import age
+from lakeshore.wire.origin import Origin
 
 
 class Attachment:
@@ -37,6 +41,9 @@ class Attachment:
         self._options = options
         self._plane = plane
         self._queue = queue
+        self._answers: dict[str, bool] = {}
+        """Whether to cancel each job that the user was asked about."""
+        self._previous: list[JobRow] = []
 
     def find(self, inputs: Inputs, key: CellKey, *, may_set_up: bool) -> Earlier | None:
         """Return the job to attach to, or None. Add a note if an earlier job exists but is not used."""
@@ -53,10 +60,41 @@ class Attachment:
             return earlier
         if earlier.verdict == "unsure" and earlier.is_worth_asking and self._wants(earlier):
             return earlier
-        note = _why_not_used(earlier)
-        # Two jobs of one cell are rarely intended, so that is a warning.
-        self.notes.append(Remark(note) if earlier.row["state"] in TERMINAL else note)
+        self.notes.append(Remark(_why_not_used(earlier)))
+        if earlier.row["state"] not in TERMINAL:  # it has the same code, even if it is from another cell
+            self._previous = [earlier.row]
         return None
+
+    def ask_about_previous(self, cell: Prepared, used: Collection[str]) -> None:
+        """Find the cell's unfinished jobs, and ask whether to cancel them.
+
+        `used` has the earlier jobs that the cell attaches to. Nothing is cancelled before `settle_previous`,
+        since the submission may still fail.
+        """
+        origin = Origin.of_table(cell.place, self._jobs.process)
+        needed = {*used, *cell.after, *cell.after_any}
+        rows = previous.unfinished_jobs(self._plane, self._queue, origin, self._jobs)
+        rows = [row for row in rows if row["id"] not in needed]
+        own = {row["id"] for row in rows}
+        self._previous = [row for row in self._previous if row["id"] not in own | needed] + rows
+        for row in self._previous:
+            self._jobs.note_mentioned(row["id"])
+        unanswered = [row for row in rows if row["id"] not in self._answers]
+        if self._options.replace:
+            self._answers |= dict.fromkeys(own, True)
+        elif unanswered and not used and not self._options.background and can_ask(self._shell):
+            is_replaced = _ask(previous.question(unanswered)) == "y"
+            self._answers |= {row["id"]: is_replaced for row in unanswered}
+
+    def settle_previous(self) -> None:
+        """Cancel the previous jobs that the user wants to replace, and warn about the others."""
+        replaced = [row for row in self._previous if self._answers.get(row["id"])]
+        continuing = [row for row in self._previous if not self._answers.get(row["id"])]
+        self.notes += previous.cancel(self._plane, replaced)
+        if continuing:
+            self.notes.append(previous.continuing_note(continuing))
+            if self._options.background and isinstance(surface(), WidgetSurface):
+                previous.offer_button(self._plane, continuing)
 
     def _named(self, inputs: Inputs) -> Earlier:
         ref = self._options.attach
@@ -83,14 +121,18 @@ class Attachment:
         """Ask the user whether to use a job whose inputs differ, if that is possible."""
         if not can_ask(self._shell):
             return False
-        answer = input(
-            f"lakeshore: {_doubt(earlier)}. Use that job instead of running the cell again? [y/N] "
-        )
-        return answer.strip().lower() in ("y", "yes")
+        question = f"{_doubt(earlier)}. Use that job instead of running the cell again?"
+        if earlier.row["state"] in TERMINAL or self._options.replace:
+            return _ask(question) == "y"
+        answer = _ask(f"{question} To replace it with a new job, answer r.", "y/N/r")
+        self._answers[earlier.row["id"]] = answer == "r"
+        return answer == "y"
 
 
-def _job_text(row: JobRow) -> str:
-    return f"job {row['id']} ({row['state']}, submitted {age(row['submitted_at'])})"
+def _ask(question: str, choices: str = "y/N") -> str:
+    """Return the user's answer, with "yes" and "replace" reduced to their first letters."""
+    answer = input(f"lakeshore: {question} [{choices}] ").strip().lower()
+    return answer[0] if answer in ("yes", "replace") else answer
 
 
 def _doubt(earlier: Earlier) -> str:
@@ -100,7 +142,7 @@ def _doubt(earlier: Earlier) -> str:
         reasons.append(f"the following inputs differ: {listed(found.unsure, '{}')}")
     if found.unverified:
         reasons.append(f"it may have used {listed(found.unverified, '{}')}, which cannot be checked")
-    return f"{_job_text(earlier.row)} ran the same code, but {', and '.join(reasons)}"
+    return f"{job_text(earlier.row)} ran the same code, but {', and '.join(reasons)}"
 
 
 def _why_not_used(earlier: Earlier) -> str:
@@ -108,22 +150,18 @@ def _why_not_used(earlier: Earlier) -> str:
     row = earlier.row
     if earlier.verdict == "failed":
         return (
-            f"the cell runs as a new job, because the earlier {_job_text(row)} did not succeed. To get the "
+            f"the cell runs as a new job, because the earlier {job_text(row)} did not succeed. To get the "
             f"earlier job's variables, run %lakeshore load {row['id']}"
         )
     if earlier.verdict == "incomplete":
         return (
             f"the cell runs as a new job, because {listed(earlier.unstored)} existed only in the process "
-            f"of the earlier {_job_text(row)}"
+            f"of the earlier {job_text(row)}"
         )
     if earlier.verdict == "changed":
         inputs = listed(earlier.differences.changed, "{}")
-        note = f"the cell runs as a new job, because {inputs} changed since the earlier {_job_text(row)}"
-    else:
-        note = (
-            f"the cell runs as a new job. The earlier {_doubt(earlier)}. To use the earlier job instead, "
-            f"add --attach {row['id']}"
-        )
-    if row["state"] not in TERMINAL:
-        note += f". The earlier job continues; stop it with %lakeshore cancel {row['id']}"
-    return note
+        return f"the cell runs as a new job, because {inputs} changed since the earlier {job_text(row)}"
+    return (
+        f"the cell runs as a new job. The earlier {_doubt(earlier)}. To use the earlier job instead, "
+        f"add --attach {row['id']}"
+    )

@@ -172,6 +172,7 @@ class Run:
             why = f"the earlier job {earlier.row['id']} was not submitted to run after the same jobs"
             attachment.notes.append(Remark(f"the cell runs as a new job, because {why}"))
             earlier = None
+        attachment.ask_about_previous(cell, [] if earlier is None else [earlier.row["id"]])
         if earlier is None:
             self.notes += _detached_notes(self._session.jobs.take_detached(inputs.names))
             with self.submitter() as submitter:
@@ -184,6 +185,7 @@ class Run:
                 inputs = self.collect(cell._replace(options=cell.options._replace(without=outdated)))
             # They are no inputs of that job, so its values must not replace them.
             inputs.names = [name for name in inputs.names if name not in earlier.unused]
+        attachment.settle_previous()
         self.notes += self._session.unloaded.notes({*inputs.names, *cell.code.reads}, reader=cell.key)
         self.notes += attachment.notes + inputs.notes
         inputs.parcel.parts.clear()  # the pickles may be large, and the job may run for hours

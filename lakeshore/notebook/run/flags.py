@@ -88,6 +88,7 @@ def _job_of_cell(p: Parser) -> None:
     """Add the options that `run` and `auto` share."""
     add = p.add_argument
     add("--fresh", action="store_true", help="start a new job, even if an earlier job has the same inputs")
+    add("--replace", action="store_true", help="cancel this cell's unfinished earlier jobs without asking")
     add("-n", "--name", type=nonempty_text, help="job name")
     add(
         "--tag",

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from lakeshore.errors import PlaneUnavailable, UnknownInvocation, WaitTimeout
 from lakeshore.notebook import detached_workers, job_refs
+from lakeshore.notebook.panels.reader import turn_text
 from lakeshore.notebook.planes import impatient
 from lakeshore.notebook.run.status import STARTING, Status, place_text
 from lakeshore.operations.metrics import JobMetrics
@@ -127,7 +128,9 @@ class Follower:
             why = job_refs.why(self._plane, row)
             is_starting = time.monotonic() - self._worker_started_at < _STARTING_SECONDS
             detail = str(why)
-            if is_starting and why.cause in ("no_worker", "lost", "turn"):
+            if why.running:
+                detail = turn_text(why)
+            elif is_starting and why.cause in ("no_worker", "lost", "turn"):
                 detail = STARTING
         self._metrics.poll(LOOK_SECONDS)
         if row["state"] == State.RUNNING:

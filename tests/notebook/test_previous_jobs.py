@@ -1,0 +1,103 @@
+"""Stop, edit, run: a cell knows its unfinished jobs, and a waiting job names the job that it waits for."""
+
+import re
+
+import pytest
+
+from lakeshore import Dispatch
+from tests import running
+from tests.running import RUN, Seen
+
+pytestmark = pytest.mark.slow
+
+ID = re.compile(r"\b[0-9A-Z]{26}\b")
+TRAINING = """\
+import os, time
+lr = {}
+print('training with', lr)
+while not os.path.exists('go'):
+    time.sleep(0.02)
+"""
+
+
+@pytest.fixture
+def start(tmp_path):
+    with running.project(tmp_path) as start:
+        yield start
+
+
+def stop_at(k, code, text, *, cell_id=None, answer=None):
+    """Run a cell as a front end does, and interrupt it once it has shown `text`. Return its job and text."""
+    content = {"code": code, "silent": False, "allow_stdin": answer is not None, "stop_on_error": False}
+    metadata = {} if cell_id is None else {"cellId": cell_id}
+    request = k.client.session.msg("execute_request", content, metadata=metadata)
+    k.client.shell_channel.send(request)
+    seen = Seen()
+    if answer is not None:
+        seen.text += k.client.get_stdin_msg(timeout=90)["content"]["prompt"]
+        k.client.input(answer)
+    while text not in seen.text:
+        seen.note(k.client.get_iopub_msg(timeout=120))
+    k.manager.interrupt_kernel()
+    assert k.client.get_shell_msg(timeout=90)["content"]["ename"] == "Detached"
+    return k.ok("str(_lakeshore)").strip("'"), seen.text
+
+
+def states(k, *ids):
+    with Dispatch(k.home / "dispatch.sqlite") as plane:
+        return [plane.get(id)["state"] for id in ids]
+
+
+@pytest.mark.quick
+def test_one_answer_replaces_all_previous_jobs_and_nothing_else_does(start):
+    k = start()
+    first, _ = stop_at(k, RUN + TRAINING.format(0.1), "training with 0.1")
+    second, text = stop_at(k, RUN + TRAINING.format(0.2), f"busy with job {first} (cell-")
+    assert f"previous job {first}" in text and f"%lakeshore cancel {first}" in text
+    assert first in k.run("%lakeshore why _lakeshore").text
+    assert f"busy with job {first}" in k.run("%lakeshore stream _lakeshore --text").text
+
+    third, text = stop_at(k, RUN + TRAINING.format(0.3), "busy with job", answer="")
+    assert f"%lakeshore cancel {first} {second}" in text
+    assert states(k, first, second, third) == ["running", "queued", "queued"]
+
+    fourth, text = stop_at(k, RUN + TRAINING.format(0.4), "training with 0.4", answer="y")
+    assert ID.findall(text.partition("[y/N]")[0]) == [first, second, third]
+    assert states(k, first, second, third) == ["cancelled"] * 3
+
+    k.close()
+    k = start()
+    fifth, text = stop_at(k, "%%lakeshore run q --replace\n" + TRAINING.format(0.5), "training with 0.5")
+    assert f"cancelled the previous job {fourth}" in text
+    assert states(k, fourth, fifth) == ["cancelled", "running"]
+
+
+def test_a_cell_is_known_by_its_id_within_its_notebook(start, tmp_path):
+    cats = start(JPY_SESSION_NAME=str(tmp_path / "cats.ipynb"))
+    dogs = start(JPY_SESSION_NAME=str(tmp_path / "dogs.ipynb"))
+    replacing = "%%lakeshore run q --replace\n"
+    first, _ = stop_at(cats, RUN + TRAINING.format(0.1), "training with", cell_id="a")
+    copy, text = stop_at(cats, replacing + TRAINING.format(0.2), f"busy with job {first}", cell_id="b")
+    assert "previous job" not in text
+    other, text = stop_at(dogs, replacing + TRAINING.format(0.3), f"busy with job {first}", cell_id="a")
+    assert "of cats.ipynb" in text and "previous job" not in text
+
+    after = f"%%lakeshore run q --replace --after {first}\nprint('next')"
+    follower, _ = stop_at(cats, after, f"waiting for {first}", cell_id="a")
+    assert states(cats, first, follower) == ["running", "queued"]
+    rewritten, _ = stop_at(cats, RUN + "print('new')", "busy with job", cell_id="a", answer="yes")
+    assert states(cats, first, follower, other, rewritten) == ["cancelled", "cancelled", "queued", "queued"]
+    assert states(cats, copy) != ["cancelled"]
+
+
+def test_a_job_with_doubtful_inputs_is_replaced_with_one_answer(start):
+    k = start()
+    cell = RUN + TRAINING.format("rate")
+    k.ok("import os\nrate = os.getpid()")
+    first, _ = stop_at(k, cell, "training with")
+    k.close()
+    k = start()
+    k.ok("import os\nrate = os.getpid()")
+    second, text = stop_at(k, cell, "training with", answer="r")
+    assert "Use that job instead" in text
+    assert states(k, first, second) == ["cancelled", "running"]
