@@ -509,7 +509,7 @@ def summary() -> str:
         "",
         "    %%lakeshore run [QUEUE] [flags]              run the cell as a job and wait for it",
         "    %lakeshore auto QUEUE [flags]                run every following cell as a job",
-        "    %%lakeshore submit QUEUE [flags]             submit the cell or its calls without waiting",
+        "    %%lakeshore submit [QUEUE] [flags]           submit the cell or its calls without waiting",
         "    %lakeshore submit FILE.ipynb QUEUE [flags]   submit a whole notebook",
         "    %lakeshore COMMAND [arguments]               run a command (default: recent)",
         "",

@@ -1,4 +1,4 @@
-"""Start workers that outlive the kernel: the automatic worker of ``%%lakeshore run``, and ``--detach``.
+"""Start workers that outlive the kernel: the automatic worker of the cell magics, and ``--detach``.
 
 This module decides when a kernel starts one, and with which environment. `lakeshore.worker.launch` starts it.
 """
@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import shlex
 import signal
 import time
 from pathlib import Path
@@ -16,11 +17,12 @@ import psutil
 
 from lakeshore import posix, settings
 from lakeshore.errors import DispatchError
+from lakeshore.notebook.planes import flag
 from lakeshore.operations.status import is_present
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane, check_name
 from lakeshore.planes.place import environment_id
-from lakeshore.planes.workers import share_of
+from lakeshore.planes.workers import Share, share_of
 from lakeshore.worker import launch, record
 from lakeshore.worker.options import THREAD_INSTEAD
 from lakeshore.worker.record import Record
@@ -56,6 +58,31 @@ def ensure(plane: Plane, queue: str) -> bool:
         return False
     posix.require("the automatic worker of %%lakeshore run", f"Or use %%lakeshore submit. {THREAD_INSTEAD}")
     return _start(plane, launch.automatic_record(queue, environment_id()))
+
+
+def ensure_for_submit(plane: Plane, queue: str) -> None:
+    """Like `ensure`, for a job that a worker in a kernel can also run. Do nothing on Windows."""
+    if not _is_possible(plane):
+        return
+    now = time.time()
+    shares = [share_of(row["worker_id"]) for row in plane.workers(queue) if is_present(row, now)]
+    if Share(environment=None) not in shares:
+        ensure(plane, queue)
+
+
+def is_starting(plane: Plane, queue: str) -> bool:
+    """Return whether a worker for the queue has been launched, but is not ready yet."""
+    return _is_possible(plane) and any(found.starts for found in record.living(plane, queue).values())
+
+
+def start_command(plane: Plane, queue: str) -> str:
+    """Return the magic that starts a worker for a queue. If possible, that worker outlives the kernel."""
+    detach = " --detach" if _is_possible(plane) else ""
+    return f"%lakeshore worker start {shlex.quote(queue)}{detach}{flag(plane)}"
+
+
+def _is_possible(plane: Plane) -> bool:
+    return hasattr(os, "fork") and bool(capabilities(plane).variables())
 
 
 def start(plane: Plane, queue: str, *, root: str | None, allow_pickled: bool) -> DetachedProcess:

@@ -23,7 +23,6 @@ from lakeshore.errors import (
     UnpackError,
     WaitTimeout,
 )
-from lakeshore.notebook.planes import flag
 from lakeshore.operations.find import find_ids
 from lakeshore.operations.wait import Watch, wait_for
 from lakeshore.planes.contract import JobRow, Plane, check_id
@@ -286,10 +285,11 @@ def why(plane: Plane, row: Mapping[str, Any]) -> Why:
 
 def as_magic(plane: Plane, suggestion: Suggestion) -> str:
     """Format a suggested command as a line magic."""
-    magic = f"%lakeshore {suggestion.action} {suggestion.arguments()}"
     if suggestion.action == "worker start":
-        magic += flag(plane)
-    return magic
+        from lakeshore.notebook.detached_workers import start_command  # it loads psutil
+
+        return start_command(plane, suggestion.target)
+    return f"%lakeshore {suggestion.action} {suggestion.arguments()}"
 
 
 def log_lines(plane: Plane, id: str) -> Iterator[str]:

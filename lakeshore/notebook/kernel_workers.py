@@ -503,7 +503,8 @@ def table(workers: Iterable[KernelWorker], queue: str | None = None) -> Table:
     others = []
     if not rows:
         others = [_row(worker) for worker in workers_of(None) if worker.running]
-    empty = none_for(queue, others) or "no workers in this kernel. Use %lakeshore worker start QUEUE"
+    advice = "Use %lakeshore worker start QUEUE, and add --detach for a worker that outlives the kernel"
+    empty = none_for(queue, others) or f"no workers in this kernel. {advice}"
     return Table(rows, columns, empty=empty)
 
 
@@ -536,7 +537,7 @@ def table_of_all(plane: Plane, queue: str | None) -> Table:
     if agent_url(plane):
         advice = "The agent on the host starts workers when jobs need them"
     else:
-        advice = "Use %lakeshore worker start QUEUE"
+        advice = f"Use {detached_workers.start_command(plane, queue or 'QUEUE')}"
     empty = none_for(queue, others) or f"no active workers. {advice}"
     return Table(rows, columns, empty=empty)
 
@@ -709,18 +710,21 @@ class WorkerPanel:
         worker = self._worker()
         symbol = "○"
         as_of = ""
+        lifetime = ""
         warning = ""
         if worker is not None and worker.running:
             symbol = "●"
             if self._job is not None:
                 as_of = f", as of {timestamp(time.time(), utc=True)}"
+            if not (isinstance(worker, KernelWorker) and worker.is_detached):
+                lifetime = " · stops with this kernel"
             hint = self.hint
             if hint:
                 text = text.removesuffix(f"\n{hint}")
                 warning = f'<div style="color:var(--jp-warn-color0,#b45309)">{html.escape(hint)}</div>'
         return (
             f'<div class="lakeshore-worker {NO_MATH}" role="status" style="{_STYLE}">'
-            f"{symbol} {html.escape(text)}{as_of}{warning}</div>"
+            f"{symbol} {html.escape(text)}{as_of}{lifetime}{warning}</div>"
         )
 
     def _watch_lag(self) -> None:

@@ -128,7 +128,7 @@ class LineCommands:
             last=self.shell.user_ns.get("_lakeshore"),
         )
         served = None if agent_url(plane) else {row["queue"] for row in workers}
-        steps = _next_steps(summaries, served, status["last"])
+        steps = _next_steps(plane, summaries, served, status["last"])
         saved = last_save(plane, status["last"])
         if saved:
             steps.insert(0, f"%lakeshore load _lakeshore --now loads your last job, which was {saved}")
@@ -546,21 +546,26 @@ def _schedules(plane: Plane) -> Table:
     return Table(rows, cells[0] if cells else (), empty=empty, shown=cells)
 
 
-def _next_steps(queues: list[summary.QueueSummary], with_worker: set[str] | None, last: object) -> list[str]:
+def _next_steps(
+    plane: Plane, queues: list[summary.QueueSummary], with_worker: set[str] | None, last: object
+) -> list[str]:
     """Return the commands that are useful in the current state of the queues.
 
     `with_worker` names the queues that have a worker. It is None if an agent starts the workers.
     """
+    from lakeshore.notebook.detached_workers import start_command
+
     if not queues:
-        start = [] if with_worker is None else ["%lakeshore worker start gpu"]
-        return [*start, "%%lakeshore submit gpu at the top of a cell runs it as a job"]
+        starts_itself = with_worker is None or capabilities(plane).path is not None
+        start = [] if starts_itself else [start_command(plane, "gpu")]
+        return [*start, "%%lakeshore run gpu at the top of a cell runs it as a job on the queue named gpu"]
     steps = []
     for queue in queues:
         queued = queue.counts[State.QUEUED]
         if queued and (queue.limits.paused or (with_worker is not None and queue.name not in with_worker)):
-            command = (
-                f"%lakeshore {'resume' if queue.limits.paused else 'worker start'} {shlex.quote(queue.name)}"
-            )
+            command = start_command(plane, queue.name)
+            if queue.limits.paused:
+                command = f"%lakeshore resume {shlex.quote(queue.name)}"
             steps.append(f"{command} runs its {queued} queued {plural(queued, 'job')}")
     if any(queue.counts[State.FAILED] for queue in queues):
         steps.append("%lakeshore ls --state failed shows what failed, and why")

@@ -7,7 +7,6 @@ every frame is counted. This module uses neither widgets nor IPython, so tests c
 from __future__ import annotations
 
 import re
-import shlex
 import time
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
@@ -21,8 +20,9 @@ from lakeshore.cells.stored import Stored
 from lakeshore.errors import UnknownInvocation, WireError
 from lakeshore.metrics.numbers import Metric, Progress, add_numbers, yielded_progress
 from lakeshore.metrics.reports import Reported
+from lakeshore.notebook import detached_workers
 from lakeshore.notebook.panels.reader import BatchReader, Cursor, WaitNotes, reader_of
-from lakeshore.notebook.planes import flag, impatient
+from lakeshore.notebook.planes import impatient
 from lakeshore.notebook.render import panel as job_panel
 from lakeshore.notebook.render.images import Figure
 from lakeshore.notebook.render.queue import QueueState
@@ -619,7 +619,9 @@ def no_worker_note(queue: str, plane: Plane) -> str:
     note = host_of(plane).worker_note(queue)
     if note is not None:
         return note.text
-    command = f"%lakeshore worker start {shlex.quote(queue)}{flag(plane)}"
+    if detached_workers.is_starting(plane, queue):
+        return "starting a worker"
+    command = detached_workers.start_command(plane, queue)
     return f"no worker is active on queue '{queue}'; start one with `{command}`"
 
 

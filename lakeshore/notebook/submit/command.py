@@ -29,7 +29,7 @@ from lakeshore.functions import transport
 from lakeshore.functions.arguments import read_calls
 from lakeshore.functions.capture import LargeCaptureWarning, UndefinedNameWarning
 from lakeshore.functions.thunk import Thunk, thunk
-from lakeshore.notebook import job_refs, whole
+from lakeshore.notebook import detached_workers, job_refs, whole
 from lakeshore.notebook.origin import origin
 from lakeshore.notebook.recorded_source import recorded
 from lakeshore.notebook.submit import hints, planner, result_calls, seeds, source
@@ -181,7 +181,11 @@ def _record_origin(shell: Any, calls: list[Call], number: str, text: str) -> Non
 
 
 def _check(shell: Any, options: argparse.Namespace, plane: Plane) -> None:
-    """Reject incompatible flags, and resolve the jobs given to `--after` and `--after-any`."""
+    """Reject incompatible flags, and resolve the queue and the jobs given to `--after` and `--after-any`."""
+    # Notebooks that name a queue may start its worker afterwards, such as one with other GPUs or files.
+    options.starts_worker = options.queue is None
+    if options.queue is None:
+        options.queue = settings.read().queue or "default"
     if options.result and options.wait is None:
         raise UsageError("-r/--result requires -w/--wait. To get the result later, use %lakeshore result REF")
     if options.fn and options.cell:
@@ -225,6 +229,8 @@ def _submit_calls(
     if repeats is not None:
         sys.stdout.write(f"lakeshore: {repeats}\n")
     shell.user_ns.update({name: shape for name in (*plan.targets, options.out, "_lakeshore") if name})
+    if options.starts_worker:
+        detached_workers.ensure_for_submit(plane, options.queue)
     if options.quiet and options.wait is None:
         return
     with job_refs.interruptible(plane, ids, options.on_interrupt):

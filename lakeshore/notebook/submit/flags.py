@@ -16,13 +16,20 @@ from lakeshore.notebook.arguments import (
     parsed_by,
     variable_name,
 )
+from lakeshore.notebook.run.flags import add_waiting
 from lakeshore.text import parse_size
 
 
 def add_submit(p: Parser) -> None:
     """Add the arguments of `submit`."""
     add = p.add_argument
-    add("queue", metavar="QUEUE", help="queue to submit to")
+    add(
+        "queue",
+        nargs="?",
+        metavar="QUEUE",
+        help="queue whose worker you start yourself (default: LAKESHORE_QUEUE, or 'default', with an "
+        "automatic worker)",
+    )
     add("-o", "--out", metavar="VAR", type=variable_name, help="assign the job id (or ids) to this variable")
     add(
         "-r", "--result", metavar="VAR", type=variable_name, help="assign the result to VAR (requires --wait)"
@@ -49,18 +56,7 @@ def add_submit(p: Parser) -> None:
         dest="tags",
         help="tag the job, so that you can find it later. This option can be repeated.",
     )
-    for flag, condition in (
-        ("--after", " has succeeded"),
-        ("--after-any", " has finished, even if JOB failed"),
-    ):
-        what = f"start the new job after JOB{condition}. This option can be repeated."
-        add(flag, metavar="JOB", action="append", default=[], help=what)
-    add(
-        "--notify",
-        action="store_true",
-        help="show a browser notification when all jobs have finished. If the worker's LAKESHORE_NOTIFY "
-        "environment variable specifies a webhook or command, the notification is also sent there.",
-    )
+    add_waiting(p)
     add("--cron", metavar="TIMES", help="submit on a cron schedule, such as '0 3 * * *' for 03:00 daily")
     add("--tz", metavar="ZONE", help="with --cron: time zone, such as Europe/Berlin (default: UTC)")
     add(

@@ -79,7 +79,6 @@ def test_submit_flags() -> None:
 @pytest.mark.parametrize(
     ("line", "terms"),
     [
-        ("", ["required", "QUEUE"]),
         ("gpu cpu", ["unknown", "'cpu'"]),
         ("gpu --tag long run", ["'run'", "quotes"]),
         ("gpu --retires 3", ["'--retires'", "--retries"]),

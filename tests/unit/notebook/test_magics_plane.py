@@ -12,7 +12,7 @@ from tests.unit.notebook.conftest import Notebook
 def submit(nb: Notebook, where: Path) -> str:
     out = nb.run(f"%%lakeshore submit live --plane {where} --out j --text\nprint('hello')\nx = 6 * 7")
     assert out.error is None
-    assert f"%lakeshore worker start live --plane {where}`" in out.out
+    assert f"%lakeshore worker start live --detach --plane {where}`" in out.out
     return str(nb.names["j"])
 
 

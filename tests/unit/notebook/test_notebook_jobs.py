@@ -48,7 +48,6 @@ def test_a_grid_gives_a_job_for_each_point(nb: Notebook, train: str) -> None:
         ("%lakeshore submit train.ipynb gpu -a rl=1", ["train.ipynb()", "'rl'", "'lr', 'steps'"]),
         ("%lakeshore submit train.ipynb gpu --grid lr=len('a')", ["list", "lr=[0.1, 0.2]"]),
         ("%lakeshore submit train.ipynb gpu --cell", ["--cell", "train.ipynb"]),
-        ("%lakeshore submit train.ipynb", ["required", "QUEUE"]),
         ("%lakeshore submit tain.ipynb gpu", ["No such file", "tain.ipynb"]),
         ("%lakeshore submit gpu", ["%lakeshore submit train.ipynb QUEUE"]),
         ("%lakeshore submit my train.ipynb gpu", ["quote", "spaces"]),
