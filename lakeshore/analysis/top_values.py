@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import operator
 from collections.abc import Callable, Iterator
+from itertools import takewhile
 from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis.scopes import as_module, own_nodes
@@ -43,12 +44,20 @@ class TopValue(NamedTuple):
 
 def top_values(tree: ast.Module) -> list[TopValue]:
     """Return the assignments at the top of a cell in order, each followed by the entries of its value."""
-    found = []
-    for index, statement in enumerate(tree.body):
-        if any(isinstance(node, _LOOPS) for node in own_nodes(as_module(statement))):
-            break
-        found += [TopValue(path, node, index) for path, node in _assigned_by(statement, ())]
-    return found
+    return assigned_values(as_module(*takewhile(_has_no_loop, tree.body)))
+
+
+def _has_no_loop(statement: ast.stmt) -> bool:
+    return not any(isinstance(node, _LOOPS) for node in own_nodes(as_module(statement)))
+
+
+def assigned_values(tree: ast.Module) -> list[TopValue]:
+    """Like `top_values`, but for all unindented statements of a cell."""
+    return [
+        TopValue(path, node, index)
+        for index, statement in enumerate(tree.body)
+        for path, node in _assigned_by(statement, ())
+    ]
 
 
 def _assigned_by(statement: ast.stmt, owner: Path) -> Iterator[tuple[Path, ast.expr | ast.ClassDef]]:

@@ -41,6 +41,8 @@ _DECLARED_FIELDS: Final = frozenset({"__dataclass_fields__", "__attrs_attrs__", 
 _WORD: Final = re.compile(r"[A-Z]?[a-z]+|[A-Z]+")
 _NAMES_TEXT: Final = re.compile(r"tokens|keys|session|\w+(token|key)", re.IGNORECASE)
 """Words that may name a credential if the value is text, but not if it is a number."""
+_REPOSITORY: Final = re.compile(r"(?=.*/)(?=.*[-_.])[A-Za-z0-9]{1,12}([-_./][A-Za-z0-9]{1,12})+")
+"""A relative path or a model's name, such as ``Qwen/Qwen2.5-0.5B``, which consists of short words."""
 NOT_SMALL: Final = object()
 
 
@@ -239,4 +241,7 @@ def is_credential(name: str, value: Any) -> bool:
     if type(value) is int:  # `pin` and `password` are, whereas `max_tokens` and `num_key_heads` are not
         words = _WORD.findall(name)
         return bool(words) and not _NAMES_TEXT.fullmatch(words[-1]) and is_private(words[-1], "1")
-    return type(value) is str and is_private(name.replace(".", "_"), value)
+    if type(value) is not str:
+        return False
+    is_repository = _REPOSITORY.fullmatch(value)  # only its name can then suggest a credential
+    return is_private(name.replace(".", "_"), "1" if is_repository else value)

@@ -42,11 +42,12 @@ def resolve(
     stored = stored_members(plane, members, row["queue"])
     if not stored:
         raise UnknownInvocation(f"the jobs of sweep {ref!r} no longer exist. See %lakeshore ls")
-    note = f"{ref!r} is a sweep of {members.size} jobs"
+    size = members.size + len(members.reused)
+    note = f"{ref!r} is a sweep of {size} jobs"
     if members.name not in ("", ref):
         note += f" of {one_line(members.name, 60)}"
     note += f", submitted {age(row['submitted_at'])}"
-    missing = members.size - len(stored)
+    missing = size - len(stored)
     if missing:
         verb = "was" if missing == 1 else "were"
         note += f"; skipping {missing} that {verb} not found"

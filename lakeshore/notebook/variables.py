@@ -10,6 +10,7 @@ from lakeshore.cells.input_digests import input_digest
 from lakeshore.cells.load import load
 from lakeshore.errors import PickleRefused
 from lakeshore.notebook.panels.surface import can_ask
+from lakeshore.notebook.run.grid.loading import adopted_values
 from lakeshore.notebook.run.holders import old_holders
 from lakeshore.notebook.run.notes import listed
 from lakeshore.notebook.run.session import session_of
@@ -52,6 +53,15 @@ def load_into(
     now: bool,
 ) -> list[str]:
     """Assign a job's variables (all, or only `names`) in the notebook, and return the lines to print."""
+    if names:
+        return _load_variables(shell, plane, id, check_trust, names, now=now)
+    with adopted_values(shell.user_ns, plane, id) as adopted:
+        return _load_variables(shell, plane, id, check_trust, names, now=now) + adopted
+
+
+def _load_variables(
+    shell: Any, plane: Plane, id: str, check_trust: Callable[[], None], names: Collection[str], *, now: bool
+) -> list[str]:
     namespace = shell.user_ns
     loaded = load(plane, id, names, namespace, check_trust, now=now)
     replaced = [

@@ -95,7 +95,7 @@ def _named(plane: Plane, name: str, rows: list[JobRow]) -> list[str]:
 def stored_members(plane: Plane, members: Members, queue: str) -> list[str]:
     """Return the ids of a sweep's jobs that still exist, in submission order."""
     if not members.key:
-        return [id for id in members.ids() if plane.get(id) is not None]
+        return [id for id in (*members.reused, *members.ids()) if plane.get(id) is not None]
     found: dict[str | None, str] = {}
     keys = members.keys()
     wanted = set(keys)

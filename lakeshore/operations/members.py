@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field
 from typing import Any, Final
 
 from lakeshore import wire
@@ -32,6 +32,8 @@ class Members:
         The idempotency key of the submit, or "". With a key, a member may be a job from an earlier submit.
     variables : list of str
         The notebook variables that the ids were assigned to.
+    reused : list of str
+        The earlier jobs that a repeated sweep of a cell has used instead of new ones. `size` excludes them.
     """
 
     first: str
@@ -39,26 +41,34 @@ class Members:
     name: str
     key: str
     variables: list[str]
+    reused: list[str] = field(default_factory=list)
 
     @classmethod
-    def new(cls, names: Sequence[str], key: str | None, variables: Sequence[str]) -> Members:
+    def new(
+        cls, names: Sequence[str], key: str | None, variables: Sequence[str], reused: Sequence[str] = ()
+    ) -> Members:
         """Reserve the ids of a sweep whose jobs have these names."""
         name = names[0] if len(set(names)) == 1 else ""
-        return cls(new_id(reserve=len(names) - 1), len(names), name, key or "", list(variables))
+        return cls(new_id(reserve=len(names) - 1), len(names), name, key or "", list(variables), list(reused))
 
     @classmethod
     def of(cls, envelope: wire.Envelope | None) -> Members | None:
         """Return the sweep that a job belongs to, or None if it has no valid sweep entry."""
-        match None if envelope is None else envelope.cfg.get("sweep"):
+        entry: Any = None if envelope is None else envelope.cfg.get("sweep")
+        match entry:
             case {"first": str(first), "size": int(n), "name": str(name), "key": str(key), "variables": [*v]}:
                 with contextlib.suppress(ValueError):
                     if 0 < n <= _MOST_JOBS and ids_from(first, 1):
-                        return cls(first, n, name, key, v)
+                        reused = entry["reused"] if type(entry.get("reused")) is list else []
+                        return cls(first, n, name, key, v, [id for id in reused if type(id) is str])
         return None
 
     def cfg(self) -> dict[str, Any]:
         """Return the ``sweep`` entry for an envelope's `cfg`."""
-        return asdict(self)
+        entry = asdict(self)
+        if not self.reused:
+            del entry["reused"]
+        return entry
 
     def ids(self) -> list[str]:
         """Return the ids to submit the jobs with."""

@@ -33,6 +33,12 @@ def cell_tag(tree: ast.Module, *, is_quiet: bool, placement: Mapping[str, Any] |
     return f"cell:{digest}"
 
 
+def point_tag(tag: str, values: Mapping[str, bytes]) -> str:
+    """Return the tag for one combination of a sweep, given its cell's tag and its values' digests by name."""
+    same = f"{tag} {sorted(values.items())}"
+    return f"cell:{blake3(same.encode('utf-8', 'backslashreplace')).hexdigest(10)}"
+
+
 class HeldDigests(NamedTuple):
     """What the held groups of a kernel mean for a cell's identity.
 

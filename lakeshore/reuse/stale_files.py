@@ -32,17 +32,21 @@ class Differences:
         Inputs that differ, but perhaps without affecting the result.
     unverified : list of str
         Inputs that cannot be checked.
+    overwritten : dict
+        The job's output files that differ now, by path. Each has its entry of `unsure`.
     """
 
     changed: list[str] = field(default_factory=list)
     unsure: list[str] = field(default_factory=list)
     unverified: list[str] = field(default_factory=list)
+    overwritten: dict[str, str] = field(default_factory=dict, compare=False)
 
     def add(self, other: Differences) -> None:
         """Include further differences, without naming an input twice."""
         self.changed += [name for name in other.changed if name not in self.changed]
         self.unsure += other.unsure
         self.unverified += other.unverified
+        self.overwritten |= other.overwritten
 
 
 class Files(Protocol):
@@ -91,7 +95,8 @@ def _judge(path: str, use: FileUse, files: Files, found: Differences, *, is_fini
     elif use.kind in _POSSIBLE:
         found.unsure.append(f"{name} (which that job may have read)")
     elif use.kind == "changing" or (use.kind == "output" and finding == "differs"):
-        found.unsure.append(f"{name} (written by that job)")
+        found.overwritten[path] = f"{name} (written by that job)"
+        found.unsure.append(found.overwritten[path])
     elif is_listing and not is_finished:  # the job may have added files to the directory itself
         found.unsure.append(name)
     else:

@@ -27,6 +27,7 @@ from lakeshore.notebook.recorded_source import recorded
 from lakeshore.notebook.run import background, lookups, resend
 from lakeshore.notebook.run import code as cell_code
 from lakeshore.notebook.run.attach import Attachment
+from lakeshore.notebook.run.grid.command import GridRun
 from lakeshore.notebook.run.inputs import Inputs, JobOptions, collect_reachable
 from lakeshore.notebook.run.killed import last_snapshot
 from lakeshore.notebook.run.notes import Remark, listed
@@ -74,6 +75,9 @@ class Run:
         __tracebackhide__ = True
         cell = self.prepare(header, body, number)
         if cell is None:
+            return None
+        if self._options.grid:
+            GridRun(self._shell, self, cell, self._options, self._plane, self._queue).run()
             return None
         with self._ledger.revealed():
             id, inputs, earlier = self._find_or_submit(cell)

@@ -24,6 +24,14 @@ class _SuggestBackground(argparse.Action):
         parser.error("unknown option --detach. To go on working while the cell runs, use --background")
 
 
+def _axis(text: str) -> tuple[str, str]:
+    """Split the value of `--grid` into its target and the source of its list."""
+    target, sign, source = (part.strip() for part in text.partition("="))
+    if not (target and sign and source):
+        raise argparse.ArgumentTypeError(f"expected NAME=LIST, such as lr=[0.1,0.01], got {text!r}")
+    return target, source
+
+
 def add_waiting(p: Parser) -> None:
     """Add the options that make a job wait for others, and that report its end."""
     add = p.add_argument
@@ -66,6 +74,15 @@ def add_run(p: Parser) -> None:
         action="store_true",
         help="return at once and show the job's live panel. To get its variables, use %%lakeshore load.",
     )
+    add(
+        "--grid",
+        metavar="NAME=LIST",
+        type=_axis,
+        action="append",
+        default=[],
+        help="start one background job for each value of a variable or an entry, such as lr=[0.1,0.01] or "
+        "cfg.lr=[0.1,0.01]. Repeat this option to run all combinations.",
+    )
     add("--detach", action=_SuggestBackground, nargs=0, help=argparse.SUPPRESS)
     add_waiting(p)
     _job_of_cell(p)
@@ -80,7 +97,7 @@ def add_auto(p: Parser) -> None:
         help="queue for the following cells, or 'off' to run them in the kernel again. Without any "
         "arguments, show whether auto is on.",
     )
-    p.set_defaults(attach=None, background=False, after=[], after_any=[], notify=False)
+    p.set_defaults(attach=None, grid=[], background=False, after=[], after_any=[], notify=False)
     _job_of_cell(p)
 
 

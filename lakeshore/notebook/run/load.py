@@ -6,32 +6,28 @@ import argparse
 from functools import partial
 from typing import Any
 
-from IPython.core.error import UsageError
-
 from lakeshore.notebook import job_refs
-from lakeshore.notebook.selection import (
-    find_jobs,
-)
+from lakeshore.notebook.run.grid.loading import best_job
+from lakeshore.notebook.selection import find_sweep
 from lakeshore.notebook.tables import say
 from lakeshore.notebook.variables import load_into, require_consent
 from lakeshore.notebook.waiting import after_waiting, last_save
 
 
 def load(shell: Any, options: argparse.Namespace, names: dict[str, Any]) -> None:
-    """Wait for a job, and load its variables into the notebook."""
-    plane, ids = find_jobs(options.ref, names)
-    if len(ids) > 1:
-        raise UsageError(
-            f"%lakeshore load takes one job, but {options.ref} refers to {len(ids)} jobs. Pass a single "
-            "job id."
-        )
+    """Wait for a job, and load its variables into the notebook. Of several jobs, take the best."""
+    plane, ids = find_sweep(shell, options.ref, names)
     require_consent(shell, plane, is_given=options.allow_pickled)
     if not options.now:
-        saved = last_save(plane, ids[0])
+        saved = last_save(plane, ids[0]) if len(ids) == 1 else ""
         if saved:
             say([f"waiting for the job, which was {saved}. To load that snapshot instead, add --now"])
         with job_refs.interruptible(plane, ids):
             job_refs.outcomes_of(plane, ids, results=False)
+    if len(ids) > 1:
+        best, why = best_job(plane, ids, options.ref)
+        say([why])
+        ids = [best]
     check_trust = partial(require_consent, shell, plane, ids[0], is_given=options.allow_pickled)
     after_waiting(plane, ids)
     lines = load_into(shell, plane, ids[0], check_trust, options.names, now=options.now)

@@ -1,0 +1,170 @@
+"""Submit a job for each combination of a grid that has none yet, and show the sweep's table."""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import itertools
+import math
+import sys
+from collections.abc import Iterable, Iterator
+from typing import Any, Protocol
+
+from IPython.core.error import UsageError
+
+from lakeshore import wire
+from lakeshore.analysis.top_values import name_of
+from lakeshore.cells import generators, surroundings
+from lakeshore.cells.parameters import parameters_of
+from lakeshore.notebook.run import background
+from lakeshore.notebook.run.grid.axes import MOST_JOBS, Grid, Point
+from lakeshore.notebook.run.grid.earlier import Reuse
+from lakeshore.notebook.run.grid.loading import Swept
+from lakeshore.notebook.run.inputs import Inputs
+from lakeshore.notebook.run.notes import listed
+from lakeshore.notebook.run.session import session_of
+from lakeshore.notebook.run.submission import Prepared, Submitter
+from lakeshore.notebook.run.taking import ledger_of
+from lakeshore.operations.members import Members
+from lakeshore.planes.contract import Plane
+from lakeshore.reuse.cell_identity import point_tag
+
+
+class Steps(Protocol):
+    """The steps that a sweep shares with a single run of a cell. See `lakeshore.notebook.run.command.Run`."""
+
+    notes: list[str]
+
+    def collect(self, cell: Prepared) -> Inputs:
+        """Return the inputs of a cell."""
+
+    def submitter(self) -> Submitter:
+        """Return the context manager that submits jobs of the cell."""
+
+    def show_in_background(self, cell: Prepared, ids: list[str], changeable: Iterable[str]) -> None:
+        """Show the notes and the live panel of the jobs."""
+
+
+class GridRun:
+    """One execution of a cell under ``%%lakeshore run --grid``."""
+
+    def __init__(
+        self, shell: Any, run: Steps, cell: Prepared, options: argparse.Namespace, plane: Plane, queue: str
+    ) -> None:
+        if options.attach is not None:
+            raise UsageError(
+                "--attach reuses one job, and --grid starts several. Leave out --attach: a sweep reuses the "
+                "jobs of its combinations by itself."
+            )
+        options.background = True
+        self._shell = shell
+        self._run = run
+        self._cell = cell
+        self._options = options
+        self._grid = Grid(shell, cell.code, options.grid)
+        self._reuse = Reuse(shell, plane, queue)
+        self._notes = list(self._grid.notes)
+        self._read: set[str] = set()
+        self._changeable: set[str] = set()
+
+    def run(self) -> None:
+        """Submit the new jobs, all or none of them, and show them together with the reused ones."""
+        points = self._points()
+        _import_generators(self._cell.code.imports)
+        with ledger_of(self._shell).revealed():
+            if not self._options.fresh:
+                self._find_earlier(points)
+            if self._reuse.has_restored:  # the first points were compared with other inputs
+                self._find_earlier(points)
+            ids = self._reuse.chosen()
+            ids |= self._submit({n: point for n, point in enumerate(points) if n not in ids}, ids)
+        ordered = [ids[number] for number in range(len(points))]
+        self._shell.user_ns["_lakeshore"] = ordered
+        unloaded = session_of(self._shell).unloaded.notes(self._read, reader=self._cell.key)
+        self._run.notes += [*dict.fromkeys(self._notes), *unloaded, *self._reuse.notes(len(points))]
+        if len(ordered) > 1:
+            self._run.notes.append("to get the variables of the best job, run %lakeshore load _lakeshore")
+        self._run.show_in_background(self._cell, ordered, self._changeable)
+
+    def _points(self) -> list[Point]:
+        axes = [axis.values for axis in self._grid.axes]
+        n_points = math.prod(map(len, axes))
+        if n_points > MOST_JOBS:
+            raise UsageError(
+                f"--grid has {n_points:,} combinations, but a cell can be swept over at most {MOST_JOBS:,}. "
+                "Use fewer values, or define a function and sweep it with %%lakeshore submit --grid."
+            )
+        return list(itertools.product(*axes))
+
+    def _find_earlier(self, points: list[Point]) -> None:
+        for number, point in enumerate(points):
+            rows = self._reuse.candidates(self._tag_of(point))
+            if rows:
+                with self._inputs_at(point) as (cell, inputs):
+                    self._reuse.consider(number, rows, cell, inputs)
+
+    def _tag_of(self, point: Point) -> str:
+        digests = {
+            name_of(axis.path): value.digest for axis, value in zip(self._grid.axes, point, strict=True)
+        }
+        return point_tag(self._cell.key.tag, digests)
+
+    @contextlib.contextmanager
+    def _inputs_at(self, point: Point) -> Iterator[tuple[Prepared, Inputs]]:
+        """Yield the cell and its inputs. They share the notebook's memory, so use them in the block."""
+        with self._grid.applied(point) as code:
+            cell = self._cell._replace(code=code, key=self._cell.key._replace(tag=self._tag_of(point)))
+            inputs = self._run.collect(cell)
+            self._notes += inputs.notes
+            self._read.update(inputs.names, code.reads)
+            yield cell, inputs
+        self._changeable |= background.changeable(code, inputs)
+
+    def _submit(self, points: dict[int, Point], reused: dict[int, str]) -> dict[int, str]:
+        """Submit a job for each of these points. Return their ids by the points' numbers."""
+        if not points:
+            return {}
+        name = self._options.name or f"cell-{self._cell.place['cell']}"
+        members = Members.new([name] * len(points), None, [], reused=[reused[n] for n in sorted(reused)])
+        ids = dict(zip(points, members.ids(), strict=True))
+        with self._run.submitter() as submitter:
+            for number, point in points.items():
+                with self._inputs_at(point) as (cell, inputs):
+                    _check_stored(inputs)
+                    cfg = self._cfg_of(point, inputs)
+                    if len(points) + len(reused) > 1:
+                        cfg["sweep"] = members.cfg()
+                    submitter.add(cell, inputs, id=ids[number], cfg=cfg)
+        return ids
+
+    def _cfg_of(self, point: Point, inputs: Inputs) -> dict[str, Any]:
+        labels = {}
+        swept = {}
+        for axis, value in zip(self._grid.axes, point, strict=True):
+            name = name_of(axis.path)
+            labels[name] = value.label
+            swept[name] = Swept(path=list(axis.path), literal=value.literal, is_in_cell=axis.top is not None)
+        parameters = parameters_of(inputs.cell, self._shell.user_ns, inputs.departure.claims)
+        # The swept values come first, because listings show only the beginning.
+        shown = labels | {name: value for name, value in parameters.items() if name not in labels}
+        return {"grid": swept, "shown": [wire.pack([]), wire.pack(shown)]}
+
+
+def _import_generators(imports: list[str]) -> None:
+    """Import the libraries with random generators that a cell may use, so that all jobs get one state."""
+    packages = {name.partition(".")[0] for name in imports} | sys.modules.keys()  # NumPy loads its own lazily
+    surroundings.import_all([name for name in generators.GENERATORS if name.partition(".")[0] in packages])
+
+
+def _check_stored(inputs: Inputs) -> None:
+    """Reject inputs that exist only in a worker's process, since the first job would use them up."""
+    departure = inputs.departure
+    departure.check()
+    holder = departure.holder()
+    if holder is not None and holder["is_required"]:
+        names = listed([name for name, claim in departure.claims.items() if not claim.can_fetch])
+        raise UsageError(
+            f"each job of a sweep needs its own copy of {names or 'the inputs'}, but an earlier job has left "
+            "that only in its worker's process. Create it in this cell, or run the earlier cell again "
+            "without --keep."
+        )

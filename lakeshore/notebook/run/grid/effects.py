@@ -1,0 +1,212 @@
+"""Decide whether a swept value can affect a cell. A sweep in which it cannot would give misleading results.
+
+The check refuses what it can prove to be useless, and accepts code that it cannot follow.
+"""
+
+from __future__ import annotations
+
+import ast
+from collections.abc import Iterator
+from typing import Any, Final, NoReturn
+
+from IPython.core.error import UsageError
+
+from lakeshore.analysis.parsing import parse_cell
+from lakeshore.analysis.scopes import DEFINITIONS, as_module, bindings, loads, own_nodes
+from lakeshore.analysis.syntax import Function, functions_of, parents_in
+from lakeshore.analysis.top_values import Path, TopValue, assigned_values, name_of, top_values
+from lakeshore.notebook.run.code import names_in
+from lakeshore.notebook.run.grid import places
+from lakeshore.notebook.run.grid.reach import Reach
+from lakeshore.notebook.run.grid.uses import Kind, Use, UseFinder
+from lakeshore.notebook.run.notes import listed
+from lakeshore.text import nearest
+
+_CONDITIONAL: Final = (ast.If, ast.Try, ast.TryStar, ast.Match, *DEFINITIONS)
+
+
+class Effect:
+    """The effect of one swept value on a cell.
+
+    Parameters
+    ----------
+    top : TopValue or None
+        The assignment at the top of the cell that gets the value. Otherwise the notebook's variable gets it.
+    """
+
+    def __init__(self, shell: Any, tree: ast.Module, reach: Reach, path: Path, top: TopValue | None) -> None:
+        self._shell = shell
+        self._tree = tree
+        self._reach = reach
+        self._path = path
+        self._root = str(path[0])
+        self._name = name_of(path)
+        self._top = top
+        self._top_paths = {each.path for each in top_values(tree)}
+        self._rest = tree.body
+        if top is not None:
+            before = tree.body[: top.index_in_cell]
+            definitions = [statement for statement in before if isinstance(statement, DEFINITIONS)]
+            self._rest = [each for each in definitions if each.name != self._root]
+            self._rest += tree.body[top.index_in_cell + 1 :]
+
+    def check(self, *, is_declared: bool) -> str | None:
+        """Raise `UsageError` if the value cannot affect the cell. Return a warning if it does so in part.
+
+        `is_declared` tells whether the path is a field of a dataclass that the cell creates.
+        """
+        kinds = self._kinds()
+        users = self._earlier_users()
+        if users and not kinds & {Kind.READS, Kind.MAY_READ}:
+            self._refuse(
+                f"it was only used to create {listed(users)} in an earlier cell, so all jobs would do the "
+                f"same. Move the code that creates {listed(users)} into this cell."
+            )
+        if not kinds:
+            self._refuse(f"the cell never reads it.{self._suggestion()}")
+        is_unknown_entry = self._top is not None and self._top.path != self._path and not is_declared
+        if is_unknown_entry and Kind.READS not in kinds:  # nothing shows that the entry exists
+            self._refuse(
+                f"the cell creates `{self._root}` and does not name this entry.{self._suggestion()} To sweep "
+                f"it, assign `{self._name}` at the top of the cell."
+            )
+        if not users:
+            return None
+        return (
+            f"an earlier cell created {listed(users)} from the notebook's `{self._name}`, and the sweep does "
+            f"not repeat that. If it should, move that line into this cell"
+        )
+
+    def _refuse(self, reason: str) -> NoReturn:
+        raise UsageError(f"--grid {self._name} cannot affect this cell: {reason}")
+
+    def _suggestion(self) -> str:
+        last = str(self._path[-1])
+        names = loads(self._tree) | self._reach.reads.keys()
+        if len(self._path) > 1:
+            names = {node.attr for node in ast.walk(self._tree) if isinstance(node, ast.Attribute)}
+            names |= {str(path[-1]) for path in self._top_paths}
+        return nearest(last, names - {last})
+
+    def _kinds(self) -> set[Kind]:
+        """Return how the cell uses the value. Raise if it overwrites it first."""
+        names = names_in(self._shell, as_module(*self._stand_ins(), *self._rest))
+        is_known = self._top is not None or self._root in self._shell.user_ns
+        is_dynamic = names.reads_any or self._reach.reads_any or self._root in names.mentions
+        if (is_dynamic and is_known) or self._is_shared() or self._is_used_at_top():
+            return {Kind.MAY_READ, *(use.kind for use in self._uses([*self._rest, *names.inner]))}
+        if self._root not in names.reads:
+            rebindings = bindings(as_module(*self._rest)).get(self._root)
+            if rebindings:
+                self._refuse_overwritten(rebindings[0])
+            return set()
+        own = self._uses([*self._rest, *names.inner])
+        others = list(self._uses_in_functions())
+        overwrite = None if others else self._first_overwrite(own)
+        if overwrite is not None:
+            self._refuse_overwritten(overwrite)
+        return {use.kind for use in own}.union(others) - {Kind.OVERWRITES}
+
+    def _refuse_overwritten(self, node: ast.AST) -> NoReturn:
+        self._refuse(
+            f"line {getattr(node, 'lineno', 1)} overwrites it before it is used. Assign it only once, at the "
+            "top of the cell or in an earlier cell."
+        )
+
+    def _stand_ins(self) -> list[ast.stmt]:
+        """Return a function for each of the notebook's variables, which reads the same globals as it may."""
+        lines = [
+            f"def {name}(): {', '.join(sorted(reads))}"
+            for name, reads in self._reach.reads.items()
+            if reads and name != self._root
+        ]
+        return ast.parse("\n".join(lines)).body
+
+    def _is_shared(self) -> bool:
+        """Return whether another variable of the cell contains the value's owner, as a model its config."""
+        if len(self._path) == 1 or (self._top is not None and self._root not in self._reach.reads):
+            return False
+        try:
+            owner = places.value_at(self._shell.user_ns, self._path[:-1])
+        except places.NoSuchPart:
+            return False
+        return bool(self._reach.holders_of(owner) - {self._root})
+
+    def _is_used_at_top(self) -> bool:
+        """Return whether the statement that gets the value may derive other entries from it."""
+        if self._top is None or len(self._path) == 1:
+            return False
+        statement = self._tree.body[self._top.index_in_cell]
+        if isinstance(statement, ast.ClassDef):
+            return self._path[-1] in loads(statement) or "__post_init__" in bindings(statement)
+        for node in ast.walk(statement):
+            if isinstance(node, ast.Call) and any(each.value is self._top.node for each in node.keywords):
+                return not self._only_stores(node.func) and self._root in loads(as_module(*self._rest))
+        return False
+
+    def _only_stores(self, callee: ast.expr) -> bool:
+        name = ast.unparse(callee)
+        if name.rpartition(".")[2] in ("dict", "Namespace", "SimpleNamespace"):
+            return True
+        cls = self._shell.user_ns.get(name)
+        return hasattr(cls, "__dataclass_fields__") and not hasattr(cls, "__post_init__")
+
+    def _finder(self, tree: ast.Module) -> UseFinder:
+        namespace = self._shell.user_ns
+
+        def is_data(path: Path) -> bool:
+            return path in self._top_paths or places.is_stored_data(namespace, path)
+
+        return UseFinder(self._path, tree, namespace, is_data)
+
+    def _uses(self, trees: list[Any]) -> list[Use]:
+        return list(self._finder(self._tree).uses_in(trees, self._root))
+
+    def _uses_in_functions(self) -> Iterator[Kind]:
+        """Yield how the notebook's functions use the value as a global."""
+        if self._root in self._reach.unseen:
+            yield Kind.MAY_READ
+        for code in self._reach.readers_of(self._root):
+            functions = functions_of(code)
+            if not functions:
+                yield Kind.MAY_READ
+            yield from (use.kind for use in self._uses(functions))
+
+    def _first_overwrite(self, uses: list[Use]) -> ast.AST | None:
+        """Return the target that replaces an entry before any other use, on every path through the cell."""
+        rest = as_module(*self._rest)
+        own = set(own_nodes(rest))
+        parents = parents_in([rest])
+        if not uses or any(use.node not in own for use in uses):
+            return None
+        first = min(uses, key=lambda use: (use.node.lineno, use.node.col_offset))
+        statement = parents[first.node]
+        is_read_too = any(use.node in ast.walk(statement) for use in uses if use is not first)
+        if first.kind is not Kind.OVERWRITES or is_read_too:
+            return None
+        while statement is not rest:
+            if isinstance(statement, _CONDITIONAL):
+                return None
+            statement = parents[statement]
+        return first.node
+
+    def _earlier_users(self) -> list[str]:
+        """Return the cell's inputs that an earlier cell has created from the value, such as an optimizer."""
+        wanted = self._reach.reads.keys() - {self._root}
+        users = []
+        for text in reversed(self._shell.history_manager.input_hist_raw[:-1]):
+            tree = parse_cell(text) if any(name in text for name in wanted) else None
+            if tree is None:
+                continue
+            latest = {each.path[0]: each.node for each in assigned_values(tree) if len(each.path) == 1}
+            for name in wanted & latest.keys():
+                uses = self._finder(as_module()).uses_in(_evaluated(latest[name]), self._root)
+                if any(use.kind is Kind.READS for use in uses):
+                    users.append(name)
+            wanted -= bindings(tree).keys()
+        return sorted(users)
+
+
+def _evaluated(value: ast.AST) -> list[ast.AST]:
+    """Return an assigned value, unless it has a function, which reads its variables only later."""
+    return [] if any(isinstance(node, Function) for node in ast.walk(value)) else [value]
