@@ -24,6 +24,7 @@ pytestmark = [pytest.mark.browser, pytest.mark.slow]
 STEP = re.compile(r"(\d+) of (\d+), \d+%")
 LIVE = ".lakeshore-view .lk-live[role=status]"
 VISIBLE_RECORD = ".lk-record:visible"
+BUTTONS = ".jupyter-button:visible"
 
 
 def step(output: Any) -> int:
@@ -91,7 +92,7 @@ def test_the_buttons_do_what_they_say_and_leave_a_record_alone(front: Front) -> 
         record = output.locator(f"{VISIBLE_RECORD}[data-state={state}]")
         record.wait_for()
         expect(record).to_contain_text(hint)
-        expect(output.get_by_role("button")).to_have_count(0)
+        expect(output.locator(BUTTONS)).to_have_count(0)
         expect(output.locator(".jp-OutputArea-child:visible")).to_have_count(1)
     again = outputs[3]
     again.get_by_role("button", name="Run again").press("Enter")
@@ -350,7 +351,7 @@ def test_a_failed_job_can_run_again_and_a_restarted_kernel_leaves_records(front:
     again = output.get_by_role("button", name="Run again")
     failed = output.locator(f"{VISIBLE_RECORD}[data-state=failed]")
     failed.wait_for()
-    expect(output.get_by_role("button")).to_have_count(1)
+    expect(output.locator(BUTTONS)).to_have_count(1)
     again.click()
     output.locator(f"{LIVE}[data-state=queued]").wait_for()
     output.get_by_role("button", name="Cancel").wait_for()
@@ -366,7 +367,7 @@ def test_a_failed_job_can_run_again_and_a_restarted_kernel_leaves_records(front:
     for output in (failed, running):
         output.locator(VISIBLE_RECORD).wait_for()
         expect(output.locator(".lakeshore-view:visible"), "a disconnected view is visible").to_have_count(0)
-        expect(output.get_by_role("button")).to_have_count(0)
+        expect(output.locator(BUTTONS)).to_have_count(0)
         assert "%lakeshore" in output.inner_text(), "the record names the next command"
 
 
