@@ -165,7 +165,7 @@ class Packer:
     refused : dict
         For each rejected value, the reason.
     references : dict
-        For each packed value, a digest of which objects of earlier values it refers to.
+        For each packed value, the numbers of the objects of earlier values that it refers to, in order.
     """
 
     def __init__(self, table: Table, hasher: Callable[[], Hasher] | None = None) -> None:
@@ -176,7 +176,7 @@ class Packer:
         self._loose: set[str] = set()
         self.probes: dict[str, Probe] = {}
         self.refused: dict[str, str] = {}
-        self.references: dict[str, bytes] = {}
+        self.references: dict[str, list[int]] = {}
 
     @functools.cached_property
     def _owners(self) -> dict[int, object]:
@@ -304,7 +304,7 @@ class Packer:
         shape = blake3(" ".join(type_names).encode()).digest(8)
         parcel.records.append(Record(name, [part.nbytes for part in parts], slots, shape))
         parcel.parts += parts
-        self.references[name] = blake3(array.array("q", pickler.references).tobytes()).digest(8)
+        self.references[name] = pickler.references
 
     def _is_whole(self, bulk: Bulk) -> bool:
         """Return whether a bulk is as it was read, and nothing pickled with or before it has its parts."""
@@ -317,6 +317,11 @@ class Packer:
         if not bulk.parts:
             table.summaries[len(table.objects)] = bulk.summary
         table.add_bulk(bulk.root, bulk.parts, bulk.ids)
+
+
+def references_digest(numbers: Iterable[int]) -> bytes:
+    """Return the digest of one value's `Packer.references`."""
+    return blake3(array.array("q", numbers).tobytes()).digest(8)
 
 
 def _lasting(pickler: VariablePickler, probe: Probe, carriers: set[int]) -> dict[int, Any]:

@@ -10,6 +10,7 @@ from itertools import islice
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from lakeshore.cells.request import cell_of
 from lakeshore.cells.stored import Stored
 from lakeshore.errors import LakeshoreError, NotSupported
 from lakeshore.keys import KeyNotFound
@@ -75,14 +76,14 @@ def bring_back_all(plane: Plane, ids: list[str]) -> list[str]:
         return ["the files that these jobs wrote are on the host. To download them, use %lakeshore fetch"]
     notes = []
     for row, stored in reversed(_finished(plane, ids)):  # so that each file is downloaded only once
-        if stored.folder is not None and _submitted_from(plane, stored.id) == working_folder():
-            notes += bring_back(row, stored)
+        data = None if stored.folder is None else plane.envelope(stored.id)
+        if data is None:
+            continue
+        envelope = Envelope.from_bytes(data, copy=False)
+        if envelope.cfg["origin"]["folder"] == working_folder():
+            cell = cell_of(envelope)
+            notes += bring_back(row, stored, None if cell is None else cell["identity"].get("shipment"))
     return list(dict.fromkeys(notes))
-
-
-def _submitted_from(plane: Plane, id: str) -> object:
-    data = plane.envelope(id)
-    return None if data is None else Envelope.from_bytes(data, copy=False).cfg["origin"]["folder"]
 
 
 def _finished(plane: Plane, ids: list[str]) -> list[tuple[JobRow, Stored]]:

@@ -9,12 +9,15 @@ from lakeshore.cells.consent import consent_file, give_consent, has_consent
 from lakeshore.cells.input_digests import input_digest
 from lakeshore.cells.load import load
 from lakeshore.errors import PickleRefused
+from lakeshore.notebook.fetch import bring_back_all
 from lakeshore.notebook.panels.surface import can_ask
+from lakeshore.notebook.run.background_load import BackgroundLoad
 from lakeshore.notebook.run.grid.loading import adopted_values
-from lakeshore.notebook.run.holders import old_holders
+from lakeshore.notebook.run.holders import REPLACED, old_holders
 from lakeshore.notebook.run.notes import listed
 from lakeshore.notebook.run.session import session_of
 from lakeshore.planes.contract import Plane
+from lakeshore.planes.default import agent_url
 
 
 def require_consent(shell: Any, plane: Plane, id: str | None = None, *, is_given: bool) -> None:
@@ -63,7 +66,14 @@ def _load_variables(
     shell: Any, plane: Plane, id: str, check_trust: Callable[[], None], names: Collection[str], *, now: bool
 ) -> list[str]:
     namespace = shell.user_ns
+    background = BackgroundLoad.of(shell, plane, id)
+    if background is not None and not names:
+        lines = background.in_place(check_trust)
+        if lines is not None:
+            return lines
     loaded = load(plane, id, names, namespace, check_trust, now=now)
+    if background is not None:
+        background.find_edited(loaded.values)
     replaced = [
         namespace[name] for name, value in loaded.values.items() if namespace.get(name, value) is not value
     ]
@@ -75,8 +85,10 @@ def _load_variables(
     if loaded.snapshot is not None or jobs.is_detached(id):
         jobs.note_loaded(id, {name: input_digest(value, namespace) for name, value in loaded.values.items()})
     lines = [line, *loaded.notes]
+    if background is not None:
+        lines += background.finish(loaded.values, is_whole=not names)
     lines += [f"`{name}` is not available: {why}" for name, why in loaded.missing.items()]
-    return lines + old_holders(replaced, namespace, "was replaced by the object loaded from the job")
+    return lines + old_holders(replaced, namespace, REPLACED)
 
 
 def load_on_click(shell: Any, plane: Plane, id: str) -> list[str]:
@@ -90,8 +102,11 @@ def load_on_click(shell: Any, plane: Plane, id: str) -> list[str]:
                 f"`%lakeshore load {id} --allow-pickled`"
             )
 
+    if session_of(shell).lineage.is_in_statement:  # a front end may deliver a click in another thread
+        return ["not loaded, because a cell is running. Click again when it has finished"]
     try:
-        return load_into(shell, plane, id, check_trust, now=True)
+        notes = [] if agent_url(plane) is None else bring_back_all(plane, [id])
+        return load_into(shell, plane, id, check_trust, now=True) + notes
     except PickleRefused as error:
         return [f"not loaded: {error}"]
     except KeyboardInterrupt:

@@ -69,6 +69,8 @@ class Lineage:
         The environment variables that modules have set. A worker gets them by importing those modules.
     replaced : dict
         For the files that plain statements have most recently overwritten or removed, when they did.
+    is_in_statement : bool
+        Whether the shell is running a statement.
     """
 
     def __init__(self, shell: Any) -> None:
@@ -81,7 +83,7 @@ class Lineage:
         self._modules = ModuleStates()
         self._restore = contextlib.ExitStack()
         self._is_on = False
-        self._is_in_statement = False
+        self.is_in_statement = False
         self._job: _Job | None = None
 
     def start(self) -> None:
@@ -104,13 +106,16 @@ class Lineage:
     def note_job(self, id: str, assigned: Iterable[str], given: Iterable[str]) -> None:
         """Record the running statement as job `id`, which read `given` and assigned `assigned`."""
         self._job = _Job(id, frozenset(assigned), frozenset(given))
+        if not self.is_in_statement:  # a button has loaded the job
+            with self._never_failing():
+                self._record_job(self._job, Statement.of(compile("", "<button>", "exec")), has_drawn=False)
 
     def _recorded(self, run_code: _RunCode) -> _RunCode:
         @functools.wraps(run_code)
         async def recorded(code: CodeType, *args: Any, **kwargs: Any) -> Any:
             module_origins.record_new()
             # A magic such as `%%capture` runs further statements, which count as a part of it.
-            if self._is_in_statement or not self._is_on:
+            if self.is_in_statement or not self._is_on:
                 return await run_code(code, *args, **kwargs)
             activity = Activity(self.set_by_imports)
             running = None
@@ -118,11 +123,11 @@ class Lineage:
             with self._never_failing():
                 running = self._start(Statement.of(code))
             try:
-                self._is_in_statement = True
+                self.is_in_statement = True
                 with accesses.watching(activity.note):
                     has_failed = await run_code(code, *args, **kwargs)
             finally:
-                self._is_in_statement = False
+                self.is_in_statement = False
             if running is not None:
                 with self._never_failing():
                     self._end(running, activity, has_failed=bool(has_failed))

@@ -109,7 +109,7 @@ def _download(groups: list[Group], label: str) -> list[Parcel]:
 
 def _apply_all(ledger: Ledger, groups: list[Group], parcels: list[Parcel], claims: list[Claim]) -> None:
     namespace = ledger.shell.user_ns
-    before = {claim: _held_digest(ledger, claim) for claim in claims if not is_value_name(claim.name)}
+    before = {claim: held_digest_of(ledger, claim) for claim in claims if not is_value_name(claim.name)}
     values: dict[Claim, Any] = {}
     problems = []
     for group, parcel in zip(groups, parcels, strict=True):
@@ -138,7 +138,8 @@ def _apply_all(ledger: Ledger, groups: list[Group], parcels: list[Parcel], claim
         )
 
 
-def _held_digest(ledger: Ledger, claim: Claim) -> bytes:
+def held_digest_of(ledger: Ledger, claim: Claim) -> bytes:
+    """Return what identifies a value that has not been fetched. See `VariableIdentity.held`."""
     namespace = ledger.shell.user_ns
     bases = {group.version: input_digest(group.base, namespace) for group in ledger.groups_for(claim)}
     own = None if claim.group is not None else input_digest(claim.value, namespace)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import sys
 from collections.abc import Awaitable, Callable
 from types import CodeType
 from typing import TYPE_CHECKING, Any
@@ -16,6 +17,7 @@ from lakeshore.shipping.returned import has_pending
 if TYPE_CHECKING:
     from lakeshore.notebook.held.ledger import Ledger
     from lakeshore.notebook.returned.needs import Needs
+    from lakeshore.notebook.run.unloaded import Unloaded
 
 _RunCode = Callable[..., Awaitable[Any]]
 
@@ -23,15 +25,20 @@ _RunCode = Callable[..., Awaitable[Any]]
 class StatementHook:
     """Fetches the held variables and the pending files of each statement, from `start` to `stop`.
 
+    It also tells a cell about the `unloaded` results of background jobs.
+
     Attributes
     ----------
     ledger : Ledger or None
         None until the first cell has run as a job.
     """
 
-    def __init__(self, shell: Any) -> None:
+    def __init__(self, shell: Any, unloaded: Unloaded) -> None:
         self.ledger: Ledger | None = None
         self._shell = shell
+        self._unloaded = unloaded
+        self._told_cell: object = None
+        self._told: set[str] = set()  # what that cell has read so far
         self._patches = Patches()
         self._requests: Requests | None = None
         self._is_in_cell = False
@@ -52,7 +59,33 @@ class StatementHook:
             self.ledger.is_in_statement = True
 
     def _wrapped(self, run_code: _RunCode) -> _RunCode:
-        return self._prepared(self._with_files(run_code))
+        return self._with_notes(self._prepared(self._with_files(run_code)))
+
+    def _with_notes(self, run_code: _RunCode) -> _RunCode:
+        @functools.wraps(run_code)
+        async def with_notes(code: CodeType, result: Any = None, **kwargs: Any) -> Any:
+            requests = self._requests
+            if (
+                not self._unloaded
+                or result is None
+                or requests is None
+                or not requests.is_users_cell(result.info)
+            ):
+                return await run_code(code, result, **kwargs)
+            assert self.ledger is not None
+            if self._told_cell is not result.info:
+                self._told_cell = result.info
+                self._told = set()
+            reads, assigns = _statements().variables_of(self.ledger, code)
+            for note in self._unloaded.notes(reads - self._told):
+                sys.stdout.write(f"lakeshore: {note}\n")
+            self._told |= reads
+            has_failed = await run_code(code, result, **kwargs)
+            if not has_failed:
+                self._unloaded.note_assigned(assigns)
+            return has_failed
+
+        return with_notes
 
     def _with_files(self, run_code: _RunCode) -> _RunCode:
         @functools.wraps(run_code)

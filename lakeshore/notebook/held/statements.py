@@ -56,6 +56,13 @@ def prepare(ledger: Ledger, code: CodeType, *, is_cell: bool) -> bool:
     return True
 
 
+def variables_of(ledger: Ledger, code: CodeType) -> tuple[set[str], set[str]]:
+    """Return the variables that a statement reads, also through functions, and those that it assigns anew."""
+    names, _ = _names_of(code)
+    reads, _ = _through_functions(ledger, names)
+    return reads, set(effects.effects_of(code).stores) - reads
+
+
 def _only_shows(code: CodeType, names: set[str]) -> bool:
     """Return whether a statement is just a variable's name or its `repr`, where a placeholder can answer."""
     return (

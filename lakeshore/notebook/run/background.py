@@ -11,8 +11,10 @@ from lakeshore.notebook import detached_workers
 from lakeshore.notebook.run.code import Code
 from lakeshore.notebook.run.inputs import Inputs
 from lakeshore.notebook.tables import say
+from lakeshore.operations.stored import StoredFacts
 from lakeshore.operations.summary import name_of
 from lakeshore.planes.contract import JobRow, Plane
+from lakeshore.shipping.project import Wanted
 from lakeshore.states import TERMINAL
 from lakeshore.text import timestamp
 
@@ -29,6 +31,14 @@ def changeable(code: Code, inputs: Inputs) -> set[str]:
         elif id(value) in table.numbers and not name.startswith("_"):  # an alias, or a part of an input
             names.add(name)
     return names | code.own | code.deletes
+
+
+def add_lacked_files(plane: Plane, ids: list[str], wanted: Wanted) -> None:
+    """Add the files that a cell's background jobs have lacked on a host, so that its next job gets them."""
+    for id in ids:
+        facts = StoredFacts(plane, id)
+        facts.read()
+        wanted.add(facts.missing)
 
 
 def attached_note(row: JobRow) -> str:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import argparse
-from collections.abc import Iterable
+from collections.abc import Collection, Mapping
 from typing import Any
 
 from IPython.core.error import UsageError
@@ -30,7 +30,9 @@ from lakeshore.notebook.run.attach import Attachment
 from lakeshore.notebook.run.grid.command import GridRun
 from lakeshore.notebook.run.inputs import Inputs, JobOptions, collect_reachable
 from lakeshore.notebook.run.killed import last_snapshot
+from lakeshore.notebook.run.marks import marks_at_start
 from lakeshore.notebook.run.notes import Remark, listed
+from lakeshore.notebook.run.numbering import digests_of
 from lakeshore.notebook.run.outputs import Follower
 from lakeshore.notebook.run.session import session_of
 from lakeshore.notebook.run.status import Status
@@ -86,7 +88,7 @@ class Run:
         if self._options.background:
             if earlier is not None:
                 self.notes.insert(0, background.attached_note(earlier.row))
-            self.show_in_background(cell, [id], changeable)
+            self.show_in_background(cell, [id], changeable, digests_of(inputs.cell))
             return None
 
         status = Status(self._shell, id, self._queue)
@@ -138,6 +140,8 @@ class Run:
             cell_tag(code.tree, is_quiet=code.is_quiet, placement=host.placement()), _cell_id(shell)
         )
         wanted = self._session.wanted.setdefault(key.tag, Wanted())
+        if host.placement() is not None:
+            background.add_lacked_files(plane, self._session.unloaded.ids_of(key), wanted)
         job_options = JobOptions.on(plane)._replace(
             allowed=options.env, may_retry=options.retries > 0, is_automatic=is_automatic, wanted=wanted
         )
@@ -195,11 +199,21 @@ class Run:
         inputs.parcel.parts.clear()  # the pickles may be large, and the job may run for hours
         return id, inputs, earlier
 
-    def show_in_background(self, cell: Prepared, ids: list[str], changeable: Iterable[str]) -> None:
-        """Leave the jobs of a cell running, and show the notes and their live panel."""
+    def show_in_background(
+        self,
+        cell: Prepared,
+        ids: list[str],
+        changeable: Collection[str],
+        digests: Mapping[str, bytes] | None = None,
+    ) -> None:
+        """Leave the jobs of a cell running, and show the notes and their live panel.
+
+        `digests` has those of the notebook's variables that are already known.
+        """
         for id in ids:
             self._session.jobs.note_detached(id, ())
-        self._session.unloaded.add(self._plane, ids, cell.key, cell.code.own | cell.code.deletes, changeable)
+        marks = marks_at_start(self._ledger, changeable, digests or {})
+        self._session.unloaded.add(self._plane, ids, cell.key, changeable, marks)
         background.show(self._plane, self._queue, ids, self.notes, notifies=self._options.notify)
         warn_if_low(self._plane, has_grown=True)
 

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
 from lakeshore.cells.ending import variables_in
 from lakeshore.cells.reachable import parts_of
 from lakeshore.notebook.run.notes import listed
+
+REPLACED: Final = "was replaced by the object loaded from the job"
 
 
 def old_holders(

@@ -12,14 +12,14 @@ import warnings
 from collections.abc import Collection
 from dataclasses import dataclass
 from pathlib import Path, PurePath
-from types import CodeType, ModuleType
+from types import ModuleType
 from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis.modules import namespace_of
 from lakeshore.analysis.parsing import compile_tree, parse_source
 from lakeshore.cells import environment
 from lakeshore.cells.ending import variables_in
-from lakeshore.cells.parcel import Packer, Parcel
+from lakeshore.cells.parcel import Packer, Parcel, references_digest
 from lakeshore.cells.request import FORMAT, HELD_FORMAT, Cell, CellSource, VariableIdentity
 from lakeshore.cells.table import Table, without_collections
 from lakeshore.cells.trained.left_behind import left_behind_note
@@ -119,8 +119,8 @@ class Inputs:
         The files and modules for the host of an agent.
     used : set of str
         The modules that the cell imports, or that the variables which it needs refer to.
-    codes : dict
-        The code of the notebook's functions that each value of the parcel has.
+    references : dict
+        See `Packer.references`.
     notes : list of str
         Sentences for the status line.
     """
@@ -134,7 +134,7 @@ class Inputs:
     private: environment.Changes
     shipment: Shipment | None
     used: set[str]
-    codes: dict[str, set[CodeType]]
+    references: dict[str, list[int]]
     departure: Departure
     notes: list[str]
 
@@ -196,7 +196,7 @@ def collect(
     optional = packer.probes.keys() - collector.firm - bases
     parcel = packer.pack(last=optional, anchors=departure.memory_of_bases())
     numbered_alike = packer.references.keys() & collector.firm & set(names)
-    identity["references"] = {name: packer.references[name] for name in numbered_alike}
+    identity["references"] = {name: references_digest(packer.references[name]) for name in numbered_alike}
     departure.check_bases(packer.refused)
     left = {name: why for name, why in packer.refused.items() if Kind.VARIABLE.includes(name)}
     required = code.reads.keys() & collector.firm
@@ -259,7 +259,7 @@ def collect(
         private=private,
         shipment=shipment,
         used=_used_modules(code, collector, shell.compile.flags & FUTURES),
-        codes={name: probe.codes for name, probe in packer.probes.items()},
+        references=packer.references,
         departure=departure,
         notes=notes,
     )

@@ -43,7 +43,7 @@ def restore_inputs(earlier: Earlier, inputs: Inputs, lineage: Lineage) -> list[s
 
     alike = _numbered_alike(earlier.cell, inputs.cell)
     table.truncate(1 + sum(alike.values()))  # number 0 is the namespace
-    if differing and not _restore_in_place(earlier, table, alike, differing):
+    if differing and not restore_in_place(earlier, table, alike, differing):
         alike = {}
         table.truncate(1)
     copies = _load_copies(earlier, inputs, alike, differing)
@@ -88,7 +88,7 @@ def _numbered_alike(old: Cell, new: Cell) -> dict[str, int]:
     return alike
 
 
-def _restore_in_place(earlier: Earlier, table: Table, alike: Collection[str], differing: list[str]) -> bool:
+def restore_in_place(earlier: Earlier, table: Table, alike: Collection[str], differing: list[str]) -> bool:
     """Update the objects of a table to the job's inputs. Return False if some cannot be updated.
 
     This treats the job's inputs as if a cell had produced them from the notebook's objects.

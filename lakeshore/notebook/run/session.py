@@ -49,8 +49,8 @@ def session_of(shell: Any) -> Session:
     if "_lakeshore_session" not in vars(shell):
         lineage = Lineage(shell)
         jobs = KernelJobs(lineage.replaced)
-        shell._lakeshore_session = Session(
-            lineage, StatementHook(shell), HashGuard(shell), jobs, Unloaded(shell)
-        )
+        unloaded = Unloaded(shell)
+        hook = StatementHook(shell, unloaded)
+        shell._lakeshore_session = Session(lineage, hook, HashGuard(shell), jobs, unloaded)
     session: Session = shell._lakeshore_session
     return session

@@ -15,7 +15,19 @@ from lakeshore.reuse.kernel_jobs import CellKey
 from lakeshore.states import TERMINAL, State
 
 if TYPE_CHECKING:
+    from lakeshore.operations.stored import Ending
     from lakeshore.planes.contract import Plane
+
+Mark = bytes | int
+"""The digest of a value, or its `id`. See `lakeshore.notebook.run.marks`."""
+
+
+def changed_by(ending: Ending) -> set[str]:
+    """Return the variables that a job has assigned, changed or deleted."""
+    names = {*ending["descriptions"], *ending["deleted"], *ending["refused"]}
+    for group in ending["resided"]["groups"] if "resided" in ending else ():
+        names.update(group["changed_names"])
+    return names
 
 
 @dataclass(slots=True)
@@ -26,16 +38,17 @@ class _Started:
     ----------
     names : set of str
         The variables that the jobs may change, unless the notebook has assigned or loaded them since.
-    is_final : bool
-        Whether the jobs have finished, so that `names` has only what they did change.
+    unread : list of str
+        The jobs whose results are not known yet.
+    changed : set of str
+        The variables that the other jobs have changed.
     """
 
     plane: Plane
     ids: list[str]
     key: CellKey
     names: set[str]
-    is_final: bool = False
-    unread: list[str] = field(default_factory=list)
+    unread: list[str]
     changed: set[str] = field(default_factory=set)
 
     def is_of(self, key: CellKey | None) -> bool:
@@ -58,20 +71,20 @@ class _Started:
                 facts = StoredFacts(plane, row["id"])
                 facts.read(until_ending=True)
                 if facts.ending is not None:
-                    self.changed.update(facts.ending["descriptions"], facts.ending["deleted"])
+                    self.changed |= changed_by(facts.ending)
             self.unread.pop()
-        self.is_final = True
+        self.names &= self.changed
 
     def note(self, names: Collection[str]) -> str:
         """Return the note for a cell that reads these variables."""
         what = listed(sorted(names))
         if len(self.ids) > 1:
-            verb = "have changed" if self.is_final else "may change"
+            verb = "may change" if self.unread else "have changed"
             return (
                 f"this cell does not see the results of the {len(self.ids)} background jobs that {verb} "
                 f"{what}. To get those of one job, load it, as in %lakeshore load {self.ids[0]}"
             )
-        verb = "has changed" if self.is_final else "may change"
+        verb = "may change" if self.unread else "has changed"
         return (
             f"this cell does not see the results of background job {self.ids[0]}, which {verb} {what}. To "
             f"get them, run %lakeshore load {self.ids[0]}"
@@ -79,21 +92,47 @@ class _Started:
 
 
 class Unloaded:
-    """The background jobs of one kernel, until one job of each cell is loaded."""
+    """The background jobs of one kernel.
+
+    Attributes
+    ----------
+    keys, marks : dict
+        For each job, its cell and the marks of the notebook's variables when that cell ran.
+    loaded : dict
+        The mark that each variable had when it was last loaded from such a job.
+    last_loaded : tuple or None
+        The id and the finishing time of the job, if the last load has brought all of its variables.
+    """
 
     def __init__(self, shell: Any) -> None:
+        self.keys: dict[str, CellKey] = {}
+        self.marks: dict[str, dict[str, Mark]] = {}
+        self.loaded: dict[str, Mark] = {}
+        self.last_loaded: tuple[str, float | None] | None = None
         self._shell = shell
         self._started: list[_Started] = []
 
     def __bool__(self) -> bool:
-        return bool(self._started)
+        """Return whether any job may have results that the notebook lacks."""
+        return any(each.names for each in self._started)
 
     def add(
-        self, plane: Plane, ids: list[str], key: CellKey, assigned: Iterable[str], changeable: Iterable[str]
+        self, plane: Plane, ids: list[str], key: CellKey, changeable: Iterable[str], marks: dict[str, Mark]
     ) -> None:
-        """Record the jobs of a cell, instead of its earlier ones."""
+        """Record the jobs of a cell, which take the place of its earlier ones in the notes."""
         self._started = [each for each in self._started if not each.is_of(key)]
-        self._started.append(_Started(plane, ids, key, {*assigned, *changeable}, unread=list(ids)))
+        self._started.append(_Started(plane, ids, key, set(changeable), unread=list(ids)))
+        self.keys |= dict.fromkeys(ids, key)
+        self.marks |= dict.fromkeys(ids, marks)
+
+    def ids_of(self, key: CellKey) -> list[str]:
+        """Return the jobs that the last run of a cell has left."""
+        return [id for each in self._started if each.is_of(key) for id in each.ids]
+
+    def note_assigned(self, names: Collection[str]) -> None:
+        """Record that variables have new values, so that reading them needs no note."""
+        for each in self._started:
+            each.names.difference_update(names)
 
     def forget(self, id: str) -> None:
         """Record that the notebook has the variables of a job."""
@@ -107,11 +146,8 @@ class Unloaded:
                 continue
             with contextlib.suppress(LakeshoreError):  # then the note names all that may change
                 each.refresh()
-            if each.is_final:
-                each.names &= each.changed
             if names := each.names.intersection(reads):
                 notes.append(each.note(names))
-        self._started = [each for each in self._started if each.names]
         return notes
 
     def check_needs(self, reads: Collection[str], predecessors: Collection[str]) -> None:

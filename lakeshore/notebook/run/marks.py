@@ -1,0 +1,66 @@
+"""Marks of variables, which show whether the notebook has changed them while a job ran in the background."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+
+from lakeshore.cells.ending import variables_in
+from lakeshore.cells.hashers import fast_digest
+from lakeshore.cells.input_digests import input_digest
+from lakeshore.notebook.held.download import held_digest_of
+from lakeshore.notebook.held.ledger import Ledger
+from lakeshore.notebook.held.placeholder import Placeholder, claim_of
+from lakeshore.notebook.run.session import session_of
+from lakeshore.notebook.run.unloaded import Mark
+
+
+def mark_of(ledger: Ledger, name: str) -> Mark:
+    """Return the digest of a variable as a cell's identity has it, or else the `id` of its value."""
+    namespace = ledger.shell.user_ns
+    value = namespace[name]
+    if type(value) is Placeholder:
+        return held_digest_of(ledger, claim_of(value))
+    return input_digest(value, namespace) or id(value)
+
+
+def marks_at_start(
+    ledger: Ledger, changeable: Collection[str], known: Mapping[str, bytes]
+) -> dict[str, Mark]:
+    """Return a mark for each variable. Only `changeable` ones without a `known` digest are read."""
+    marks: dict[str, Mark] = {}
+    for name, value in variables_in(ledger.shell.user_ns).items():
+        if name in known:
+            marks[name] = known[name]
+        elif name in changeable:
+            marks[name] = mark_of(ledger, name)
+        else:  # a function of the cell may still assign it
+            marks[name] = id(value)
+    return marks
+
+
+def edited_among(ledger: Ledger, job: str, names: Iterable[str], given: Mapping[str, bytes]) -> set[str]:
+    """Return the variables whose values are the notebook's own work.
+
+    A value is not if it is unchanged since the job's cell ran, if it has the digest of what the job was
+    `given`, or if it was loaded from a background job and is unchanged since.
+    """
+    namespace = ledger.shell.user_ns
+    unloaded = session_of(ledger.shell).unloaded
+    at_start = unloaded.marks.get(job, {})
+    edited = set()
+    for name in namespace.keys() & set(names):
+        known = {at_start.get(name), given.get(name), unloaded.loaded.get(name)}
+        if id(namespace[name]) not in known and not has_mark(ledger, name, known):
+            edited.add(name)
+    return edited
+
+
+def has_mark(ledger: Ledger, name: str, marks: Collection[Mark | None]) -> bool:
+    """Return whether a variable has one of these marks, or had it before it was merely fetched."""
+    namespace = ledger.shell.user_ns
+    if name not in namespace:
+        return False
+    fetched = ledger.fetched.get(name)
+    if fetched is not None and fetched.held in marks and type(namespace[name]) is not Placeholder:
+        return fetched.digest == fast_digest(namespace[name], namespace)
+    return mark_of(ledger, name) in marks
