@@ -108,7 +108,10 @@ class Places:
 
 def is_shared(folder: str) -> bool:
     """Return whether a directory is one that all of the user's programs use, such as the home directory."""
-    shared = (os.path.expanduser("~"), tempfile.gettempdir(), "/tmp", "/dev/shm")  # noqa: S108 - only compared
+    # `tempfile.gettempdir` opens a file while it holds its lock, so a listener that called it would deadlock.
+    chosen = [tempfile.tempdir, *map(os.getenv, ("TMPDIR", "TEMP", "TMP"))]
+    temporary = [os.path.abspath(os.fsdecode(each)) for each in chosen if each]
+    shared = (os.path.expanduser("~"), *temporary, "/tmp", "/dev/shm")  # noqa: S108 - only compared
     return any(f"{each}{os.sep}".startswith(folder.rstrip(os.sep) + os.sep) for each in shared)
 
 

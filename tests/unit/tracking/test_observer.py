@@ -4,6 +4,7 @@ import http.server
 import os
 import subprocess
 import sys
+import tempfile
 import threading
 from pathlib import Path
 
@@ -229,3 +230,9 @@ def _connected_in_c(port):
 )
 def test_urls_that_c_code_may_read(text, hosts):
     assert network.data_hosts_in([text]) == hosts
+
+
+@pytest.mark.timeout(60)
+def test_a_job_may_be_the_first_to_look_for_the_temporary_directory(method, monkeypatch):
+    monkeypatch.setattr(tempfile, "tempdir", None)
+    assert differences(recorded(tempfile.gettempdir)) == ""
