@@ -674,7 +674,7 @@ def is_changed(path: Path) -> bool:
 
 
 def _mark_path(path: Path) -> Path:
-    real = os.path.join(os.path.realpath(path.parent), path.name)  # noqa: PTH118
+    real = os.path.join(os.path.realpath(path.parent), path.name)  # noqa: PTH118 - `realpath` returns a string
     return settings.read().home / "copies" / hashlib.sha256(os.fsencode(real)).hexdigest()
 
 

@@ -157,9 +157,9 @@ class Backend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
         call = self._call
         study = f"study {self._study!r}"
         if call.known:
-            print(f"{study}: {call.known} of {call.tasks} tasks were already done")  # noqa: T201
+            print(f"{study}: {call.known} of {call.tasks} tasks were already done")  # noqa: T201 - output for the user
         for reason, count in call.unidentified.items():
-            print(f"{study}: {count} of {call.tasks} tasks cannot be reused: {reason}", file=sys.stderr)  # noqa: T201
+            print(f"{study}: {count} of {call.tasks} tasks cannot be reused: {reason}", file=sys.stderr)  # noqa: T201 - output for the user
 
     def terminate(self) -> None:
         """Reset the timing statistics that determine the batch size."""

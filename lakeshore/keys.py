@@ -99,7 +99,7 @@ def absolute(root: object) -> Path:
     if isinstance(root, Path) and root.is_absolute() and ".." not in root.parts:
         return root
     # resolve() would follow links, and show the user a path that they do not recognize.
-    return Path(os.path.abspath(cast(str, root)))  # noqa: PTH100
+    return Path(os.path.abspath(cast(str, root)))  # noqa: PTH100 - without resolving links
 
 
 def check_prefix(prefix: object) -> str:

@@ -29,7 +29,7 @@ def limited(threads: int, variables: Iterable[str]) -> Iterator[None]:
                 from threadpoolctl import threadpool_limits  # type: ignore[import-untyped]
             except ImportError:
                 note = "inner_max_num_threads needs threadpoolctl to limit libraries that are already loaded"
-                print(f"lakeshore: {note}. Install threadpoolctl on this worker.", file=sys.stderr)  # noqa: T201
+                print(f"lakeshore: {note}. Install threadpoolctl on this worker.", file=sys.stderr)  # noqa: T201 - output for the user
             else:
                 _undo.enter_context(threadpool_limits(threads))
         yield

@@ -517,7 +517,7 @@ class _Run:
                 with suppress(PackError):
                     self.emit(result)
                     note = "lakeshore: the result was saved as the last value of the job's stream"
-                    print(note, file=sys.stderr)  # noqa: T201
+                    print(note, file=sys.stderr)  # noqa: T201 - output for the user
             self.refused = exc
             raise
 
@@ -547,7 +547,7 @@ class _Run:
         except PackError as exc:
             frames = self._pack(wire.value_frames, self._rest(value, exc), self.frames)
             self.refused = None
-            print(f"lakeshore: part of a yielded value was stored as text: {exc}", file=sys.stderr)  # noqa: T201
+            print(f"lakeshore: part of a yielded value was stored as text: {exc}", file=sys.stderr)  # noqa: T201 - output for the user
             return frames
 
     def _manifest(self, yields: Yields) -> Any:
@@ -671,7 +671,7 @@ class _Run:
             try:
                 self._sink.display(display.abridged(value))
             except Exception as error:  # noqa: BLE001 - user code raised, but the PackError matters more
-                print(f"[lakeshore: displaying the value raised {type(error).__name__}]", file=sys.stderr)  # noqa: T201
+                print(f"[lakeshore: displaying the value raised {type(error).__name__}]", file=sys.stderr)  # noqa: T201 - output for the user
         return refused
 
     def _check_process(self, what: str) -> None:

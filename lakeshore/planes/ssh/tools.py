@@ -187,7 +187,7 @@ def _this_python(host: Host, folder: Path) -> Files:
         if not path.name.startswith("libpython")
     }
     compiled = [program, *(library / "lib-dynload").glob("*.so")]
-    needed = subprocess.run(["ldd", *compiled], capture_output=True, text=True, check=False).stdout  # noqa: S603, S607
+    needed = subprocess.run(["ldd", *compiled], capture_output=True, text=True, check=False).stdout  # noqa: S603, S607 - a fixed program
     for name, path in re.findall(r"^\s*(\S+) => (/.*) \(0x", needed, re.MULTILINE):
         if name.startswith("libpython") or (prefix != Path("/usr") and Path(path).is_relative_to(prefix)):
             files[f"lib/{name}"] = Path(path)
