@@ -19,8 +19,10 @@ from lakeshore.tracking.places import Places
 
 _MOST_OBJECTS: Final = 3000
 _SCRIPT: Final = re.compile(r"run_cell_magic\('(bash|sh|script)'")
-_TIMES: Final = re.compile(r"\bst_[mc]time|\bls +-\w*t")
-"""Code that asks for the times of files, other than through `os.path`."""
+_TIMES: Final = re.compile(r"\bst_([mc]time|size)|\bls +-\w*t")
+"""Code that asks for the times or sizes of files, other than through `os.path`."""
+_PARENT: Final = re.compile(r"\b(cwd|getcwd|resolve|absolute)\(\)\.parent|\bpardir\b|dirname\(os\.getcwd")
+"""Code that leaves the project without naming the directory above it."""
 
 
 @dataclass(slots=True)
@@ -32,7 +34,7 @@ class Clues:
     hosts : set of str
         The hosts of the URLs in the cell's own code and variables, which C code may read.
     uses_times : bool
-        Whether the code asks for the times of files.
+        Whether the code asks for the times or sizes of files.
     """
 
     places: Places
@@ -48,8 +50,10 @@ def clues_of(cell: Cell, namespace: dict[str, Any]) -> Clues:
     if _SCRIPT.search(cell["code"]):  # its shell gets it on standard input
         clues.hosts |= network.hosts_of_script(cell["texts"])
     clues.uses_times = bool(_TIMES.search(cell["code"]))
-    texts: set[str] = set()
-    for value in islice(reachable(variables_in(namespace).values()), _MOST_OBJECTS):
+    texts = {os.pardir} if _PARENT.search(cell["code"]) else set()
+    variables = variables_in(namespace)
+    variables.pop("_dh", None)  # IPython's history of directories, which would add the project's parent
+    for value in islice(reachable(variables.values()), _MOST_OBJECTS):
         if is_text(value):
             texts.add(str(value))
         elif type(value) is CodeType:

@@ -234,11 +234,11 @@ def _execute(
         for text in idle_gpu.warnings_for(table.namespace, cell.get("assigned_here", {})):
             sys.stderr.write(f"lakeshore: {text}\n")
     before = _Before(shell, table)
-    modules = ModuleUse(cell, table, sink)
     lookups = LookupWatch(cell.get("lookups"), table.namespace)
     with accesses.unobserved():
         clues = clues_of(cell, table.namespace)
         reads = Reads(write_uses, clues.places.files | clues.places.missing, uses_times=clues.uses_times)
+    modules = ModuleUse(cell, table, sink, reads)
     for host in clues.hosts:
         reads.note_unverified(network.phrase_for(host))
     # A cancellation during the restoration stores nothing, since only some variables may have been restored.
@@ -262,6 +262,7 @@ def _execute(
         if found != given:
             sink.variables(hardware_frames(found))
     others = _changed_settings(shell, before, table.namespace)
+    modules.remember_reads()
     returned_modules = modules.to_return()
     if returned_modules:
         others[MODULES] = returned_modules

@@ -10,7 +10,7 @@ import contextlib
 import functools
 import sys
 import weakref
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from pathlib import PurePath
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
@@ -25,6 +25,7 @@ from lakeshore.cells import libraries
 from lakeshore.cells.module_places import ABSENT, is_data, is_notebooks, outline, owners_in, places_of
 from lakeshore.patching import tolerating
 from lakeshore.tracking import accesses
+from lakeshore.tracking.stamps import FileUse
 
 
 class Place(NamedTuple):
@@ -54,6 +55,8 @@ class Origin:
         The places that have their value from the other process.
     was_changed : bool
         Whether a cell has ever found that it `has_changed`, so that a worker may have another state.
+    inputs : dict
+        In a job's process, the files whose content earlier jobs may have left in the module.
     """
 
     def __init__(self, module: ModuleType) -> None:
@@ -66,6 +69,7 @@ class Origin:
         self.outdated: dict[str, Any] = {}
         self.received: set[str] = set()
         self.was_changed = False
+        self.inputs: dict[str, FileUse] = {}
         self._package = names.get("__package__") or ""
         self._values: dict[str, Any] = {}
         self._outlines: dict[str, str] = {}
@@ -272,6 +276,11 @@ def record_new() -> None:
         if libraries.loaded(name) is not None:
             with tolerating(f"record the module {name}"):
                 origin_of(name)
+
+
+def recorded_origins() -> Mapping[str, Origin]:
+    """Return the existing records by name. Unlike `origin_of`, this touches no module."""
+    return _origins
 
 
 def forget() -> None:

@@ -17,12 +17,14 @@ from lakeshore.cells import module_origins
 from lakeshore.cells.module_origins import origin_of
 from lakeshore.cells.module_state import left_behind
 from lakeshore.cells.picklers import can_pickle, digest_of
+from lakeshore.cells.remembered_reads import RememberedReads
 from lakeshore.cells.request import Cell
 from lakeshore.cells.table import Table
 from lakeshore.operations.stored import modules_frames
 from lakeshore.patching import Patches
 from lakeshore.text import some
 from lakeshore.tracking import accesses
+from lakeshore.tracking.reads import Reads
 from lakeshore.worker.output import Sink
 
 _UNCHANGED_BYTES: Final = 32 * 1024 * 1024
@@ -33,8 +35,9 @@ _RunCode = Callable[..., Awaitable[Any]]
 class ModuleUse:
     """One job's use of the user's modules. Create it after the job's inputs have been loaded."""
 
-    def __init__(self, cell: Cell, table: Table, sink: Sink) -> None:
+    def __init__(self, cell: Cell, table: Table, sink: Sink, reads: Reads) -> None:
         module_origins.record_new()
+        self._remembered = RememberedReads(reads)
         self._table = table
         self._sink = sink
         self._known = cell["identity"].get("used_modules", cell["identity"]["modules"]).keys()
@@ -51,6 +54,8 @@ class ModuleUse:
         watched = [module for module in modules if type(module) is ModuleType]
         for module in watched:
             module.__class__ = self._watched_class
+        for name in self._known:
+            self._remembered.recall(name)
         patches = Patches()
         patches.add(lambda: shell, "run_code", _recording)
         try:
@@ -85,6 +90,7 @@ class ModuleUse:
         if name in self._found or name in self._known or not is_own(sys.modules.get(name)):
             return
         self._found.add(name)
+        self._remembered.recall(name)
         origin = origin_of(name)
         if name in self._others:
             self._sink.variables(modules_frames([name]))
@@ -92,6 +98,11 @@ class ModuleUse:
             accesses.report("read", origin.file)
         for each in origin.imports:
             self._note(each)
+
+    def remember_reads(self) -> None:
+        """Keep the job's input files for later jobs. Call this after their observation has ended."""
+        module_origins.record_new()
+        self._remembered.remember()
 
     def to_return(self) -> list[ModuleType]:
         """Return the modules that were not among the job's inputs, but whose state the notebook needs."""

@@ -59,6 +59,9 @@ Files
   time. So has one that appeared or disappeared. A directory is compared by the names in it, and is only
   unsure while the job runs, since the job may have added them.
 - A file that was checked for must still exist, and one that was removed must be absent.
+- A directory in which the job has only searched for its own outputs is compared by the pattern's matches.
+- What an import or a cached function of the user's modules has read is also a possible input of each later
+  job that uses the module in that process (`cells.remembered_reads`).
 - An output, which includes an appended file, has changed if it is missing. With other content it is unsure.
 - A file that C code or another program may have read is unsure if it differs. So is a directory that was too
   large to observe, if anything below it is newer than the job.

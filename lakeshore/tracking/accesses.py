@@ -59,10 +59,12 @@ COMMANDS: Final = {"subprocess.Popen": 1, "os.system": 0, "os.exec": 1, "os.posi
 """The events that start a program, each with the index of the command among its arguments."""
 COMMAND_ENDED: Final = "lakeshore.command_ended"
 """The event for the end of a program, from `lakeshore.tracking.native`. It has no arguments."""
+GLOBS: Final = frozenset({"glob.glob", "pathlib.Path.glob"})
+"""The events that precede the listings for a pattern. Their arguments are understood by `glob_of`."""
 _READS: Final = frozenset({"os.listdir", "os.scandir", "sqlite3.connect"})
 _CHANGES: Final = frozenset({"os.rename", "os.remove", "os.rmdir", "os.mkdir", "os.truncate"})
 _UNREPORTED: Final = frozenset(
-    {"os.link", "os.symlink", "socket.getaddrinfo", "http.client.send", COMMAND_ENDED}
+    {"os.link", "os.symlink", "socket.getaddrinfo", "http.client.send", COMMAND_ENDED, *GLOBS}
 )
 """The events that only an `EventListener` receives."""
 _ALL_EVENTS: Final = frozenset({"open", "os.putenv", *_OUTSIDE, *COMMANDS, *_READS, *_CHANGES, *_UNREPORTED})
@@ -195,6 +197,13 @@ def texts_of(command: Any) -> list[str]:
     if isinstance(command, (str, bytes, os.PathLike)):
         command = [command]
     return [os.fsdecode(argument) for argument in command]
+
+
+def glob_of(event: str, arguments: tuple[Any, ...]) -> tuple[str, str]:
+    """Return the absolute directory and the last part of the pattern in one of the events of `GLOBS`."""
+    parts = arguments[:1] if event == "glob.glob" else arguments
+    folder, pattern = os.path.split(os.path.join(*map(os.fsdecode, parts)))  # noqa: PTH118 - keeps a last "/"
+    return os.path.abspath(folder), pattern  # noqa: PTH100 - without resolving links
 
 
 def _report_command(command: Any) -> None:

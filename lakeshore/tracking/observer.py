@@ -163,7 +163,7 @@ class _Observer:
                 self._note(access, subject)
 
     def on_event(self, event: str, arguments: tuple[Any, ...]) -> None:
-        """Record a connection, or prepare for a program."""
+        """Record a connection or a pattern, or prepare for a program."""
         if accesses.is_in_background():
             return
         if event == "socket.getaddrinfo":
@@ -173,6 +173,10 @@ class _Observer:
         elif event == "socket.connect" and network.is_internet(arguments[0]):
             self._has_python_connections = True
             self._note_host(self._host or arguments[1][0])
+        elif event in accesses.GLOBS:
+            folder, pattern = accesses.glob_of(event, arguments)
+            if "*" in pattern and "**" not in pattern:  # otherwise it lists nothing, or more than `folder`
+                self._reads.note_glob(folder, pattern)
         elif event in accesses.COMMANDS:
             self._before_command(accesses.texts_of(arguments[accesses.COMMANDS[event]]))
 

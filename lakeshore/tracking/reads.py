@@ -8,15 +8,16 @@ keeps the stamp with which it was read.
 from __future__ import annotations
 
 import contextlib
+import glob
 import os
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final
 
 from lakeshore.locks import Lock
 from lakeshore.tracking import stamps
-from lakeshore.tracking.accesses import Access
+from lakeshore.tracking.accesses import Access, is_importing
 from lakeshore.tracking.stamps import FileUse, Stamp, stamp_of
 
 MOST_FILES: Final = 200_000
@@ -28,6 +29,7 @@ TOO_MANY: Final = ""
 _SENT_AT_ONCE: Final = 100
 """The number of files that are each sent without delay. Later ones wait for `Reads.flush`."""
 _MOST_TIMED: Final = 10_000
+_POSSIBLE_INPUTS: Final = ("maybe", "pattern", "tree", "unverified")
 
 
 @dataclass(slots=True)
@@ -103,6 +105,9 @@ class Reads:
         self._record = Recorded()
         self._open: dict[str, Stamp | None] = {}
         self._unsent: dict[str, FileUse] = {}
+        self._by_import: dict[str, bool] = {}  # whether an import has used an input, if Python reported it
+        self._next_glob: tuple[str, str] | None = None
+        self._globs: dict[str, set[str]] = {}  # for the directories that were listed in no other way
         self._in_use = stamps.open_files()
         for path in named:
             self._record.named[path] = self._stamp(path)
@@ -132,6 +137,8 @@ class Reads:
         """Record one of the job's accesses. This is the listener for `accesses.watching`."""
         record = self._record
         if access == "read":
+            self._note_user(path)
+            self._note_purpose(path)
             self._note_read(path)
         elif access in ("write", "append", "remove"):
             self._note_write(path, FileUse("unused" if access == "remove" else "changing"))
@@ -157,6 +164,18 @@ class Reads:
         if TOO_MANY not in self._record.others:
             self._note_other(TOO_MANY, FileUse("read"), is_bounded=False)
         return True
+
+    def _note_user(self, path: str) -> None:
+        if not self._by_import.get(path) and len(self._by_import) < MOST_FILES:
+            self._by_import[path] = is_importing()
+
+    def _note_purpose(self, path: str) -> None:
+        announced = self._next_glob
+        self._next_glob = None
+        if announced is None or announced[0] != path:
+            self._globs.pop(path, None)
+        elif path in self._globs or path not in self._record.read:
+            self._globs.setdefault(path, set()).add(announced[1])
 
     def _note_read(self, path: str) -> None:
         record = self._record
@@ -225,6 +244,7 @@ class Reads:
 
     def note_unverified(self, what: str) -> None:
         """Record an input that cannot be checked later, as a phrase such as "the network"."""
+        self._note_user(what)
         if what not in self._record.others:
             self._note_other(what, FileUse("unverified"), is_bounded=False)
 
@@ -243,6 +263,15 @@ class Reads:
         for folder in folders:
             # The separator keeps this apart from the other uses of the directory.
             self._note_other(folder + os.sep, FileUse("tree", period=(started_ns, ended_ns or started_ns)))
+
+    def note_earlier(self, inputs: Mapping[str, FileUse]) -> None:
+        """Record the `inputs` of an earlier job, whose content this job may get from memory."""
+        for path, use in inputs.items():
+            self._note_other(path, use)
+
+    def note_glob(self, folder: str, pattern: str) -> None:
+        """Record that the next listing of a directory only serves to match its names against a pattern."""
+        self._next_glob = (folder, pattern)
 
     def note_ambiguous(self, path: str) -> None:
         """Record a changed file that may be an output, or an input that somebody has edited."""
@@ -324,6 +353,23 @@ class Reads:
         self.refresh()
         return self._record.copy()
 
+    def inputs(self) -> dict[str, FileUse]:
+        """Return the data that the job has read and not changed, as uses of a job that may get it too."""
+        record = self._record
+        uses = {path: use for path, use in record.others.items() if use.kind in _POSSIBLE_INPUTS}
+        uses |= {path: FileUse("maybe", stamp) for path, stamp in record.read.items()}
+        with_changes = set(map(_parent, record.written | record.observed))
+        return {
+            path: use
+            for path, use in uses.items()
+            # The sources of modules are compared separately.
+            if not (path.endswith(".py") or record.has_changed(path) or path in with_changes)
+        }
+
+    def inputs_of_imports(self) -> dict[str, FileUse]:
+        """Return the `inputs` that an import has used, or may have used through C code."""
+        return {path: use for path, use in self.inputs().items() if self._by_import.get(path, True)}
+
     def inherit(self, earlier: Recorded) -> None:
         """Continue the record of an earlier attempt, and send it again, since a reader sees only the last."""
         record = self._record
@@ -351,7 +397,8 @@ class Reads:
             self._unsent = {}
         self._in_use = stamps.open_files()
         record = self._record.copy()
-        uses = unsent | self._unobserved(record) | self._listings(record) | self._changes(record)
+        uses = unsent | self._unobserved(record) | self._listings(record)
+        uses |= self._searches_for_outputs(record) | self._changes(record)
         with_changes = set(map(_parent, record.written | record.observed))
         for path, stamp in record.timed.items():
             if path in with_changes:  # the job's own files have changed the time of this directory
@@ -413,6 +460,23 @@ class Reads:
                     uses[path] = FileUse("maybe", now)  # loggers list it to number their own directory
                 elif use.stamp.is_folder:
                     uses[path] = FileUse(use.kind, now)
+        return uses
+
+    def _searches_for_outputs(self, record: Recorded) -> dict[str, FileUse]:
+        """Return the uses of the directories in which the job has only searched for files of its own.
+
+        A `Trainer` finds its old checkpoints in this way. Other files in its directory do not concern it.
+        """
+        uses = {}
+        for folder, patterns in self._globs.items():
+            inside = f"{folder}{os.sep}"
+            has_outputs = any(path.startswith(inside) for path in record.written | record.observed)
+            has_inputs = any(_parent(path) == folder for path in record.read if not record.has_changed(path))
+            if has_outputs and not has_inputs:
+                uses[folder] = FileUse("exists")
+                for pattern in patterns:
+                    whole = glob.escape(inside) + pattern
+                    uses[whole] = FileUse("pattern", stamps.stamp_of_names(stamps.matches_of(whole)))
         return uses
 
 

@@ -35,5 +35,6 @@ def test_a_cached_data_set_and_rotated_checkpoints_start_no_new_job(tmp_path):
             kernel.ok(SETUP)
             seen = kernel.run(RUN + TRAIN)
             tokens.add(kernel.ok("token"))
+            kernel.ok("trainer.save_model('out/best')")
             kernel.close()
     assert len(tokens) == 1, seen.text[-1000:]

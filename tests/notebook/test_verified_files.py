@@ -89,3 +89,68 @@ def test_a_running_job_whose_log_was_emptied_is_not_attached_to_silently(tmp_pat
         second.ok(header)
         seen = second.run(cell, answer="y", then=(folder / "go").touch)
         assert "log.csv (overwritten while that job was writing it)" in seen.text
+
+
+LOADERS = """
+import functools
+
+@functools.lru_cache
+def rows():
+    return open('rows.txt').read()
+
+def size():
+    import sizes
+    return sizes.SIZE
+"""
+
+
+def test_data_that_an_earlier_job_left_in_memory_is_an_input(run_all, folder):
+    (folder / "loaders.py").write_text(LOADERS)
+    (folder / "sizes.py").write_text("SIZE = int(open('size.txt').read())")
+    (folder / "shards").mkdir()
+    values = (
+        "int(loaders.rows())",
+        "loaders.size()",
+        "int(cached())",
+        "sum(entry.stat().st_size for entry in os.scandir('shards'))",
+    )
+    cells = [
+        "import functools, loaders, os; seen = []",
+        "@functools.cache\ndef cached():\n    return open('own.txt').read()",
+    ]
+    for value in values:
+        cells += [RUN + f"print({value})", RUN + TOKEN + f"value = {value}", "seen.append((value, token))"]
+
+    sizes = [1] * len(values)
+    seen = None
+    for changed in (None, *range(len(values))):
+        if changed is not None:
+            sizes[changed] = 2
+        for index, name in enumerate(("rows.txt", "size.txt", "own.txt", "shards/a")):
+            if changed in (None, index):
+                (folder / name).write_text("xx"[: sizes[index]] if "/" in name else str(sizes[index]))
+        seen = run_all(*cells, "seen")
+        assert [value for value, _ in eval(seen)] == sizes
+    assert run_all(*cells, "seen") == seen
+
+
+def test_files_that_the_job_did_not_ask_for_start_no_new_job(tmp_path, folder):
+    beside = tmp_path / "beside.log"
+    beside.write_text("1")
+    search = "open('out/step-1', 'w').close()\nsteps = len(list(Path('out').glob('step-*')))\n"
+    cell = RUN + "from pathlib import Path\n" + TOKEN + search + HOLD
+
+    def use_another_file():
+        beside.read_text()
+        (folder / "go").touch()
+
+    with project(tmp_path) as start:
+        (folder / "out").mkdir()
+        first = start()
+        assert first.run(cell, then=use_another_file).error is None
+        beside.write_text("2")
+        (folder / "out" / "final").mkdir()
+        assert start().ok(cell, "token") == first.ok("token")
+
+        (folder / "out" / "step-2").touch()
+        assert start().ok(cell, "steps") == "2"

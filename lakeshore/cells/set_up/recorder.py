@@ -33,7 +33,7 @@ _RunCode = Callable[..., Awaitable[Any]]
 _ACTION: Final = "record the set-up of libraries"
 _LONGEST_SECONDS: Final = 10.0
 """A call that takes longer is work rather than set-up, even if it includes imports."""
-_HARMLESS_EVENTS: Final = ("os.putenv", "os.listdir", "os.scandir")
+_HARMLESS_EVENTS: Final = ("os.putenv", "os.listdir", "os.scandir", *accesses.GLOBS)
 _EFFECT: Final = "the effect of"
 _UNKNOWN: Final = object()
 
