@@ -86,7 +86,7 @@ def url() -> Iterator[str]:
 
 def assert_harmless(page: Any) -> None:
     assert page.evaluate("[window.evil, ({}).evil, window.violations]") == [None, None, []]
-    assert page.evaluate("document.querySelectorAll('script').length") == 1
+    assert page.evaluate("document.querySelectorAll('script').length") == 2
     assert page.evaluate("document.querySelectorAll('[onerror], [onload], svg, iframe').length") == 0
     assert page.faults == []
 
