@@ -4,17 +4,24 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from dataclasses import asdict, dataclass, field
+from dataclasses import dataclass, field, fields
 from functools import lru_cache
-from typing import Any, Final, NamedTuple, TypedDict
+from itertools import pairwise
+from operator import attrgetter
+from typing import Any, Final, NamedTuple, NotRequired, TypedDict
 
 from lakeshore.metrics.advance import Advance, AdvanceState
 from lakeshore.metrics.bars import Bar, html_bar, html_rows, keras_bar, tqdm_bar
 from lakeshore.metrics.curves import Curves
-from lakeshore.metrics.labels import Labels
-from lakeshore.metrics.lines import LONGEST_LINE, NOTHING, Layout, Pair, read_line
-from lakeshore.metrics.names import is_never_metric, key_of, split_in, with_split
+from lakeshore.metrics.hints import Unplotted
+from lakeshore.metrics.labels import Labels, settings_label
+from lakeshore.metrics.lines import FIRST_NUMBER, LONGEST_LINE, NOTHING, Layout, Pair, read_line
+from lakeshore.metrics.loops import Loop
+from lakeshore.metrics.names import is_never_metric, is_score, is_setting, key_of, split_in, with_split
 from lakeshore.metrics.numbers import AXES
+from lakeshore.metrics.runs import Change, Runs
+from lakeshore.metrics.subjects import Subjects
+from lakeshore.metrics.tables import Row, read_row
 
 _UP: Final = "\x1b[A"
 """tqdm moves the cursor up once for each bar around the one that it has drawn."""
@@ -24,18 +31,14 @@ _MOST_REMEMBERED: Final = 256
 """The limit on loops, on keys of a loop and on doubted keys, since a job may print anything."""
 _MOST_DOUBTED: Final = 100
 """The number of values that are held back for a key that may not be a metric."""
-_PLATEAU_STEPS: Final = 2
-"""A bar that ends without a change gets last points only if it has advanced by more than this."""
+_LEAST_UNNAMED: Final = 3
+"""The number of lines in which an unnamed number must rise before it counts as their counter."""
+_MOST_BETWEEN_ROWS: Final = 20
+"""A printed table has ended after this many other lines."""
+_SPLIT_OF: Final = attrgetter("split")
 
 _Point = tuple[float, str, float]
 """A value, an axis and a step."""
-
-
-class _Shown(NamedTuple):
-    """The latest value of a key in a bar, as text, and its x value."""
-
-    text: str
-    place: float
 
 
 class _Description(NamedTuple):
@@ -80,6 +83,10 @@ class _Stream:
         The Keras bar that completed that epoch.
     drawn : set
         The keys, values and steps in the latest Keras bar, which may be drawn again.
+    moves : int
+        How often the counter has changed.
+    headers, n_since_row
+        The `Layout.headers` of the current table, and the number of other lines since its latest row.
     """
 
     unfinished: str = ""
@@ -91,10 +98,16 @@ class _Stream:
     epoch: float | None = None
     last_of_epoch: Bar | None = None
     drawn: set[tuple[str, str, float]] = field(default_factory=set)
+    moves: int = 0
+    headers: Sequence[Sequence[str]] = ()
+    n_since_row: int = 0
+    subjects: Subjects = field(default_factory=Subjects)
 
     def to_stored(self) -> dict[str, Any]:
         """Return the fields as plain values."""
-        stored = asdict(self)
+        stored = {each.name: getattr(self, each.name) for each in fields(self)}
+        stored["headers"] = [list(keys) for keys in self.headers]
+        stored["subjects"] = self.subjects.state()
         stored["last_of_epoch"] = None if self.last_of_epoch is None else list(self.last_of_epoch)
         stored["drawn"] = [list(each) for each in self.drawn]
         return stored
@@ -102,89 +115,13 @@ class _Stream:
     @classmethod
     def from_stored(cls, stored: dict[str, Any]) -> _Stream:
         """Reverse `to_stored`."""
-        stream = cls(**stored)
+        stream = cls(**stored | {"subjects": Subjects()})
+        if "subjects" in stored:  # earlier releases did not store it
+            stream.subjects.restore(stored["subjects"])
         if stored["last_of_epoch"] is not None:
             stream.last_of_epoch = Bar(*stored["last_of_epoch"])
         stream.drawn = {(key, text, step) for key, text, step in stored["drawn"]}
         return stream
-
-
-@dataclass(slots=True)
-class _Loop:
-    """The successive bars of one loop, such as one bar for each epoch.
-
-    Attributes
-    ----------
-    offset, done : float
-        The steps of the earlier bars, and of the current one.
-    reached : float
-        The highest step of the current bar that was drawn or got a point.
-    has_values : bool
-        Whether the bar had any metrics when it was last drawn.
-    first_keys : frozenset of str
-        The keys of the first postfix, which get a point whenever any value changes. A later key, such as a
-        validation loss, is usually set less often, so it gets a point only when it changes itself.
-    shown : dict
-        The latest value of each key.
-    """
-
-    offset: float = 0.0
-    done: float = 0.0
-    reached: float = 0.0
-    has_values: bool = False
-    first_keys: frozenset[str] = frozenset()
-    shown: dict[str, _Shown] = field(default_factory=dict)
-
-    def to_stored(self) -> dict[str, Any]:
-        """Return the fields as plain values."""
-        stored = asdict(self)
-        stored["first_keys"] = list(self.first_keys)
-        stored["shown"] = {key: list(shown) for key, shown in self.shown.items()}
-        return stored
-
-    @classmethod
-    def from_stored(cls, stored: dict[str, Any]) -> _Loop:
-        """Reverse `to_stored`."""
-        loop = cls(**stored)
-        loop.first_keys = frozenset(stored["first_keys"])
-        loop.shown = {key: _Shown(*shown) for key, shown in stored["shown"].items()}
-        return loop
-
-    def advance_to(self, bar: Bar, *, has_values: bool) -> None:
-        """Take the next state of the current bar, or the first state of the next bar."""
-        is_blank = not bar.done and not has_values
-        if bar.done < self.done or (is_blank and self.has_values):
-            # The last steps of a bar that is erased are never drawn, so one that got halfway counts in full.
-            if bar.total is not None and bar.total <= 2 * self.reached:
-                self.offset += bar.total
-            else:
-                self.offset += self.reached
-            self.reached = 0.0
-        self.done = bar.done
-        self.has_values = has_values
-        self.reached = max(self.reached, bar.done)
-
-    def new_points(self, bar: Bar, values: dict[str, str]) -> dict[str, _Shown]:
-        """Return the values that get a point. A postfix stays until it is set again, so most do not."""
-        self.first_keys = self.first_keys or frozenset(values)
-        changed = {
-            key for key, text in values.items() if key not in self.shown or self.shown[key].text != text
-        }
-        is_end = bar.total is not None and bar.done >= bar.total
-        if not (changed or is_end) or len(self.shown) >= _MOST_REMEMBERED:
-            return {}
-        least_gap = 0 if changed else _PLATEAU_STEPS
-        last_step = max(bar.done, bar.total or _LARGEST_COUNT)
-        points = {}
-        for key, text in values.items():
-            previous = self.shown[key].place if key in self.shown else -1.0
-            # In a fast loop, tqdm's count lags behind the postfix.
-            step = min(max(bar.done, previous - self.offset + 1), last_step)
-            place = self.offset + step
-            if key in changed or (key in self.first_keys and place - previous > least_gap):
-                points[key] = self.shown[key] = _Shown(text, place)
-                self.reached = max(self.reached, step)
-        return points
 
 
 class CaptureState(TypedDict):
@@ -196,6 +133,7 @@ class CaptureState(TypedDict):
     loops: list[list[Any]]
     doubted: dict[str, list[list[Any]]]
     tables: dict[str, list[Any]]
+    runs: NotRequired[dict[str, Any]]
 
 
 class Capture:
@@ -205,14 +143,18 @@ class Capture:
     ----------
     advance : Advance
         The captured progress.
+    unplotted : Unplotted
+        Why there may be no curve.
     """
 
     def __init__(self, curves: Curves) -> None:
         self._curves = curves
         self.advance = Advance()
-        self._labels = Labels(curves)
+        self.unplotted = Unplotted()
+        self._labels = Labels(curves, self._rename)
+        self._runs = Runs(curves)
         self._streams: dict[str, _Stream] = {}
-        self._loops: dict[tuple[int, float | None, str], _Loop] = {}
+        self._loops: dict[tuple[int, float | None, str], Loop] = {}
         self._doubted: dict[str, list[_Point]] = {}
         self._tables: dict[str, tuple[int, set[str]]] = {}  # the last row read, and its keys
 
@@ -225,6 +167,7 @@ class Capture:
             loops=[[*key, loop.to_stored()] for key, loop in self._loops.items()],
             doubted={key: [list(point) for point in points] for key, points in self._doubted.items()},
             tables={id: [start, list(seen)] for id, (start, seen) in self._tables.items()},
+            runs=self._runs.state(),
         )
 
     def restore(self, state: CaptureState) -> None:
@@ -233,10 +176,12 @@ class Capture:
         self._labels.restore(state["labels"])
         self._streams = {name: _Stream.from_stored(stored) for name, stored in state["streams"].items()}
         for depth, total, split, stored in state["loops"]:
-            self._loops[depth, total, split] = _Loop.from_stored(stored)
+            self._loops[depth, total, split] = Loop.from_stored(stored)
         for key, points in state["doubted"].items():
             self._doubted[key] = [(value, axis, step) for value, axis, step in points]
         self._tables = {id: (start, set(seen)) for id, (start, seen) in state["tables"].items()}
+        if "runs" in state:  # earlier releases did not store it
+            self._runs.restore(state["runs"])
 
     def text(self, name: str, text: str) -> None:
         """Read more of the stream with this name."""
@@ -249,7 +194,7 @@ class Capture:
         stream.unfinished = breaks + last[: 2 * LONGEST_LINE]
         for line in lines:
             if line:
-                self._line(stream, line)
+                self._line(name, stream, line)
         # A bar is not followed by a line break until its next update. Reading it twice has no effect.
         may_be_nested = stream.follows_bar and breaks == "\n\r" and _UP not in last
         line = _CONTROL.sub("", last[:LONGEST_LINE]).rstrip()
@@ -263,7 +208,7 @@ class Capture:
         for name in self._streams:
             self.text(name, "\n")
 
-    def _line(self, stream: _Stream, line: str) -> None:
+    def _line(self, name: str, stream: _Stream, line: str) -> None:
         depth = 0
         stream.follows_bar = False
         if not line.isprintable():
@@ -279,6 +224,10 @@ class Capture:
                 return
 
         layout, numbers = read_line(line)
+        if stream.headers or layout.headers:
+            layout, numbers = _in_table(stream, line, layout, numbers)
+        if self.unplotted.is_watching:
+            self.unplotted.take(line, has_scores=any(is_score(pair.key) for pair in layout.pairs))
         announced = stream.next_line
         stream.next_line = layout.next_line
         split = stream.split
@@ -287,22 +236,28 @@ class Capture:
             return
         if split and not line[:1].isspace():  # a heading applies to further lines only if they are indented
             stream.split = ""
-        if layout is NOTHING or (announced == "source" and line.startswith(" ")):
+        if layout is NOTHING:
+            stream.subjects.title(line)
+            return
+        if layout.headers or (announced == "source" and line.startswith(" ")):
             return
         if announced == "best":
             for pair in layout.pairs:
-                self._add(pair._replace(key=f"best_{pair.key}"), numbers[pair.at], "", 0.0)
+                self._add(f"best_{pair.key}", numbers[pair.at], "", 0.0)
             return
         if split and layout.epoch < 0:  # a line with an epoch is about the training again
             pairs = tuple(pair._replace(key=with_split(split, pair.key)) for pair in layout.pairs)
             layout = layout._replace(pairs=pairs)
-        if layout.label or self._labels.has_any:
-            layout = layout._replace(pairs=self._labels.pairs_of(layout.label, layout.pairs))
-        self._counted(stream, layout, numbers)
+        if layout.epoch >= 0 or layout.step >= 0:
+            self._counted(name, stream, layout, numbers)
+        else:
+            self._uncounted(stream, layout, numbers)
+            if not any(pair.is_sure for pair in layout.pairs):
+                stream.subjects.title(line)
 
-    def _counted(self, stream: _Stream, layout: Layout, numbers: Sequence[str]) -> None:
+    def _counted(self, name: str, stream: _Stream, layout: Layout, numbers: Sequence[str]) -> None:
         """Take the counters of a line as progress, and add its values at the finest counter."""
-        pairs, epoch_at, epochs_at, step_at, steps_at, axis, _, _, _ = layout  # faster than its attributes
+        pairs, epoch_at, epochs_at, step_at, steps_at, axis = layout[:6]  # faster than its attributes
         step = total = epoch = None
         if epoch_at >= 0:
             epoch = _count(numbers, epoch_at)
@@ -313,6 +268,7 @@ class Capture:
             if epochs and not pairs and step_at < 0:  # a heading, as Keras prints above its bar
                 stream.epoch = epoch
                 stream.last_of_epoch = None
+            self._epoch(name, epoch)
         if step_at >= 0:
             step = _count(numbers, step_at)
         if step is not None:
@@ -324,31 +280,86 @@ class Capture:
             axis = "epoch"
             step = epoch
         else:
-            for pair in pairs:  # they belong to the latest counter, unless their curve has another axis
-                fits = self._curves.axis_of(pair.key) in (None, stream.axis)
-                self._add(pair, numbers[pair.at], stream.axis if fits else "", stream.step)
+            self._uncounted(stream, layout, numbers)
             return
-        stream.axis = axis
-        stream.step = step
-        if not self._curves.is_logged:
-            self._curves.add_line(pairs, numbers, axis, step, total or 0.0)
-
-    def _add(self, pair: Pair, text: str, axis: str, step: float, *, may_repeat: bool = False) -> None:
-        """Add a value, or hold it back until there is enough evidence that its key is a metric."""
+        if axis != FIRST_NUMBER:
+            stream.moves += step != stream.step or axis != stream.axis
+            stream.axis = axis
+            stream.step = step
         if self._curves.is_logged:
             return
+        label = layout.label
+        if layout.settings and not label:
+            label = self._runs.label(settings_label(layout.settings, numbers), epoch or 0.0, step)
+        if label or self._labels.has_any or any(map(_SPLIT_OF, pairs)):
+            pairs = self._labels.pairs_of(label, pairs)
+        if not layout.is_doubtful:
+            self._curves.add_line(pairs, numbers, axis, step, total or 0.0)
+            return
+        for pair in pairs:
+            for point in self._evident(pair, numbers[pair.at], axis, step):
+                self._curves.add(pair.key, *point, period=total or 0.0, may_repeat=not step.is_integer())
+
+    def _epoch(self, source: str, epoch: float) -> bool:
+        """Take the epoch that a stream or a bar shows, and return whether it has changed."""
+        change = self._runs.epoch(source, epoch)
+        if change in (Change.FIRST, Change.RESTART):  # what preceded a training, such as its settings
+            self._doubted = {key: points for key, points in self._doubted.items() if len(points) > 1}
+        if change is Change.RESTART:
+            self._loops.clear()
+        return change is not Change.NONE
+
+    def _uncounted(self, stream: _Stream, layout: Layout, numbers: Sequence[str]) -> None:
+        """Add the values of a line without a counter, at the latest counter unless they have another axis."""
+        if self._curves.is_logged:
+            return
+        settings = " ".join(numbers[pair.at] for pair in layout.settings)
+        # The scores of "fold 1" and "fold 2" do not belong with the mean score that follows them.
+        label = layout.label or "_".join(pair.key for pair in layout.settings)
+        for pair in layout.pairs:
+            if not (pair.is_sure or stream.axis) and is_setting(pair.key):
+                continue  # a learning rate is a metric only within a training
+            verdict = stream.subjects.judge(f"{label} {pair.split} {pair.key}", settings, stream.moves)
+            if verdict.first_label and not label:
+                self._labels.name_first(pair.key, verdict.first_label)
+            for labelled in self._labels.pairs_of(label or verdict.label, (pair,)):
+                if verdict.is_new_run:
+                    self._curves.begin_run(labelled.key)
+                    self._doubted.pop(labelled.key, None)
+                fits = self._curves.axis_of(labelled.key) in (None, stream.axis)
+                for point in self._evident(
+                    labelled, numbers[pair.at], stream.axis if fits else "", stream.step
+                ):
+                    self._curves.add_uncounted(labelled.key, *point)
+
+    def _rename(self, key: str, new: str) -> None:
+        self._curves.rename(key, new)
+        if key in self._doubted:
+            self._doubted[new] = self._doubted.pop(key)
+
+    def _add(self, key: str, text: str, axis: str, step: float) -> None:
+        """Add a value that is known to be a metric, such as one in a bar."""
+        if self._curves.is_logged:
+            return
+        if axis:
+            self._curves.add(key, float(text), axis, step, may_repeat=True)
+        else:
+            self._curves.add_uncounted(key, float(text), axis, step)
+
+    def _evident(self, pair: Pair, text: str, axis: str, step: float) -> list[_Point]:
+        """Return the points to add. Values are held back until they show that their key is a metric."""
         key = pair.key
         points = [(float(text), axis, step)]
-        if key not in self._curves:
-            if key in self._doubted:
-                points = self._doubted.pop(key)[-_MOST_DOUBTED:] + points
-            if not _is_evidence(pair, text, points):
-                if len(self._doubted) >= _MOST_REMEMBERED:
-                    del self._doubted[next(iter(self._doubted))]  # the key that was printed longest ago
-                self._doubted[key] = points
-                return
-        for point in points:
-            self._curves.add(key, *point, may_repeat=may_repeat)
+        if key in self._curves:
+            return points
+        if key in self._doubted:
+            points = self._doubted.pop(key)[-_MOST_DOUBTED:] + points
+        if _is_evidence(pair, text, points):
+            return points
+        if len(self._doubted) >= _MOST_REMEMBERED:
+            del self._doubted[next(iter(self._doubted))]  # the key that was printed longest ago
+        self._doubted[key] = points
+        return []
 
     def _tqdm(self, bar: Bar, depth: int) -> None:
         """Read a tqdm bar. `depth` is the number of bars around it."""
@@ -364,13 +375,18 @@ class Capture:
         values = described.values | _texts(*read_line(bar.postfix))
         if split:
             values = {with_split(split, key): text for key, text in values.items()}
+        is_next_epoch = False
+        if described.epoch is not None and not counts_epochs:
+            is_next_epoch = self._epoch(f"bar {split}", described.epoch)
         if len(self._loops) >= _MOST_REMEMBERED:
             self._loops.clear()
-        loop = self._loops.setdefault((depth, bar.total, split), _Loop())
-        loop.advance_to(bar, has_values=bool(values))
+        loop = self._loops.setdefault((depth, bar.total, split), Loop())
+        if counts_epochs and bar.done < loop.done:  # another training
+            loop = self._loops[depth, bar.total, split] = Loop()
+        loop.advance_to(bar, has_values=bool(values), is_next_epoch=is_next_epoch)
         axis = "epoch" if counts_epochs else f"{split} step".lstrip()  # validation has its own count
         for key, point in loop.new_points(bar, values).items():
-            self._add(Pair(key, -1), point.text, axis, point.place, may_repeat=True)
+            self._add(key, point.text, axis, point.place)
 
     def _keras(self, stream: _Stream, bar: Bar) -> None:
         self.advance.bar(bar)
@@ -394,7 +410,7 @@ class Capture:
         values = _texts(*read_line(bar.postfix))
         for key, text in values.items():
             if (key, text, step) not in stream.drawn:
-                self._add(Pair(prefix + key, -1), text, axis, step, may_repeat=True)
+                self._add(prefix + key, text, axis, step)
         stream.drawn = {(key, text, step) for key, text in values.items()}
 
     def html(self, id: str | None, markup: str) -> None:
@@ -426,7 +442,32 @@ class Capture:
         for key, text in zip(keys, row[1:], strict=False):
             if key and key not in seen and _is_number(text) and not is_never_metric(key):
                 seen.add(key)
-                self._add(Pair(key, -1), text, axis, step, may_repeat=True)
+                self._add(key, text, axis, step)
+
+
+def _in_table(
+    stream: _Stream, line: str, layout: Layout, numbers: Sequence[str]
+) -> tuple[Layout, Sequence[str]]:
+    """Return the layout and the numbers of a line, which may be a header or a row of a stream's table."""
+    row = read_row(stream.headers, line) if len(line) <= LONGEST_LINE else None
+    stream.n_since_row = 0 if row or layout.headers else stream.n_since_row + 1
+    if layout.headers or stream.n_since_row > _MOST_BETWEEN_ROWS:
+        stream.headers = layout.headers
+    return (layout, numbers) if row is None else _row_layout(row)
+
+
+def _row_layout(row: Row) -> tuple[Layout, Sequence[str]]:
+    numbers = list(row.values.values())
+    layout = Layout(tuple(Pair(key, at) for at, key in enumerate(row.values)), label=row.label)
+    for axis, (count, total) in row.counters.items():
+        at = len(numbers)
+        total_at = at + 1 if total else -1
+        numbers += (count, total)
+        if axis == "epoch":
+            layout = layout._replace(epoch=at, epochs=total_at)
+        else:
+            layout = layout._replace(step=at, steps=total_at, axis=axis)
+    return layout, numbers
 
 
 def _is_evidence(pair: Pair, text: str, points: list[_Point]) -> bool:
@@ -435,7 +476,11 @@ def _is_evidence(pair: Pair, text: str, points: list[_Point]) -> bool:
         return False
     if pair.is_sure:
         return True
-    first, _, _ = points[0]
+    first, axis, _ = points[0]
+    if axis == FIRST_NUMBER:
+        is_rising = all(before[2] < after[2] and after[2].is_integer() for before, after in pairwise(points))
+        if len(points) < _LEAST_UNNAMED or not is_rising:
+            return False
     last, _, _ = points[-1]
     return repr(first) != repr(last)  # as text, because nan differs from itself
 

@@ -19,6 +19,7 @@ _MOST_WAITING: Final = 16_384
 """The number of unwritten points of a curve at which they are downsampled, to bound the memory."""
 _MOST_REPEATS: Final = 3
 """A counter that is the same for this many first values is not the axis of their curve."""
+_NEW_EPOCH, _NEW_RUN = "epoch", "run"
 
 
 @dataclass(slots=True)
@@ -34,7 +35,8 @@ class _Curve:
     place, value, count
         The latest point, and the number of points so far, including those that downsampling has dropped.
     step, gap, offset : float
-        The counter's latest value, its latest increase, and what its earlier runs add to x.
+        The counter's latest value, its latest increase, and what is added to it to get x. Without an axis,
+        the offset is added to the number of points instead.
     is_whole : bool
         Whether the next piece must replace the reader's curve.
     is_exact : bool
@@ -66,8 +68,8 @@ class _Curve:
         most = max(5, round(_EXACT_POINTS * share))
         return thinned(self.waiting[::2], self.waiting[1::2], most)
 
-    def restart_counter(self, step: float, period: float) -> None:
-        """Continue to the right of the curve, because its counter has gone back to `step`."""
+    def next_epoch(self, step: float, period: float) -> None:
+        """Continue to the right of the curve, because its counter has gone back to `step` in a new epoch."""
         if period >= self.step:  # the last steps of the period may not have been printed
             self.offset += period
         elif step:
@@ -99,11 +101,17 @@ class Curves:
         Whether `take_pieces` would return anything.
     renamed : set of str
         The former keys of curves, which a reader must drop.
+    breaks : dict of str to str
+        For each curve, whether an epoch or a run has begun since its latest value.
+    long_counters : set of str
+        The curves whose counter has gone on from one epoch to the next. If it goes back, a run has begun.
     """
 
     def __init__(self) -> None:
         self._curves: dict[str, _Curve] = {}
         self.renamed: set[str] = set()
+        self.breaks: dict[str, str] = {}
+        self.long_counters: set[str] = set()
         self.is_logged = self.has_news = False
 
     def __len__(self) -> int:
@@ -111,6 +119,19 @@ class Curves:
 
     def __contains__(self, key: str) -> bool:
         return key in self._curves
+
+    @property
+    def has_line(self) -> bool:
+        """Whether any curve has more than one point."""
+        return any(curve.count > 1 for curve in self._curves.values())
+
+    def begin_epoch(self) -> None:
+        """Note that the next epoch has begun, in which a counter of steps may start again."""
+        self.breaks = dict.fromkeys(self._curves, _NEW_EPOCH) | self.breaks
+
+    def begin_run(self, key: str | None = None) -> None:
+        """Note that the next values of one curve, or of all, come from another training."""
+        self.breaks |= dict.fromkeys(self._curves.keys() & {key} if key else self._curves, _NEW_RUN)
 
     def log(self, key: str, value: float, axis: str, step: float) -> None:
         """Add a value of `run.log`, at exactly its step. The first one discards the captured curves."""
@@ -147,9 +168,11 @@ class Curves:
     ) -> None:
         """Add the values of a line with a counter. This is `add` with a shortcut for the usual case."""
         curves = self._curves
-        for key, at, _, _ in pairs:
+        breaks = self.breaks
+        for key, at, _, _, _ in pairs:
             curve = curves.get(key)
-            if curve is None or curve.is_exact or step <= curve.step or curve.written.axis != axis:
+            is_usual = curve is not None and step > curve.step and key not in breaks
+            if curve is None or not is_usual or curve.is_exact or curve.written.axis != axis:
                 self.add(key, float(numbers[at]), axis, step, period=period, may_repeat=not step.is_integer())
             else:
                 curve.gap = step - curve.step
@@ -157,10 +180,20 @@ class Curves:
                 self.has_news = True
                 curve.put(step + curve.offset, float(numbers[at]))
 
+    def add_uncounted(self, key: str, value: float, axis: str, step: float) -> None:
+        """Add a value that has no counter of its own, at the counter that was printed last, if any."""
+        curve = self._curves.get(key)
+        if curve is not None and not curve.is_exact and self.breaks.get(key) == _NEW_RUN:
+            if curve.count == 1:  # the results of different runs do not form a curve
+                self._curves[key] = _Curve(Metric(key, axis=curve.written.axis))
+            elif not curve.written.axis:
+                curve.offset = -curve.count
+        self.add(key, value, axis, step)
+
     def add(
         self, key: str, value: float, axis: str, step: float, *, period: float = 0, may_repeat: bool = False
     ) -> None:
-        """Add a printed value. If its counter starts again, the curve continues to the right.
+        """Add a printed value. If another training has begun, x goes back, which begins a new line.
 
         Parameters
         ----------
@@ -177,17 +210,30 @@ class Curves:
         if curve is None:
             return
         self.has_news = True
-        if not curve.written.axis:
-            curve.put(float(curve.count), value)
-            return
+        key = curve.written.key
+        since = self.breaks.pop(key, "")
         if not axis:
             step = curve.step
-        if step > curve.step:
+        is_overtaken = axis == "trial" and step != 0  # concurrent trials finish in any order
+        is_back = step < curve.step and curve.count > 0 and not is_overtaken
+        is_next_epoch = since == _NEW_EPOCH and axis != "epoch" and key not in self.long_counters
+        if is_back and not is_next_epoch and since != _NEW_RUN:
+            self.begin_run()
+            del self.breaks[key]
+        if not curve.written.axis:
+            if is_back and not is_next_epoch:
+                curve.offset = -curve.count
+            curve.step = step
+            curve.put(float(curve.count + curve.offset), value)
+            return
+        if is_back and is_next_epoch:
+            curve.next_epoch(step, period)
+        elif is_back or (since == _NEW_RUN and step == curve.step):
+            curve.offset = 0.0
+        elif step > curve.step:
             curve.gap = step - curve.step
-        elif step < curve.step and curve.count:
-            is_overtaken = axis == "trial" and step != 0  # concurrent trials finish in any order
-            if not is_overtaken:
-                curve.restart_counter(step, period)
+            if since == _NEW_EPOCH and not curve.offset:
+                self.long_counters.add(key)
         curve.step = step
         curve.put(step + curve.offset, value)
         if curve.count == _MOST_REPEATS and not may_repeat:
@@ -203,6 +249,8 @@ class Curves:
         curve.is_whole = True
         self.has_news = True
         self.renamed.add(key)
+        if key in self.breaks:
+            self.breaks[new] = self.breaks.pop(key)
 
     def axis_of(self, key: str) -> str | None:
         """Return the axis of a curve, or None if there is no such curve."""
@@ -229,6 +277,7 @@ class Curves:
             curve.written = Metric(metric.key)
             curve.waiting = []
             curve.count = 0
+            curve.offset = 0.0
             curve.is_whole = True
             for value in values:
                 curve.put(float(curve.count), value)
@@ -296,7 +345,10 @@ class Curves:
 
 def _curve_at(key: str, metric: Metric, position: _Position) -> _Curve:
     """Return a curve with the points of `metric` up to a position."""
-    n = len(metric.places)
+    points = list(zip(metric.places, metric.points, strict=True))
+    n = len(points)
+    if (position.place, position.value) in points:  # a later run may have added points with lower places
+        n -= points[::-1].index((position.place, position.value))
     while n and metric.places[n - 1] > position.place:
         n -= 1
     kept = Metric(key, points=metric.points[:n], places=metric.places[:n], axis=metric.axis)

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from lakeshore.metrics.curves import Curves
 from lakeshore.metrics.lines import Pair
+from lakeshore.metrics.names import REPEATS
 from lakeshore.metrics.numbers import LONGEST_KEY
 
 _MOST_LABELS: Final = 8
@@ -15,14 +17,17 @@ _MOST_KEYS: Final = 1024
 class Labels:
     """The labels that each key has had. A label becomes a part of a key only once there is a second one.
 
+    A label is either words, which give a key such as ``cnn_loss``, or settings, which give ``loss (lr=0.1)``.
+
     Attributes
     ----------
     has_any : bool
         Whether any line has had a label. Until then, lines without one need not be passed.
     """
 
-    def __init__(self, curves: Curves) -> None:
+    def __init__(self, curves: Curves, rename: Callable[[str, str], None]) -> None:
         self._curves = curves
+        self._rename = rename
         self.has_any = False
         self._labels: dict[str, list[str]] = {}
 
@@ -42,12 +47,17 @@ class Labels:
         self.has_any = True
         labelled = []
         for pair in pairs:
-            key = self._key_of(label, pair.key)
+            key = self._key_of("_".join(filter(None, (label, pair.split))), pair.key)
             if key == pair.key:  # the usual case, which needs no copy
                 labelled.append(pair)
             elif key:
                 labelled.append(pair._replace(key=key))
         return tuple(labelled)
+
+    def name_first(self, key: str, label: str) -> None:
+        """Give a label to the values of a key that has had none so far."""
+        if self._labels.get(key, [""]) == [""]:
+            self._labels[key] = [label]
 
     def _key_of(self, label: str, key: str) -> str:
         labels = self._labels.get(key)
@@ -61,10 +71,18 @@ class Labels:
             if len(labels) >= _MOST_LABELS:
                 return ""
             if len(labels) == 1:  # the curve of the first label has had the plain key until now
-                self._curves.rename(key, _joined(labels[0], key))
+                self._rename(key, _joined(labels[0], key))
             labels.append(label)
         return key if len(labels) == 1 else _joined(label, key)
 
 
+def settings_label(settings: Sequence[Pair], numbers: Sequence[str]) -> str:
+    """Return a label such as ``lr=0.1``. Repeats such as folds get none, so they share their keys."""
+    return ", ".join(f"{pair.key}={numbers[pair.at]}" for pair in settings if pair.key not in REPEATS)
+
+
 def _joined(label: str, key: str) -> str:
-    return f"{label[: LONGEST_KEY // 2]}_{key}"[:LONGEST_KEY] if label else key
+    label = label[: LONGEST_KEY // 2]
+    if "=" in label:
+        return f"{key[: LONGEST_KEY // 2 - 3]} ({label})"
+    return f"{label}_{key}"[:LONGEST_KEY] if label else key

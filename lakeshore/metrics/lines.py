@@ -7,7 +7,9 @@ which each number is a NUL character, and each template is analyzed only once.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Sequence
+from bisect import bisect_left
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
 from functools import lru_cache
 from itertools import pairwise, starmap, takewhile
 from operator import itemgetter
@@ -15,6 +17,7 @@ from typing import Any, Final, NamedTuple
 
 from lakeshore.metrics.names import (
     COUNTERS,
+    SETTING,
     SPLITS,
     is_measure,
     is_never_metric,
@@ -23,8 +26,12 @@ from lakeshore.metrics.names import (
     split_in,
     with_split,
 )
+from lakeshore.metrics.phrases import FILLER, shared_names, split_marks, without_phrases
+from lakeshore.metrics.tables import headers_in
 
 LONGEST_LINE: Final = 4000
+FIRST_NUMBER: Final = "first number"
+"""The axis of lines that have nothing but numbers."""
 _SHAPE: Final = bytes.maketrans(b"123456789", b"000000000")
 """Makes lines equal if their numbers are in the same places."""
 _NUMBER: Final = re.compile(
@@ -33,8 +40,10 @@ _NUMBER: Final = re.compile(
 )
 _MOST_SHAPES: Final = 2048
 _WORDS_ONLY: Final = bytes(ord(chr(n).lower()) if n < 128 and chr(n).isalpha() else 32 for n in range(256))
-_CUE: Final = re.compile(rb"[:=](?<!0:)\s*['\"]?(?:[-+0nNi]|[\w.]+\()|/ *0+[] :]|0\]|0:\t|[A-Za-z]\^?0+[\s:]")
-"""Matches the shape of a named number, of a bare counter, and of a name that ends in a digit."""
+_CUE: Final = re.compile(
+    rb"[:=](?<!0:)\s*['\"]?(?:[-+0nNi]|[\w.]+\()|/ *0+[] :]|0\]|0:\t|[A-Za-z]\^?0+[\s:]|^0+[,:]?[ \t][-0nt]"
+)
+"""Matches the shape of a named number, a bare counter, a name that ends in a digit, and unnamed numbers."""
 _ID: Final = re.compile(r"(?<![\w.])(?=[a-f-]*\d)(?=[\de-]*[a-df])[\da-f-]{8,}(?!\w)")
 _NOISE: Final = re.compile(
     r"Warning\b|\b(?:WARN|WARNING|ERROR|CRITICAL|FATAL)\b|\b(?i:warning):|\w(?:Error|Exception)\b|^\[[WEC] "
@@ -56,28 +65,58 @@ _COUNTER: Final = re.compile(
     r"['\"]?[ \t:=#\[('\"]{0,8}(\0)\]?(?: {0,8}(?:/|of) {0,8}(\0))?(?![\w%]|[.:-][\0\d])",
     re.IGNORECASE,
 )
+_COUNTED_AFTER: Final = re.compile(
+    r"(?:(?<=\b[Aa]fter )|(?=\0(?:st|nd|rd|th)))(\0)(?:st|nd|rd|th)? (epoch|step|iteration|episode|round)s?\b"
+)
+"""Matches a counter whose name follows its number, as in ``after 100 steps`` or ``3rd epoch``."""
+_BEST_COUNTER: Final = re.compile(
+    r"(\bbest\b[^|]{0,60}?(?:\b(?:at|from|in|on) |[(@] ?))((?:epoch|step|iteration)[ :=]{0,3}\0)",
+    re.IGNORECASE,
+)
+"""Matches the counter of an earlier step, as in ``best: 0.9 at epoch 3``."""
+_BATCH_SIZE: Final = re.compile(r"\bbatch['\"]? ?[:=] ?\0(?! ?/)", re.IGNORECASE)
+_EPOCH: Final = re.compile(r"\bepoch[ :=\[]{0,3}\0", re.IGNORECASE)
+_SETTING: Final = re.compile(rf"{SETTING}(\0)", re.IGNORECASE)
+_SETTINGS_HEADING: Final = re.compile(
+    r"\b(?:settings?|config\w*|hyper-?param\w*|hparams|param(?:eter)?s|args|arguments|options)\b[^\w\0]*\w",
+    re.IGNORECASE,
+)
+_SOURCE: Final = re.compile(
+    r"(?<=\| )[\w.<>]+:[\w.<>]+:\0(?= +[-|])|(?<![\w.:<>])(?P<name>[\w.:<>]{1,80}):\0(?=\]| +- )"
+)
+"""Matches where a log record comes from, as in ``study:fit:41 -``."""
+_UNNAMED: Final = re.compile(r"(?:(?P<count>\0)|\|+)(?P<values>(?:[,:]?[ \t]+\0){1,8}) *")
 _BARE_COUNTERS: Final = re.compile(
+    r"\[(?P<outer>\0)/(?P<outers>\0)\] ?\[ *(?P<inner>\0)/(?P<inners>\0)\]|"
     r"^\[(?P<iteration>\0)\]\t|^(?P<line>\0):\t|^\[(?P<epoch>\0), +(?P<batch>\0)\]"
+    r"|(?:(?<=[Ll]oss at )|(?<=[Ll]oss value at ))(?P<at>\0)(?= ?[:=])"
     r"|(?:^|[\[|]) *(?P<step>\0) */ *(?P<total>\0)(?=[\] :])"
 )
-_BARE_AXES: Final = {"iteration": "iteration", "line": "iteration", "epoch": "epoch", "batch": "step"}
+_BARE_AXES: Final = {"iteration": "iteration", "line": "iteration", "epoch": "epoch", "batch": "step", "at": "step"}
 """The axis of each bare counter without a total, as XGBoost, CatBoost and PyTorch's tutorial print them."""
 _WORD: Final = r"[^\W\d][\w/@^.\-]*(?:'s|\([A-Za-z]+\))?"
 _NAME: Final = re.compile(rf"(?<![\w/@.\-])({_WORD}(?: {_WORD})*)(['\"]?)[ \t]*([:=│|]|(?<=\s))\s*['\"]?$")
 _NAME_CHARACTERS: Final = 120
 _UNIT: Final = re.compile(r"%| ?(ms|us|s|sec|min|h|[KMG]i?B)\b")
-_CONTINUES: Final = re.compile(r"[\w\0/+]|[.:,-][\0\d]|[.-]\w|[-/] ?\0")
-"""Matches what follows a number that is a part of a date, a time, a version, a fraction or a name."""
+_CONTINUES: Final = re.compile(r"[\w\0/+]|[.:,-][\0\d]|[.-]\w|[-/] ?\0| ?(?:-+>|→) ?\0")
+"""Matches what follows a former value, or a part of a date, a time, a version, a fraction or a name."""
+_MORE_VALUES: Final = re.compile(r"(?:%? ?/ ?\0){1,4}")
 _PERCENTAGE: Final = re.compile(r"/\0 \((\0) ?%")
 _SPLIT: Final = re.compile(rf"(?<![\w/-])({'|'.join(SPLITS)})(?![\w/-]|'s)", re.IGNORECASE)
-_FILLER: Final = re.compile(
-    r"a|after|an|and|are|at|batches|by|completed?|debug|done|ended|epochs|finished|for|from|has|in|info|is|it"
-    r"|of|on|reached|results?|set|stats|steps|summary|the|to|was|with|\w+/(?:s|sec|it|step|batch)",
+_SPLIT_REMARK: Final = rf"%? ?(?:[(\[]|on (?:the )?)(?:{'|'.join(SPLITS)})(?: set| data)?[)\]]?"
+_BETWEEN_SPLITS: Final = re.compile(rf"{_SPLIT_REMARK}(?:[ ,;/|]|and|vs)*", re.IGNORECASE)
+_NEXT_SPLIT: Final = re.compile(_SPLIT_REMARK, re.IGNORECASE)
+_LEVEL: Final = re.compile(r"\b(?:INFO|DEBUG)\b")
+_BEFORE_LABEL: Final = re.compile(r".*(?:\b(?:INFO|DEBUG)\b(?::[\w.]+:)?|\0:\0)")
+"""Matches the time, the level and the logger at the start of a log record."""
+_NAMED_LABEL: Final = re.compile(
+    r"\b(?:model|method|optimizer|arch|classifier|algorithm|kernel)['\"]? ?[:=] ?['\"]?([^\W\d]\w*)",
     re.IGNORECASE,
 )
-_LEVEL: Final = re.compile(r"\b(?:INFO|DEBUG)\b")
-_BEFORE_LABEL: Final = re.compile(r".*(?:\b(?:INFO|DEBUG)\b|\0:\0)")
-"""Matches the time and the level at the start of a log record."""
+_LAST_LABEL: Final = re.compile(
+    r"\0%? (?:[(\[]|(?:for|with|using) )(?!best|new|saved|improved)([^\W\d][\w -]{0,40})[)\]]?$",
+    re.IGNORECASE,
+)
 _HEADING: Final = re.compile(r"[\s=*#-]*[A-Za-z]+(?: (?:results|metrics|set))?[\s:.=*#-]*", re.IGNORECASE)
 _SERIES_ROW: Final = re.compile(r"\S+(?: \S+)? {3,}\0\s*")
 """Matches a row of a printed pandas Series, whose names are usually those of a table's columns."""
@@ -98,12 +137,15 @@ class Pair(NamedTuple):
         Whether one value is enough to show that this is a metric. Otherwise it must also change.
     needs_decimals : bool
         Whether an integer is no evidence of a metric, as in ``Error: 404`` or ``Files: 3``.
+    split : str
+        The part of the data that the line names, if the key does not. It is added if another one appears.
     """
 
     key: str
     at: int
     is_sure: bool = True
     needs_decimals: bool = False
+    split: str = ""
 
 
 class Layout(NamedTuple):
@@ -119,6 +161,12 @@ class Layout(NamedTuple):
         The words before the numbers, such as the name of a model.
     heading : str or None
         If the line is only a heading such as ``Validation:``, its `split_in`.
+    settings : tuple of Pair
+        The settings before the counters and the scores, as in ``lr=0.1 epoch 3 loss=0.4``.
+    headers : tuple
+        The result of `headers_in`.
+    is_doubtful : bool
+        Whether the line has a counter but no score, so that it may list settings.
     """
 
     pairs: tuple[Pair, ...] = ()
@@ -130,6 +178,9 @@ class Layout(NamedTuple):
     next_line: str = ""
     label: str = ""
     heading: str | None = None
+    settings: tuple[Pair, ...] = ()
+    headers: tuple[tuple[str, ...], ...] = ()
+    is_doubtful: bool = False
 
 
 NOTHING: Final = Layout()
@@ -189,7 +240,7 @@ def _analysis(line: str, shape: bytes) -> tuple[_Cut, Layout | None]:
     parts = cut(line)
     layout = _layout_of("\0".join(parts[::2]))
     # A shape hides which digits a name has (top1, top5), and all characters that are not ASCII.
-    names = layout.label + "".join(pair.key for pair in layout.pairs)
+    names = layout.label + "".join(pair.key for pair in layout.pairs) + repr(layout.headers)
     may_differ = any(map(str.isdigit, names)) or b"?" in shape
     has_commas = "," in "".join(parts[1::2])
     if may_differ or has_commas:
@@ -214,20 +265,79 @@ def _layout_of(template: str) -> Layout:
         return NOTHING
     if _HEADING.fullmatch(template) and split_in(template):
         return Layout(heading=split_in(template))
-    text = _masked(template)
-    counters, text = _counters(template, text)
-    pairs: dict[str, Pair] = {}
-    for pair in _pairs(template, text, is_counted=counters != NOTHING):
-        key = pair.key
-        n = 1
-        while key in pairs:  # the line has the same name twice
-            n += 1
-            key = f"{pair.key}_{n}"
-        pairs[key] = pair._replace(key=key)
+    if "\0" not in template:
+        headers = headers_in(template)
+        return Layout(headers=headers) if headers else NOTHING
+    masked = _masked(template)
+    counters, text = _counters(template, masked)
+    unnamed = _UNNAMED.fullmatch(text)
+    if unnamed:
+        return _unnamed_layout(template, unnamed, counters)
+    settings, text = _settings(template, masked, text)
+    text = without_phrases(text)
+    pairs = _distinct(_pairs(template, text, is_counted=counters != NOTHING))
+    if not any(is_score(pair.key) for pair in pairs):
+        if _lists_settings(masked, counters):
+            return NOTHING
+        if counters != NOTHING:
+            pairs = tuple(pair._replace(is_sure=False) for pair in pairs)
+            counters = counters._replace(is_doubtful=bool(pairs))
     if not pairs:
         return counters if counters != NOTHING else NOTHING  # callers compare with it by identity
-    first = next(iter(pairs.values()))
-    return counters._replace(pairs=tuple(pairs.values()), label=_label(template, text, first))
+    label = _label(template, text, pairs[0]) or _later_label(text, is_counted=counters != NOTHING)
+    return counters._replace(pairs=pairs, label=label, settings=settings)
+
+
+def _distinct(pairs: list[Pair]) -> tuple[Pair, ...]:
+    """Number the keys that a line has twice."""
+    by_key: dict[str, Pair] = {}
+    counts: Counter[str] = Counter()
+    for pair in pairs:
+        key = pair.key
+        while key in by_key:
+            counts[pair.key] += 1
+            key = f"{pair.key}_{counts[pair.key] + 1}"
+        by_key[key] = pair._replace(key=key)
+    return tuple(by_key.values())
+
+
+def _unnamed_layout(template: str, unnamed: re.Match[str], counters: Layout) -> Layout:
+    """Return the layout of a line such as those of ``print(epoch, loss)``."""
+    if "  " in template:  # aligned columns are data, such as a pandas Series
+        return counters if counters != NOTHING else NOTHING
+    first = _position(template, unnamed.start("values"))
+    n_values = unnamed["values"].count("\0")
+    pairs = [Pair("value", first + n, is_sure=False, needs_decimals=True) for n in range(n_values)]
+    if unnamed["count"]:
+        counters = Layout(step=0, axis=FIRST_NUMBER)
+    return counters._replace(pairs=_distinct(pairs), is_doubtful=True)
+
+
+def _settings(template: str, masked: str, text: str) -> tuple[tuple[Pair, ...], str]:
+    """Return the settings before the first counter and score of a line, and the text without them."""
+    words = re.finditer(r"\w+", text)
+    stop = next((word.start() for word in words if is_score(word[0].lower())), 0)
+    stop = next((n for n in range(stop) if text[n] != masked[n]), stop)
+    settings = []
+
+    def take(setting: re.Match[str]) -> str:
+        settings.append(Pair(key_of(setting[1]), _position(template, setting.start(2))))
+        return "|" * len(setting[0])
+
+    head = _SETTING.sub(take, text[:stop])
+    return tuple(settings), head + text[stop:]
+
+
+def _lists_settings(masked: str, counters: Layout) -> bool:
+    """Return whether a line without a score lists settings."""
+    if _SETTINGS_HEADING.search(masked.partition("\0")[0]):
+        return True
+    if counters.epoch >= 0 or counters.steps >= 0 or counters.axis not in ("", "step"):
+        return False
+    names = [key_of(name) for name, _ in _SETTING.findall(masked)]
+    if counters.step >= 0:
+        return bool(_BATCH_SIZE.search(masked)) and len(names) > 1
+    return not all(map(is_measure, names))
 
 
 def _label(template: str, text: str, first: Pair) -> str:
@@ -237,9 +347,22 @@ def _label(template: str, text: str, first: Pair) -> str:
     prefix = _BEFORE_LABEL.match(head)
     if prefix:
         head = head[prefix.end() :]
-    known = {*SPLITS, *re.split(r"[\W_]+", first.key), first.key}
+    name = {*re.split(r"[\W_]+", first.key), first.key}
     words = re.findall(r"(?<![\w~])[^\W\d]\w*", head.lower())
-    words = [word for word in words if word not in known and not _FILLER.fullmatch(word)]
+    words = [word for word in words if word not in name and not first.key.endswith(f"_{word}")]
+    return _label_of(words)
+
+
+def _later_label(text: str, *, is_counted: bool) -> str:
+    """Return a label that follows the numbers, as in ``model=cnn`` or ``accuracy: 0.9 (forest)``."""
+    found = _NAMED_LABEL.search(text)
+    if found is None and not is_counted:  # after a counter, such a remark is usually about that step
+        found = _LAST_LABEL.search(text)
+    return "" if found is None else _label_of(re.findall(r"\w+", found[1].lower()))
+
+
+def _label_of(words: list[str]) -> str:
+    words = [word for word in words if word not in SPLITS and not FILLER.fullmatch(word)]
     return "_".join(words[:_MOST_WORDS])
 
 
@@ -274,7 +397,14 @@ def _masked(template: str) -> str:
     def arguments(call: re.Match[str]) -> str:
         return "~" * len(call[0])
 
-    text = template
+    def source(found: re.Match[str]) -> str:
+        is_value = found["name"] and is_score(key_of(found["name"].rpartition(":")[2]))
+        is_counter = _COUNTER.search(found[0])
+        is_first = _LEVEL.search(template, max(0, found.start() - 24), found.start() + 6)
+        is_source = not found["name"] or (is_first and not is_value and not is_counter)
+        return "~" * len(found[0]) if is_source else found[0]
+
+    text = _SOURCE.sub(source, template)
     for call in _SCALAR.finditer(template):
         end = template.find(")", call.end()) + 1 or len(template)
         text = text[: call.start()] + scalar(call).ljust(end - call.start()) + text[end:]
@@ -284,6 +414,8 @@ def _masked(template: str) -> str:
 def _counters(template: str, text: str) -> tuple[Layout, str]:
     """Return a layout with the first epoch and the first other counter, and the text without any counter."""
     found: dict[str, Any] = {}
+    text = _BEST_COUNTER.sub(lambda best: best[1] + "~" * len(best[2]), text)
+    epoch = _EPOCH.search(text)
 
     def note(axis: str, index: int, total_index: int) -> None:
         at = _position(template, index)
@@ -294,11 +426,20 @@ def _counters(template: str, text: str) -> tuple[Layout, str]:
             found.update(step=at, steps=total_at, axis=axis)
 
     def named(counter: re.Match[str]) -> str:
+        if epoch and counter.start() < epoch.start() and _BATCH_SIZE.match(text, counter.start()):
+            return counter[0]  # a loop over batches is inside the loop over epochs, so this is their size
         name = key_of(counter[1])
         note(COUNTERS.get(name, name), counter.start(2), counter.start(3))
         return "|" * len(counter[0])
 
+    def counted_after(counter: re.Match[str]) -> str:
+        note(counter[2], counter.start(1), -1)
+        return "|" * len(counter[0])
+
     def bare(counter: re.Match[str]) -> str:
+        if counter["outer"]:
+            note("epoch", counter.start("outer"), counter.start("outers"))
+            note("step", counter.start("inner"), counter.start("inners"))
         for group, axis in _BARE_AXES.items():
             if counter[group]:
                 note(axis, counter.start(group), -1)
@@ -306,21 +447,62 @@ def _counters(template: str, text: str) -> tuple[Layout, str]:
             note("step", counter.start("step"), counter.start("total"))
         return "|" * len(counter[0])
 
-    text = _BARE_COUNTERS.sub(bare, _COUNTER.sub(named, text))
+    text = _COUNTED_AFTER.sub(counted_after, _COUNTER.sub(named, text))
+    text = _BARE_COUNTERS.sub(bare, text)
     return Layout(**found), text
 
 
 def _pairs(template: str, text: str, *, is_counted: bool) -> list[Pair]:
     """Return the named numbers in `text`, which is the template with everything else overwritten."""
-    pairs = []
-    end = 0  # of the previous number and its unit
     level = _LEVEL.search(text)  # what precedes it, such as a logger's name, says nothing about the data
-    message_start = level.end() if level else 0
+    start = level.end() if level else 0
     is_arguments = text.startswith(" ") and template.endswith((",", ")"))  # of a call that spans lines
+    found = [
+        (at, pair)
+        for at, pair in _named_numbers(text, is_counted=is_counted)
+        if at >= start and (pair.is_sure or not is_arguments)
+    ]
+    scores = [at for at, pair in found if is_score(pair.key)]
+    before = [(split.start(), split[1].lower()) for split in _SPLIT.finditer(text, start)]
+    after = split_marks(text, scores[0]) if scores else []
+    # A line names the data either before its scores, as in "val Loss: 0.4 Acc: 0.9", or after them.
+    if after and after[-1][0] >= scores[-1] and not (before and before[0][0] < scores[0]):
+        splits = [_nearest(after, bisect_left(after, (at, ""))) for at, _ in found]
+    else:
+        splits = [_nearest(before, bisect_left(before, (at, "")) - 1) for at, _ in found]
+    pairs = []
+    for (at, pair), split in zip(found, splits, strict=True):
+        key = with_split(split, pair.key) if split else pair.key
+        is_named = is_measure(key) or not SPLITS.keys().isdisjoint(re.split(r"[\W_]+", key))
+        pairs.append(pair._replace(key=key, at=_position(template, at), split="" if is_named else split))
+    return pairs
+
+
+def _nearest(splits: list[tuple[int, str]], index: int) -> str:
+    return splits[index][1] if 0 <= index < len(splits) else ""
+
+
+def _named_numbers(text: str, *, is_counted: bool) -> Iterator[tuple[int, Pair]]:
+    """Yield the index of each named number in a text, and its pair, which has no position."""
+    end = 0  # of the previous number and its unit
+    previous = None
     for number in re.finditer("\0", text):
         at = number.start()
-        name = _NAME.search(text, max(end, at - _NAME_CHARACTERS), at)
+        if at < end:
+            continue
+        start = max(end, at - _NAME_CHARACTERS)
         end = at + 1
+        more = _MORE_VALUES.match(text, end)
+        if more and (keys := shared_names(text[start:at], more[0].count("\0") + 1)):
+            end = more.end()
+            places = [n for n in range(at, end) if text[n] == "\0"]
+            yield from zip(places, (Pair(key, -1, is_counted or is_score(key)) for key in keys), strict=True)
+            continue
+        if previous and _BETWEEN_SPLITS.fullmatch(text, start, at) and _NEXT_SPLIT.match(text, end):
+            yield at, previous  # as in "loss: 0.4 (train), 0.5 (val)"
+            continue
+        previous = None
+        name = _NAME.search(text, start, at)
         unit = _UNIT.match(text, end)
         percentage = _PERCENTAGE.match(text, end)
         if percentage:  # in "Accuracy: 98/100 (98%)", the last number is the metric
@@ -330,20 +512,12 @@ def _pairs(template: str, text: str, *, is_counted: bool) -> list[Pair]:
             end = unit.end()
         elif _CONTINUES.match(text, end):
             continue
-        if name is None or at < message_start:
+        pair = None if name is None else _named(name, is_counted=is_counted)
+        if pair is None:
             continue
-        pair = _named(name, is_counted=is_counted)
-        if pair is None or (is_arguments and not pair.is_sure):
-            continue
-        key = pair.key
-        if unit and unit[1]:
-            key = f"{key}_{unit[1].lower()}"
-        splits = _SPLIT.findall(text, message_start, name.end(1))
-        if splits:  # as in "val Loss: 0.4 Acc: 0.9"
-            key = with_split(splits[-1].lower(), key)
-        needs_decimals = pair.needs_decimals and not (unit or percentage)
-        pairs.append(Pair(key, _position(template, at), pair.is_sure, needs_decimals))
-    return pairs
+        key = f"{pair.key}_{unit[1].lower()}" if unit and unit[1] else pair.key
+        previous = pair._replace(key=key, needs_decimals=pair.needs_decimals and not (unit or percentage))
+        yield at, previous
 
 
 def _named(name: re.Match[str], *, is_counted: bool) -> Pair | None:
@@ -375,7 +549,7 @@ def _named(name: re.Match[str], *, is_counted: bool) -> Pair | None:
 
 def _words_of_name(words: list[str], *, is_quoted: bool) -> list[str]:
     """Return those of the words before a number that name it: the ones after the last filler."""
-    name = list(takewhile(lambda word: not _FILLER.fullmatch(word), reversed(words)))
+    name = list(takewhile(lambda word: not FILLER.fullmatch(word), reversed(words)))
     if len(name) > _MOST_WORDS or (is_quoted and not name):  # a sentence, or a dict key such as "steps"
         return words[-1:]
     return name[::-1]

@@ -46,6 +46,8 @@ COUNTERS: Final = {
     "step": "step",
     "global_step": "step",
     "batch": "step",
+    "batch_id": "step",
+    "batch_idx": "step",
     "iteration": "iteration",
     "iter": "iteration",
     "round": "round",
@@ -56,6 +58,17 @@ COUNTERS: Final = {
 """The names of loop counters, each with the axis that it gives the other numbers in a printed line."""
 _LOOP_VARIABLES: Final = ("n", "i")
 """These are counters in a yielded dict, but too common in other text to be the axis of a printed line."""
+
+REPEATS: Final = ("fold", "seed", "run", "split", "repeat", "experiment", "model")
+"""The words that number the runs of a training."""
+_SETTINGS: Final = (
+    r"lr|learning[_ ]rate|bs|batch(?:[_ ]size)?|wd|weight[_ ]decay|momentum|dropout|reg|regularization|alpha"
+    r"|gamma|lambda|lam|c|k|degree|(?:max[_ ])?depth|width|hidden(?:[_ ](?:size|dim|units))?|units|layers"
+    r"|(?:n|num)_(?:estimators|neighbors|layers|components|clusters|epochs|hidden|trees)|patience|workers"
+    r"|threshold"
+)
+SETTING: Final = rf"(?<![\w/-])({_SETTINGS}|{'|'.join(REPEATS)})['\"]? {{0,4}}[:=# ] {{0,4}}"
+"""Matches the name of a common setting, up to its number."""
 
 
 class _Term(NamedTuple):
@@ -133,6 +146,8 @@ _NEVER: Final = re.compile(
 
 _LOWER_CASE_WORDS: Final = re.compile(r"[a-z][a-z0-9]*")
 _CAMEL_CASE_WORDS: Final = re.compile(r"mAP\d*|m?IoU|[A-Z]?[a-z0-9]+|[A-Z]+(?![a-z])[0-9]*|[^\W_]+")
+_RUN: Final = re.compile(r" \(\w+=[^()]*\)$")
+"""Matches the settings in a key such as ``loss (lr=0.1)``, which do not change what is measured."""
 _NOT_IN_KEY: Final = re.compile(r"(?:'s|\.+)?[\s()]+")
 
 
@@ -181,6 +196,11 @@ def is_measure(key: str) -> bool:
     return bool(_MEASURE.fullmatch(key.rpartition("_")[2]))
 
 
+def is_setting(key: str) -> bool:
+    """Return whether a key names a common setting of a training, such as ``lr`` or ``max_depth``."""
+    return bool(re.fullmatch(_SETTINGS, key))
+
+
 def is_never_metric(key: str) -> bool:
     """Return whether a key names an identifier, a version or a target, such as ``job_id``."""
     if key.startswith(("target_", "goal_")):
@@ -194,7 +214,8 @@ def is_never_metric(key: str) -> bool:
 
 @lru_cache(maxsize=1024)
 def _words(key: str) -> tuple[str, ...]:
-    return tuple(word.lower() for word in _CAMEL_CASE_WORDS.findall(key[: 2 * LONGEST_KEY]))
+    name = _RUN.sub("", key[: 2 * LONGEST_KEY])
+    return tuple(word.lower() for word in _CAMEL_CASE_WORDS.findall(name))
 
 
 @lru_cache(maxsize=1024)

@@ -66,8 +66,8 @@ class Metric:
     Attributes
     ----------
     points, places : list of float
-        The y and x values of the curve, including the first and the latest. The x values decrease only if
-        the job passed a lower step to `run.log`.
+        The y and x values of the curve, including the first and the latest. Where x decreases, the job has
+        begun another training, and a plot begins a new line.
     place : float
         The x value of the latest point.
     axis : str
@@ -187,6 +187,7 @@ def add_numbers(
     """Add the numbers in the yielded dict at `index` to the metrics, except for the key `without`.
 
     A curve uses the dict's step or epoch as its x value for as long as that increases, and then the index.
+    An epoch may also go back, which begins a new line.
     """
     axis = ""
     place = 0.0
@@ -204,7 +205,12 @@ def add_numbers(
             if len(metrics) >= MAX_KEYS:
                 continue
             metric = metrics[key] = Metric(key, axis=axis, limit=limit)
-        elif metric.axis and (metric.axis != axis or place <= metric.place):
+        elif metric.axis and (metric.axis != axis or _is_stuck(axis, place, metric.place)):
             metric.renumber(metric.index)
         metric.add(number, float(place) if metric.axis else index)
         metric.index = index
+
+
+def _is_stuck(axis: str, place: float, previous: float) -> bool:
+    """Return whether a counter is unfit for an axis. A step that goes back may only count within an epoch."""
+    return place == previous or (place < previous and axis != "epoch")

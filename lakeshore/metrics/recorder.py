@@ -68,6 +68,7 @@ class Recorder:
         self._is_stage = False
         self._usage: Usage | None = None
         self._waiting: str | None = None
+        self._has_told = False
         self._goals: dict[str, float] = {}
         self._has_progress_news = self._has_usage_news = self._has_goal_news = False
         self._has_written_points = False
@@ -185,7 +186,15 @@ class Recorder:
     @property
     def _has_news(self) -> bool:
         has_advanced = self._capture is not None and self._capture.advance.has_news
-        return self._has_progress_news or self._has_goal_news or self._curves.has_news or has_advanced
+        if self._has_progress_news or self._has_goal_news or self._curves.has_news or has_advanced:
+            return True
+        return self._capture is not None and bool(self._capture.unplotted.reason) and not self._has_told
+
+    def _take_unplotted(self) -> str:
+        """Return why the job has no curve although it prints numbers, or an empty string."""
+        reason = "" if self._capture is None else self._capture.unplotted.reason
+        self._has_told = bool(reason)
+        return "" if self._curves.is_logged or self._curves.has_line else reason
 
     def take(self, *, last: bool = False, mark: dict[str, Any] | None = None) -> list[dict[str, Any]]:
         """Return the values to write, which may be none. `mark` is a value from `mark` to include."""
@@ -216,6 +225,7 @@ class Recorder:
                 renamed=sorted(curves.renamed),
                 earlier_seconds=self.earlier_seconds,
                 waiting=self._waiting,
+                unplotted=self._take_unplotted(),
             )
             if points and not self._has_written_points:
                 self._has_written_points = True

@@ -10,6 +10,7 @@ only the last frames. A status may also have these keys:
 - ``goals``: -1 or 1 for each metric that the job has asked to minimize or maximize.
 - ``earlier``: the seconds that the job had run until the snapshot that this attempt resumes.
 - ``waiting``: a sentence that says how much disk space the job is waiting for.
+- ``unplotted``: why the job's printed numbers give no curve, as a key of `HINTS`.
 - ``logged``: whether the job has called `run.log`, which discards the captured metrics.
 
 Four other values may precede a status. The key that marks them comes first:
@@ -29,6 +30,7 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import Any, Final
 
+from lakeshore.metrics.hints import HINTS
 from lakeshore.metrics.names import Goal
 from lakeshore.metrics.numbers import MAX_GOALS, MAX_KEYS, MAX_POINTS, Metric, Progress, as_float, is_number
 from lakeshore.metrics.usage import Usage
@@ -65,6 +67,7 @@ def reports_of(
     renamed: Sequence[str],
     earlier_seconds: float = 0.0,
     waiting: str | None = None,
+    unplotted: str = "",
 ) -> list[dict[str, Any]]:
     """Return the values of one commit. Metrics that do not fit into one value are spread over several."""
     common = _progress_fields(progress)
@@ -77,6 +80,8 @@ def reports_of(
         of_status["goals"] = dict(goals)
     if earlier_seconds:
         of_status["earlier"] = earlier_seconds
+    if unplotted:
+        of_status["unplotted"] = unplotted
     room = _SMALL_BYTES - len((common["note"] or "").encode())
     status_room = room - sum(len(key.encode()) + _GOAL_BYTES for key in goals)
     if waiting:
@@ -157,6 +162,8 @@ class Reported:
         How long the job had run until the snapshot that this attempt resumes.
     waiting : str or None
         If a running job is waiting for disk space, a sentence that says so.
+    hint : str or None
+        If the job prints numbers that give no curve, why that is and what to change.
     """
 
     is_coarse: bool = False
@@ -167,6 +174,7 @@ class Reported:
     goals: dict[str, Goal] = field(default_factory=dict)
     earlier_seconds: float = 0.0
     waiting: str | None = None
+    hint: str | None = None
 
     def take(self, report: Any) -> None:
         """Apply one value of the journal."""
@@ -190,6 +198,7 @@ class Reported:
             self.usage = _usage_in(report.get("usage")) or self.usage
             waiting = report.get("waiting")
             self.waiting = waiting if type(waiting) is str else None
+            self.hint = HINTS.get(str(report.get("unplotted")))
 
     def _take_pieces(self, pieces: Any) -> None:
         for key, axis, data, is_whole in _entries(pieces):

@@ -1,0 +1,90 @@
+"""Finds names that are not directly before their numbers, as in ``loss at step 3: 0.4`` or ``0.4 (train)``.
+
+All functions take a template (see `lakeshore.metrics.lines`), in which counters are overwritten with ``|``.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from lakeshore.metrics.names import SPLITS, is_score, key_of
+
+FILLER: Final = re.compile(
+    r"a|after|an|and|are|at|batches|by|completed?|debug|done|ended|epochs|finished|for|from|has|in|info|is|it"
+    r"|of|on|reached|results?|set|stats|steps|summary|the|to|was|with|\w+/(?:s|sec|it|step|batch)",
+    re.IGNORECASE,
+)
+_ANY_SPLIT: Final = "|".join(SPLITS)
+_PHRASE: Final = re.compile(
+    r"(?<![\w/@.\-])(?P<name>[^\W\d][\w/@^\-]{0,40})(?: (?:value|rate))?"
+    r"(?: ?[(\[](?P<remark>[\w |%]{1,30})[)\]]| (?=(?:after|at|during|for|in|is|of|on|over|was|@) |\|))"
+    r"(?P<phrase>(?:[\w |#@'-]|\0(?= [a-z])){0,60}?)"
+    r"(?:[:=]| (?:is|was)|(?<=\bis)|(?<=\bwas)|(?<=\bof)|(?<=\|))"
+    r" {0,8}(?=\0(?! (?:\w+ )?(?:images|samples|examples)))",
+    re.IGNORECASE,
+)
+_PHRASE_FILLER: Final = re.compile(
+    r"all|current|data|dataset|during|epoch|examples|images|iteration|model|my|network|now|our|over|run|samples"
+    r"|split|step|this|whole",
+    re.IGNORECASE,
+)
+_MOST_QUALIFIERS: Final = 2
+_MARK: Final = re.compile(
+    rf"(?:[(\[]|\b(?:on|for|in) (?:the )?|\b(?:split|phase|mode|stage|set|data|dataset)['\"]? ?[:=] ?['\"]?"
+    rf"|(?<=[\0%,|-]) +(?=\w+(?: set| data)? *(?:$|[,|/]|\0)))({_ANY_SPLIT})(?![\w/-]| ?[:=])",
+    re.IGNORECASE,
+)
+_ALTERNATIVES: Final = re.compile(r"[^\W\d]\w*(?: ?/ ?[^\W\d]\w*)+")
+
+
+def without_phrases(text: str) -> str:
+    """Move the name of each score next to its number. The positions of the named numbers do not change."""
+    done = []
+    end = 0
+    found = _PHRASE.search(text)
+    while found:
+        name = _name_of(found)
+        if name:
+            done += [text[end : found.start()], name.ljust(len(found[0]))]
+            end = found.end()
+        found = _PHRASE.search(text, found.end() if name else found.end("name"))
+    return "".join(done) + text[end:]
+
+
+def _name_of(found: re.Match[str]) -> str:
+    """Return the name and the separator that replace a phrase, or an empty string to leave it alone."""
+    if not is_score(key_of(found["name"])):
+        return ""
+    phrase = f"{found['remark'] or ''} {found['phrase']}"
+    words = re.findall(r"\w+", phrase)
+    words = [word for word in words if not FILLER.fullmatch(word) and not _PHRASE_FILLER.fullmatch(word)]
+    if len(words) > _MOST_QUALIFIERS or any(is_score(key_of(word)) for word in words):
+        return ""
+    # The number in "on 10000 test images" is a size, but other numbers may tell different scores apart.
+    if "\0" in phrase and not (words and words[-1].lower() in SPLITS):
+        return ""
+    name = "_".join([*words, found["name"]])
+    is_assigned = found[0].rstrip().endswith((":", "="))
+    name += ":" if is_assigned else " "
+    return name if len(name) <= len(found[0]) else ""
+
+
+def split_marks(text: str, start: int) -> list[tuple[int, str]]:
+    """Return the index and the word of each remark after `start`, like ``(train)`` or ``on the test set``."""
+    return [(mark.start(), mark[1].lower()) for mark in _MARK.finditer(text, start)]
+
+
+def shared_names(text: str, n_values: int) -> list[str]:
+    """Return a name for each value after a text such as ``train/val loss: ``, or none if they are unclear."""
+    clause = re.split(r"[,;|\0]", text)[-1]
+    for found in _ALTERNATIVES.finditer(clause):
+        parts = [key_of(part) for part in found[0].split("/")]
+        if len(parts) != n_values:
+            continue
+        if all(map(is_score, parts)):
+            return parts
+        others = re.findall(r"[^\W\d][\w@-]*", clause[: found.start()] + " " + clause[found.end() :])
+        if others and all(part in SPLITS for part in parts):
+            return [f"{part}_{key_of(others[-1])}" for part in parts]
+    return []

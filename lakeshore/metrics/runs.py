@@ -1,0 +1,72 @@
+"""Tells from the printed epochs and settings when one training ends and the next one begins."""
+
+from __future__ import annotations
+
+from enum import Enum, auto
+from typing import Any, Final
+
+from lakeshore.metrics.curves import Curves
+
+_MOST_LABELS: Final = 64
+
+
+class Change(Enum):
+    """How an epoch differs from the previous one."""
+
+    NONE = auto()
+    FIRST = auto()
+    OTHER = auto()
+    RESTART = auto()
+
+
+class Runs:
+    """Passes the changes of the epoch to the curves, and decides which settings name a run."""
+
+    def __init__(self, curves: Curves) -> None:
+        self._curves = curves
+        self._epochs: dict[str, list[float]] = {}  # the lowest and the latest of each source
+        self._labels: list[str] = []
+        self._place = [0.0, 0.0]  # the epoch and the step of the latest line with settings
+        self._is_scheduled = False
+
+    def state(self) -> dict[str, Any]:
+        """Return what `restore` needs."""
+        return {
+            "epochs": dict(self._epochs),
+            "labels": list(self._labels),
+            "place": self._place,
+            "is_scheduled": self._is_scheduled,
+            "breaks": dict(self._curves.breaks),
+            "long_counters": sorted(self._curves.long_counters),
+        }
+
+    def restore(self, state: dict[str, Any]) -> None:
+        """Continue from the `state` of an earlier attempt."""
+        self._epochs = state["epochs"]
+        self._labels = state["labels"]
+        self._place = state["place"]
+        self._is_scheduled = state["is_scheduled"]
+        self._curves.breaks = state["breaks"]
+        self._curves.long_counters = set(state["long_counters"])
+
+    def epoch(self, source: str, epoch: float) -> Change:
+        """Take an epoch. Streams and bars are separate sources, because they may count differently."""
+        known = self._epochs.get(source)
+        if known is not None and epoch == known[1]:
+            return Change.NONE
+        lowest = epoch if known is None else min(epoch, known[0])
+        self._epochs[source] = [lowest, epoch]
+        if known is not None and epoch == lowest:  # other earlier epochs are mentioned in passing
+            self._curves.begin_run()
+            return Change.RESTART
+        self._curves.begin_epoch()
+        return Change.FIRST if known is None else Change.OTHER
+
+    def label(self, settings: str, epoch: float, step: float) -> str:
+        """Return the settings of a line if they name its run. Those that change during a run do not."""
+        place = [epoch, step]
+        if settings not in self._labels and len(self._labels) < _MOST_LABELS:
+            self._is_scheduled |= len(self._labels) == 1 and place > self._place
+            self._labels.append(settings)
+        self._place = place
+        return self._labels[0] if self._is_scheduled else settings
