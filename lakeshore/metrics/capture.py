@@ -252,7 +252,7 @@ class Capture:
             self._counted(name, stream, layout, numbers)
         else:
             self._uncounted(stream, layout, numbers)
-            if not any(pair.is_sure for pair in layout.pairs):
+            if all(is_setting(pair.key) for pair in layout.pairs):
                 stream.subjects.title(line)
 
     def _counted(self, name: str, stream: _Stream, layout: Layout, numbers: Sequence[str]) -> None:

@@ -92,7 +92,13 @@ _BARE_COUNTERS: Final = re.compile(
     r"|(?:(?<=[Ll]oss at )|(?<=[Ll]oss value at ))(?P<at>\0)(?= ?[:=])"
     r"|(?:^|[\[|]) *(?P<step>\0) */ *(?P<total>\0)(?=[\] :])"
 )
-_BARE_AXES: Final = {"iteration": "iteration", "line": "iteration", "epoch": "epoch", "batch": "step", "at": "step"}
+_BARE_AXES: Final = {
+    "iteration": "iteration",
+    "line": "iteration",
+    "epoch": "epoch",
+    "batch": "step",
+    "at": "step",
+}
 """The axis of each bare counter without a total, as XGBoost, CatBoost and PyTorch's tutorial print them."""
 _WORD: Final = r"[^\W\d][\w/@^.\-]*(?:'s|\([A-Za-z]+\))?"
 _NAME: Final = re.compile(rf"(?<![\w/@.\-])({_WORD}(?: {_WORD})*)(['\"]?)[ \t]*([:=│|]|(?<=\s))\s*['\"]?$")

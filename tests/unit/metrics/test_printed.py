@@ -95,9 +95,9 @@ def test_training_and_validation_get_their_own_curves(forms):
 
 
 def test_an_unknown_name_is_kept_apart_by_the_data_of_its_line():
-    found = values(loop("epoch {n} train top-5: {a}", "epoch {n} test top-5: {b}"))
+    found = values(loop("epoch {n} train | top-5: {a}", "epoch {n} test | top-5: {b}"))
     assert found == {"train_top-5": A, "test_top-5": B}
-    assert values(loop("train top-5: {a}", "test top-5: {b}")) == found
+    assert values(loop("train | top-5: {a}", "test | top-5: {b}")) == found
 
 
 @pytest.mark.parametrize(
