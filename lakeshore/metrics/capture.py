@@ -115,7 +115,7 @@ class _Stream:
     @classmethod
     def from_stored(cls, stored: dict[str, Any]) -> _Stream:
         """Reverse `to_stored`."""
-        stream = cls(**stored | {"subjects": Subjects()})
+        stream = cls(**{name: value for name, value in stored.items() if name != "subjects"})
         if "subjects" in stored:  # earlier releases did not store it
             stream.subjects.restore(stored["subjects"])
         if stored["last_of_epoch"] is not None:

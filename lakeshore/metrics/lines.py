@@ -41,7 +41,8 @@ _NUMBER: Final = re.compile(
 _MOST_SHAPES: Final = 2048
 _WORDS_ONLY: Final = bytes(ord(chr(n).lower()) if n < 128 and chr(n).isalpha() else 32 for n in range(256))
 _CUE: Final = re.compile(
-    rb"[:=](?<!0:)\s*['\"]?(?:[-+0nNi]|[\w.]+\()|/ *0+[] :]|0\]|0:\t|[A-Za-z]\^?0+[\s:]|^0+[,:]?[ \t][-0nt]"
+    rb"[:=](?<!0:)\s*['\"]?(?:[-+0nNi]|[\w.]+\()|/ *0+[] :]|0\]|0:\t|[A-Za-z][-^@]?0+[\s:]"
+    rb"|^0+[,:]?[ \t][-0nt]"
 )
 """Matches the shape of a named number, a bare counter, a name that ends in a digit, and unnamed numbers."""
 _ID: Final = re.compile(r"(?<![\w.])(?=[a-f-]*\d)(?=[\de-]*[a-df])[\da-f-]{8,}(?!\w)")
