@@ -133,7 +133,7 @@ class ModuleUse:
         left = [f"`{place}`" for place in sorted(self._left_behind() - self._left_before)]
         if left:
             notes.append(f"the cell's changes to {some(left)} cannot be pickled, so the notebook lacks them")
-        return notes
+        return [*notes, *self._remembered.notes()]
 
     def _left_behind(self) -> set[str]:
         can_send = functools.partial(can_pickle, table=self._table)

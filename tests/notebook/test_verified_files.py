@@ -134,6 +134,22 @@ def test_data_that_an_earlier_job_left_in_memory_is_an_input(run_all, folder):
     assert run_all(*cells, "seen") == seen
 
 
+def test_a_cache_that_is_older_than_its_file_is_named(tmp_path, folder):
+    with project(tmp_path) as start:
+        (folder / "loaders.py").write_text(LOADERS)
+        (folder / "rows.txt").write_text("1")
+        k = start()
+        read = RUN + "loaders.rows()"
+        k.ok("import loaders", read)
+        assert "cached results" not in k.run(read).text
+        (folder / "rows.txt").write_text("22")
+        assert "cached results from before rows.txt changed" in k.run(read).text
+        for cell in (RUN + "loaders.rows.cache_clear()\nloaders.rows()", read):
+            seen = k.run(cell)
+            assert seen.value == "'22'"
+            assert "cached results" not in seen.text
+
+
 def test_files_that_the_job_did_not_ask_for_start_no_new_job(tmp_path, folder):
     beside = tmp_path / "beside.log"
     beside.write_text("1")
