@@ -49,6 +49,7 @@ _SECTIONS: Final[dict[str, dict[str, Callable[..., object]]]] = {
         "cancel": jobs.cancel,
         "requeue": jobs.requeue,
         "tag": jobs.tag,
+        "rename": jobs.rename,
         "delete": space.delete,
         "queues": queues.list_queues,
         "pause": queues.pause,

@@ -36,6 +36,7 @@ from lakeshore.operations import actions, wait
 from lakeshore.operations.find import MAX_NAMES, find_ids, queue_not_found, rows_of
 from lakeshore.operations.metrics import status_of
 from lakeshore.operations.mismatch import inventories_of
+from lakeshore.operations.senders import check_one_notebook
 from lakeshore.operations.status import limits_of, limits_text
 from lakeshore.operations.summary import JobSummary, describe, summarize
 from lakeshore.operations.why import Why, explain, shell_command
@@ -493,6 +494,19 @@ def tag(
     answer({"id": id, "tags": now}, ", ".join(now) or "no tags", json=json)
 
 
+@with_plane
+def rename(
+    plane: Plane,
+    ref: Id,
+    name: Annotated[str, Argument(metavar="NAME", help="The new name.")],
+    json: Json = False,
+) -> None:
+    """Give a job another name, by which it is listed and found."""
+    id = find_id(plane, ref)
+    actions.rename(plane, id, name)
+    answer({"id": id, "name": name}, f"renamed {id} to {name}", json=json)
+
+
 @with_any_plane
 def list_workers(
     plane: Plane,
@@ -527,6 +541,7 @@ def read_states(texts: list[str] | None, allowed: Collection[State]) -> list[Sta
 
 def _find(plane: Plane, ref: str) -> list[str]:
     if ids := find_ids(plane, ref):
+        check_one_notebook(plane, ref, ids)
         return ids
     raise _not_found(ref)
 

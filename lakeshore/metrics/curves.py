@@ -6,17 +6,21 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from lakeshore.metrics.numbers import MAX_KEYS, MAX_POINTS, Metric, as_float, is_number
+from lakeshore.metrics.numbers import EXACT_POINTS, MAX_KEYS, MAX_POINTS, Metric, as_float, is_number
 from lakeshore.metrics.reports import OUTLINE_POINTS, piece
 from lakeshore.metrics.thinning import thinned
 
 if TYPE_CHECKING:
     from lakeshore.metrics.lines import Pair
 
-_EXACT_POINTS: Final = 2 * MAX_POINTS
-"""The number of points of a curve that are all written. Each doubling after that adds about 1,400."""
-_MOST_WAITING: Final = 16_384
+KEPT_POINTS: Final = 3 * EXACT_POINTS
+"""The room for the written points of a curve. They are all kept, because a curve may be written again."""
+_SAMPLE_POINTS: Final = 2 * MAX_POINTS
+"""The density of the points after `EXACT_POINTS`. Each doubling of the curve adds about 1,400."""
+_MOST_WAITING: Final = EXACT_POINTS + 16_384
 """The number of unwritten points of a curve at which they are downsampled, to bound the memory."""
+_PIECE_POINTS: Final = 16_384
+"""The maximum number of points in a piece, which must fit into one frame."""
 _MOST_REPEATS: Final = 3
 """A counter that is the same for this many first values is not the axis of their curve."""
 _NEW_EPOCH, _NEW_RUN = "epoch", "run"
@@ -54,6 +58,9 @@ class _Curve:
     is_whole: bool = True
     is_exact: bool = False
 
+    def __post_init__(self) -> None:
+        self.written.limit = KEPT_POINTS
+
     def put(self, place: float, value: float) -> None:
         self.waiting += (place, value)
         self.place = place
@@ -63,10 +70,14 @@ class _Curve:
             self.waiting = [each for point in zip(*self.new_points(), strict=True) for each in point]
 
     def new_points(self) -> tuple[list[float], list[float]]:
-        """Return x and y of the waiting points, downsampled to their share of the whole curve."""
-        share = (self.count - self.written.index - 1) / self.count
-        most = max(5, round(_EXACT_POINTS * share))
-        return thinned(self.waiting[::2], self.waiting[1::2], most)
+        """Return x and y of the waiting points. Those after `EXACT_POINTS` are downsampled."""
+        n_written = self.written.index + 1
+        n_exact = max(0, EXACT_POINTS - n_written)
+        places, points = self.waiting[::2], self.waiting[1::2]
+        share = (self.count - n_written - n_exact) / self.count
+        most = max(5, round(_SAMPLE_POINTS * share))
+        places[n_exact:], points[n_exact:] = thinned(places[n_exact:], points[n_exact:], most)
+        return places, points
 
     def next_epoch(self, step: float, period: float) -> None:
         """Continue to the right of the curve, because its counter has gone back to `step` in a new epoch."""
@@ -274,7 +285,7 @@ class Curves:
         metric = curve.written
         if len({*metric.places, *curve.waiting[::2]}) == 1:
             values = [*metric.points, *curve.waiting[1::2]]
-            curve.written = Metric(metric.key)
+            curve.written = Metric(metric.key, limit=KEPT_POINTS)
             curve.waiting = []
             curve.count = 0
             curve.offset = 0.0
@@ -297,8 +308,9 @@ class Curves:
             if curve.is_whole:
                 places = metric.places
                 points = metric.points
-            if points:
-                pieces.append(piece(key, metric.axis, places, points, curve.is_whole))
+            for start in range(0, len(points), _PIECE_POINTS):
+                part = slice(start, start + _PIECE_POINTS)
+                pieces.append(piece(key, metric.axis, places[part], points[part], curve.is_whole))
                 curve.is_whole = False
         self.has_news = False
         return pieces

@@ -11,6 +11,8 @@ from typing import Any, TypeGuard
 from lakeshore.metrics.thinning import thinned
 
 MAX_POINTS = 1024
+EXACT_POINTS = 100_000
+"""The number of first points of a logged or captured curve that are all stored."""
 MAX_KEYS = 64
 """The maximum number of metrics per job. Additional keys are ignored."""
 MAX_GOALS = 16

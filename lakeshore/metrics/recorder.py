@@ -13,7 +13,7 @@ from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final, TypedDict
 
 from lakeshore.locks import Lock
-from lakeshore.metrics.curves import Curves
+from lakeshore.metrics.curves import KEPT_POINTS, Curves
 from lakeshore.metrics.logged import GOALS
 from lakeshore.metrics.names import key_of
 from lakeshore.metrics.numbers import Progress
@@ -275,12 +275,12 @@ class Recorder:
 
         `reports` are the values of the journal after its first frame, with None at the start of each attempt.
         """
-        attempt = Reported()
+        attempt = Reported(limit=KEPT_POINTS)
         saved: Reported | None = None
         positions: dict[str, Any] = {}
         for report in reports:
             if report is None:
-                attempt = Reported()
+                attempt = Reported(limit=KEPT_POINTS)
             attempt.take(report)
             if type(report) is dict and report.get("saved") == tag and type(report.get("curves")) is dict:
                 copies = {key: metric.copy() for key, metric in attempt.curves.items()}

@@ -154,6 +154,8 @@ class Reported:
     ----------
     is_coarse : bool
         Whether this reader sees only a sample of the frames, and so uses the outlines instead of the points.
+    limit : int
+        The maximum number of points of a curve, unless the reader is coarse.
     curves : dict of str to Metric
         The logged or captured metrics.
     goals : dict of str to Goal
@@ -167,6 +169,7 @@ class Reported:
     """
 
     is_coarse: bool = False
+    limit: int = MAX_POINTS
     curves: dict[str, Metric] = field(default_factory=dict)
     progress: Progress | None = None
     usage: Usage | None = None
@@ -227,7 +230,7 @@ class Reported:
         if metric is None and len(self.curves) >= MAX_KEYS:
             return None
         if metric is None or is_new or metric.axis != axis:
-            limit = 2 * OUTLINE_POINTS if self.is_coarse else MAX_POINTS
+            limit = 2 * OUTLINE_POINTS if self.is_coarse else self.limit
             metric = self.curves[key] = Metric(key, axis=axis, limit=limit)
         return metric
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import re
+import shlex
 from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any
 
@@ -12,7 +13,6 @@ from IPython.core.error import UsageError
 from lakeshore.notebook.arguments import (
     Parser,
     add_ref,
-    assignment,
     duration,
     finite_number,
     parsed_by,
@@ -24,7 +24,15 @@ from lakeshore.notebook.words import expand_all, split
 from lakeshore.operations.connect import HELP
 from lakeshore.operations.usage import extra_argument
 from lakeshore.states import TERMINAL, State, parse_states
-from lakeshore.text import nearest, nearest_command, parse_age, parse_duration, parse_moment, parse_size
+from lakeshore.text import (
+    nearest,
+    nearest_command,
+    parse_age,
+    parse_duration,
+    parse_filter,
+    parse_moment,
+    parse_size,
+)
 
 CELL_COMMANDS = ("run", "submit", "local")
 """The subcommands that take the cell body."""
@@ -61,6 +69,9 @@ def parse_line(line: str, cell: str | None, evaluate: Callable[[str], Any]) -> t
     command, rest = (words[0], words[1:]) if words else ("recent" if cell is None else "", [])
     if command in ("-h", "--help"):
         command = "help"
+    is_implied = cell is not None and (not words or command.startswith("-"))
+    if is_implied:
+        command, rest = "run", words
     if command in CELL_COMMANDS and cell is None and ("-h" in rest or "--help" in rest):
         command, rest = "help", [command]
     notebook = None
@@ -69,6 +80,12 @@ def parse_line(line: str, cell: str | None, evaluate: Callable[[str], Any]) -> t
     elif command != "submit" or cell is not None or not any(word.startswith("--fn") for word in rest):
         check(command, cell)
     options = parse(command, rest)
+    if is_implied and options.queue is not None and not any(word.startswith("--queue") for word in rest):
+        # The word may be a misplaced or mistyped command, which must not become the name of a queue.
+        raise UsageError(
+            f"%%lakeshore: expected a command before {options.queue!r} and the options, as in "
+            "%%lakeshore run QUEUE --fresh"
+        )
     options.notebook = notebook
     options.words = rest
     return command, options
@@ -77,10 +94,12 @@ def parse_line(line: str, cell: str | None, evaluate: Callable[[str], Any]) -> t
 def check(command: str, cell: str | None = "") -> None:
     """Raise `UsageError` if the subcommand is unknown, lacks a cell body, or has an unexpected one."""
     if command not in COMMANDS:
-        problem = f"unknown command {command!r}." if command else "expected a command."
+        problem = f"unknown command {command!r}."
+        if cell:
+            raise UsageError(
+                f"%%lakeshore: {problem}{nearest(command, CELL_COMMANDS)} {_how_to_run(command)}"
+            )
         hint = nearest_command(command, COMMANDS)
-        if cell and not hint:
-            hint = f" Did you mean %%lakeshore submit {command or 'QUEUE'}?"
         raise UsageError(f"%lakeshore: {problem}{hint} Available commands: {', '.join(COMMANDS)}")
     if command == "submit" and cell is None:
         raise UsageError(
@@ -100,7 +119,17 @@ def check(command: str, cell: str | None = "") -> None:
             "following cells in the kernel, use: %lakeshore auto off"
         )
     if command not in (*CELL_COMMANDS, "help") and cell is not None and cell.strip():
-        raise UsageError(f"{command} does not take a cell body. Use the line magic: %lakeshore {command}")
+        raise UsageError(
+            f"{command} does not take a cell body. Use the line magic: %lakeshore {command}. To run the "
+            "cell as a job, write: %%lakeshore run"
+        )
+
+
+def _how_to_run(word: str) -> str:
+    """Return the advice for a cell magic whose first word is not a command. It may be a queue's name."""
+    if nearest(word, CELL_COMMANDS):
+        return "To run the cell as a job, write: %%lakeshore run"
+    return f"To run the cell as a job on the queue {word!r}, write: %%lakeshore run {shlex.quote(word)}"
 
 
 def _release(p: Parser) -> None:
@@ -137,7 +166,15 @@ def _ls(p: Parser) -> None:
     )
     add("--name", metavar="NAME", help="filter by job name or function name")
     what = "filter by argument value. This option can be repeated."
-    add("-a", "--arg", metavar="NAME=EXPR", type=assignment, action="append", default=[], help=what)
+    add(
+        "-a",
+        "--arg",
+        metavar="NAME=EXPR",
+        type=parsed_by(parse_filter),
+        action="append",
+        default=[],
+        help=what,
+    )
     what = "show only jobs submitted since this time, given as an age (2d, 3h) or a date (2026-05-04)"
     add("--since", metavar="AGE", type=parsed_by(parse_moment), help=what)
     add(
@@ -172,6 +209,42 @@ def _stream(p: Parser) -> None:
     )
     p.add_argument("--wait", action="store_true", help="block until the job finishes")
     p.add_argument("--text", action="store_true", help="display plain text instead of a widget")
+
+
+def _rank(p: Parser, what: str) -> None:
+    what = f"put the best job first, by the last or by the best value of its curve{what}"
+    p.add_argument("--rank", choices=("last", "best"), help=what)
+
+
+def _table(p: Parser) -> None:
+    add_ref(p)
+    _rank(p, ". 'best' also adds columns with the best values.")
+    p.add_argument("--metric", metavar="NAME", help="metric to rank by (default: the main one)")
+
+
+def _compare(p: Parser) -> None:
+    p.add_argument(
+        "refs",
+        nargs="*",
+        metavar="REF",
+        help="the jobs to compare. A single job stands for the recent runs of its cell. By default, the cell "
+        "that was repeated last is compared.",
+    )
+    p.add_argument(
+        "-n",
+        "--limit",
+        type=positive_integer,
+        default=10,
+        metavar="N",
+        help="maximum number of runs of a cell; a sweep counts as one (default: 10)",
+    )
+    _rank(p, "")
+    p.add_argument("--text", action="store_true", help="display plain text instead of a widget")
+
+
+def _rename(p: Parser) -> None:
+    add_ref(p)
+    p.add_argument("name", metavar="NAME", help="the new name")
 
 
 def _logs(p: Parser) -> None:
@@ -390,7 +463,10 @@ COMMANDS: Mapping[str, tuple[Callable[[Parser], None], str]] = {
     "auto": (add_auto, "run every following cell as if it started with %%lakeshore run"),
     "local": (_no_arguments, "run the cell in the kernel, even if auto is on"),
     "submit": (add_submit, "submit the cell to a queue"),
-    "recent": (_no_arguments, "show this notebook's recent jobs, with buttons to open, load and cancel them"),
+    "recent": (
+        _no_arguments,
+        "show this notebook's recent jobs, with buttons such as Compare and Load",
+    ),
     "status": (_no_arguments, "show queues, workers, the size of the store and suggested next steps"),
     "ls": (_ls, "list jobs, newest first"),
     "stream": (_stream, "show a job's live panel"),
@@ -400,13 +476,16 @@ COMMANDS: Mapping[str, tuple[Callable[[Parser], None], str]] = {
     "load": (add_load, "load the variables that a submitted cell assigned or changed"),
     "release": (_release, "free the memory that this notebook's variables use on workers"),
     "fetch": (_fetch, "download the files that a job wrote on a connected machine"),
-    "table": (add_ref, "return the arguments and latest metrics of jobs as a pandas DataFrame"),
+    "compare": (_compare, "compare the recent runs of a cell: their curves, parameters and code"),
+    "table": (_table, "return the arguments and latest metrics of jobs as a pandas DataFrame"),
+    "curves": (add_ref, "return the whole curves of jobs as a pandas DataFrame"),
     "notebook": (_notebook, "save a job's executed notebook, including partial output"),
     "show": (add_ref, "show a job's details"),
     "cancel": (_cancel, "cancel jobs"),
     "requeue": (_requeue, "run failed or cancelled jobs again"),
     "why": (add_ref, "explain why a job is not running, and suggest a fix"),
     "tag": (_tag, "add or remove a job's tags"),
+    "rename": (_rename, "give a job another name"),
     "delete": (_delete, "delete finished jobs, with their variables and logs"),
     "pause": (_queue, "pause a queue; running jobs continue"),
     "resume": (_queue, "resume a paused queue"),
@@ -508,6 +587,7 @@ def summary() -> str:
         "Run cells as durable jobs, and manage jobs, queues and workers.",
         "",
         "    %%lakeshore run [QUEUE] [flags]              run the cell as a job and wait for it",
+        "    %%lakeshore [flags]                          the same, on the default queue",
         "    %lakeshore auto QUEUE [flags]                run every following cell as a job",
         "    %%lakeshore submit [QUEUE] [flags]           submit the cell or its calls without waiting",
         "    %lakeshore submit FILE.ipynb QUEUE [flags]   submit a whole notebook",

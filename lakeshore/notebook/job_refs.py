@@ -13,6 +13,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, TypeGuard
 
 from IPython.core.error import UsageError
+from IPython.core.getipython import get_ipython
 
 from lakeshore import wire
 from lakeshore.errors import (
@@ -23,10 +24,13 @@ from lakeshore.errors import (
     UnpackError,
     WaitTimeout,
 )
+from lakeshore.notebook.origin import notebook_path
 from lakeshore.operations.find import find_ids
+from lakeshore.operations.senders import is_generated, own_among, senders_of
 from lakeshore.operations.wait import Watch, wait_for
 from lakeshore.planes.contract import JobRow, Plane, check_id
 from lakeshore.planes.default import agent_url
+from lakeshore.planes.place import working_folder
 from lakeshore.queues.stream import Stream, decode
 from lakeshore.text import duration, first_line
 
@@ -55,8 +59,34 @@ def resolve(plane: Plane, ref: str, namespace: Mapping[str, Any], *, newest: boo
     held = held_by(plane, ref, namespace)
     if held:
         return held
-    ids = find_ids(plane, ref)
+    ids = find_own(plane, ref, newest=newest)
     return chosen(plane, ref, ids, namespace, newest=newest)
+
+
+def find_own(plane: Plane, ref: str, *, newest: bool) -> list[str]:
+    """Like `find_ids`, but a generated name such as ``cell-2`` matches only the jobs of this notebook.
+
+    If `newest` is true, this notebook's jobs are preferred for any other name too.
+
+    Raises
+    ------
+    UnknownInvocation
+        If only other notebooks have jobs with this generated name.
+    """
+    ids = find_ids(plane, ref)
+    if not is_generated(ref) and (len(ids) < 2 or not newest):
+        return ids
+    senders = senders_of(plane, ids)
+    own = own_among(senders, notebook_path(get_ipython()), working_folder())
+    if own:
+        return [each.id for each in own]
+    for each in senders:
+        if each.is_generated_name(ref):
+            raise UnknownInvocation(
+                f"this notebook has no job named {ref!r}. To use the job of that name from {each.place}, "
+                f"pass its id: {each.id}"
+            )
+    return ids
 
 
 def held_by(plane: Plane, ref: str, namespace: Mapping[str, Any]) -> list[str]:
@@ -70,7 +100,7 @@ def held_by(plane: Plane, ref: str, namespace: Mapping[str, Any]) -> list[str]:
 def chosen(
     plane: Plane, ref: str, ids: list[str], namespace: Mapping[str, Any], *, newest: bool
 ) -> list[str]:
-    """Select the job that `ref` means among the `ids` that `find_ids` returned. See `resolve`."""
+    """Select the job that `ref` means among the `ids` that `find_own` returned. See `resolve`."""
     if len(ids) == 1:
         return ids
     if ids and newest:

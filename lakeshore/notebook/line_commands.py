@@ -155,7 +155,7 @@ class LineCommands:
         cells = summary.job_table(summaries)
         empty = "no jobs" + (f" in {options.queue}" if options.queue else "")
         if not (summaries or plane.queues()):
-            empty = "no jobs yet. To submit one, start a cell with %%lakeshore submit QUEUE"
+            empty = "no jobs yet. To submit one, start a cell with %%lakeshore run"
         elif not summaries:
             _say_if_unknown(plane, options.queue)
         rows = [_listed(job, shown) for job, shown in zip(summaries, cells, strict=True)]
@@ -240,10 +240,21 @@ class LineCommands:
         return job_refs.fill_shape(shape, outcomes)
 
     def _table(self, options: argparse.Namespace, names: dict[str, Any]) -> Any:
-        from lakeshore.operations.sweep import table
+        from lakeshore.operations.tables import table
 
         plane, ids = find_sweep(self.shell, options.ref, names)
-        return table(impatient(plane), ids)
+        return table(impatient(plane), ids, rank=options.rank, metric=options.metric)
+
+    def _curves(self, options: argparse.Namespace, names: dict[str, Any]) -> Any:
+        from lakeshore.operations.tables import curves
+
+        plane, ids = find_sweep(self.shell, options.ref, names)
+        return curves(impatient(plane), ids)
+
+    def _compare(self, options: argparse.Namespace, names: dict[str, Any]) -> list[str]:
+        from lakeshore.notebook.compare import compare
+
+        return compare(self.shell, options, names)
 
     def _cancel(self, options: argparse.Namespace, names: dict[str, Any]) -> Table:
         rows = [
@@ -271,6 +282,11 @@ class LineCommands:
         tag = partial(actions.tag, impatient(plane), add=options.tags, remove=options.remove or ())
         rows = [{"id": id, "tags": ", ".join(tag(id))} for id in ids]
         return Record(**rows[0]) if len(rows) == 1 else Table(rows, ("id", "tags"))
+
+    def _rename(self, options: argparse.Namespace, names: dict[str, Any]) -> Record:
+        plane, id = find_job(options.ref, names)
+        actions.rename(plane, id, options.name)
+        return Record(id=id, name=options.name)
 
     def _pause(self, options: argparse.Namespace, names: dict[str, Any]) -> Record:
         plane = _plane_with_queue(options.queue, names)
@@ -504,7 +520,7 @@ def _listed(job: summary.JobSummary, cells: dict[str, str]) -> dict[str, Any]:
 
 def _queues(queues: list[summary.QueueSummary]) -> Table:
     rows = summary.queue_table(queues)
-    empty = "no queues yet. To submit a job, start a cell with %%lakeshore submit QUEUE"
+    empty = "no queues yet. To submit a job, start a cell with %%lakeshore run"
     return Table(rows, rows[0] if rows else (), empty=empty)
 
 

@@ -8,8 +8,9 @@ from typing import Any
 
 from lakeshore.errors import UnknownInvocation
 from lakeshore.notebook import job_refs
-from lakeshore.operations.find import find_ids, recent_sweeps, stored_members
+from lakeshore.operations.find import recent_sweeps, stored_members
 from lakeshore.operations.members import Members
+from lakeshore.operations.senders import is_generated
 from lakeshore.operations.summary import listed_envelope
 from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.place import working_folder
@@ -30,7 +31,7 @@ def resolve(
     held = job_refs.held_by(plane, ref, namespace)
     if held:
         return held
-    ids = find_ids(plane, ref)
+    ids = job_refs.find_own(plane, ref, newest=newest)
     found = None
     if ids:
         found = _named(plane, ref, ids[0])
@@ -70,6 +71,7 @@ def _recent(plane: Plane, ref: str, notebook: str | None) -> tuple[JobRow, Membe
     """Return the newest sweep with this variable, key or name. A search by name would miss large jobs."""
     for row, envelope, members in recent_sweeps(plane):
         is_ours = Origin.of(envelope).is_from(notebook, working_folder())
-        if ref and (ref in (members.name, members.key) or (is_ours and ref in members.variables)):
+        is_named = ref in (members.name, members.key) and (is_ours or not is_generated(ref))
+        if ref and (is_named or (is_ours and ref in members.variables)):
             return row, members
     return None

@@ -10,12 +10,15 @@ import sys
 from collections.abc import Iterable, Mapping
 from typing import Any, Final, NamedTuple
 
-from lakeshore.errors import DispatchError, NotSupported, PlaneUnavailable
+from lakeshore.errors import DispatchError, NotSupported, PlaneUnavailable, UnknownInvocation
 from lakeshore.ids import new_id
 from lakeshore.operations.find import rows_of
+from lakeshore.operations.senders import is_generated
 from lakeshore.operations.status import origin_of
+from lakeshore.operations.summary import name_of
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
+from lakeshore.planes.renaming import check_new_name, is_name_tag
 from lakeshore.planes.schedules import submissions_for
 from lakeshore.states import TRANSITIONS, State
 from lakeshore.text import nearest
@@ -129,6 +132,31 @@ def requeue(plane: Plane, ids: Iterable[str], *, resume: bool = False) -> dict[s
 def tag(plane: Plane, id: str, add: Iterable[str] = (), remove: Iterable[str] = ()) -> list[str]:
     """Add and remove tags, and return the job's resulting tags."""
     return capabilities(plane).tag(id, add, remove)
+
+
+def rename(plane: Plane, id: str, name: str) -> None:
+    """Give a job another name, by which it is listed and found. Its original name undoes this.
+
+    Raises
+    ------
+    ValueError
+        If the name is invalid, or has the form of the names that cells get by default.
+    UnknownInvocation
+        If no job has this id.
+    """
+    row = plane.get(id)
+    if row is None:
+        raise UnknownInvocation(
+            f"rename: job {id!r} not found. Check the id, and check that you are using the store or control "
+            "plane that the job was submitted to."
+        )
+    add = []
+    if name != name_of(plane, id):
+        add.append(check_new_name(name))
+        if is_generated(name):
+            raise ValueError(f"name: {name!r} is reserved for the job of that cell. Choose another name.")
+    remove = [each for each in row.get("tags") or () if is_name_tag(each)]
+    tag(plane, id, add, remove)
 
 
 def limit(

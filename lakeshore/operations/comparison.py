@@ -11,6 +11,8 @@ from typing import Any, Final, NamedTuple
 from lakeshore.charts.lines import STYLES, Curve
 from lakeshore.charts.numbers import cell_text, column_texts
 from lakeshore.metrics.names import Goal
+from lakeshore.operations.best_values import Extremes
+from lakeshore.operations.code_changes import CodeChange, code_changes
 from lakeshore.operations.effects import effect_curves, numeric_arguments, settings_text
 from lakeshore.operations.ranking import Column, Ranking, sorted_rows
 from lakeshore.operations.sweep import SweepJob
@@ -75,12 +77,15 @@ class Arrangement(NamedTuple):
         order. By default, the best job is first.
     hidden : frozenset of int
         The numbers of the jobs that the plot leaves out.
+    rank : str
+        ``"best"`` ranks the jobs by the best values of their curves. By default, the last values rank them.
     """
 
     metric: str = ""
     by: str = ""
     sort: str = ""
     hidden: frozenset[int] = frozenset()
+    rank: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -103,6 +108,10 @@ class Comparison:
         The lines of the plot by job id, unless the plot is against an argument.
     effects : list of Curve
         The lines of a plot against an argument. They show the jobs that succeeded.
+    can_rank : bool
+        Whether the main metric has curves and a goal, so that there is a choice for `Arrangement.rank`.
+    changes : list of CodeChange
+        What changed in the code of the jobs' cells. The indexes refer to `names`, which names all jobs.
     n_missing, n_unlisted, n_unplotted : int
         The numbers of jobs that do not exist, that the table omits, and whose curves do not fit in the plot.
     is_behind : bool
@@ -120,18 +129,21 @@ class Comparison:
     axes: list[str]
     curves: dict[str, Curve]
     effects: list[Curve]
+    can_rank: bool
+    changes: list[CodeChange]
+    names: list[str]
     n_missing: int
     n_unlisted: int
     n_unplotted: int
     is_behind: bool = False
 
 
-def compare(jobs: Sequence[SweepJob], sources: Mapping[str, str], wanted: Arrangement) -> Comparison:
-    """Compare jobs, which are numbered in the given order. `sources` has the source of their cells, by id."""
+def compare(jobs: Sequence[SweepJob], wanted: Arrangement, extremes: Extremes | None = None) -> Comparison:
+    """Compare jobs, which are numbered in the given order. With `extremes`, their best values rank them."""
     n_missing = sum(job.row is None and job.is_complete for job in jobs)
     numbers = [n for n, job in enumerate(jobs, 1) if job.row is not None]
     jobs = [job for job in jobs if job.row is not None]
-    ranking = Ranking(jobs, wanted.metric)
+    ranking = Ranking(jobs, wanted.metric, extremes)
     varied = list(ranking.arguments)
     arguments = [{name: ranking.arguments[name].values[n] for name in varied} for n in range(len(jobs))]
 
@@ -148,7 +160,7 @@ def compare(jobs: Sequence[SweepJob], sources: Mapping[str, str], wanted: Arrang
         axes.insert(0, "")
     by = wanted.by if wanted.by in axes else next(iter(axes), "")
 
-    columns = _columns(ranking, sources)
+    columns = _columns(ranking)
     now = time.time()
     took = [job.seconds(now) for job in jobs]
     sortable = {column.key: column.values for column in columns}
@@ -161,7 +173,7 @@ def compare(jobs: Sequence[SweepJob], sources: Mapping[str, str], wanted: Arrang
 
     drawable = [n for n in order if not by and ranking.has_curve(jobs[n], metric)]
     styles = _styles(drawable, len(jobs))
-    names = [f"{job.name or 'payload'} #{number}" for job, number in zip(jobs, numbers, strict=True)]
+    names = [f"{job.title or 'payload'} #{number}" for job, number in zip(jobs, numbers, strict=True)]
     curves = {}
     for n, style in styles.items():
         if numbers[n] not in wanted.hidden:
@@ -192,33 +204,36 @@ def compare(jobs: Sequence[SweepJob], sources: Mapping[str, str], wanted: Arrang
         columns=[_listed_column(column, listed) for column in columns],
         shared=ranking.shared,
         counts={str(state): counts[state] for state in State if counts[state]},
-        shown=Arrangement(metric, by, sort, wanted.hidden),
+        shown=Arrangement(metric, by, sort, wanted.hidden, "best" if ranking.is_by_best else "last"),
         main_metric=ranking.metric,
         goal=ranking.goal_of(metric),
         metrics=metrics,
         axes=axes,
         curves=curves,
         effects=effects,
+        can_rank=bool(ranking.goal) and ranking.metric in with_curves,
+        changes=code_changes(jobs),
+        names=names,
         n_missing=n_missing,
         n_unlisted=len(jobs) - len(listed),
         n_unplotted=len(drawable) - len(styles),
     )
 
 
-def _columns(ranking: Ranking, sources: Mapping[str, str]) -> list[Column]:
+def _columns(ranking: Ranking) -> list[Column]:
     """Return the columns of the ranking, with the lines that differ between the cells in their middle."""
     columns = list(ranking.arguments.values())
-    lines = _differing_lines([sources.get(job.id, "") for job in ranking.jobs])
+    lines = _differing_lines([job.origin.source for job in ranking.jobs])
     if any(lines):
         columns.append(Column("code", "differing lines", lines))
-    return [*columns, *ranking.metrics.values()]
+    return [*columns, *ranking.result_columns()]
 
 
 def _default_sort(ranking: Ranking) -> str:
     """Return the `Arrangement.sort` that gives the order of `Ranking.best_first`."""
-    if not ranking.goal:
+    if not ranking.goal or ranking.deciding is None:
         return "job"
-    key = ranking.metrics[ranking.metric].key
+    key = ranking.deciding.key
     return f"-{key}" if ranking.goal == Goal.HIGHER else key
 
 
@@ -250,9 +265,11 @@ def _listed_column(column: Column, listed: Sequence[int]) -> ListedColumn:
 
 def _differing_lines(sources: Sequence[str]) -> list[str]:
     """Return for each cell the lines that not all other cells have, or nothing if the cells are unrelated."""
+    if len(set(sources)) < 2:
+        return []
     # The first line is that of the magic.
     bodies = [[line.strip() for line in source.split("\n")[1:] if line.strip()] for source in sources]
-    common = set.intersection(*map(set, bodies)) if bodies else set()
+    common = set.intersection(*map(set, bodies))
     if not common:
         return []
     texts = []

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import time
 from collections import OrderedDict
 from collections.abc import Callable, Hashable, Mapping, Sequence
@@ -9,17 +10,19 @@ from dataclasses import dataclass, replace
 from typing import Any, Final, NamedTuple, TypeVar
 
 from lakeshore import wire
+from lakeshore.errors import UnknownInvocation
 from lakeshore.locks import Lock
 from lakeshore.metrics.names import Goal
 from lakeshore.metrics.numbers import Metric, Progress
 from lakeshore.metrics.usage import Usage
-from lakeshore.operations.comparison import Arrangement, Comparison, compare
+from lakeshore.operations.best_values import ExtremesReader
+from lakeshore.operations.comparison import ROWS, Arrangement, Comparison, compare
 from lakeshore.operations.metrics import JobMetrics
 from lakeshore.operations.outputs import Outputs, outputs_in
 from lakeshore.operations.status import changed_rows
 from lakeshore.operations.stored import StoredFacts
-from lakeshore.operations.summary import listed_envelope
-from lakeshore.operations.sweep import Sweep
+from lakeshore.operations.sweep import Sweep, SweepJob
+from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.states import TERMINAL
 from lakeshore.wire.origin import Origin
@@ -49,6 +52,13 @@ class _Job:
     read_at: tuple[Any, ...] = ()
 
 
+class _Group(NamedTuple):
+    """The readers of some compared jobs."""
+
+    sweep: Sweep
+    extremes: ExtremesReader
+
+
 class Followed:
     """The readers of one plane. Safe to use from several threads."""
 
@@ -56,7 +66,7 @@ class Followed:
         self._plane, self._lock = plane, Lock()
         self._jobs: OrderedDict[Hashable, _Job] = OrderedDict()
         self._stored: OrderedDict[Hashable, StoredFacts] = OrderedDict()
-        self._sweeps: OrderedDict[Hashable, tuple[Sweep, dict[str, str]]] = OrderedDict()
+        self._sweeps: OrderedDict[Hashable, _Group] = OrderedDict()
 
     def measured(self, row: Mapping[str, Any], seconds: float = READ_SECONDS) -> Measured:
         """Return the metrics, the progress and the resource use of the job in `row`."""
@@ -84,20 +94,20 @@ class Followed:
             stored = _kept(self._stored, key, _GROUPS, lambda: StoredFacts(self._plane, row["id"]))
             return outputs_in(stored, folder=Origin.of(envelope).folder, prefix=envelope.prefix)
 
-    def compared(self, ids: Sequence[str], wanted: Arrangement, *, is_sweep: bool) -> Comparison:
-        """Compare jobs. See `compare`. The jobs of a sweep share their cell, so its source is not read."""
+    def compared(self, ids: Sequence[str], wanted: Arrangement) -> Comparison:
+        """Compare jobs. See `compare`."""
         deadline = time.monotonic() + READ_SECONDS
         with self._lock:
-            sweep, sources = _kept(self._sweeps, tuple(ids), _GROUPS, lambda: (Sweep(self._plane, ids), {}))
+            sweep, reader = _kept(self._sweeps, tuple(ids), _GROUPS, lambda: self._new_group(ids))
             marks = {job.id: job.mark for job in sweep.jobs.values() if job.is_complete}
             sweep.follow_again([id for id, _ in changed_rows(self._plane, marks)])  # requeued or pruned
             sweep.poll()
-            for id in () if is_sweep else sweep.jobs.keys() - sources.keys():
-                envelope = listed_envelope(self._plane, id)
-                sources[id] = "" if envelope is None else Origin.of(envelope).source
-            comparison = compare(list(sweep.jobs.values()), sources, wanted)
+            jobs = list(sweep.jobs.values())
+            self._read_tags(jobs[:ROWS])
+            extremes = reader.read(jobs, READ_SECONDS) if wanted.rank == "best" else None
+            comparison = compare(jobs, wanted, extremes)
             curves = {id: replace(each, metric=each.metric.copy()) for id, each in comparison.curves.items()}
-            is_behind = sweep.is_behind
+            is_behind = sweep.is_behind or (extremes is not None and reader.is_behind)
         # A sweep has only a sample of each curve, which may lack a spike.
         for row in (run.row for run in comparison.runs if run.row["id"] in curves):
             seconds = deadline - time.monotonic()
@@ -107,6 +117,16 @@ class Followed:
             elif (metric := whole.curves.get(comparison.shown.metric)) is not None:
                 curves[row["id"]] = replace(curves[row["id"]], metric=metric)
         return replace(comparison, curves=curves, is_behind=is_behind)
+
+    def _new_group(self, ids: Sequence[str]) -> _Group:
+        return _Group(Sweep(self._plane, ids), ExtremesReader(self._plane))
+
+    def _read_tags(self, jobs: Sequence[SweepJob]) -> None:
+        """Read the tags again, because renaming a job does not change the version of its row."""
+        for job in jobs:
+            if job.row is not None:
+                with contextlib.suppress(UnknownInvocation):  # it has just been deleted
+                    job.row["tags"] = capabilities(self._plane).tag(job.id)
 
     def _is_read(self, row: Mapping[str, Any]) -> bool:
         """Return whether the last read of a job reached its newest value."""

@@ -11,7 +11,7 @@ from typing import Any, Final
 from lakeshore import wire
 from lakeshore.errors import WaitTimeout
 from lakeshore.metrics.names import Goal
-from lakeshore.metrics.numbers import Metric, Progress, add_numbers, yielded_progress
+from lakeshore.metrics.numbers import MAX_POINTS, Metric, Progress, add_numbers, yielded_progress
 from lakeshore.metrics.reports import Reported
 from lakeshore.metrics.usage import Usage
 from lakeshore.operations.frames import BEGIN, VALUE, newest_of, starts_attempt, value_in
@@ -23,21 +23,32 @@ _LAST_FRAMES: Final = 8
 class JobMetrics:
     """Follows the metrics of a job's latest attempt. It reads no log, and unpickles nothing.
 
+    Parameters
+    ----------
+    limit : int
+        The maximum number of points of a curve.
+    reads_scalars : bool
+        Whether numbers that are yielded outside a dict form the curve ``value``.
+
     Attributes
     ----------
     is_behind : bool
         Whether the last poll ran out of time before the newest frame.
     """
 
-    def __init__(self, plane: Plane, id: str) -> None:
+    def __init__(
+        self, plane: Plane, id: str, *, limit: int = MAX_POINTS, reads_scalars: bool = False
+    ) -> None:
         self._plane, self._id = plane, id
+        self._limit = limit
+        self._reads_scalars = reads_scalars
         self._claim = (0, 0)
         self.is_behind = False
         self._restart()
 
     def _restart(self) -> None:
         self._cursors = {"": -1, PROGRESS_SUFFIX: -1}
-        self._reported = Reported()
+        self._reported = Reported(limit=self._limit)
         self._forget_yielded()
 
     def _forget_yielded(self) -> None:
@@ -86,7 +97,7 @@ class JobMetrics:
         before, deadline, self.is_behind = dict(self._cursors), time.monotonic() + seconds, False
         for frame in self._frames(PROGRESS_SUFFIX, deadline):
             if starts_attempt(frame):
-                self._reported = Reported()
+                self._reported = Reported(limit=self._limit)
             else:
                 self._reported.take(value_in(frame))
         for frame in self._frames("", deadline):
@@ -112,7 +123,9 @@ class JobMetrics:
         if type(value) is dict:
             progress, key = yielded_progress(value)
             self._yielded_progress = progress or self._yielded_progress
-            add_numbers(self._yielded, value, self._n_values, key)
+            add_numbers(self._yielded, value, self._n_values, key, self._limit)
+        elif self._reads_scalars:
+            add_numbers(self._yielded, {"value": value}, self._n_values, "", self._limit)
         self._n_values += 1
 
 

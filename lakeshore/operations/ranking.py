@@ -6,6 +6,8 @@
 - The **best job** has the best latest value of the main metric among the jobs that succeeded. An unfinished
   job is not comparable with those. No job is best if the goal is unknown, or if there is only one candidate.
   Nor is one by default if the jobs state a goal for a metric that none of them has, as after a typo.
+- Jobs can instead be ranked by the **best value** of their curves, which then gets a column. Every job that
+  has such a value is a candidate, because a job that was stopped early has still reached it.
 - A **sorted** column has its numbers first, then its other values, and last the missing ones.
 """
 
@@ -13,21 +15,25 @@ from __future__ import annotations
 
 import math
 from collections.abc import Container, Sequence
-from typing import Any, Literal, NamedTuple
+from typing import Any, Final, Literal, NamedTuple
 
 from lakeshore.charts.columns import differing
 from lakeshore.charts.numbers import cell_text
 from lakeshore.charts.plot import has_curve
 from lakeshore.metrics.names import Goal, goal, is_counter, key_among, ranked
 from lakeshore.metrics.numbers import as_float, is_finite, is_number
+from lakeshore.operations.best_values import Extremes
 from lakeshore.operations.sweep import SweepJob, metric_keys
 from lakeshore.states import State
 
+RANKS: Final = ("last", "best")
+"""The values of a curve by which jobs can be ranked."""
+
 
 class Column(NamedTuple):
-    """An argument, a metric or the differing lines of the cells, with a value or None for each job."""
+    """An argument, a metric, its best value or the differing lines, with a value or None for each job."""
 
-    kind: Literal["argument", "code", "metric"]
+    kind: Literal["argument", "code", "metric", "best"]
     title: str
     values: list[Any]
 
@@ -44,6 +50,8 @@ class Ranking:
     ----------
     chosen : str
         The metric that the user chose. An empty or unknown name selects the default.
+    extremes : mapping, optional
+        If given, the jobs are ranked by the best values of these curves instead of by their latest values.
 
     Attributes
     ----------
@@ -55,12 +63,15 @@ class Ranking:
         The main metric, or ``""`` if no job has a number.
     goal : Goal
         The goal of the main metric.
+    deciding : Column or None
+        The latest or the best values of the main metric, whichever rank the jobs.
     best : int or None
         The best job.
     """
 
-    def __init__(self, jobs: Sequence[SweepJob], chosen: str = "") -> None:
+    def __init__(self, jobs: Sequence[SweepJob], chosen: str = "", extremes: Extremes | None = None) -> None:
         self.jobs = jobs
+        self._extremes = extremes
 
         settings = [job.settings for job in jobs]
         varied, self.shared = differing(settings)
@@ -74,6 +85,7 @@ class Ranking:
 
         self.metric = chosen if chosen in self.metrics else next(iter(self.with_numbers()), "")
         self.goal = self.goal_of(self.metric)
+        self.deciding = self.best_column(self.metric) or self.metrics.get(self.metric)
         self.best = None
         if chosen in self.metrics or stated or not self._stated:
             self.best = self._best()
@@ -81,6 +93,24 @@ class Ranking:
     def goal_of(self, key: str) -> Goal:
         """Return the goal that the jobs state for a metric, or else the one that its name implies."""
         return self._stated.get(key, goal(key))
+
+    def best_column(self, key: str) -> Column | None:
+        """Return the best values of a metric, or None if it has no goal or the last values are ranked."""
+        better = self.goal_of(key)
+        if self._extremes is None or key not in self.metrics or not better:
+            return None
+        values = [_best_value(job, self._extremes, key, better) for job in self.jobs]
+        return Column("best", f"best {key}", values)
+
+    def result_columns(self) -> list[Column]:
+        """Return the columns of the metrics, after that of the best values if those rank the jobs."""
+        columns = list(self.metrics.values())
+        return [self.deciding, *columns] if self.deciding and self.is_by_best else columns
+
+    @property
+    def is_by_best(self) -> bool:
+        """Whether the best values rank the jobs."""
+        return self.deciding is not None and self.deciding.kind == "best"
 
     def with_numbers(self) -> list[str]:
         """Return the metrics, except counters, for which any job has a number."""
@@ -97,22 +127,21 @@ class Ranking:
 
     def best_first(self) -> list[int]:
         """Return the jobs from the best value of the main metric to the worst, or unsorted without a goal."""
-        if not self.goal:
+        if not self.goal or self.deciding is None:
             return list(range(len(self.jobs)))
-        return sorted_rows(self.metrics[self.metric].values, is_descending=self.goal == Goal.HIGHER)
+        return sorted_rows(self.deciding.values, is_descending=self.goal == Goal.HIGHER)
 
     def _results(self) -> list[str]:
         # A job may state a goal for a counter, for example to converge in the fewest epochs.
         return [key for key in self.metrics if key in self._stated or not is_counter(key)]
 
     def _best(self) -> int | None:
-        if not self.goal:
+        if not self.goal or self.deciding is None:
             return None
-        values = self.metrics[self.metric].values
+        values = self.deciding.values
+        comparable = [n for n, job in enumerate(self.jobs) if self.is_by_best or job.state == State.SUCCEEDED]
         # An infinite value means that the job diverged, whatever its sign.
-        candidates = [
-            n for n, job in enumerate(self.jobs) if job.state == State.SUCCEEDED and is_finite(values[n])
-        ]
+        candidates = [n for n in comparable if is_finite(values[n])]
         if len(candidates) < 2:
             return None
         return max(candidates, key=lambda n: self.goal * as_float(values[n]))
@@ -133,6 +162,15 @@ def sorted_rows(values: Sequence[Any], *, is_descending: bool) -> list[int]:
     numbers.sort(key=lambda n: as_float(values[n]), reverse=is_descending)
     others.sort(key=lambda n: _natural(values[n]), reverse=is_descending)
     return numbers + others + missing
+
+
+def _best_value(job: SweepJob, extremes: Extremes, key: str, better: Goal) -> float | None:
+    """Return the best finite value of a metric, or None if it has none or its curve has not been read."""
+    if job.id not in extremes:
+        return None
+    curve = extremes[job.id].get(key)
+    values = [job.latest(key), *(curve.points if curve else ())]  # a result is not a point of the curve
+    return max(filter(is_finite, values), key=lambda value: better * value, default=None)
 
 
 def _stated_goals(jobs: Sequence[SweepJob], keys: Container[str]) -> dict[str, Goal]:

@@ -138,6 +138,7 @@ class RecentJobs:
         self._others: dict[str, _Found] = {}
         self._listed: set[str] = set()
         """The newest jobs at the last search. The next search stops at the page that has one of them."""
+        self._tags: dict[str, list[str] | None] = {}
         self._searched: int | None = None
         self._rows: dict[str, tuple[int, JobRow | None]] = {}
         self._singles = Sweep(plane, [])
@@ -166,12 +167,16 @@ class RecentJobs:
             if members is not None and members.key and len(found) < SHOWN:
                 ids = stored_members(self._plane, members, row["queue"])
             placed.update(ids)
+            if members is not None:  # these jobs also keep the row of their own submission
+                ids = [*members.reused, *ids]
             if len(found) < SHOWN:
                 found.setdefault(submission.key, _Found(submission, ids, row["submitted_at"]))
             if len(own) == SHOWN:
                 self._searched = None
                 break
         self._listed = {row["id"] for row in newest}
+        # Renaming a job does not change the version of its row.
+        self._tags = {row["id"]: row.get("tags") for row in newest}
         self._own, self._others = _newest(self._own | own), _newest(self._others | others)
 
     def _new_rows(self, page: list[JobRow]) -> Iterator[tuple[int, JobRow]]:
@@ -241,7 +246,12 @@ class RecentJobs:
         if submission.is_sweep:
             return replace(submission, rows=rows)
         job = self._singles.jobs[submission.key]
-        return replace(submission, rows=rows, metrics=dict(job.metrics), progress=job.progress)
+        if job.row is not None and job.id in self._tags:
+            job.row["tags"] = self._tags[job.id]
+        title = submission.title
+        if job.title != job.name:
+            title = job.title + (title.removeprefix(job.name) if job.name else "")
+        return replace(submission, title=title, rows=rows, metrics=dict(job.metrics), progress=job.progress)
 
 
 def _unplaced(rows: Iterator[tuple[int, JobRow]], placed: set[str]) -> Iterator[tuple[int, JobRow]]:

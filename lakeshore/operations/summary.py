@@ -22,6 +22,7 @@ from lakeshore.operations.status import limits_of, limits_text, needs_of, open_n
 from lakeshore.planes.base import OUTLINED_BYTES
 from lakeshore.planes.contract import Need, Plane
 from lakeshore.planes.limits import Limits
+from lakeshore.planes.renaming import given_name, is_name_tag
 from lakeshore.planes.workers import absence, problem_of
 from lakeshore.states import State
 from lakeshore.text import age, first_line, one_line, precise_duration, timestamp, visible
@@ -182,10 +183,11 @@ def summarize(plane: Plane, row: Mapping[str, Any], *, row_only: bool = False) -
         due = f"after {_short(name_of(plane, needs[0].id) or needs[0].id)}{more}"
     elif is_queued and (row.get("not_before") or 0.0) > now:
         due = age(row["not_before"])
+    renamed = given_name(row.get("tags"))
     return JobSummary(
         row=row,
-        name="" if envelope is None else envelope.name,
-        call=call_of(envelope),
+        name=renamed or ("" if envelope is None else envelope.name),
+        call=call_of(envelope, renamed),
         origin=Origin() if envelope is None else Origin.of(envelope),
         sweep=Members.of(envelope),
         tags=shown_tags(row.get("tags")),
@@ -328,14 +330,15 @@ def run_time(row: Mapping[str, Any], now: float) -> float | None:
     return max(0.0, float((row.get("finished_at") or now) - row["started_at"]))
 
 
-def call_of(envelope: wire.Envelope | None) -> str:
+def call_of(envelope: wire.Envelope | None, renamed: str = "") -> str:
     """Return a job's call, such as ``fit(0.1, rounds=40)``, or an empty string for a plain payload.
 
-    Arrays and other objects are not decoded, because a server calls this function too.
+    Arrays and other objects are not decoded, because a server calls this function too. `renamed` replaces
+    the job's name.
     """
     if envelope is None or not envelope.name:
-        return ""
-    return Origin.of(envelope).title(_short(envelope.name) + envelope.arguments_text())
+        return renamed
+    return Origin.of(envelope).title((renamed or _short(envelope.name)) + envelope.arguments_text())
 
 
 def _short(name: str) -> str:
@@ -344,8 +347,8 @@ def _short(name: str) -> str:
 
 
 def shown_tags(tags: Iterable[str] | None) -> list[str]:
-    """Return a job's tags without the internal tag that `%%lakeshore run` uses to find its job again."""
-    return [tag for tag in tags or () if not re.fullmatch(CELL_TAG, tag)]
+    """Return a job's tags without the internal ones, which identify its cell and hold its new name."""
+    return [tag for tag in tags or () if not (re.fullmatch(CELL_TAG, tag) or is_name_tag(tag))]
 
 
 def with_readable_times(row: Mapping[str, Any]) -> dict[str, Any]:

@@ -7,16 +7,17 @@ never the last ones. Nothing is unpickled.
 from __future__ import annotations
 
 import math
+import sys
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final
+from dataclasses import dataclass, field, replace
+from typing import Any, Final
 
 from msgpack import ExtType
 
 from lakeshore import wire
 from lakeshore.charts.columns import TEXT, argument_columns, result_columns
-from lakeshore.errors import LakeshoreError, NotSupported, UnknownInvocation
+from lakeshore.errors import LakeshoreError
 from lakeshore.metrics.names import Goal
 from lakeshore.metrics.numbers import Metric, Progress, add_numbers, number_of, yielded_progress
 from lakeshore.metrics.reports import Reported
@@ -25,12 +26,11 @@ from lakeshore.operations.frames import VALUE, frame_in, newest_of, starts_attem
 from lakeshore.operations.summary import run_time
 from lakeshore.planes.base import Newest
 from lakeshore.planes.contract import PROGRESS_SUFFIX, Plane
+from lakeshore.planes.renaming import given_name
 from lakeshore.states import TERMINAL, State
 from lakeshore.wire.envelope import short_text
+from lakeshore.wire.origin import Origin
 from lakeshore.wire.values import load_items, load_small
-
-if TYPE_CHECKING:
-    import pandas
 
 Frames = Sequence[tuple[int, bytes]]
 
@@ -61,6 +61,8 @@ class SweepJob:
         The row from `Plane.get`, without the result. None if it has not been read or does not exist.
     name : str
         The name of the job or its function, or ``""`` for a plain payload.
+    origin : Origin
+        The notebook and the cell that submitted the job.
     arguments : dict
         The arguments by name, except arrays and tables.
     unswept : set of str
@@ -95,6 +97,7 @@ class SweepJob:
     progress_cursor: int = -1
     usage: Usage | None = None
     split_result: str = ""
+    origin: Origin = field(default_factory=Origin)
     _settings: dict[str, Any] | None = None
     _yielded: dict[str, Metric] = field(default_factory=dict)
     _yielded_progress: Progress | None = None
@@ -104,6 +107,11 @@ class SweepJob:
     def state(self) -> str:
         """The job's state, or ``""`` if there is no row."""
         return "" if self.row is None else str(self.row["state"])
+
+    @property
+    def title(self) -> str:
+        """The name that the job was renamed to, or else its `name`."""
+        return given_name((self.row or {}).get("tags")) or self.name
 
     @property
     def is_overdue(self) -> bool:
@@ -140,11 +148,24 @@ class SweepJob:
             self._yielded, self.cursor, self.progress_cursor = {}, -1, -1
             self._reported = Reported(is_coarse=True)
         if "envelope" in row:
-            self.name, self.arguments, self.unswept = _call_in(row.pop("envelope"))
-            self._settings = None
+            self._take_envelope(row.pop("envelope"))
         if row["state"] != State.RUNNING:
             self._yielded_progress = self._reported.progress = None
         self.row = row
+
+    def _take_envelope(self, data: bytes | None) -> None:
+        try:
+            envelope = wire.Envelope.from_bytes(data or b"", copy=False)
+        except LakeshoreError:  # a plain payload
+            return
+        self.name = envelope.name.rpartition("<locals>.")[2]
+        origin = Origin.of(envelope)
+        self.origin = replace(origin, source=sys.intern(origin.source))  # thousands of jobs may share a cell
+        self.arguments = envelope.arguments()
+        self._settings = None
+        if "process" in envelope.cfg:
+            swept = envelope.cfg.get("grid")
+            self.unswept = self.arguments.keys() - (swept if type(swept) is dict else ())
 
     def take_frames(self, values: Frames, reports: Frames) -> None:
         """Apply frames from the journal of yielded values, and from the progress journal."""
@@ -297,20 +318,6 @@ def _parts(jobs: list[SweepJob]) -> Iterator[list[SweepJob]]:
     return (jobs[start : start + JOBS_AT_ONCE] for start in range(0, len(jobs), JOBS_AT_ONCE))
 
 
-def _call_in(data: bytes | None) -> tuple[str, dict[str, Any], set[str]]:
-    """Return the name, the arguments and `SweepJob.unswept` of an envelope."""
-    try:
-        envelope = wire.Envelope.from_bytes(data or b"", copy=False)
-    except LakeshoreError:
-        return "", {}, set()
-    arguments = envelope.arguments()
-    unswept = set()
-    if "process" in envelope.cfg:
-        swept = envelope.cfg.get("grid")
-        unswept = arguments.keys() - (swept if type(swept) is dict else ())
-    return envelope.name.rpartition("<locals>.")[2], arguments, unswept
-
-
 def _text(value: Any) -> str:
     """Return a value as a truncated string, or "" for None, an array, a table or another object."""
     return "" if value is None or type(value) is ExtType else short_text(value)[:TEXT]
@@ -324,54 +331,3 @@ def metric_keys(jobs: Iterable[SweepJob]) -> list[str]:
             says_more = key not in job.arguments or job.arguments[key] != metric.value
             metrics[key] = metrics.get(key, False) or says_more
     return [key for key, says_more in metrics.items() if says_more]
-
-
-def table(plane: Plane, ids: str | Iterable[str | Mapping[str, Any]]) -> pandas.DataFrame:
-    """Return jobs as a table; see `SyncQueue.table`."""
-    try:
-        import pandas
-    except ImportError:
-        raise NotSupported(
-            "pandas is required to build the table, but it is not installed. Run: pip install pandas"
-        ) from None
-    jobs_or_rows = [ids] if isinstance(ids, str) else ids
-    sweep = Sweep(plane, [str(job["id"]) if isinstance(job, Mapping) else job for job in jobs_or_rows])
-    now = time.time()
-    sweep.poll()
-    while sweep.is_behind:
-        sweep.poll()
-    jobs = list(sweep.jobs.values())
-    for job in jobs:
-        if job.row is None:
-            raise UnknownInvocation(
-                f"cannot build the table: job {job.id!r} not found. Check the id, and check that you are "
-                "using the store or control plane that the job was submitted to."
-            )
-    arguments = dict.fromkeys(name for job in jobs for name in job.arguments)
-    metrics = metric_keys(jobs)
-    table: dict[str, list[Any]] = {}
-
-    def add(name: str, values: Iterable[Any]) -> None:
-        while name in (*table, "state", "seconds", "error"):
-            name += "_"
-        table[name] = list(values)
-
-    for name in arguments:
-        # In a cell that starts with `loss = 1.0`, the column `loss` must still be the metric.
-        is_start = name in metrics and all(name in job.unswept for job in jobs if name in job.arguments)
-        add(f"{name}_" if is_start else name, (job.arguments.get(name) for job in jobs))
-    numbers = [{key: metric.value for key, metric in job.metrics.items()} for job in jobs]
-    for job, values in zip(jobs, numbers, strict=True):
-        if job.split_result:
-            values["result"] = job.split_result
-            metrics += [] if "result" in metrics else ["result"]
-    for key in metrics:
-        add(key, (values.get(key) for values in numbers))
-    settings = [job.settings for job in jobs]
-    for name in dict.fromkeys(name for each in settings for name in each if name not in arguments):
-        add(name, (each.get(name) for each in settings))
-    rows = [job.row or {} for job in jobs]
-    table["state"] = [row["state"] for row in rows]
-    table["seconds"] = [job.seconds(now) for job in jobs]
-    table["error"] = [row["error"] for row in rows]
-    return pandas.DataFrame(table, index=pandas.Index(sweep.jobs, name="id"))

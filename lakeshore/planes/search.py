@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from lakeshore.errors import UnpackError
+from lakeshore.planes.renaming import given_name
 
 
 class Traces(NamedTuple):
@@ -40,7 +41,7 @@ class Search:
     tags : tuple of str
         The job must have all of these tags.
     name : str or None
-        The name of the job or of its function.
+        The name of the job or of its function. A job that was renamed has only its new name.
     args : mapping of str to bytes
         Arguments of the job by name, each serialized with `wire.pack`.
     since, until : float or None
@@ -81,9 +82,15 @@ class Search:
         envelope : bytes or None
             The job's envelope, or None if it is too large to be searched.
         """
-        if self.tags and not set(self.tags).issubset((tags or "").split(",")):
+        own_tags = (tags or "").split(",")
+        if not set(self.tags).issubset(own_tags):
             return False
-        if self.name is None and not self.args:
+        name = self.name
+        if renamed := given_name(own_tags):
+            if name not in (None, renamed):
+                return False
+            name = None
+        if name is None and not self.args:
             return True
         from lakeshore import wire
         from lakeshore.wire.arguments import packed_argument
@@ -92,6 +99,6 @@ class Search:
             call = wire.Envelope.from_bytes(envelope or b"")
         except UnpackError:  # also raised for a plain payload
             return False
-        return self.name in (None, call.name) and all(
-            packed_argument(call, name) == value for name, value in self.args.items()
+        return name in (None, call.name) and all(
+            packed_argument(call, argument) == value for argument, value in self.args.items()
         )

@@ -15,7 +15,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, 
 from concurrent.futures import Future, ThreadPoolExecutor
 from functools import cache, partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Never, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Literal, Never, ParamSpec, TypeVar
 
 from lakeshore.errors import Detached, InvocationCancelled, InvocationFailed, WaitTimeout
 from lakeshore.operations.wait import Watch, timed_out, warn
@@ -197,13 +197,27 @@ class Queue:
         """Add and remove a job's tags. See `SyncQueue.tag`."""
         return await _in_thread(self.sync.tag, id, *tags, remove=remove)
 
+    async def rename(self, id: str, name: str) -> None:
+        """Give a job another name; see `SyncQueue.rename`."""
+        await _in_thread(self.sync.rename, id, name)
+
     async def delete(self, ids: str | Iterable[str], *, dry_run: bool = False) -> Removal:
         """Delete finished jobs; see `SyncQueue.delete`."""
         return await _in_thread(self.sync.delete, ids, dry_run=dry_run)
 
-    async def table(self, ids: str | Iterable[str | Mapping[str, Any]]) -> pandas.DataFrame:
+    async def table(
+        self,
+        ids: str | Iterable[str | Mapping[str, Any]],
+        *,
+        rank: Literal["last", "best"] | None = None,
+        metric: str | None = None,
+    ) -> pandas.DataFrame:
         """Return jobs as a pandas table; see `SyncQueue.table`."""
-        return await _in_thread(self.sync.table, ids)
+        return await _in_thread(self.sync.table, ids, rank=rank, metric=metric)
+
+    async def curves(self, ids: str | Iterable[str | Mapping[str, Any]]) -> pandas.DataFrame:
+        """Return the whole curves of jobs as a pandas table; see `SyncQueue.curves`."""
+        return await _in_thread(self.sync.curves, ids)
 
     async def why(self, id: str) -> Why:
         """Explain why a job is not running, or how it finished. See `SyncQueue.why`."""

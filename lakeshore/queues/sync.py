@@ -12,7 +12,7 @@ import warnings
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Never
+from typing import TYPE_CHECKING, Any, Literal, Never
 
 from lakeshore import hooks, settings, wire
 from lakeshore.context import current
@@ -398,6 +398,22 @@ class SyncQueue:
 
         return tag(self.plane, id, tags, remove)
 
+    def rename(self, id: str, name: str) -> None:
+        """Give a job another name, by which it is listed and found.
+
+        Limits on jobs with one name still go by the original name. Renaming a job to that name undoes this.
+
+        Raises
+        ------
+        UnknownInvocation
+            If no job has this id.
+        ValueError
+            If the name is empty, or longer than 56 bytes.
+        """
+        from lakeshore.operations.actions import rename
+
+        rename(self.plane, id, name)
+
     def delete(self, ids: str | Iterable[str], *, dry_run: bool = False) -> Removal:
         """Delete finished jobs with their values and logs. Return their `n_jobs` and `freed_bytes`.
 
@@ -415,13 +431,57 @@ class SyncQueue:
 
         return delete_all(self.plane, ids, dry_run=dry_run)
 
-    def table(self, ids: str | Iterable[str | Mapping[str, Any]]) -> pandas.DataFrame:
+    def table(
+        self,
+        ids: str | Iterable[str | Mapping[str, Any]],
+        *,
+        rank: Literal["last", "best"] | None = None,
+        metric: str | None = None,
+    ) -> pandas.DataFrame:
         """Return a pandas DataFrame with one row for each job, indexed by job id.
 
         There is a column for each argument, and for the latest value of each number that the jobs yielded or
         returned in a dict. Values outside a dict are in the columns ``value`` (yielded) and ``result``
         (returned). The remaining columns are ``state``, ``seconds`` and ``error``. Arrays and tables are
         omitted. If a column name is already in use, an underscore is added to it.
+
+        Parameters
+        ----------
+        ids : str or iterable
+            One id, several ids, or rows returned by `invocations`.
+        rank : {"last", "best"}, optional
+            Put the best job first, by the last or by the best value of its curve. ``"best"`` also adds
+            columns such as ``best_val_loss``. By default, the rows are in the order of `ids`.
+        metric : str, optional
+            The metric to rank by. Defaults to the main one, such as ``val_loss``.
+
+        Raises
+        ------
+        UnknownInvocation
+            If a job does not exist.
+        NotSupported
+            If pandas is not installed.
+        ValueError
+            If no job has the metric, or if it is unknown whether its low or its high values are better.
+
+        Examples
+        --------
+        >>> runs = q.table(sweep)
+        >>> runs.sort_values("loss").head()
+        """
+        from lakeshore.operations.tables import table  # other methods do not need it
+
+        return table(self.plane, ids, rank=rank, metric=metric)
+
+    def curves(self, ids: str | Iterable[str | Mapping[str, Any]]) -> pandas.DataFrame:
+        """Return the whole curves of jobs as a pandas DataFrame, with one row for each job and step.
+
+        The columns are ``id``, the axes, and the metrics that the jobs printed, logged or yielded. An axis is
+        what the job counted, such as ``epoch`` or ``step``, or else ``position``, the number of the value.
+        If an axis goes back, as in a loop over several learning rates, the column ``restart`` counts that.
+
+        A job stores the first 100,000 printed or logged values of each metric, and a sample of any further
+        ones. There is a warning in that case.
 
         Parameters
         ----------
@@ -437,12 +497,11 @@ class SyncQueue:
 
         Examples
         --------
-        >>> runs = q.table(sweep)
-        >>> runs.sort_values("loss").head()
+        >>> q.curves(sweep).pivot(index="epoch", columns="id", values="loss").plot()
         """
-        from lakeshore.operations.sweep import table  # other methods do not need it
+        from lakeshore.operations.tables import curves  # other methods do not need it
 
-        return table(self.plane, ids)
+        return curves(self.plane, ids)
 
     def why(self, id: str) -> Why:
         """Explain why a job is not running, or how it finished, and suggest a command that helps.

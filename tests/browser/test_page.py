@@ -76,7 +76,7 @@ def test_a_job_is_watched_from_its_first_value_to_its_result(plane: Dispatch, pa
         page.locator("#status").get_by_text("unknown").wait_for()
         page.locator("#token").fill(token)
         page.keyboard.press("Enter")
-        page.get_by_text("%%lakeshore submit QUEUE").wait_for()
+        page.get_by_text("%%lakeshore run").wait_for()
         id = queue.submit(thunk(told, EVIL).with_options(log=True, transport="ref"))
         page.locator(f"#j-{id}").click()  # the page found it by itself
         values = page.locator(".values li")

@@ -11,6 +11,7 @@ from lakeshore_widgets.view import View, close_parts
 
 _HINTS = {
     "open": "Show or hide the curves, the log and the result",
+    "compare": "Compare the recent runs of this cell: their curves, parameters and code",
     "load": "Load the job's stored variables into this notebook",
     "cancel": "Cancel the unfinished jobs of this row",
 }
@@ -21,7 +22,7 @@ _CSS = (
     ".lakeshore-entry:first-child{margin-top:4px}"
     ".lakeshore-line{align-items:center;gap:2px 12px;overflow:visible}"
     ".lakeshore-line>:first-child{flex:1 1 0;min-width:0;margin:0}"
-    ".lakeshore-line>.lakeshore-buttons{flex:0 0 auto;min-width:128px;gap:6px;overflow:visible}"
+    ".lakeshore-line>.lakeshore-buttons{flex:0 0 auto;min-width:206px;gap:6px;overflow:visible}"
     ".lakeshore-line>.lakeshore-buttons button{min-width:58px}"
     ".lakeshore-entry>:not(.lakeshore-line){margin-top:6px!important}"
     ".jp-OutputArea-output .lakeshore-entry>.lakeshore-view{margin-right:0!important}"
@@ -76,9 +77,9 @@ class RecentView(View):
     head, foot : str
         The HTML above and below the rows.
     rows : list of (str, str, mapping, str, Widget or None)
-        For each row: its key, its HTML, the label of each visible button (``"open"``, ``"load"`` and
-        ``"cancel"``), the outcome of a click, and the view to show below it. A click is the gesture
-        ``"BUTTON KEY"``.
+        For each row: its key, its HTML, the label of each visible button (``"open"``, ``"compare"``,
+        ``"load"`` and ``"cancel"``), the outcome of a click, and the view to show below it. A click is the
+        gesture ``"BUTTON KEY"``.
     """
 
     def __init__(self, *, css: str = "", gestures: Sequence[str] = ()) -> None:

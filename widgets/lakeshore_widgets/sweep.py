@@ -62,6 +62,10 @@ class SweepView(PlotView):
         pages, the view has buttons with the gestures ``"previous"`` and ``"next"``.
     has_failed : bool
         Whether there is a failed job to run again.
+    rank : str
+        ``"last"`` or ``"best"`` shows a button that switches to the other one, with the gesture ``"rank"``.
+    code : str
+        The changes in the code, which are shown below the table.
     """
 
     def __init__(self, *, css: str = "", gestures: Sequence[str] = tuple(_LABELS)) -> None:
@@ -79,6 +83,14 @@ class SweepView(PlotView):
         turning = [self._previous, self._next, self._range]
         self._pages = ipywidgets.HBox(turning, layout=layout(display="none", margin="6px 0 0"))
         self._pages.add_class("lakeshore-pages")
+        self._code = ipywidgets.HTML("", layout=layout(margin="0"))
+        self._rank = ""
+        self._switch = ipywidgets.Button(
+            tooltip="Choose which value of each curve ranks the jobs", **self._shared
+        )
+        self._switch.on_click(lambda _: self._callback("rank"))
+        self._ranks = ipywidgets.HBox([self._switch], layout=layout(display="none", margin="6px 0 0"))
+        self._ranks.add_class("lakeshore-pages")
         self._columns: list[tuple[str, str, bool]] = []
         self._sort, self._page = ("", False), (0, 0, 0)
         self._callback: Callable[[str], Any] = str
@@ -86,7 +98,7 @@ class SweepView(PlotView):
         self._next.on_click(lambda _: self._callback("next"))
         labels = {gesture: _LABELS[gesture] for gesture in _LABELS if gesture in gestures}
         css = _CSS + self._make_plots() + css
-        content = [self._head, self._choice, self._plots, self._grid, self._pages]
+        content = [self._head, self._choice, self._plots, self._grid, self._pages, self._ranks, self._code]
         super().__init__(content, css=css, labels=labels)
 
     def on_gesture(self, callback: Callable[[str], Any]) -> None:
@@ -159,6 +171,26 @@ class SweepView(PlotView):
         self._range.value = f"{first} to {last} of {n}"
         self._previous.disabled, self._next.disabled = first <= 1, last >= n
         self._pages.layout.display = None if last - first + 1 < n else "none"
+
+    @property
+    def rank(self) -> str:
+        """Which values rank the jobs, or ``""`` if there is no choice."""
+        return self._rank
+
+    @rank.setter
+    def rank(self, rank: str) -> None:
+        self._rank = rank
+        self._switch.description = f"Rank by {'last' if rank == 'best' else 'best'} value"
+        self._ranks.layout.display = None if rank else "none"
+
+    @property
+    def code(self) -> str:
+        """The changes in the code."""
+        return str(self._code.value)
+
+    @code.setter
+    def code(self, value: str) -> None:
+        self._code.value = value
 
     @property
     def has_failed(self) -> bool:

@@ -44,6 +44,7 @@ from lakeshore.notebook.render.values import (
     show,
     text_figure,
 )
+from lakeshore.operations.best_values import ExtremesReader
 from lakeshore.operations.rewinds import Redraws
 from lakeshore.operations.saving import Saving, may_have_snapshots
 from lakeshore.operations.status import is_present, limits_of, limits_text, origin_of
@@ -54,6 +55,7 @@ from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import PROGRESS_SUFFIX, Plane
 from lakeshore.planes.hosted import host_of
 from lakeshore.planes.limits import Limits
+from lakeshore.planes.renaming import given_name
 from lakeshore.planes.workers import absence, is_gone
 from lakeshore.queues.notice import text_of_ending
 from lakeshore.states import TERMINAL, State
@@ -406,7 +408,7 @@ class JobFeed:
             panel.error = None
             panel.traceback = None
         if panel.name is None:
-            panel.name = call_shown(self.plane.envelope(self.id))
+            panel.name = given_name(row.get("tags")) or call_shown(self.plane.envelope(self.id))
 
     def _restart(self) -> None:
         panel = self.panel
@@ -625,6 +627,10 @@ def no_worker_note(queue: str, plane: Plane) -> str:
     return f"no worker is active on queue '{queue}'; start one with `{command}`"
 
 
+EXTREMES_SECONDS, ENDED_EXTREMES_SECONDS = 0.2, 10.0
+"""How long the best values of a sweep are read: in one poll, and after a click in a panel without polls."""
+
+
 class GroupFeed:
     """The panel state of a sweep, whose jobs are read together."""
 
@@ -640,15 +646,18 @@ class GroupFeed:
         ids: Sequence[str],
         *,
         name: str | None = None,
+        rank: str | None = None,
         clock: Callable[[], float] = time.time,
     ) -> None:
         self.plane = plane
         self._clock = clock
         self._reader = reader_of(plane)
+        self._extremes = ExtremesReader(impatient(plane))
         self._sweep = Sweep(impatient(plane), ids)
         self._wait_notes = WaitNotes(plane)
-        self.panel = SweepState(name)
+        self.panel = SweepState(name, rank=rank)
         self.ended = not ids
+        self._is_polled = True
 
     @property
     def id(self) -> str:
@@ -665,7 +674,7 @@ class GroupFeed:
     @property
     def backlog(self) -> bool:
         """Whether the last poll left data for the next poll."""
-        return self._sweep.is_behind
+        return self._sweep.is_behind or self._lacks_extremes
 
     def require(self) -> None:
         """Raise `UnknownInvocation` if any of the jobs does not exist."""
@@ -677,11 +686,21 @@ class GroupFeed:
         """Read whatever is new, and return whether the panel needs to be redrawn."""
         changed = self._sweep.poll()
         self.panel.jobs = [job for job in self._sweep.jobs.values() if job.row is not None]
-        self.ended = not self._sweep.unfinished
+        changed = changed or self._lacks_extremes
+        self._read_extremes(EXTREMES_SECONDS)
+        self.ended = not self._sweep.unfinished and not self._lacks_extremes
         notes = self._notes()
         changed = changed or notes != self.panel.notes
         self.panel.notes = notes
         return changed or self.ended
+
+    @property
+    def _lacks_extremes(self) -> bool:
+        return self.panel.rank == "best" and any(job.id not in self.panel.extremes for job in self.panel.jobs)
+
+    def _read_extremes(self, seconds: float) -> None:
+        if self.panel.rank == "best":
+            self.panel.extremes = self._extremes.read(self.panel.jobs, seconds)
 
     def note(self, text: str) -> None:
         """Show a note until the next poll."""
@@ -689,6 +708,7 @@ class GroupFeed:
 
     def end(self, how: str) -> None:
         """Record why the panel stopped following the jobs: ``"ended"``, ``"frozen"`` or ``"detached"``."""
+        self._is_polled = False
         if how != "ended":
             self.panel.notes = [*self.panel.notes, f"{how}; the jobs continue"]
 
@@ -703,6 +723,7 @@ class GroupFeed:
         for id in dict.fromkeys(origin_of(self.plane, id) for id in failed):
             self.plane.requeue(id)
         self._sweep.follow_again(failed)
+        self._is_polled = True
         self.ended = False
 
     def question(self, gesture: str) -> str:
@@ -718,8 +739,12 @@ class GroupFeed:
         return f'<div class="{job_panel.PANEL}">{n} jobs, starting with <code>{self.id}</code></div>'
 
     def arrange(self, gesture: str) -> None:
-        """Sort the table, choose the plotted metric, or switch to another page."""
-        if gesture.startswith("sort "):
+        """Sort or rank the table, choose the plotted metric, or switch to another page."""
+        if gesture == "rank":
+            self.panel.switch_rank()
+            if not self._is_polled:
+                self._read_extremes(ENDED_EXTREMES_SECONDS)
+        elif gesture.startswith("sort "):
             self.panel.sort_by(gesture.removeprefix("sort "))
         elif gesture.startswith("plot "):
             self.panel.chosen = gesture.removeprefix("plot ")

@@ -431,6 +431,7 @@ def show_jobs(
     text: bool = False,
     waits: bool = False,
     notify: str | None = None,
+    rank: str | None = None,
 ) -> Panel:
     """Show a job, a topic, or a fan-out of jobs: live until they finish, then as a static record.
 
@@ -446,6 +447,8 @@ def show_jobs(
         Whether the cell will call `Panel.wait`. Otherwise Colab may not display updates.
     notify : str, optional
         Show a browser notification with this name when all jobs have finished. Requires `shows_notices`.
+    rank : str, optional
+        For several jobs, put the best one first by its ``"last"`` or its ``"best"`` value.
 
     Raises
     ------
@@ -468,7 +471,7 @@ def show_jobs(
         has_buttons = isinstance(place, WidgetSurface)
         feed: Feed = JobFeed(plane, ids[0], name=name, since=since, offers_load=has_buttons)
     else:
-        feed = GroupFeed(plane, ids, name=name)
+        feed = GroupFeed(plane, ids, name=name, rank=rank)
     return Panel(feed, place, notify=notify).show()
 
 

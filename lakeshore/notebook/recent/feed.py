@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Mapping
-from typing import Any
+from typing import Any, NamedTuple
 
 from lakeshore.notebook import job_refs
 from lakeshore.notebook.recent import render
@@ -19,6 +19,13 @@ _OBSTACLES = ("no_worker", "paused", "allocation")
 """The causes of `Why` that are shown as a note."""
 _WHY_SECONDS = 5.0
 """How long a cause is reused, since finding it takes several requests."""
+
+
+class Opened(NamedTuple):
+    """A view below a row, and the name of the button that opened it."""
+
+    view: Any
+    button: str
 
 
 class RecentFeed:
@@ -37,7 +44,7 @@ class RecentFeed:
     reports : dict
         For each row's key, the lines with the outcome of its last click.
     opened : dict
-        For each row's key, the view that is open below it.
+        For each row's key, the view that is open below it, and the button that opened it.
     """
 
     view = "RecentView"
@@ -55,7 +62,7 @@ class RecentFeed:
         self._next_why = 0.0
         self.confirming = ""
         self.reports: dict[str, list[str]] = {}
-        self.opened: dict[str, Any] = {}
+        self.opened: dict[str, Opened] = {}
 
     def poll(self) -> None:
         """Read the current state from the plane. An error becomes a note above the previous rows."""
@@ -122,13 +129,17 @@ class RecentFeed:
                 render.row_html(each, self._read_at, is_own=listing.is_own),
                 self._labels(each),
                 report_html(self.reports[each.key]) if each.key in self.reports else "",
-                self.opened.get(each.key),
+                self.opened[each.key].view if each.key in self.opened else None,
             )
             for each in listing.submissions
         ]
 
     def _labels(self, each: Submission) -> dict[str, str]:
-        labels = {"open": "Close" if each.key in self.opened else "Open"}
+        labels = {"open": "Open"}
+        if each.origin.source:
+            labels["compare"] = "Compare"
+        if each.key in self.opened:
+            labels[self.opened[each.key].button] = "Close"
         if each.can_load:
             labels["load"] = "Load"
         if n := len(each.unfinished):

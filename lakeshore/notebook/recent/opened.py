@@ -12,6 +12,7 @@ from lakeshore.notebook.panels.live_panel import Panel
 from lakeshore.notebook.panels.reader import recover
 from lakeshore.notebook.panels.surface import Display, Drawn, WidgetSurface
 from lakeshore.operations.recent import Submission
+from lakeshore.operations.runs import Runs
 from lakeshore.planes.contract import Plane
 
 
@@ -39,6 +40,13 @@ class _InnerSurface(WidgetSurface):
     def open_ended(self, feed: Drawn, on_gesture: Callable[[str], None]) -> None:
         self.open(feed, on_gesture)
         self.settle(feed)
+
+
+def open_comparison(plane: Plane, runs: Runs) -> tuple[Panel, Any]:
+    """Start the panel of a cell's runs, and return it with its view."""
+    recover(plane)
+    surface = _InnerSurface()
+    return Panel(GroupFeed(plane, runs.ids, name=runs.title), surface).show(), surface.view
 
 
 def open_panel(plane: Plane, submission: Submission) -> tuple[Panel, Any]:

@@ -20,11 +20,13 @@ CSS: Final = (
     ".lk-entry{display:grid;grid-template-columns:7.5em minmax(0,1fr) auto;gap:0 12px;align-items:baseline}"
     ".lk-entry>:is(.lk-title,.lk-when){white-space:nowrap;overflow:hidden;text-overflow:ellipsis}"
     ".lk-entry>.lk-title{font-weight:600;unicode-bidi:isolate}"
-    ".lk-entry>.lk-news{grid-column:2/-1;font-size:12px;min-height:1.5em}"
+    ".lk-entry>.lk-when{text-align:right}"
+    ".lk-entry>.lk-news{grid-column:2;font-size:12px;min-height:1.5em}"
+    ".lk-entry>.lk-id{font-size:11px;text-align:right}"
     ".lk-entry .lk-state b{font-weight:400}"
     ".lk-entry .lk-bar{display:inline-block;width:90px;margin:0 8px 2px 0;vertical-align:middle}"
     "@container (max-width:560px){.lk-entry{grid-template-columns:auto minmax(0,1fr)}"
-    ".lk-entry>.lk-when{grid-area:1/2;text-align:right}.lk-entry>:is(.lk-title,.lk-news){grid-column:1/-1}"
+    ".lk-entry>.lk-when{grid-area:1/2}.lk-entry>:is(.lk-title,.lk-news,.lk-id){grid-column:1/-1}"
     ".lk-entry>.lk-news:empty{display:none}}"
 )
 """The rules that the live list needs in addition to those of a panel."""
@@ -33,7 +35,7 @@ MORE: Final = (
     "commands."
 )
 OPENING: Final = f'<div class="{PANEL}">For a live list of these jobs, run <code>%lakeshore</code>.</div>'
-_EMPTY: Final = "To submit one, start a cell with `%%lakeshore run` or `%%lakeshore submit QUEUE`."
+_EMPTY: Final = "To submit one, start a cell with `%%lakeshore run`."
 
 
 def heading(listing: Listing, notebook: str) -> str:
@@ -70,11 +72,13 @@ def row_html(each: Submission, now: float, *, is_own: bool) -> str:
     news += [escape(text) for text in _news(each, now)]
     when = " · ".join(filter(None, [_took(each, now), _day_and_time(each.submitted_at, now)]))
     title = escape(_title(each, is_own))
+    id = escape(one_line(each.rows[0]["id"]))
     return (
         f'<div class="{PANEL} lk-entry" data-id="{escape(each.key)}" data-state="{each.state}">'
         f'{state_html(each.state)}<span class="lk-title">{title}</span>'
         f'<span class="lk-when lk-mute">{escape(when)}</span>'
-        f'<span class="lk-news">{_bar(each)}{" · ".join(news)}</span></div>'
+        f'<span class="lk-news">{_bar(each)}{" · ".join(news)}</span>'
+        f'<code class="lk-id">{id}</code></div>'
     )
 
 

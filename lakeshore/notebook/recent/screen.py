@@ -26,10 +26,11 @@ from lakeshore.notebook.panels.surface import (
     surface,
 )
 from lakeshore.notebook.planes import impatient
-from lakeshore.notebook.recent.feed import RecentFeed
+from lakeshore.notebook.recent.feed import Opened, RecentFeed
 from lakeshore.notebook.variables import load_on_click
 from lakeshore.operations import actions
 from lakeshore.operations.recent import Submission
+from lakeshore.operations.runs import ONLY_RUN, runs_of_cell
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.default import chosen_plane
 from lakeshore.planes.place import working_folder
@@ -147,15 +148,28 @@ class Screen:
         elif action == "load":
             self._report(key, "loading\u2026")
             self._report(key, *load_on_click(self._shell, self._plane, key))
-        elif key in self._panels:
+        elif (opened := self._feed.opened.get(key)) is not None and opened.button == action:
             self._later(partial(self._close_panel, key))
         else:
-            from lakeshore.notebook.recent.opened import open_panel  # a static list needs no widgets
-
             try:
-                self._later(partial(self._add_panel, key, *open_panel(self._plane, each)))
+                self._open(each, action)
             except LakeshoreError as error:
-                self._report(key, f"cannot open: {error}")
+                self._report(key, f"cannot {action}: {error}")
+
+    def _open(self, each: Submission, button: str) -> None:
+        """Open the panel of a row's jobs, or that of the runs of its cell."""
+        # A static list needs no widgets.
+        from lakeshore.notebook.recent.opened import open_comparison, open_panel
+
+        if button == "open":
+            panel, view = open_panel(self._plane, each)
+        else:
+            runs = runs_of_cell(self._feed.plane, each.rows[0]["id"])
+            if runs is None or len(runs.ids) == 1:
+                self._report(each.key, ONLY_RUN)
+                return
+            panel, view = open_comparison(self._plane, runs)
+        self._later(partial(self._add_panel, each.key, panel, Opened(view, button)))
 
     def _confirm(self, each: Submission, at: float) -> None:
         """Cancel on the second click, because an accidental click could discard hours of work."""
@@ -165,9 +179,9 @@ class Screen:
             self._feed.confirming = ""
             self._cancels.append(each)
 
-    def _add_panel(self, key: str, panel: Panel, view: Any) -> None:
+    def _add_panel(self, key: str, panel: Panel, opened: Opened) -> None:
         self._close_panel(key)
-        self._panels[key], self._feed.opened[key] = panel, view
+        self._panels[key], self._feed.opened[key] = panel, opened
 
     def _close_panel(self, key: str) -> None:
         if (panel := self._panels.pop(key, None)) is not None:

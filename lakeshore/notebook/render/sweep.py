@@ -17,10 +17,13 @@ from lakeshore.charts.picture import key_html
 from lakeshore.charts.plot import plot_html
 from lakeshore.metrics.names import Goal, quantity
 from lakeshore.metrics.numbers import is_number
+from lakeshore.notebook.render.code_changes import changes_html, changes_text
 from lakeshore.notebook.render.fields import LEFT
 from lakeshore.notebook.render.panel import PANEL, STYLE, counts_html, notes_html, state_html
 from lakeshore.notebook.render.text import TEXT_BYTES, counts_text, fitted
 from lakeshore.notebook.render.values import clip
+from lakeshore.operations.best_values import Extremes
+from lakeshore.operations.code_changes import CodeChange, code_changes
 from lakeshore.operations.ranking import Column, Ranking, sorted_rows
 from lakeshore.operations.sweep import SweepJob
 from lakeshore.states import TERMINAL, State
@@ -78,6 +81,10 @@ class SweepState:
         The current page, starting at 0.
     chosen : str
         The metric that the user last chose or sorted by, or ``""``.
+    rank : str or None
+        Unless a column is sorted, put the best job first by its ``"last"`` or its ``"best"`` value.
+    extremes : mapping
+        The curves that have the best values. They are read only while those rank the jobs.
     """
 
     name: str | None = None
@@ -87,11 +94,25 @@ class SweepState:
     is_descending: bool = False
     page: int = 0
     chosen: str = ""
+    rank: str | None = None
+    extremes: Extremes = field(default_factory=dict)
+
+    def ranking(self) -> Ranking:
+        """Return the ranking that the user has chosen."""
+        return Ranking(self.jobs, self.chosen, self.extremes if self.rank == "best" else None)
+
+    def switch_rank(self) -> None:
+        """Rank by the best values instead of the last ones, or the other way round."""
+        self.rank = "last" if self.rank == "best" else "best"
+        self.sort = ""
+        self.page = 0
 
     def sort_by(self, key: str) -> None:
         """Sort by a column, or reverse the order if already sorted by it. A metric starts with its best."""
-        ranking = Ranking(self.jobs)
+        ranking = self.ranking()
         metric = next((column.title for column in ranking.metrics.values() if column.key == key), "")
+        if key.startswith("best:"):
+            metric = ranking.metric
         if key == self.sort:
             self.is_descending = not self.is_descending
         else:
@@ -116,6 +137,8 @@ class Parts(NamedTuple):
     rows: str
     page: tuple[int, int, int]
     has_failed: bool
+    rank: str
+    code: str
 
 
 def live_parts(state: SweepState, now: float) -> Parts:
@@ -128,6 +151,7 @@ def live_parts(state: SweepState, now: float) -> Parts:
     if len(view.curves) > 1:
         choices = ([(clip(key, 60), key) for key in view.curves], view.plotted[0])
     start = f'<div class="{PANEL} lk-live"'
+    code = changes_html(view.changes, view.names)
     return Parts(
         # With aria-live on, a screen reader would announce an update every second.
         head=f'{start} role="status" aria-live="off">{_head(view)}</div>',
@@ -138,6 +162,8 @@ def live_parts(state: SweepState, now: float) -> Parts:
         rows=f"{start}>{_table(view, jobs, roles=True)}</div>",
         page=(first + 1, first + len(jobs), len(view.jobs)),
         has_failed=view.counts[State.FAILED] > 0,
+        rank=view.rank,
+        code=f"{start}>{code}</div>" if code else "",
     )
 
 
@@ -149,6 +175,7 @@ def sweep_record(state: SweepState, now: float) -> str:
         jobs = view.jobs[: max(5, round(PAGE * share))]
         more = len(view.jobs) - len(jobs)
         rest = f"<div>and {more} more; get all with <code>%lakeshore table</code></div>" if more else ""
+        rest += changes_html(view.latest_changes(share), view.names)
         return (
             f'<style>{STYLE}</style><div class="{PANEL} lk-record" role="status">{_head(view)}'
             f'{_plot(view, jobs, view.plotted[:1])}<div class="lk-scroll" tabindex="0">'
@@ -174,6 +201,7 @@ def sweep_text(state: SweepState, now: float) -> str:
             lines.append("  ".join(["", *cells]).rstrip())
         if len(jobs) < len(view.jobs):
             lines.append(f"  and {len(view.jobs) - len(jobs)} more")
+        lines += changes_text(view.latest_changes(share), view.names)
         return "\n".join(lines)
 
     return fitted(text, TEXT_BYTES)
@@ -196,6 +224,10 @@ class View:
         The index of each job in submission order, by id.
     curves, plotted : list of str
         The metrics that have curves, and those of them that are plotted, starting with the main metric.
+    names : list of str
+        The name of each job in submission order, or its id if another job has the same name.
+    changes : list of CodeChange
+        What changed in the code of the jobs' cells.
     """
 
     def __init__(self, state: SweepState, now: float) -> None:
@@ -203,7 +235,7 @@ class View:
         self.places = {job.id: place for place, job in enumerate(state.jobs)}
         counter = Counter(job.state for job in state.jobs)
         self.counts = {str(each): counter[each] for each in State}
-        self.ranking = ranking = Ranking(state.jobs, state.chosen)
+        self.ranking = ranking = state.ranking()
         self.best = None if ranking.best is None else state.jobs[ranking.best]
         self._arguments = list(islice(ranking.arguments.values(), COLUMNS_SHOWN))
         self._omitted = {column.key: _common_words(column.values) for column in self._arguments}
@@ -211,7 +243,27 @@ class View:
         self.jobs = [state.jobs[place] for place in self._order()]
         self.curves = ranking.with_curves()
         self.plotted = _plotted(self.curves, ranking.metric)
+        n_named = Counter(job.title for job in state.jobs)
+        self.names = [clip(job.title, 60) if n_named[job.title] == 1 else job.id for job in state.jobs]
+        self.changes = code_changes(state.jobs)
         self.facts = self._facts()
+
+    @property
+    def rank(self) -> str:
+        """Which values rank the jobs, ``"last"`` or ``"best"``, or ``""`` if there is no such choice."""
+        if self.ranking.is_by_best:
+            return "best"
+        return "last" if self.ranking.goal and self.ranking.metric in self.curves else ""
+
+    def latest_changes(self, share: float) -> list[CodeChange]:
+        """Return the newest of the changes, for a record that has room for a `share` of them."""
+        return self.changes[len(self.changes) - int(len(self.changes) * share) :]
+
+    def label(self, job: SweepJob) -> str:
+        """Return the text that identifies a job's curve."""
+        name = self.names[self.places[job.id]]
+        call = self.call(job, is_brief=True)
+        return f"{name}: {call}" if call and name != job.id else call or name
 
     def call(self, job: SweepJob, *, is_brief: bool = False) -> str:
         """Return the arguments that distinguish a job. `is_brief` shortens ``config.lr`` to ``lr``."""
@@ -233,11 +285,11 @@ class View:
     def _columns(self, now: float) -> list[PanelColumn]:
         jobs = self.state.jobs
         columns = [PanelColumn("state", "state", [_urgency(job) for job in jobs], is_text=True)]
-        names = [job.name for job in jobs]
+        names = [job.title for job in jobs]
         if len(set(names)) > 1:
-            columns.append(PanelColumn("function", "function", names, is_text=True))
+            columns.append(PanelColumn("name", "name", names, is_text=True))
         columns += map(_panel_column, self._arguments)
-        columns += map(_panel_column, islice(self.ranking.metrics.values(), COLUMNS_SHOWN))
+        columns += map(_panel_column, islice(self.ranking.result_columns(), COLUMNS_SHOWN))
         columns.append(PanelColumn("time", "time", [job.seconds(now) for job in jobs]))
         peaks = [_peak(job) for job in jobs]
         if any(peaks):
@@ -252,6 +304,8 @@ class View:
         for column in self.columns:
             if column.key == self.state.sort:
                 return sorted_rows(column.values, is_descending=self.state.is_descending)
+        if self.state.rank is not None:
+            return self.ranking.best_first()
         if len(jobs) <= PAGE:
             return list(range(len(jobs)))
 
@@ -275,13 +329,18 @@ class View:
         shared = [f"{name}={text}" for name, text in texts.items() if text]
         if shared:
             facts.append(clip(f"all with {', '.join(shared)}", 300))
-        if self.best is not None:
-            metric = self.ranking.metric
-            fact = f"best {metric} {number(self.best.latest(metric))}"
+        if self.best is not None and self.ranking.deciding is not None:
+            value = self.ranking.deciding.values[self.places[self.best.id]]
+            fact = f"best {self.ranking.metric} {number(value)}"
+            if self.ranking.is_by_best:
+                fact += " at any step"
             call = self.call(self.best)
             if call:
                 fact += f" with {call}"
             facts.append(clip(fact, 300))
+        n_unread = sum(job.id not in self.state.extremes for job in self.state.jobs)
+        if self.ranking.is_by_best and n_unread:
+            facts.append(f"the ranking lacks {n_unread} jobs whose curves have not been read yet")
         errors = Counter(_error(job) for job in self.state.jobs if job.state == State.FAILED)
         for error, n in errors.most_common(1):  # the notes column may be scrolled out of view
             facts.append(f"{n} failed with {error}")
@@ -349,7 +408,7 @@ def _plotted(curves: Sequence[str], first: str) -> list[str]:
 
 def _plot(view: View, jobs: Sequence[SweepJob], keys: Sequence[str]) -> str:
     styles = _styles(view, jobs)
-    labels = {job.id: view.call(job, is_brief=True) or job.id for job in jobs if job.id in styles}
+    labels = {job.id: view.label(job) for job in jobs if job.id in styles}
     plots = ""
     for key in keys:
         curves = [
@@ -415,7 +474,7 @@ def _texts(view: View, jobs: Sequence[SweepJob]) -> list[list[str]]:
             texts = ["" if peak is None else size(peak) for peak in values]
         elif column.key == "notes":
             texts = [_note(job) for job in jobs]
-        elif column.key.startswith("metric:") and not column.is_text:
+        elif column.key.startswith(("metric:", "best:")) and not column.is_text:
             texts, _ = column_texts(values)
         else:
             texts = [view.text_of(column.key, value) for value in values]

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import json
+from dataclasses import replace
 from typing import Any, Final
 
 from lakeshore import wire
 from lakeshore.errors import DispatchError, UnknownInvocation
 from lakeshore.planes.contract import MOST_TAGS, JobRow
+from lakeshore.planes.renaming import name_tag
 from lakeshore.planes.search import Search
 from lakeshore.planes.store.base import StoreBase
 from lakeshore.planes.store.engine import Row, Transaction
@@ -97,7 +99,9 @@ class ListStore(StoreBase):
             first = 0 if search.since is None else _first_from(tx, search.since)
             past = ALL if search.until is None else _first_from(tx, search.until)
             params.update(first=first, before=min(past, end))
-            return _search(tx, search, params) if search.tags or search.traces else _list(tx, params)
+            if not (search.tags or search.traces):
+                return _list(tx, params)
+            return _with_renamed(tx, search, params, _search(tx, search, params))
 
         rows = [self._job_row(row) for row in self._read(work)]
         for row in rows:
@@ -133,6 +137,16 @@ def _list(tx: Transaction, params: dict[str, Any]) -> list[Row]:
         return rows
     queues = [queue] if queue is not None else [row.queue for row in tx.rows("queues_of", params)]
     return tx.rows("list_rare", {**params, "queues": json.dumps(queues)})
+
+
+def _with_renamed(tx: Transaction, search: Search, params: dict[str, Any], found: list[Row]) -> list[Row]:
+    """Add the jobs that were renamed to the name of a search. Their envelopes have no trace of it."""
+    tag = None if search.name is None or search.tags else name_tag(search.name)
+    if tag is None:
+        return found
+    renamed = _search(tx, replace(search, tags=(tag,)), params)
+    rows = {row.seq: row for row in (*found, *renamed)}
+    return [rows[seq] for seq in sorted(rows, reverse=True)[: params["limit"]]]
 
 
 def _search(tx: Transaction, search: Search, params: dict[str, Any]) -> list[Row]:

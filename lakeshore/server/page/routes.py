@@ -96,6 +96,7 @@ VIEW: Final = Fields(
     jobs=Field((str,), TEXT, default=""),
     compare=Field((str,), _IDS_SCHEMA, _check_ids, ""),
     sweep=_ID,
+    runs=_ID,
     **dict.fromkeys(ARRANGED, Field((str,), TEXT, default="")),
 )
 QUEUE_CHANGE: Final = Fields(name=name(), do=choice(("pause", "resume")))
@@ -213,7 +214,7 @@ class Page:
         plane = context.plane(ns)
         if query["job"]:
             name, content = "job.html", await context.read(job, plane, query["job"])
-        elif query["compare"] or query["sweep"]:
+        elif query["compare"] or query["sweep"] or query["runs"]:
             name, content = "compare.html", await context.read(comparison, plane, query)
         elif any(query[name] for name in ("jobs", "before", *SEARCHED)):
             name, content = "jobs.html", await context.read(jobs, plane, query)

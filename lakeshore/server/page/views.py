@@ -18,6 +18,7 @@ from lakeshore.operations.comparison import Arrangement
 from lakeshore.operations.find import stored_members
 from lakeshore.operations.members import Members
 from lakeshore.operations.metrics import status_of
+from lakeshore.operations.runs import runs_of_cell
 from lakeshore.operations.scores import metrics_text, progress_text, scores_of
 from lakeshore.operations.space import largest_table, space_text
 from lakeshore.operations.status import origin_of
@@ -46,7 +47,7 @@ SWEEP_JOBS: Final = 5000
 """The maximum number of jobs of a sweep that are compared."""
 SEARCHED: Final = ("find", "tag", "arg", "queue", "state", "since")
 """The fields of the search form."""
-ARRANGED: Final = ("metric", "by", "sort", "hide")
+ARRANGED: Final = ("metric", "by", "sort", "hide", "rank")
 """The fields that arrange a comparison."""
 AGES: Final = {"1h": "last hour", "1d": "last day", "7d": "last 7 days", "30d": "last 30 days"}
 _SEARCHED: Final = 5000
@@ -153,7 +154,7 @@ def job(plane: NamespaceStore, id: str) -> dict[str, Any]:
 
 
 def comparison(plane: NamespaceStore, query: Mapping[str, str]) -> dict[str, Any]:
-    """Return the content for a comparison of the listed jobs, or of the sweep that one job belongs to."""
+    """Return the content for a comparison of the listed jobs, or of one job's sweep or its cell's runs."""
     if query["sweep"]:
         row = _row_of(plane, query["sweep"])
         if (members := Members.of(listed_envelope(plane, row["id"]))) is None:
@@ -165,12 +166,20 @@ def comparison(plane: NamespaceStore, query: Mapping[str, str]) -> dict[str, Any
         ids = stored_members(plane, first, row["queue"]) if members.key else first.ids()
         title = f"Sweep of {members.name or 'several functions'}"
         title += f" (the first {SWEEP_JOBS:,} jobs)" if members.size > SWEEP_JOBS else ""
+    elif query["runs"]:
+        runs = runs_of_cell(plane, _row_of(plane, query["runs"])["id"])
+        if runs is None:
+            raise Refusal(
+                "not_found",
+                f"job {query['runs']!r} was not submitted by a cell. Select the jobs to compare.",
+            )
+        ids, title = runs.ids, runs.title
     else:
         ids = list(dict.fromkeys(query["compare"].split()))
         title = f"Comparison of {len(ids)} {plural(len(ids), 'job')}"
     hidden = frozenset(map(int, re.findall("[0-9]{1,6}", query["hide"])))
-    wanted = Arrangement(query["metric"], query["by"], query["sort"], hidden)
-    compared = plane.followed.compared(ids, wanted, is_sweep=bool(query["sweep"]))
+    wanted = Arrangement(query["metric"], query["by"], query["sort"], hidden, query["rank"])
+    compared = plane.followed.compared(ids, wanted)
     curves = compared.effects or list(compared.curves.values())
     return {
         "title": title,
@@ -181,7 +190,7 @@ def comparison(plane: NamespaceStore, query: Mapping[str, str]) -> dict[str, Any
         "key_html": key_html,
         "toggled": lambda number: " ".join(map(str, sorted(hidden ^ {number}))),
         "has_errors": any(run.error for run in compared.runs),
-        "arranged": {name: query[name] for name in ("compare", "sweep", *ARRANGED)},
+        "arranged": {name: query[name] for name in ("compare", "sweep", "runs", *ARRANGED)},
     }
 
 

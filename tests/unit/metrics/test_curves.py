@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from lakeshore import wire
-from lakeshore.metrics.numbers import MAX_KEYS, MAX_POINTS, Progress, add_numbers
+from lakeshore.metrics.numbers import EXACT_POINTS, MAX_KEYS, MAX_POINTS, Progress, add_numbers
 from lakeshore.metrics.recorder import Recorder
 from lakeshore.metrics.reports import Reported
 from lakeshore.metrics.thinning import thinned
@@ -43,22 +43,23 @@ def test_thinning_keeps_the_ends_and_the_extremes(curve, most):
     assert (len(finite) < len(curve)) == (len(kept_finite) < len(kept))
 
 
-@pytest.mark.parametrize("batch", [100, 10**9])
+@pytest.mark.slow
+@pytest.mark.parametrize("batch", [300, 10**9])
 def test_spikes_of_a_long_curve_reach_every_reader(batch):
     noise, recorder, reports = random.Random(0), Recorder(), []
-    spikes = {777: 9.0, 20_001: -7.0, 33_333: math.inf, 49_000: 5.0}
-    for step in range(50_000):
+    spikes = {777: 9.0, 20_001: -7.0, 133_333: math.inf, 149_000: 5.0}
+    for step in range(150_000):
         recorder.values({"loss": spikes.get(step, noise.random())}, "step", float(step), False)
         if step % batch == batch - 1:
             reports += recorder.take()
     reports += recorder.take(last=True)
-    assert sum(len(wire.pack(report)) for report in reports) < 250_000
+    assert sum(len(wire.pack(report)) for report in reports) < 16 * EXACT_POINTS + 150_000
     for is_coarse in (False, True):
         curve = reader_of(reports, is_coarse=is_coarse).curves["loss"]
         assert dict(zip(curve.places, curve.points)).items() >= spikes.items()
-        assert curve.places == sorted(curve.places) and (curve.places[0], curve.place) == (0, 49_999)
+        assert curve.places == sorted(curve.places) and (curve.places[0], curve.place) == (0, 149_999)
         assert len(curve.points) <= MAX_POINTS
-        assert max(b - a for a, b in zip(curve.places, curve.places[1:])) < (4000 if is_coarse else 600)
+        assert max(b - a for a, b in zip(curve.places, curve.places[1:])) < (12_000 if is_coarse else 1800)
 
 
 def test_a_short_curve_is_exact():

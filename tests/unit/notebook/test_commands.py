@@ -132,3 +132,15 @@ def test_sizes_of_two_words_and_names_that_are_units() -> None:
     assert submit("--max-size 10 GB gpu").max_size == 10 * 2**30
     assert submit("--timeout 5 h").queue == "h"
     assert commands.parse("wait", split("--timeout 5 h")).refs == ["h"]
+
+
+@pytest.mark.parametrize(("line", "queue"), [("", None), ("--fresh", None), ("--queue gpu --fresh", "gpu")])
+def test_a_cell_without_a_command_is_run(line: str, queue: str | None) -> None:
+    command, options = commands.parse_line(line, "x = 1", eval)
+    assert (command, options.queue) == ("run", queue)
+
+
+@pytest.mark.parametrize("line", ["gpu", "rnu gpu", "Run", "exec", "--fresh run", "--fresh gpu", "queues"])
+def test_another_first_word_is_not_taken_for_a_queue(line: str) -> None:
+    with pytest.raises(UsageError, match="%%lakeshore run"):
+        commands.parse_line(line, "x = 1", eval)

@@ -110,8 +110,7 @@ def test_question_mark_lists_all(nb: Notebook, ask: str) -> None:
         ("%lakeshore canel x", "Did you mean cancel"),
         ("%lakeshore submit gpu", "%%lakeshore submit"),
         ("%%lakeshore ls\nx = 1", " %lakeshore ls"),
-        ("%%lakeshore gpu\nx = 1", "%%lakeshore submit gpu"),
-        ("%%lakeshore\nx = 1", "submit"),
+        ("%%lakeshore gpu\nx = 1", "%%lakeshore run gpu"),
         ("%lakeshore ls --stat queued", "Did you mean --state"),
         ("%lakeshore ls --state lost", "queued"),
         ("%lakeshore worker", "start"),
@@ -143,7 +142,7 @@ def test_bare_is_status(nb: Notebook) -> None:
 
 
 def test_bare_says_what_to_do_next(nb: Notebook) -> None:
-    assert "%lakeshore worker start gpu" in repr(nb("%lakeshore"))
+    assert "%%lakeshore run" in repr(nb("%lakeshore"))
     nb("%%lakeshore submit 'my gpu' -q\n1 / 0")
     shown = repr(nb("%lakeshore"))
     assert shown.startswith("next     %lakeshore worker start 'my gpu'")
@@ -166,7 +165,7 @@ def test_a_semicolon_hides_the_value_of_a_line(nb: Notebook) -> None:
 
 
 def test_ls_returns_rows(nb: Notebook) -> None:
-    assert re.fullmatch("no jobs.* %%lakeshore submit QUEUE", repr(nb("%lakeshore ls")))
+    assert re.fullmatch("no jobs.* %%lakeshore run", repr(nb("%lakeshore ls")))
     for _ in range(3):
         nb(JOB)
     nb("%%lakeshore submit cpu -q\nimport math\nmath.pi")

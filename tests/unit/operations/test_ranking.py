@@ -40,7 +40,7 @@ def finished(queue, calls):
 def best_of(jobs, chosen=""):
     """Return the main metric and the best job's `n`, after checking that both front ends agree."""
     panel = View(SweepState("grid", jobs, chosen=chosen), time.time())
-    page = compare(jobs, {}, Arrangement(metric=chosen))
+    page = compare(jobs, Arrangement(metric=chosen))
     assert [each.key for each in panel.columns if ":" in each.key] == [each.key for each in page.columns]
     assert [each.row["id"] for each in page.runs if each.is_best] == ([panel.best.id] if panel.best else [])
     assert page.main_metric == panel.ranking.metric
@@ -86,7 +86,7 @@ def test_a_column_is_sorted_alike(queue):
     jobs = finished(queue, [thunk(trial, n, each) for n, each in enumerate(layers)])
     state = SweepState("grid", jobs)
     state.sort_by("argument:result")
-    page = compare(jobs, {}, Arrangement(sort="argument:result"))
+    page = compare(jobs, Arrangement(sort="argument:result"))
     expected = [jobs[n].id for n in (3, 1, 2, 0)]
     assert [job.id for job in View(state, 0.0).jobs] == [each.row["id"] for each in page.runs] == expected
 

@@ -13,7 +13,8 @@ from waiting import wait_until
 from lakeshore import Dispatch, SyncQueue, run, thunk, wire
 from lakeshore.errors import NotSupported, UnknownInvocation
 from lakeshore.operations import sweep
-from lakeshore.operations.sweep import Sweep, table
+from lakeshore.operations.sweep import Sweep
+from lakeshore.operations.tables import table
 from lakeshore.planes.base import Newest, newest_of_each
 from lakeshore.states import TERMINAL
 from lakeshore.worker.loop import Worker

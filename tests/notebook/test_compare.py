@@ -1,0 +1,89 @@
+"""The runs of a cell in real kernels: comparing, renaming, ranking and exporting them."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from tests.running import project
+
+TRAIN = """%%lakeshore
+for epoch in range(5):
+    val_loss = {formula}
+    print(f"epoch {{epoch}} val_loss={{val_loss:.3f}}")
+"""
+DIPS = TRAIN.format(formula="abs(1 - lr * epoch)")
+EDITED = TRAIN.format(formula="abs(1 - lr * epoch) + 0.25")
+
+
+@pytest.fixture
+def start(tmp_path):
+    with project(tmp_path) as start:
+        yield start
+
+
+def command_line(kernel, *words):
+    env = {**os.environ, "LAKESHORE_HOME": str(kernel.home)}
+    command = [sys.executable, "-m", "lakeshore.cli", *words]
+    return subprocess.run(command, env=env, cwd=kernel.folder, capture_output=True, text=True)
+
+
+@pytest.mark.quick
+def test_the_runs_of_an_edited_cell(start):
+    k = start()
+    assert "%%lakeshore run" in k.run("%lakeshore compare").text
+    k.ok("ids = []")
+    for lr, cell in ((0.125, DIPS), (0.5, DIPS), (0.125, EDITED)):
+        k.ok(f"lr = {lr}", cell, "ids.append(_lakeshore)")
+        k.ok(f"%%lakeshore run\nreport = 'checked ' + str({lr})")
+    k.ok("dip = ids[1]", "%lakeshore rename dip 'fast, unstable'")
+
+    text = k.run("runs = %lakeshore compare --text").text
+    assert k.ok("runs == ids") == "True"
+    assert "best val_loss 0.5 with lr=0.125" in text and "fast, unstable" in text
+    assert "-     val_loss = abs(1 - lr * epoch)\n" in text
+    assert "+     val_loss = abs(1 - lr * epoch) + 0.25" in text
+    text = k.run("%lakeshore compare 'fast, unstable' --text --rank best -n 2").text
+    assert "best val_loss 0 at any step with lr=0.5" in text and "--limit 3" in text
+
+    k.ok("best = %lakeshore table runs --rank best", "last = %lakeshore table runs --rank last")
+    assert (
+        k.ok("best[['lr', 'best_val_loss']].values.tolist()") == "[[0.5, 0.0], [0.125, 0.5], [0.125, 0.75]]"
+    )
+    assert k.ok("last.val_loss.tolist(), last['name'].iloc[-1]") == "([0.5, 0.75, 1.0], 'fast, unstable')"
+    assert "Did you mean val_loss?" in k.run("%lakeshore table runs --metric val_los").text
+    k.ok("curves = %lakeshore curves runs")
+    assert k.ok("list(curves), len(curves)") == "(['id', 'epoch', 'val_loss'], 15)"
+    assert k.ok("curves[curves.id == dip].val_loss.tolist()") == "[1.0, 0.5, 0.0, 0.5, 1.0]"
+    assert "fast, unstable" in k.run("%lakeshore ls").text
+
+
+def test_a_generated_name_stays_in_its_notebook(start, tmp_path):
+    cats, dogs = (start(JPY_SESSION_NAME=str(tmp_path / f"{name}.ipynb")) for name in ("cats", "dogs"))
+    cats.ok("%%lakeshore run\nmodel = 'cats'")
+    dogs.ok("%%lakeshore run\nmodel = 'dogs'", "%%lakeshore run\nmodel = 'more dogs'")
+
+    assert cats.ok("model = None", "%lakeshore load cell-2", "model") == "'cats'"
+    assert cats.ok("t = %lakeshore table cell-2", "list(t.index) == [_lakeshore]") == "True"
+    for command in (
+        "load",
+        "table",
+        "curves",
+        "compare",
+        "logs",
+        "stream",
+        "cancel",
+        "delete",
+        "tag",
+        "wait",
+    ):
+        seen = cats.run(f"%lakeshore {command} cell-3")
+        assert seen.error == "UnknownInvocation" and "dogs.ipynb" in seen.text, command
+    refused = command_line(cats, "cancel", "cell-2")
+    assert refused.returncode and "cats.ipynb" in refused.stderr
+
+    assert command_line(cats, "rename", "cell-3", "shared").returncode == 0
+    assert cats.ok("%lakeshore load shared", "model") == "'more dogs'"
