@@ -86,6 +86,11 @@ class JobMetrics:
         """If the job last reported that it is waiting for disk space, that sentence."""
         return self._reported.waiting
 
+    @property
+    def hint(self) -> str | None:
+        """If the job prints numbers but has no curve, why that is and what to change."""
+        return None if self._yielded else self._reported.hint
+
     def poll(self, seconds: float = math.inf) -> bool:
         """Read whatever is new for about `seconds` at most, and return whether there was anything."""
         row = self._plane.get(self._id)
