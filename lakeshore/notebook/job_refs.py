@@ -152,10 +152,15 @@ def ids_in(value: object) -> Iterator[str]:
 
 
 def listed(value: object) -> object:
-    """Return the ids in a DataFrame from `%lakeshore table` as a list, and any other value unchanged."""
+    """Return the ids in a DataFrame from `%lakeshore table` as a list, or the id of one of its rows.
+
+    Any other value is returned unchanged.
+    """
     index: Any = getattr(value, "index", None)
     if getattr(index, "name", None) == "id":
         return list(index)
+    if hasattr(index, "name") and "state" in index and isinstance(getattr(value, "name", None), str):
+        return getattr(value, "name", None)
     return value
 
 

@@ -79,5 +79,5 @@ def _runs(anchor: Sender, same: Sequence[Sender], limit: int) -> Runs:
     submissions = dict.fromkeys(each.submission for each in (anchor, *same))
     kept = set(islice(submissions, limit))
     ids = [each.id for each in reversed(same) if each.submission in kept]
-    title = one_line(anchor.origin.title("Runs of the cell"), 80)
+    title = one_line(anchor.origin.title("Runs of the cell").removesuffix(":"), 80)
     return Runs(ids, title, len(kept), len(submissions) - len(kept))

@@ -54,6 +54,8 @@ def test_the_runs_of_an_edited_cell(start):
         k.ok("best[['lr', 'best_val_loss']].values.tolist()") == "[[0.5, 0.0], [0.125, 0.5], [0.125, 0.75]]"
     )
     assert k.ok("last.val_loss.tolist(), last['name'].iloc[-1]") == "([0.5, 0.75, 1.0], 'fast, unstable')"
+    k.ok("row = best.iloc[0]", "val_loss = None", "%lakeshore load row")
+    assert k.ok("val_loss") == "1.0"
     assert "Did you mean val_loss?" in k.run("%lakeshore table runs --metric val_los").text
     k.ok("curves = %lakeshore curves runs")
     assert k.ok("list(curves), len(curves)") == "(['id', 'epoch', 'val_loss'], 15)"

@@ -24,6 +24,7 @@ _CSS = (
     ".lakeshore-line>:first-child{flex:1 1 0;min-width:0;margin:0}"
     ".lakeshore-line>.lakeshore-buttons{flex:0 0 auto;min-width:206px;gap:6px;overflow:visible}"
     ".lakeshore-line>.lakeshore-buttons button{min-width:58px}"
+    ".lakeshore-line>.lakeshore-buttons button:nth-child(2){min-width:78px}"
     ".lakeshore-entry>:not(.lakeshore-line){margin-top:6px!important}"
     ".jp-OutputArea-output .lakeshore-entry>.lakeshore-view{margin-right:0!important}"
     "@container (max-width:560px){.lakeshore-line{flex-flow:column;align-items:stretch}"

@@ -31,7 +31,8 @@ _CSS = (
     ".lakeshore-grid>button.lakeshore-text{text-align:left}"
     ".lakeshore-grid>button:hover{text-decoration:underline}"
     ".lakeshore-grid>button:focus-visible{outline-offset:-2px}"
-    ".lakeshore-pages{align-items:center;gap:6px}.lakeshore-pages .widget-label{font-size:12px}"
+    ".lakeshore-pages{align-items:center;gap:6px;overflow:visible}"
+    ".lakeshore-pages .widget-label{font-size:12px}"
     # The arrow is placed in the padding, so that column widths do not change.
     ".lakeshore-grid>button:is(.lakeshore-up,.lakeshore-down)::after{position:absolute;margin-left:2px}"
     ".lakeshore-up::after{content:'\\2191'}.lakeshore-down::after{content:'\\2193'}"

@@ -231,3 +231,19 @@ def test_a_comparison_keeps_a_spike_and_shows_the_lines_that_differ(served: Serv
     text = view(served, f"compare={'+'.join(ids)}")
     assert "from 1 to 50" in text
     assert column(text, "differing lines") == ["lr = 0.1", "lr = 0.2"]
+
+
+def test_the_runs_of_a_cell_are_ranked_renamed_and_their_changes_shown(served: Served) -> None:
+    def ran(cell_id: str, code: str, *values: float) -> str:
+        origin = {"source": f"%%lakeshore run\nprepare()\n{code}", "cell_id": cell_id}
+        return plant(served, {}, losses(*values), cfg={"origin": origin})
+
+    first = ran("a", "train()", 3.0, 1.0, 2.5)
+    ran("b", "train()", 0.1, 0.1)
+    ran("a", f"train()  # {EVIL}", 3.0, 2.5, 2.0)
+    assert column(view(served, f"runs={first}"), "Job") == ["fit #2 best", "fit #1"]
+    SyncQueue("gpu", dispatch=served.plane).rename(first, "baseline")
+    text = view(served, f"runs={first}&rank=best")
+    assert column(text, "Job") == ["baseline #1 best", "fit #2"]
+    assert column(text, "best loss") == ["1", "2"]
+    assert '<span class="removed">- train()</span>' in text and "<script>x" not in text
