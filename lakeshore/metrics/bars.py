@@ -16,6 +16,7 @@ _KERAS: Final = re.compile(
     r" *(\d{1,18})/(\d{1,18}|Unknown) (?:━+ |\[[=>.]+\] )?(?:- )?(?:ETA: )?(\d+s|\d+(?::\d\d){1,2})"
     r"(?: -)?(?: \d+[mu]?s/\w+)?(?: - (.*))? *$"
 )
+_KERAS_TIME: Final = re.compile(r" - \d+s - ")
 _PROGRESS: Final = re.compile(r"<progress\b([^<>]*)>([^<]*</progress>[^<]*)?")
 _ATTRIBUTE: Final = re.compile(r"\b(value|max)=['\"]?(\d{1,18})")
 _HTML_LEFT: Final = re.compile(r"(?:<|&lt;) ?(\d+(?::\d\d){1,2})")
@@ -77,6 +78,8 @@ def keras_bar(line: str) -> Bar | None:
     if found is None:
         return None
     done, total, time, postfix = found.groups("")
+    # An update may not have overwritten all of the previous one.
+    postfix = _KERAS_TIME.split(postfix)[-1].partition("- ETA")[0]
     if total in ("Unknown", "0"):  # Keras then shows the elapsed time instead of the remaining time
         return Bar(float(done), None, postfix=postfix)
     return Bar(float(done), float(total), _seconds(time), postfix=postfix)

@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, fields
 from functools import lru_cache
 from itertools import pairwise
-from operator import attrgetter
 from typing import Any, Final, NamedTuple, NotRequired, TypedDict
 
 from lakeshore.metrics.advance import Advance, AdvanceState
@@ -35,7 +34,8 @@ _LEAST_UNNAMED: Final = 3
 """The number of lines in which an unnamed number must rise before it counts as their counter."""
 _MOST_BETWEEN_ROWS: Final = 20
 """A printed table has ended after this many other lines."""
-_SPLIT_OF: Final = attrgetter("split")
+_KERAS_SUMMARY: Final = re.compile(r" - \d+s - ")
+"""Matches the line for each epoch that Keras 2 prints instead of a bar."""
 
 _Point = tuple[float, str, float]
 """A value, an axis and a step."""
@@ -83,6 +83,8 @@ class _Stream:
         The Keras bar that completed that epoch.
     drawn : set
         The keys, values and steps in the latest Keras bar, which may be drawn again.
+    has_summaries : bool
+        Whether Keras prints a line for each epoch. Its bars are then about the validation data.
     moves : int
         How often the counter has changed.
     headers, n_since_row
@@ -98,6 +100,7 @@ class _Stream:
     epoch: float | None = None
     last_of_epoch: Bar | None = None
     drawn: set[tuple[str, str, float]] = field(default_factory=set)
+    has_summaries: bool = False
     moves: int = 0
     headers: Sequence[Sequence[str]] = ()
     n_since_row: int = 0
@@ -223,6 +226,11 @@ class Capture:
                 self._keras(stream, bar)
                 return
 
+        if stream.epoch is not None and not stream.has_summaries and _KERAS_SUMMARY.match(line):
+            stream.has_summaries = True
+            for key, _, _ in stream.drawn:
+                self._curves.clear(key)
+
         layout, numbers = read_line(line)
         if stream.headers or layout.headers:
             layout, numbers = _in_table(stream, line, layout, numbers)
@@ -291,8 +299,7 @@ class Capture:
         label = layout.label
         if layout.settings and not label:
             label = self._runs.label(settings_label(layout.settings, numbers), epoch or 0.0, step)
-        if label or self._labels.has_any or any(map(_SPLIT_OF, pairs)):
-            pairs = self._labels.pairs_of(label, pairs)
+        pairs = self._labels.pairs_of(label, pairs)
         if not layout.is_doubtful:
             self._curves.add_line(pairs, numbers, axis, step, total or 0.0)
             return
@@ -319,7 +326,7 @@ class Capture:
         for pair in layout.pairs:
             if not (pair.is_sure or stream.axis) and is_setting(pair.key):
                 continue  # a learning rate is a metric only within a training
-            verdict = stream.subjects.judge(f"{label} {pair.split} {pair.key}", settings, stream.moves)
+            verdict = stream.subjects.judge(f"{label} {pair.context} {pair.key}", settings, stream.moves)
             if verdict.first_label and not label:
                 self._labels.name_first(pair.key, verdict.first_label)
             for labelled in self._labels.pairs_of(label or verdict.label, (pair,)):
@@ -390,7 +397,7 @@ class Capture:
 
     def _keras(self, stream: _Stream, bar: Bar) -> None:
         self.advance.bar(bar)
-        if bar.total is None:
+        if bar.total is None or stream.has_summaries:
             return
         is_complete = bar.done >= bar.total
         prefix = ""

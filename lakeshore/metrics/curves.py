@@ -23,6 +23,7 @@ _PIECE_POINTS: Final = 16_384
 """The maximum number of points in a piece, which must fit into one frame."""
 _MOST_REPEATS: Final = 3
 """A counter that is the same for this many first values is not the axis of their curve."""
+_MOST_CONCURRENT: Final = 16
 _NEW_EPOCH, _NEW_RUN = "epoch", "run"
 
 
@@ -196,7 +197,7 @@ class Curves:
         curve = self._curves.get(key)
         if curve is not None and not curve.is_exact and self.breaks.get(key) == _NEW_RUN:
             if curve.count == 1:  # the results of different runs do not form a curve
-                self._curves[key] = _Curve(Metric(key, axis=curve.written.axis))
+                self.clear(key)
             elif not curve.written.axis:
                 curve.offset = -curve.count
         self.add(key, value, axis, step)
@@ -223,10 +224,9 @@ class Curves:
         self.has_news = True
         key = curve.written.key
         since = self.breaks.pop(key, "")
-        if not axis:
+        if not axis or (axis == "trial" and _is_overtaken(step, curve)):
             step = curve.step
-        is_overtaken = axis == "trial" and step != 0  # concurrent trials finish in any order
-        is_back = step < curve.step and curve.count > 0 and not is_overtaken
+        is_back = step < curve.step and curve.count > 0
         is_next_epoch = since == _NEW_EPOCH and axis != "epoch" and key not in self.long_counters
         if is_back and not is_next_epoch and since != _NEW_RUN:
             self.begin_run()
@@ -247,8 +247,14 @@ class Curves:
                 self.long_counters.add(key)
         curve.step = step
         curve.put(step + curve.offset, value)
-        if curve.count == _MOST_REPEATS and not may_repeat:
+        if curve.count == _MOST_REPEATS and not may_repeat and axis != "trial":
             self._renumber_if_stuck(curve)
+
+    def clear(self, key: str) -> None:
+        """Make the next value of a printed curve replace its points."""
+        curve = self._curves.get(key)
+        if curve is not None and not curve.is_exact:
+            self._curves[key] = _Curve(Metric(key, axis=curve.written.axis))
 
     def rename(self, key: str, new: str) -> None:
         """Give a printed curve another key, if it exists."""
@@ -353,6 +359,16 @@ class Curves:
         self._curves = restored
         self.is_logged = is_logged
         self.has_news = True
+
+
+def _is_overtaken(trial: float, curve: _Curve) -> bool:
+    """Return whether a trial has finished late, as concurrent ones do, instead of beginning another study."""
+    if trial >= curve.step:
+        return False
+    firsts = curve.written.places or curve.waiting
+    is_first_again = trial == 0 and firsts[:1] == [0]
+    is_far_back = 4 * trial < curve.step and curve.step - trial > _MOST_CONCURRENT
+    return not (is_first_again or is_far_back)
 
 
 def _curve_at(key: str, metric: Metric, position: _Position) -> _Curve:

@@ -13,51 +13,54 @@ from lakeshore.metrics.numbers import LONGEST_KEY
 _MOST_LABELS: Final = 8
 _MOST_KEYS: Final = 1024
 
+_Pairs = tuple[Pair, ...]
+
 
 class Labels:
     """The labels that each key has had. A label becomes a part of a key only once there is a second one.
 
     A label is either words, which give a key such as ``cnn_loss``, or settings, which give ``loss (lr=0.1)``.
-
-    Attributes
-    ----------
-    has_any : bool
-        Whether any line has had a label. Until then, lines without one need not be passed.
     """
 
     def __init__(self, curves: Curves, rename: Callable[[str, str], None]) -> None:
         self._curves = curves
         self._rename = rename
-        self.has_any = False
         self._labels: dict[str, list[str]] = {}
+        self._known: dict[tuple[str, _Pairs], _Pairs] = {}  # results of `pairs_of` that are still valid
 
-    def state(self) -> dict[str, list[str]] | None:
-        """Return the labels of each key, or None if no line has had one."""
-        if not self.has_any:
-            return None
+    def state(self) -> dict[str, list[str]]:
+        """Return the labels of each key."""
         return {key: list(labels) for key, labels in self._labels.items()}
 
     def restore(self, state: dict[str, list[str]] | None) -> None:
-        """Continue from the `state` of an earlier attempt."""
-        self.has_any = state is not None
+        """Continue from the `state` of an earlier attempt. Earlier releases stored None for no labels."""
         self._labels = state or {}
 
-    def pairs_of(self, label: str, pairs: tuple[Pair, ...]) -> tuple[Pair, ...]:
+    def pairs_of(self, label: str, pairs: _Pairs) -> _Pairs:
         """Return the pairs of a line with their final keys. A key that has too many labels is left out."""
-        self.has_any = True
+        known = self._known.get((label, pairs))
+        if known is not None:
+            return known
         labelled = []
         for pair in pairs:
-            key = self._key_of("_".join(filter(None, (label, pair.split))), pair.key)
+            key = self._key_of("_".join(filter(None, (label, pair.context))), pair.key)
             if key == pair.key:  # the usual case, which needs no copy
                 labelled.append(pair)
             elif key:
                 labelled.append(pair._replace(key=key))
-        return tuple(labelled)
+        return self._remember(label, pairs, tuple(labelled))
+
+    def _remember(self, label: str, pairs: _Pairs, labelled: _Pairs) -> _Pairs:
+        if len(self._known) >= _MOST_KEYS:
+            self._known.clear()
+        self._known[label, pairs] = labelled
+        return labelled
 
     def name_first(self, key: str, label: str) -> None:
         """Give a label to the values of a key that has had none so far."""
         if self._labels.get(key, [""]) == [""]:
             self._labels[key] = [label]
+            self._known.clear()
 
     def _key_of(self, label: str, key: str) -> str:
         labels = self._labels.get(key)
@@ -73,6 +76,7 @@ class Labels:
             if len(labels) == 1:  # the curve of the first label has had the plain key until now
                 self._rename(key, _joined(labels[0], key))
             labels.append(label)
+            self._known.clear()
         return key if len(labels) == 1 else _joined(label, key)
 
 

@@ -22,6 +22,7 @@ from lakeshore.metrics.names import (
     is_measure,
     is_never_metric,
     is_score,
+    is_setting,
     key_of,
     split_in,
     with_split,
@@ -45,7 +46,7 @@ _CUE: Final = re.compile(
     rb"|^0+[,:]?[ \t][-0nt]"
 )
 """Matches the shape of a named number, a bare counter, a name that ends in a digit, and unnamed numbers."""
-_ID: Final = re.compile(r"(?<![\w.])(?=[a-f-]*\d)(?=[\de-]*[a-df])[\da-f-]{8,}(?!\w)")
+_ID: Final = re.compile(r"(?<![\w.])(?=[a-f-]{0,40}\d)(?=[\de-]{0,40}[a-df])[\da-f-]{8,}(?!\w)")
 _NOISE: Final = re.compile(
     r"Warning\b|\b(?:WARN|WARNING|ERROR|CRITICAL|FATAL)\b|\b(?i:warning):|\w(?:Error|Exception)\b|^\[[WEC] "
     r"|^[WEF]\d{4} |^\s*File [\"']|^\[LightGBM\]|━"
@@ -91,6 +92,7 @@ _BARE_COUNTERS: Final = re.compile(
     r"\[(?P<outer>\0)/(?P<outers>\0)\] ?\[ *(?P<inner>\0)/(?P<inners>\0)\]|"
     r"^\[(?P<iteration>\0)\]\t|^(?P<line>\0):\t|^\[(?P<epoch>\0), +(?P<batch>\0)\]"
     r"|(?:(?<=[Ll]oss at )|(?<=[Ll]oss value at ))(?P<at>\0)(?= ?[:=])"
+    r"|(?<![\w/-])(?:[iI]|it) ?[:=] {0,8}(?P<i>\0)(?![\w%])"
     r"|(?:^|[\[|]) *(?P<step>\0) */ *(?P<total>\0)(?=[\] :])"
 )
 _BARE_AXES: Final = {
@@ -99,6 +101,7 @@ _BARE_AXES: Final = {
     "epoch": "epoch",
     "batch": "step",
     "at": "step",
+    "i": "step",
 }
 """The axis of each bare counter without a total, as XGBoost, CatBoost and PyTorch's tutorial print them."""
 _WORD: Final = r"[^\W\d][\w/@^.\-]*(?:'s|\([A-Za-z]+\))?"
@@ -107,9 +110,10 @@ _NAME_CHARACTERS: Final = 120
 _UNIT: Final = re.compile(r"%| ?(ms|us|s|sec|min|h|[KMG]i?B)\b")
 _CONTINUES: Final = re.compile(r"[\w\0/+]|[.:,-][\0\d]|[.-]\w|[-/] ?\0| ?(?:-+>|→) ?\0")
 """Matches what follows a former value, or a part of a date, a time, a version, a fraction or a name."""
-_MORE_VALUES: Final = re.compile(r"(?:%? ?/ ?\0){1,4}")
+_MORE_VALUES: Final = re.compile(r"(?:%? ?/ ?\0){1,4}|%? ?\(\0%?\)")
+_FRACTION_DONE: Final = re.compile(r"% \(\0/\0\)")
 _PERCENTAGE: Final = re.compile(r"/\0 \((\0) ?%")
-_SPLIT: Final = re.compile(rf"(?<![\w/-])({'|'.join(SPLITS)})(?![\w/-]|'s)", re.IGNORECASE)
+_SPLIT: Final = re.compile(rf"(?<![\w/])(?<!\w-)({'|'.join(SPLITS)})(?![\w/-]|'s)", re.IGNORECASE)
 _SPLIT_REMARK: Final = rf"%? ?(?:[(\[]|on (?:the )?)(?:{'|'.join(SPLITS)})(?: set| data)?[)\]]?"
 _BETWEEN_SPLITS: Final = re.compile(rf"{_SPLIT_REMARK}(?:[ ,;/|]|and|vs)*", re.IGNORECASE)
 _NEXT_SPLIT: Final = re.compile(_SPLIT_REMARK, re.IGNORECASE)
@@ -127,6 +131,8 @@ _LAST_LABEL: Final = re.compile(
 _HEADING: Final = re.compile(r"[\s=*#-]*[A-Za-z]+(?: (?:results|metrics|set))?[\s:.=*#-]*", re.IGNORECASE)
 _SERIES_ROW: Final = re.compile(r"\S+(?: \S+)? {3,}\0\s*")
 """Matches a row of a printed pandas Series, whose names are usually those of a table's columns."""
+_GENERIC: Final = re.compile(r"(?:time|elapsed|duration|speed|min|max|mean|avg|std|total)(?:_[a-z]{1,3})?")
+"""Matches a name that means something else in each kind of line."""
 _MOST_WORDS: Final = 3
 _TRIAL: Final = re.compile(r"\bTrial (\0) finished with values?: (\[?\0(?:, \0)*)")
 _BEST_TRIAL: Final = re.compile(r"Best is trial \0 with value: (\0)")
@@ -144,15 +150,16 @@ class Pair(NamedTuple):
         Whether one value is enough to show that this is a metric. Otherwise it must also change.
     needs_decimals : bool
         Whether an integer is no evidence of a metric, as in ``Error: 404`` or ``Files: 3``.
-    split : str
-        The part of the data that the line names, if the key does not. It is added if another one appears.
+    context : str
+        For a name such as ``time``, the data or the first metric of its line. It becomes a part of the key
+        if the name also appears in another context.
     """
 
     key: str
     at: int
     is_sure: bool = True
     needs_decimals: bool = False
-    split: str = ""
+    context: str = ""
 
 
 class Layout(NamedTuple):
@@ -310,7 +317,7 @@ def _distinct(pairs: list[Pair]) -> tuple[Pair, ...]:
 
 def _unnamed_layout(template: str, unnamed: re.Match[str], counters: Layout) -> Layout:
     """Return the layout of a line such as those of ``print(epoch, loss)``."""
-    if "  " in template:  # aligned columns are data, such as a pandas Series
+    if "  " in template and "(" not in template:  # aligned columns are data, such as a pandas Series
         return counters if counters != NOTHING else NOTHING
     first = _position(template, unnamed.start("values"))
     n_values = unnamed["values"].count("\0")
@@ -355,7 +362,7 @@ def _label(template: str, text: str, first: Pair) -> str:
     if prefix:
         head = head[prefix.end() :]
     name = {*re.split(r"[\W_]+", first.key), first.key}
-    words = re.findall(r"(?<![\w~])[^\W\d]\w*", head.lower())
+    words = re.findall(r"(?<![\w~\0])[^\W\d]\w*", head.lower())
     words = [word for word in words if word not in name and not first.key.endswith(f"_{word}")]
     return _label_of(words)
 
@@ -480,8 +487,10 @@ def _pairs(template: str, text: str, *, is_counted: bool) -> list[Pair]:
     pairs = []
     for (at, pair), split in zip(found, splits, strict=True):
         key = with_split(split, pair.key) if split else pair.key
-        is_named = is_measure(key) or not SPLITS.keys().isdisjoint(re.split(r"[\W_]+", key))
-        pairs.append(pair._replace(key=key, at=_position(template, at), split="" if is_named else split))
+        context = ""
+        if not (is_score(key) or is_setting(key)) and SPLITS.keys().isdisjoint(re.split(r"[\W_]+", key)):
+            context = split or (pairs[0].key if pairs and _GENERIC.fullmatch(key) else "")
+        pairs.append(pair._replace(key=key, at=_position(template, at), context=context))
     return pairs
 
 
@@ -520,7 +529,7 @@ def _named_numbers(text: str, *, is_counted: bool) -> Iterator[tuple[int, Pair]]
         elif _CONTINUES.match(text, end):
             continue
         pair = None if name is None else _named(name, is_counted=is_counted)
-        if pair is None:
+        if pair is None or (_FRACTION_DONE.match(text, at + 1) and not is_score(pair.key)):
             continue
         key = f"{pair.key}_{unit[1].lower()}" if unit and unit[1] else pair.key
         previous = pair._replace(key=key, needs_decimals=pair.needs_decimals and not (unit or percentage))

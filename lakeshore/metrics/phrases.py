@@ -12,7 +12,7 @@ from lakeshore.metrics.names import SPLITS, is_score, key_of
 
 FILLER: Final = re.compile(
     r"a|after|an|and|are|at|batches|by|completed?|debug|done|ended|epochs|finished|for|from|has|in|info|is|it"
-    r"|of|on|reached|results?|set|stats|steps|summary|the|to|was|with|\w+/(?:s|sec|it|step|batch)",
+    r"|of|on|reached|results?|set|stats|steps|summary|the|to|vs|was|with|\w+/(?:s|sec|it|step|batch)",
     re.IGNORECASE,
 )
 _ANY_SPLIT: Final = "|".join(SPLITS)
@@ -35,7 +35,7 @@ _MARK: Final = re.compile(
     rf"|(?<=[\0%,|-]) +(?=\w+(?: set| data)? *(?:$|[,|/]|\0)))({_ANY_SPLIT})(?![\w/-]| ?[:=])",
     re.IGNORECASE,
 )
-_ALTERNATIVES: Final = re.compile(r"[^\W\d]\w*(?: ?/ ?[^\W\d]\w*)+")
+_ALTERNATIVES: Final = re.compile(r"\b[^\W\d]\w*(?:(?: ?/ ?[^\W\d]\w*)+|\([^\W\d]\w*\))")
 
 
 def without_phrases(text: str) -> str:
@@ -79,12 +79,16 @@ def shared_names(text: str, n_values: int) -> list[str]:
     """Return a name for each value after a text such as ``train/val loss: ``, or none if they are unclear."""
     clause = re.split(r"[,;|\0]", text)[-1]
     for found in _ALTERNATIVES.finditer(clause):
-        parts = [key_of(part) for part in found[0].split("/")]
+        parts = [key_of(part) for part in re.findall(r"\w+", found[0])]
         if len(parts) != n_values:
             continue
-        if all(map(is_score, parts)):
-            return parts
         others = re.findall(r"[^\W\d][\w@-]*", clause[: found.start()] + " " + clause[found.end() :])
-        if others and all(part in SPLITS for part in parts):
-            return [f"{part}_{key_of(others[-1])}" for part in parts]
+        others = [key_of(word) for word in others if not FILLER.fullmatch(word)]
+        if all(map(is_score, parts)):
+            qualifiers = [word for word in others if word not in SPLITS][-_MOST_QUALIFIERS:]
+            return ["_".join([*qualifiers, part]) for part in parts]
+        if not others or "/" not in found[0] or any(map(is_score, parts)):
+            continue
+        if is_score(others[-1]) or all(part in SPLITS for part in parts):
+            return [f"{part}_{others[-1]}" for part in parts]
     return []

@@ -97,15 +97,15 @@ class Subjects:
                 return Verdict()
             seen = self._seen[key] = _Seen()
         n_new = self._n_titles - seen.n_titles
-        lines = self._titles[-n_new:] if n_new else []
         is_next_step = moves != seen.moves
         first_label = ""
-        titles = [title for title in map(_title_of, lines) if title]
-        if titles:
+        if n_new:
+            lines = self._titles[-n_new:]
+            titles = [title for title in map(_title_of, lines) if title]
             if seen.shared is not None or not is_next_step:
                 first_label = _relabel(seen, titles)
-            seen.titles = titles
-        settings += "".join(map(_settings_in, lines))
+            seen.titles = titles or seen.titles
+            settings += "".join(map(_settings_in, lines))
         is_new_run = bool(settings and seen.settings) and settings != seen.settings and not is_next_step
         seen.settings = settings or seen.settings
         seen.n_titles = self._n_titles

@@ -17,7 +17,7 @@ _COUNT: Final = re.compile(r"(\d{1,15})(?:/(\d{1,15}))?")
 _VALUE: Final = re.compile(r"([-+]?(?:\d+\.?\d*|\.\d+)(?:[eE][-+]?\d+)?|nan|NaN|-?inf)(?: ?[%s])?")
 _MOST_COLUMNS: Final = 40
 _LABEL_COLUMNS: Final = frozenset({"data", "mode", "model", "name", "phase", "set", "split", "stage"})
-_FLAGS: Final = frozenset({"+", "*"})
+_REMARK: Final = re.compile(r"[+*]|\(.*\)")
 _FLAG_COLUMNS: Final = frozenset({"cp", "best", "saved"})
 """These columns have a flag in some rows and are blank in the others."""
 
@@ -58,7 +58,7 @@ def headers_in(line: str) -> tuple[tuple[str, ...], ...]:
 def read_row(headers: Sequence[Sequence[str]], line: str) -> Row | None:
     """Return the cells of a line, or None unless it has exactly one for each column of a header."""
     for gap in (_GAP, _WIDE_GAP):
-        cells = [cell for cell in gap.split(line.strip(_BORDERS)) if cell not in _FLAGS]
+        cells = [cell for cell in gap.split(line.strip(_BORDERS)) if not _REMARK.fullmatch(cell)]
         for keys in headers:
             if len(keys) == len(cells) and (row := _row(keys, cells)) is not None:
                 return row

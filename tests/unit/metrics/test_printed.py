@@ -66,6 +66,7 @@ def loop(*forms):
         ("{n} {a}", "value"),
         ("{n}00 tensor({a}, grad_fn=<MseLossBackward0>)", "value"),
         ("Epoch {n}: {a}", "value"),
+        ("epoch=1, i={n}00, loss={a}", "loss"),
     ],
 )
 def test_a_name_need_not_be_next_to_its_value(form, key):
@@ -84,6 +85,7 @@ def test_a_name_need_not_be_next_to_its_value(form, key):
         ["epoch {n} loss={a} (train)", "epoch {n} loss={b} (val)"],
         ["epoch {n} loss={a} [train]", "epoch {n} loss={b} [val]"],
         ["epoch {n} loss {a} on the train set", "epoch {n} loss {b} on the val set"],
+        ["[Epoch {n}-TRAIN] loss={a}", "[Epoch {n}-VAL] loss={b}"],
         ["epoch {n} loss={a} train", "epoch {n} loss={b} val"],
         ["epoch={n} loss={a} split=train", "epoch={n} loss={b} split=val"],
         ["{{'epoch': {n}, 'loss': {a}, 'phase': 'train'}}", "{{'epoch': {n}, 'loss': {b}, 'phase': 'val'}}"],
@@ -107,6 +109,7 @@ def test_an_unknown_name_is_kept_apart_by_the_data_of_its_line():
         ("epoch train_loss val_loss time", "{n} {a} {b} 00:12"),
         ("Epoch\tTrain Loss\tVal Loss", "{n}/3\t{a}\t{b}"),
         ("| Step | Train Loss | Val Loss |", "| {n} | {a} | {b} |"),
+        ("epoch train_loss val_loss", "{n} {a} {b} (00:12)"),
         ("epoch,train_loss,val_loss", "{n},{a},{b}"),
         ("epoch  train_loss  cp  val_loss", "{n}  \x1b[36m{a}\x1b[0m  +  {b}"),
     ],
@@ -115,6 +118,31 @@ def test_a_table_gives_a_curve_for_each_column(header, row):
     lines = [header, "-----  -----", *loop(row, "saved the model")]
     assert values(lines) == {"train_loss": A, "val_loss": B}
     assert places(lines)["val_loss"] == [1, 2, 3]
+
+
+@pytest.mark.parametrize(
+    ("forms", "expected"),
+    [
+        (["epoch {n} gen/disc loss: {a}/{b}"], {"gen_loss": A, "disc_loss": B}),
+        (["epoch {n} loss(acc): {a}({b}%)"], {"loss": A, "acc": B}),
+        (
+            ["epoch {n} loss={a} time={a}", "acc={b} time={b}"],
+            {"loss": A, "loss_time": A, "acc": B, "acc_time": B},
+        ),
+        (["Epoch {n}/3", "5/5 - 1s - loss: {a}   - ETA: 0s - loss: {b}"], {"loss": A}),
+        (
+            ["Epoch {n}/3", "2/2 [==] - 0s - loss: {b}", " - 9s - loss: {a} - val_loss: {b}"],
+            {"loss": A, "val_loss": B},
+        ),
+    ],
+)
+def test_numbers_that_share_a_name_are_kept_apart(forms, expected):
+    assert values(loop(*forms)) == expected
+
+
+def test_a_trial_that_finishes_late_does_not_begin_a_new_line():
+    lines = [f"trial {n} score={n}" for n in (1, 3, 2, 40, 1, 2)]
+    assert places(lines) == {"score": [1, 3, 3, 40, 1, 2]}
 
 
 def test_a_column_may_name_the_data():
@@ -133,6 +161,7 @@ def test_a_column_may_name_the_data():
         ["7 0.25", "2 0.5", "9 0.125", "3 0.75"],
         loop("Accuracy for class {n}: {a}"),
         loop("val loss improved: {b} -> {a}"),
+        loop("Copying files: {n}0% ({n}/10)"),
         loop("train/loss: {a}/{b}"),
     ],
 )
@@ -256,7 +285,7 @@ def test_the_state_of_an_earlier_release_is_restored():
     first.text("stdout", "epoch 4\n")
     state = first.state()
     del state["capture"]["runs"]
-    for name in ("moves", "headers", "n_since_row", "subjects"):
+    for name in ("has_summaries", "moves", "headers", "n_since_row", "subjects"):
         del state["capture"]["streams"]["stdout"][name]
     second.restore_state(state)
     second.text("stdout", "loss: 0.5\n")
