@@ -20,6 +20,7 @@ from lakeshore.cells.clues import clues_of
 from lakeshore.cells.devices import idle_gpu
 from lakeshore.cells.frames import frames_of
 from lakeshore.cells.hardware import hardware
+from lakeshore.cells.last_value import as_result
 from lakeshore.cells.lookups import LookupWatch
 from lakeshore.cells.module_use import ModuleUse
 from lakeshore.cells.opened import hdf5
@@ -59,7 +60,7 @@ from lakeshore.worker import os_process, output
 from lakeshore.worker.output import Sink
 
 
-def run_cell(parts: list[Any], *, cell: Cell) -> None:
+def run_cell(parts: list[Any], *, cell: Cell, result: str | None = None) -> Any:
     """Run a cell.
 
     Parameters
@@ -68,6 +69,9 @@ def run_cell(parts: list[Any], *, cell: Cell) -> None:
         The bytes of the parcel that contains the cell's variables and settings.
     cell : Cell
         The cell's code, its environment and the parcel's records.
+    result : str, optional
+        Under ``%%lakeshore submit``, the job returns the value of these variables, such as ``"x, y"``, or the
+        cell's last value if the string is empty. Earlier releases reject this argument.
     """
     sink = output.sink()
     if cell.get("format") not in FORMATS or sink is None:
@@ -88,6 +92,7 @@ def run_cell(parts: list[Any], *, cell: Cell) -> None:
             stay = Stay(residence.current, request, table, run.invocation_id or "", sink.content.open)
             notes += _load(shell, cell, Parcel.read(cell["records"], parts), stay, sink, snapshot)
             error = _execute(shell, cell, stay, sink, notes, snapshot)
+            value = None if error is not None or result is None else _result(shell, result)
     if "resident" not in cell:
         residence.current.forget_objects()
         residence.current.groups.clear()
@@ -98,6 +103,13 @@ def run_cell(parts: list[Any], *, cell: Cell) -> None:
     if error is not None:
         from_the_cell_on = error.__traceback__ and error.__traceback__.tb_next
         raise error.with_traceback(from_the_cell_on)
+    return value
+
+
+def _result(shell: JobShell, variables: str) -> Any:
+    if variables:
+        return as_result(eval(variables, shell.user_ns))  # noqa: S307 - a part of the cell
+    return as_result(shell.values[0], is_displayed=True) if shell.values else None
 
 
 def _is_beside_kernel(cell: Cell) -> bool:

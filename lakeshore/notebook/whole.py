@@ -20,10 +20,8 @@ from collections.abc import Awaitable, Callable, Mapping
 from types import CodeType, FunctionType
 from typing import Any
 
-from lakeshore import settings, wire
 from lakeshore.analysis.bytecode import is_function
-from lakeshore.context import run
-from lakeshore.errors import PackError
+from lakeshore.cells.last_value import as_result
 
 RESULT = "__lakeshore_result__"
 """The variable for the cell's last value, or in a generator the parameter that receives `settle`."""
@@ -121,39 +119,7 @@ async def _finish(coroutine: Awaitable[None], namespace: dict[str, Any]) -> Any:
 
 
 def settle(value: Any) -> Any:
-    """Convert a cell's last value to its result. A generator or coroutine is returned for the worker to run.
-
-    A value that the wire format cannot represent exactly, such as a fitted model, is pickled, and parts that
-    cannot be pickled are replaced by text. If nothing can be stored, the result is None, because hours of
-    work must not fail at the last step. The value is also displayed, unless the pickle's text is as good.
-    """
+    """Convert a cell's last value to its result. A generator or coroutine is left for the worker to run."""
     if inspect.isgenerator(value) or inspect.isasyncgen(value) or inspect.isawaitable(value):
         return value
-    try:
-        wire.pack_apart(value, limit=settings.payload_limit())
-        return value
-    except PackError as error:
-        refusal = error
-    # An estimator's HTML is unreadable without its stylesheet, so the panel shows its text.
-    is_rich = any(name.startswith("_repr_") for name in dir(type(value))) and not hasattr(value, "get_params")
-    if is_rich or refusal.too_large:
-        run.display(value)
-    if not refusal.too_large:
-        from lakeshore.functions.results import pickled, storable  # imported lazily, since few cells need it
-
-        try:
-            kept = pickled(value, lambda: True)
-            return value if kept.buffers else kept  # the worker decides whether to store buffers separately
-        except PackError as error:
-            refusal = error
-        with contextlib.suppress(Exception):  # the remainder may not load without the missing part
-            if type(rest := storable(value)) is not str:
-                sys.stderr.write(f"lakeshore: part of the cell's value was stored as text: {refusal}\n")
-                return rest
-        if not is_rich:
-            run.display(value)
-    sys.stderr.write(
-        f"lakeshore: the cell's value was displayed but cannot be stored, so the result is None: {refusal}\n"
-        "To get the value back, return plain data or write a file with `run.write`.\n"
-    )
-    return None
+    return as_result(value)

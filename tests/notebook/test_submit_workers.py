@@ -50,3 +50,34 @@ def test_a_worker_of_the_kernel_is_enough(start):
     kernel = start()
     kernel.ok("%lakeshore worker start default --process", "%%lakeshore submit --wait -r value\n1 + 1")
     assert re.findall("process|automatic", kernel.ok("%lakeshore worker status")) == ["process"]
+
+
+def test_a_whole_cell_may_use_commands_and_magics(start):
+    kernel = start()
+    kernel.ok("%lakeshore worker start q", "%%lakeshore run q\nmodel = {'w': 1}")
+    cell = (
+        "%%lakeshore submit q --wait -r value -o job --key once --tag t --delay 0.1 --text\n"
+        "words = !echo hello {model['w']}\n%time model['w'] += 1\nsaid, w = words[0], model['w']"
+    )
+    kernel.ok(cell)
+    assert kernel.ok("first = job\nvalue, model, 'said' in globals()") == "(('hello 1', 2), {'w': 1}, False)"
+    assert kernel.ok("%%lakeshore run q\nmodel") == "{'w': 1}"
+    assert "has changed" not in kernel.run(cell).text
+    assert "has changed" in kernel.run(cell.replace("hello", "bye")).text
+    assert kernel.ok("job == first") == "True"
+    assert kernel.ok("%lakeshore load job", "model, said") == "({'w': 2}, 'hello 1')"
+
+    kernel.ok("class Model:\n    w = 3", "%%lakeshore submit q -q --wait -r value\n%%time\nModel()")
+    assert kernel.ok("type(value) is Model") == "True"
+    failed = kernel.run("%%lakeshore submit q -q --wait --retries 0\n!true\n1 / 0")
+    assert "ZeroDivisionError" in failed.text
+
+    for cell, advice in {
+        "--cron '0 3 * * *' --name nightly\n!true": "subprocess",
+        "--dry-run\n!true": "subprocess",
+        "\n!true\nyield 1": "`yield`",
+        "\n!pip install torch": "separate cell",
+    }.items():
+        seen = kernel.run(f"%%lakeshore submit q {cell}")
+        assert seen.error == "UsageError"
+        assert advice in seen.text

@@ -116,8 +116,11 @@ class Run:
             return error
         return None
 
-    def prepare(self, header: str | None, body: str, number: str) -> Prepared | None:
-        """Read and check the cell and its options. Return None if it has no code."""
+    def prepare(self, header: str | None, body: str, number: str, *, loads: bool = True) -> Prepared | None:
+        """Read and check the cell and its options. Return None if it has no code.
+
+        If the caller `loads` the job's variables, the user's consent is checked before anything is stored.
+        """
         __tracebackhide__ = True
         shell = self._shell
         plane = self._plane
@@ -130,7 +133,8 @@ class Run:
             return None
         _check_keep(options.keep, body, shell.user_ns)
         self.notes += self._session.hashes.check_job(code.tree, code.inner)
-        require_consent(shell, plane, is_given=options.allow_pickled)
+        if loads:
+            require_consent(shell, plane, is_given=options.allow_pickled)
         host = host_of(plane)
         host.prepare()
         after = self._ids_of(options.after)
@@ -143,7 +147,7 @@ class Run:
         if host.placement() is not None:
             background.add_lacked_files(plane, self._session.unloaded.ids_of(key), wanted)
         job_options = JobOptions.on(plane)._replace(
-            allowed=options.env, may_retry=options.retries > 0, is_automatic=is_automatic, wanted=wanted
+            allowed=options.env, may_retry=options.retries != 0, is_automatic=is_automatic, wanted=wanted
         )
         source = body if is_automatic else f"{header}\n{body}"
         place = origin(shell, number=number, source=recorded(source, 1))

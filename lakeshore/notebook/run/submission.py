@@ -55,6 +55,8 @@ class Prepared(NamedTuple):
         The ``origin`` option of its jobs.
     after, after_any : tuple of str
         The jobs that must have succeeded, or only finished, before it starts.
+    idempotency_key, delay, result
+        Set by ``%%lakeshore submit``: its ``--key`` and ``--delay``, and the `result` of `run_cell`.
     """
 
     code: Code
@@ -64,6 +66,9 @@ class Prepared(NamedTuple):
     place: dict[str, Any]
     after: tuple[str, ...]
     after_any: tuple[str, ...]
+    idempotency_key: str | None = None
+    delay: float = 0.0
+    result: str | None = None
 
 
 def waits_for_all(envelope: wire.Envelope, cell: Prepared) -> bool:
@@ -79,6 +84,11 @@ class Submitter:
     ----------
     process : str
         Tells a worker which jobs may share a process.
+
+    Attributes
+    ----------
+    ids : list of str
+        The ids of the submitted jobs. For a key that is already in use, it has the id of the existing job.
     """
 
     def __init__(self, plane: Plane, queue: str, options: argparse.Namespace, process: str) -> None:
@@ -86,6 +96,7 @@ class Submitter:
         self._queue = queue
         self._options = options
         self._process = process
+        self.ids: list[str] = []
         self._items: list[Submission] = []
         self._stack = contextlib.ExitStack()
 
@@ -109,10 +120,13 @@ class Submitter:
             return
         notify = self._options.notify
         with warnings.catch_warnings(record=True, action="always", category=NotifyWarning) as caught:
-            submit_with_notice(
+            self.ids = submit_with_notice(
                 self._plane, self._queue, self._items, notify, has_page=notify and shows_notices()
             )
         say(str(warning.message) for warning in caught)
+        for item in self._items:
+            if item.id not in self.ids:
+                environment.discard(item.id)
 
     def _discard_environments(self) -> None:
         for item in self._items:
@@ -127,7 +141,7 @@ class Submitter:
         batch = self._stack.enter_context(Batch(plane))
         parts = inputs.parcel.packable()
         call = self._call(cell, inputs, parts, batch).with_cfg(**(cfg or {}))
-        envelope = call.__envelope__(id=id, plane=plane, split=batch.split)
+        envelope = call.__envelope__(id=id, plane=plane, key=cell.idempotency_key, split=batch.split)
         # Listings show the cell instead of the source of `run_cell`.
         envelope.fn = {**envelope.fn, "source": None, "where": f"cell {cell.place['cell']}"}
         envelope.fn["uses"] = packages_of(inputs.used)
@@ -138,7 +152,9 @@ class Submitter:
         item = Submission(
             envelope=envelope.to_bytes(),
             id=id,
+            key=cell.idempotency_key,
             priority=self._options.priority,
+            delay=cell.delay,
             tags=check_tags([cell.key.tag, *self._options.tags]),
             after=cell.after,
             after_any=cell.after_any,
@@ -164,7 +180,8 @@ class Submitter:
         inputs.cell["resident"] = departure.request(
             inputs.table, inputs.values, modules, options.keep, batch.split
         )
-        call = thunk(run_cell, parts, cell=inputs.cell).with_options(
+        result = {} if cell.result is None else {"result": cell.result}
+        call = thunk(run_cell, parts, cell=inputs.cell, **result).with_options(
             name=options.name or f"cell-{cell.place['cell']}",
             retries=options.retries,
             timeout=options.timeout,

@@ -34,9 +34,9 @@ from lakeshore.notebook.origin import origin
 from lakeshore.notebook.recorded_source import recorded
 from lakeshore.notebook.submit import hints, planner, result_calls, seeds, source
 from lakeshore.notebook.submit.duplicates import duplicate_note
+from lakeshore.notebook.submit.following import existing_key_note, follow, variables_hint
 from lakeshore.notebook.tables import Table
 from lakeshore.operations.members import Members
-from lakeshore.operations.summary import name_of
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane, Submission
 from lakeshore.planes.hosted import host_of
@@ -46,7 +46,7 @@ from lakeshore.queues.job import submission
 from lakeshore.queues.notice import NotifyWarning, common_name, submit_with_notice
 from lakeshore.queues.sync import SyncQueue
 from lakeshore.shipping.shipment import Shipment
-from lakeshore.text import age, first_line, size, timestamp
+from lakeshore.text import age, size, timestamp
 from lakeshore.wire.content import Split, size_of
 
 INTERRUPT_SECONDS = 0.2
@@ -116,6 +116,11 @@ def submit(
             f"{flag} passes arguments to a function, so the cell must end with a function definition (def). "
             f"Instead of a function, this cell would submit: {plan.label}"
         )
+    if plan.shape == "ipython":
+        from lakeshore.notebook.submit.ipython_cell import submit_cell  # it loads the whole engine of `run`
+
+        submit_cell(shell, plan, options, header, body, plane=plane, number=number)
+        return
     _register_source(plan, code)
     if plan.shape == "call":
         _warn_of_local_work(plan)
@@ -231,27 +236,9 @@ def _submit_calls(
     shell.user_ns.update({name: shape for name in (*plan.targets, options.out, "_lakeshore") if name})
     if options.starts_worker:
         detached_workers.ensure_for_submit(plane, options.queue)
-    if options.quiet and options.wait is None:
-        return
-    with job_refs.interruptible(plane, ids, options.on_interrupt):
-        panel = None
-        if not options.quiet:
-            panel = _show(plan, calls[0], items, ids, options, plane, has_page)
-        if options.wait is None:
-            return
-        started = time.monotonic()
-        if panel is not None:
-            panel.wait(None if options.wait == math.inf else options.wait)
-        remaining = max(0.0, options.wait - (time.monotonic() - started))
-        outcomes = job_refs.outcomes_of(plane, ids, timeout=remaining, results=bool(options.result))
-    job_refs.bring_back_files(plane, ids)
-    only_job_failed = isinstance(shape, str) and isinstance(outcomes[0], job_refs.Failure)
-    if options.result and not only_job_failed:
-        shell.user_ns[options.result] = job_refs.fill_shape(shape, outcomes)
-    if panel is not None and only_job_failed:
-        error = outcomes[0].error
-        error.args = (first_line(str(error), 300),)  # the panel already shows the traceback
-    job_refs.raise_failure(outcomes)
+    follow(
+        shell, plane, shape, ids, options, lambda: _show(plan, calls[0], items, ids, options, plane, has_page)
+    )
 
 
 def _make_calls(
@@ -534,9 +521,11 @@ def _show(
     # Imported lazily, so that `--quiet` does not load the renderers.
     from lakeshore.notebook.panels.live_panel import show_jobs
 
-    lines = [*plan.hints, _variables_hint(plan, ids[0], options), _id_hint(plane, first)]
+    lines = [*plan.hints, variables_hint(plan, ids[0], options), _id_hint(plane, first)]
     lines += [
-        _existing_key(plan, plane, item, id) for item, id in zip(items, ids, strict=True) if id != item.id
+        existing_key_note(plane, item.key, id, has_changed=_has_changed(plan, plane, item, id))
+        for item, id in zip(items, ids, strict=True)
+        if id != item.id
     ]
     sys.stdout.write("".join(f"lakeshore: {line}\n" for line in lines if line))
     return show_jobs(
@@ -563,14 +552,6 @@ def _panel_name(plan: planner.Plan, items: list[Submission], ids: list[str], pla
     return f"{plan.name} ({plan.label})"
 
 
-def _variables_hint(plan: planner.Plan, id: str, options: argparse.Namespace) -> str | None:
-    """Return the hint about a whole cell's variables, excluding those that the magic itself assigns."""
-    of_magic = (options.result, options.out)
-    assigned = [name for name in plan.assigned if name not in of_magic]
-    copied = [name for name in plan.copied if name not in of_magic]
-    return hints.variables(assigned, copied, id, keeps=options.keep != ())
-
-
 def _id_hint(plane: Plane, call: Call) -> str | None:
     """Return a hint if an argument is a job id, since the user may have meant that job's result."""
     for value in (*call.args, *call.kwargs.values()):
@@ -582,23 +563,10 @@ def _id_hint(plane: Plane, call: Call) -> str | None:
     return None
 
 
-def _existing_key(plan: planner.Plan, plane: Plane, item: Submission, id: str) -> str:
-    """Return the note about an existing job with the same key, or an empty string if that job is gone."""
-    row = plane.get(id)
-    if row is None:
-        return ""
-    state = f"{row['state']}, submitted {age(row['submitted_at'])}"
-    line = f"key {item.key!r} exists: {id} ({state}). No new job was submitted"
+def _has_changed(plan: planner.Plan, plane: Plane, item: Submission, id: str) -> bool:
+    """Return whether a submission differs from the existing job that has its key."""
     stored = job_refs.envelope_of(plane, id)
-    new = wire.Envelope.from_bytes(item.envelope)
-    if stored is None or _content(plan, stored) != _content(plan, new):
-        line += (
-            f". The cell has changed since then, but the panel shows the existing job, "
-            f"{name_of(plane, id) or id}. Use another --key to submit the changed cell"
-        )
-    if row["state"] in ("failed", "cancelled"):
-        line += f". Run the existing job again with %lakeshore requeue {id}"
-    return line
+    return stored is None or _content(plan, stored) != _content(plan, wire.Envelope.from_bytes(item.envelope))
 
 
 def _content(plan: planner.Plan, envelope: wire.Envelope) -> tuple[Any, ...]:

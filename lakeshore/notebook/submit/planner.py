@@ -27,14 +27,14 @@ from lakeshore.analysis.dynamic import may_use_undefined_names
 from lakeshore.analysis.imports import modules_named_by
 from lakeshore.analysis.modules import find_own, is_installed, names_installed_module
 from lakeshore.analysis.name_flow import free_names, required_names
-from lakeshore.analysis.scopes import DEFINITIONS, FUNCTIONS, has_star_import, loads, name_of_alias
+from lakeshore.analysis.scopes import DEFINITIONS, FUNCTIONS, has_star_import, loads, name_of_alias, yields
 from lakeshore.notebook.submit.hints import assigned_names, may_change
 from lakeshore.notebook.submit.result_calls import with_results
 from lakeshore.notebook.submit.source import Source
 from lakeshore.notebook.submit.whole_compiler import compile_module
 from lakeshore.text import nearest, plural
 
-Shape = Literal["call", "def", "cell"]
+Shape = Literal["call", "def", "cell", "ipython"]
 COLLECT = "__lakeshore_call__"
 _IPYTHON = frozenset({"display", "exit", "quit"})
 """Builtins that an IPython kernel adds."""
@@ -51,8 +51,8 @@ class Plan:
 
     Attributes
     ----------
-    shape : {"call", "def", "cell"}
-        Whether the cell submits calls, one function, or itself as a whole.
+    shape : {"call", "def", "cell", "ipython"}
+        Whether the cell submits calls, one function, or itself as a whole, as Python or as IPython code.
     name : str
         The job name: the function's name, or ``"cell-N"``.
     label : str
@@ -75,7 +75,7 @@ class Plan:
     results : mapping
         For shape "cell": generated variables that stand for the results of other jobs.
     assigned, copied : tuple of str
-        For shape "cell": the variables that the cell assigns, and the objects that it may modify in place.
+        For a whole cell: the variables that it assigns, and the objects that it may modify in place.
     hints : tuple of str
         The hints to print.
     """
@@ -277,7 +277,6 @@ class _Planner:
         return uncalled[0]
 
     def as_cell(self) -> Plan:
-        self.source.check_portable(self.body, own=self.source.bound)
         for node in (n for n in ast.walk(self.source.tree) if isinstance(n, ast.Call)):
             match node.func:
                 case ast.Attribute(value=ast.Name(id=base), attr="submit" | "map" | "remote" as verb):
@@ -287,17 +286,21 @@ class _Planner:
                             "without %%lakeshore submit"
                         )
         sent, results, unresolved = with_results(self.source, self.namespace)
+        n_lines = len(self.source.lines) - 1
+        label = f"the whole cell, {n_lines} {plural(n_lines, 'line')}"
+        plan = self.make("cell", f"cell-{self.number}", label, ast.Module([], []))
+        assigned = assigned_names(self.source.bound)
+        if self.source.uses_ipython and not (yields(self.source.tree) or results or unresolved):
+            return replace(plan, shape="ipython", assigned=assigned)
+        self.source.check_portable(self.body, own=self.source.bound)
         free = free_names(sent.tree, flags=self.flags)
         own = [name for name in free if name in self.namespace and not _is_exit(self.namespace[name])]
         captures = {name: free[name] for name in (*own, *results) if name in free}
-        n_lines = len(self.source.lines) - 1
-        label = f"the whole cell, {n_lines} {plural(n_lines, 'line')}"
-        plan = self.make("cell", f"cell-{self.number}", label, ast.Module([], []), captures=captures)
         code = compile_module(sent.tree, plan.filename, flags=self.flags)
-        assigned = assigned_names(self.source.bound)
         return replace(
             plan,
             code=code,
+            captures=captures,
             results=results,
             assigned=assigned,
             copied=tuple(name for name in own if name not in assigned and may_change(self.namespace[name])),

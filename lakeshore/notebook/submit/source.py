@@ -1,4 +1,4 @@
-"""Parse a cell of `%%lakeshore submit`, and check that its code can run without IPython.
+"""Parse a cell of `%%lakeshore submit`, and find the code in it that needs IPython.
 
 The `%%lakeshore` line counts as line 1. This module does not run the cell.
 """
@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from IPython.core.error import UsageError
-from IPython.core.inputtransformer2 import leading_indent
+from IPython.core.inputtransformer2 import cell_magic, leading_indent
 
 from lakeshore.analysis.scopes import (
     DEFINITIONS,
@@ -29,6 +29,7 @@ FUTURES = sum({getattr(__future__, name).compiler_flag for name in __future__.al
 
 _NOT_WORD = re.compile(r"\W")
 _SURROGATE = re.compile("[\ud800-\udfff]")
+_PLAIN_JOBS = "a submitted function, or in a cell that uses `yield` or `result_of`"
 _TIMERS = re.compile(r"%%?(time|timeit|prun|memit|mprun|lprun)\b")
 
 
@@ -57,6 +58,11 @@ class Source:
     def text(self) -> str:
         """The cell as written."""
         return "".join(self.lines)
+
+    @property
+    def uses_ipython(self) -> bool:
+        """Whether the cell contains a magic, ``!``, ``?`` or `get_ipython()`."""
+        return any(map(_calls_ipython, ast.walk(self.tree)))
 
     def as_function(self, name: str) -> tuple[str, ...]:
         """Return the cell's lines formatted as a function, with the same line numbers."""
@@ -88,7 +94,7 @@ class Source:
                         "job shares no variables with the notebook. Pass the value to the function as an "
                         "argument, and return the new value"
                     )
-                case ast.Call(func=ast.Name(id="get_ipython")):
+                case ast.Call() if _calls_ipython(node):
                     line = self.lines[node.lineno - 1].strip()
                     raise UsageError(f"line {node.lineno}: {_without_ipython(line)}")
 
@@ -119,12 +125,13 @@ def read(body: str, *, header: str, filename: str, transformer: Any, flags: int 
                 f"line {number}: source code cannot contain the lone surrogate U+{ord(bad[0]):04X}. "
                 f"Write it as '\\u{ord(bad[0]):04x}'"
             )
+    code = ["\n", *lines[1:]]
     for number, line in enumerate(lines[1:], 2):
         if line.strip() and not line.lstrip().startswith("#"):
-            if line.startswith("%%"):
-                raise UsageError(f"line {number}: {_without_ipython(line.strip())}")
+            if line.startswith("%%") and number - 1 != first:
+                raise UsageError(f"line {number}: `{line.strip()}` must be directly below %%lakeshore submit")
             break
-    code = ["\n", *lines[1:]]
+    code[first:] = cell_magic(code[first:])
     for _ in lines:
         changed, after = transformer.do_one_token_transform(code)
         if not changed:
@@ -135,10 +142,14 @@ def read(body: str, *, header: str, filename: str, transformer: Any, flags: int 
     tree = compile("".join(code), filename, "exec", flags | ast.PyCF_ONLY_AST, dont_inherit=True)
     if not tree.body:
         raise UsageError(
-            "the cell is empty, so there is nothing to submit. Write the code below %%lakeshore submit QUEUE"
+            "the cell is empty, so there is nothing to submit. Write the code below %%lakeshore submit"
         )
     indivisible = yields(tree) or awaits(as_module(tree.body[-1]))
     return Source(tuple(lines), tree, bindings(tree), indivisible)
+
+
+def _calls_ipython(node: ast.AST) -> bool:
+    return isinstance(node, ast.Call) and isinstance(node.func, ast.Name) and node.func.id == "get_ipython"
 
 
 def _without_ipython(line: str) -> str:
@@ -155,4 +166,4 @@ def _without_ipython(line: str) -> str:
         fix = "Use %%lakeshore run, or run this line in a separate cell"
     else:
         fix = "Run this line in a separate cell"
-    return f"`{line}` requires IPython, which is not available in a submitted job. {fix}"
+    return f"`{line}` requires IPython, which is not available in {_PLAIN_JOBS}. {fix}"

@@ -109,6 +109,18 @@ def _with_value(tree: ast.Module) -> ast.Module:
     return ast.fix_missing_locations(ast.Module([*tree.body[:-1], last, end], tree.type_ignores))
 
 
+def variables_assigned_last(tree: ast.Module) -> str:
+    """Return the variables that a cell's last statement assigns as an expression, or an empty string."""
+    match tree.body[-1]:
+        case (
+            ast.Assign(targets=[target, *_])
+            | ast.AugAssign(target=target)
+            | ast.AnnAssign(target=target, value=ast.expr())
+        ) if _has_names_alone(target):
+            return ast.unparse(target)
+    return ""
+
+
 def _has_names_alone(target: ast.expr) -> bool:
     match target:
         case ast.Name():

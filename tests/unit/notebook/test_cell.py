@@ -215,7 +215,7 @@ def test_nested_submittable_calls_are_rejected(body: str) -> None:
         "a = 1\ndef job():\n    {}\n    return 1",
         "def helper():\n\n    {}\ndef job(): return helper()",
         "b = 1\ndef train():\n    {}\n    return 1\ntrain()",
-        "c = 1\n\n{}\nc",
+        "c = 1\n\n{}\nyield c",
     ],
 )
 def test_code_that_needs_the_kernel_is_rejected_with_its_line(line: str, advice: str, frame: str) -> None:
@@ -226,6 +226,7 @@ def test_code_that_needs_the_kernel_is_rejected_with_its_line(line: str, advice:
 
 @pytest.mark.parametrize("magic", ["%%time", "%%timeit -n 3", "%%capture"])
 def test_a_second_cell_magic(magic: str) -> None:
+    assert plan(f"\n{magic}\ntrain(1)").shape == "ipython"
     with pytest.raises(UsageError, match=f"line 3: `{magic}"):
         plan(f"# first\n{magic}\ntrain(1)")
 
@@ -258,7 +259,7 @@ def test_syntax_errors_carry_the_cells_line(body: str, line: int) -> None:
 
 @pytest.mark.parametrize("body", ["", "\n\n", "# only a comment", "   \n# x\n"])
 def test_empty(body: str) -> None:
-    with pytest.raises(UsageError, match="empty.*%%lakeshore submit QUEUE"):
+    with pytest.raises(UsageError, match="empty.*%%lakeshore submit"):
         plan(body)
 
 

@@ -1,0 +1,71 @@
+"""What `%%lakeshore submit` does once its jobs are stored: show notes and the panel, and wait."""
+
+from __future__ import annotations
+
+import argparse
+import math
+import time
+from collections.abc import Callable
+from typing import Any
+
+from lakeshore.notebook import job_refs
+from lakeshore.notebook.submit import hints, planner
+from lakeshore.operations.summary import name_of
+from lakeshore.planes.contract import Plane
+from lakeshore.text import age, first_line
+
+
+def follow(
+    shell: Any, plane: Plane, shape: Any, ids: list[str], options: argparse.Namespace, show: Callable[[], Any]
+) -> None:
+    """Display the panel that `show` returns, and wait for the jobs if `--wait` was given.
+
+    `shape` has the `ids` in the structure of the cell's calls.
+    """
+    __tracebackhide__ = True
+    if options.quiet and options.wait is None:
+        return
+    with job_refs.interruptible(plane, ids, options.on_interrupt):
+        panel = None
+        if not options.quiet:
+            panel = show()
+        if options.wait is None:
+            return
+        started = time.monotonic()
+        if panel is not None:
+            panel.wait(None if options.wait == math.inf else options.wait)
+        remaining = max(0.0, options.wait - (time.monotonic() - started))
+        outcomes = job_refs.outcomes_of(plane, ids, timeout=remaining, results=bool(options.result))
+    job_refs.bring_back_files(plane, ids)
+    only_job_failed = isinstance(shape, str) and isinstance(outcomes[0], job_refs.Failure)
+    if options.result and not only_job_failed:
+        shell.user_ns[options.result] = job_refs.fill_shape(shape, outcomes)
+    if panel is not None and only_job_failed:
+        error = outcomes[0].error
+        error.args = (first_line(str(error), 300),)  # the panel already shows the traceback
+    job_refs.raise_failure(outcomes)
+
+
+def variables_hint(plan: planner.Plan, id: str, options: argparse.Namespace) -> str | None:
+    """Return the hint about a whole cell's variables, excluding those that the magic itself assigns."""
+    of_magic = (options.result, options.out)
+    assigned = [name for name in plan.assigned if name not in of_magic]
+    copied = [name for name in plan.copied if name not in of_magic]
+    return hints.variables(assigned, copied, id, keeps=options.keep != ())
+
+
+def existing_key_note(plane: Plane, key: str | None, id: str, *, has_changed: bool) -> str:
+    """Return the note about an existing job with the same key, or an empty string if that job is gone."""
+    row = plane.get(id)
+    if row is None:
+        return ""
+    state = f"{row['state']}, submitted {age(row['submitted_at'])}"
+    line = f"key {key!r} exists: {id} ({state}). No new job was submitted"
+    if has_changed:
+        line += (
+            f". The cell has changed since then, but the panel shows the existing job, "
+            f"{name_of(plane, id) or id}. Use another --key to submit the changed cell"
+        )
+    if row["state"] in ("failed", "cancelled"):
+        line += f". Run the existing job again with %lakeshore requeue {id}"
+    return line
