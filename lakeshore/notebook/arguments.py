@@ -20,14 +20,27 @@ KEEP_HELP = (
     "A list of names, such as model,losses, stores only those variables. A size, such as 100M, stores the "
     "smallest variables that together fit in that size. 'none' stores no variables."
 )
+GPU_ADVICE = (
+    "A job uses the GPUs of its worker's machine. To run jobs on another machine, use %lakeshore connect HOST"
+)
 
 
 class HelpWanted(Exception):
     """Raised for `-h`. The message is the help text."""
 
 
+class _Refusal(argparse.Action):
+    def __call__(self, parser: argparse.ArgumentParser, *_: Any, **__: Any) -> None:
+        parser.error(f"unknown option {self.option_strings[0]}. {self.const}")
+
+
 class Parser(argparse.ArgumentParser):
     """An `ArgumentParser` that raises an exception instead of exiting, which would stop the kernel."""
+
+    def refuse(self, flag: str, advice: str) -> None:
+        """Answer a flag that users expect from other commands with advice, instead of a similar flag."""
+        hidden = argparse.SUPPRESS
+        self.add_argument(flag, action=_Refusal, nargs=0, const=advice, default=hidden, help=hidden)
 
     def error(self, message: str) -> NoReturn:
         """Raise `UsageError` with the message and a short usage line that omits the flags."""

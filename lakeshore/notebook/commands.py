@@ -517,7 +517,8 @@ def parser(command: str) -> Parser:
 def flags(command: str) -> list[str]:
     """Return the flags of a subcommand, for completion and suggestions."""
     actions = (action for inner in _with_actions(parser(command)) for action in inner._actions)
-    return sorted({flag for action in actions for flag in action.option_strings})
+    offered = (action for action in actions if action.help != argparse.SUPPRESS)
+    return sorted({flag for action in offered for flag in action.option_strings})
 
 
 def _with_actions(parser: argparse.ArgumentParser) -> Iterator[argparse.ArgumentParser]:

@@ -7,16 +7,16 @@ from typing import Any, Final
 
 from IPython.core.error import UsageError
 
-_HEADER: Final = re.compile(r"\s*%%lakeshore(\s|$)")
+_HEADER: Final = re.compile(r"\s*%%\s*lakeshore(?:[ \t]|$)")
 _AS_LINE_MAGIC: Final = re.compile(r"\s*get_ipython\(\)\.run_line_magic\('%lakeshore',")
 
 
 def header_first(lines: list[str]) -> list[str]:
     """Move the magic above the comments that precede it. The code keeps its line numbers."""
     for index, line in enumerate(lines):
-        if _HEADER.match(line):
+        if header := _HEADER.match(line):
             # Blank lines replace the comments, since another cell magic may follow.
-            return [line.lstrip(), *["\n"] * index, *lines[index + 1 :]]
+            return [f"%%lakeshore {line[header.end() :]}", *["\n"] * index, *lines[index + 1 :]]
         if line.strip() and not line.lstrip().startswith("#"):
             break
     return lines

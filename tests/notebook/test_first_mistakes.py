@@ -141,6 +141,20 @@ def test_code_above_the_magic_is_refused_before_it_runs(kernel, auto):
     assert kernel.ok("pid == os.getpid()") == "True"
 
 
+@pytest.mark.parametrize(
+    ("cell", "advice"),
+    [
+        ("%% lakeshore\trun\nprint('it', 'ran')", "it ran"),
+        ("%%lakeshore run\nbreakpoint()\nx = 1", "then run %debug"),
+        ("%%lakeshore run --gpu\nx = 1", "%lakeshore connect"),
+        ("%%lakeshore run --wait\nx = 1", "waits for its job"),
+        ("%%lakeshore submit --background\nx = 1", "always runs in the background"),
+    ],
+)
+def test_other_first_attempts_work_or_get_advice(kernel, cell, advice):
+    assert advice in kernel.run(cell).text
+
+
 class Typeset(HTMLParser):
     """Collects the text that a notebook passes to MathJax."""
 

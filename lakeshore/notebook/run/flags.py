@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import argparse
-from typing import Any
 
 from lakeshore.notebook.arguments import (
+    GPU_ADVICE,
     KEEP_HELP,
     Parser,
     add_ref,
@@ -15,13 +15,6 @@ from lakeshore.notebook.arguments import (
     nonempty_text,
     variable_name,
 )
-
-
-class _SuggestBackground(argparse.Action):
-    """Answers ``--detach``, which is what other tools call ``--background``."""
-
-    def __call__(self, parser: argparse.ArgumentParser, *_: Any, **__: Any) -> None:
-        parser.error("unknown option --detach. To go on working while the cell runs, use --background")
 
 
 def _axis(text: str) -> tuple[str, str]:
@@ -83,7 +76,9 @@ def add_run(p: Parser) -> None:
         help="start one background job for each value of a variable or an entry, such as lr=[0.1,0.01] or "
         "cfg.lr=[0.1,0.01]. Repeat this option to run all combinations.",
     )
-    add("--detach", action=_SuggestBackground, nargs=0, help=argparse.SUPPRESS)
+    p.refuse("--detach", "To go on working while the cell runs, use --background")
+    p.refuse("--wait", "The cell waits for its job, unless you add --background")
+    p.refuse("--gpu", GPU_ADVICE)
     add_waiting(p)
     _job_of_cell(p)
 

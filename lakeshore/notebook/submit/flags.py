@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 
 from lakeshore.notebook.arguments import (
+    GPU_ADVICE,
     KEEP_HELP,
     Parser,
     assignment,
@@ -134,4 +135,7 @@ def add_submit(p: Parser) -> None:
         help="show what would be submitted, without submitting it. Any code that must run in the kernel "
         "first still runs. For example, `train(load_data())` still calls load_data().",
     )
+    for flag in ("--background", "--detach"):
+        p.refuse(flag, "A submitted job always runs in the background, unless you add --wait")
+    p.refuse("--gpu", GPU_ADVICE)
     add("--plane", metavar="PATH|URL", help="store or control plane to use for this submission only")

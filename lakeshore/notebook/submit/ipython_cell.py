@@ -11,6 +11,8 @@ from typing import Any, Final
 
 from IPython.core.error import UsageError
 
+from lakeshore import wire
+from lakeshore.cells.parcel import Parcel
 from lakeshore.notebook import detached_workers, job_refs
 from lakeshore.notebook.arguments import Parser
 from lakeshore.notebook.panels.live_panel import show_jobs
@@ -23,11 +25,13 @@ from lakeshore.notebook.submit.planner import Plan
 from lakeshore.notebook.submit.whole_compiler import variables_assigned_last
 from lakeshore.notebook.tables import say
 from lakeshore.planes.contract import Plane
+from lakeshore.wire.parcel_records import label_of
 
 _SHARED_OPTIONS: Final = (
     "queue", "name", "tags", "priority", "retries", "timeout", "keep", "after", "after_any", "notify",
 )  # fmt: skip
 _UNSUPPORTED_OPTIONS: Final = ("cron", "dry_run", "max_size")
+_PLAIN_PYTHON: Final = "Use plain Python instead, such as subprocess.run([...], check=True)"
 
 
 def submit_cell(
@@ -42,6 +46,7 @@ def submit_cell(
     cell = cell._replace(idempotency_key=options.key, delay=options.delay, result=result)
     with ledger_of(shell).revealed():
         inputs = run.collect(cell)
+        _refuse_results(inputs.parcel)
         with run.submitter() as submitter:
             new_id = submitter.add(cell, inputs)
     (id,) = submitter.ids
@@ -70,13 +75,25 @@ def submit_cell(
     follow(shell, plane, id, [id], options, show)
 
 
+def _refuse_results(parcel: Parcel) -> None:
+    """Reject a variable that holds a `result_of`, since the cell would get the placeholder."""
+    parts = iter(parcel.parts)
+    for record in parcel.records:
+        pickled, *_ = [next(parts) for _ in record.sizes]
+        if wire.results_in(bytes(pickled)):
+            raise UsageError(
+                f"`{label_of(record.name)}` contains a result_of(...), which does not work in a cell that "
+                f"contains a magic or a `!` command. {_PLAIN_PYTHON}"
+            )
+
+
 def _run_options(options: argparse.Namespace) -> argparse.Namespace:
     """Translate the options of `submit` to those of `run`."""
     for name in _UNSUPPORTED_OPTIONS:
         if getattr(options, name):
             raise UsageError(
                 f"--{name.replace('_', '-')} does not work with a cell that contains a magic or a `!` "
-                "command. Omit the option, or use plain Python, such as subprocess.run([...], check=True)"
+                f"command. {_PLAIN_PYTHON}"
             )
     parser = Parser()
     add_run(parser)

@@ -285,14 +285,14 @@ class _Planner:
                             f"line {node.lineno}: {base}.{verb}(...) submits a job by itself. Run this cell "
                             "without %%lakeshore submit"
                         )
-        sent, results, unresolved = with_results(self.source, self.namespace)
         n_lines = len(self.source.lines) - 1
         label = f"the whole cell, {n_lines} {plural(n_lines, 'line')}"
         plan = self.make("cell", f"cell-{self.number}", label, ast.Module([], []))
         assigned = assigned_names(self.source.bound)
-        if self.source.uses_ipython and not (yields(self.source.tree) or results or unresolved):
+        if self.source.uses_ipython and not yields(self.source.tree) and "result_of(" not in self.source.text:
             return replace(plan, shape="ipython", assigned=assigned)
         self.source.check_portable(self.body, own=self.source.bound)
+        sent, results, unresolved = with_results(self.source, self.namespace)
         free = free_names(sent.tree, flags=self.flags)
         own = [name for name in free if name in self.namespace and not _is_exit(self.namespace[name])]
         captures = {name: free[name] for name in (*own, *results) if name in free}

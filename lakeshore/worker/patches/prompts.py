@@ -20,6 +20,7 @@ _KERNEL_INPUTS: Final = (
     ("_save_getpass", "getpass:getpass"),
 )
 """The attributes in which a kernel keeps the functions that it installs as `input` and `getpass`."""
+_DEBUGGER_PROMPTS = ("(Pdb", "ipdb>")
 
 
 def patch(patches: Patches, kernel: Any) -> None:
@@ -47,6 +48,11 @@ class _RefusedInput:
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
         if output.sink() is None:
             return self.__wrapped__(*args, **kwargs)
+        if args and str(args[0]).startswith(_DEBUGGER_PROMPTS):
+            raise InputRefused(
+                "a job cannot stop at a breakpoint, because it cannot read interactive input. Run the code "
+                "in a plain cell, or raise an exception there in a %%lakeshore run cell and then run %debug."
+            )
         prompt = repr(str(args[0])[:60]) if args else ""
         name = self._public_name.partition(":")[2]
         call = f"{name}({prompt})"

@@ -143,11 +143,9 @@ def test_a_rejection_refers_to_the_cell(nb):
     assert "'lock'" in text and "the cell" in text and "function" not in text
 
 
-@pytest.mark.parametrize(
-    "line", ["%time s = train(1)", "!ls", "x = !ls", "%matplotlib inline", "%%time\nx = 1"]
-)
-def test_magics_point_to_run(nb, line):
-    assert "%%lakeshore run" in nb.refused(f"{SUBMIT}\n{line}")
+@pytest.mark.parametrize("line", ["%time s = train(1)", "!ls", "x = !ls", "%matplotlib inline"])
+def test_magics_in_a_cell_that_yields_point_to_run(nb, line):
+    assert "%%lakeshore run" in nb.refused(f"{SUBMIT}\n{line}\nyield 1")
 
 
 @pytest.mark.parametrize(
