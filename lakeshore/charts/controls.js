@@ -31,10 +31,11 @@
     return plain.replaceAll("-", "\u2212");
   }
 
-  // Abbreviates the ticks of an axis only if all of them are whole thousands.
+  // Abbreviates the ticks of an axis only if none of them then needs more than one decimal.
   function labels(ticks) {
-    const isShort = ticks.every((tick) => tick % 1000 === 0) && ticks.some((tick) => Math.abs(tick) >= 1e4);
-    return ticks.map((tick) => (isShort ? text(tick).replace(/000000$/, "M").replace(/000$/, "k") : text(tick)));
+    const largest = Math.max(...ticks.map(Math.abs)), [unit, suffix] = largest < 1e6 ? [1e3, "k"] : [1e6, "M"];
+    const isShort = largest >= 1e4 && largest < 1e12 && ticks.every((tick) => tick % (unit / 10) === 0);
+    return ticks.map((tick) => (isShort && tick ? text(tick / unit) + suffix : text(tick)));
   }
 
   function roundTicks(low, high, leastStep = 0) {
@@ -94,11 +95,12 @@
   }
 
   // Returns the values of a line within a range of x, including those at which it enters and leaves the range.
-  function valuesWithin(points, x) {
+  function valuesWithin(points, x, isLog) {
     return points.flatMap(([place, value], n) => {
       const [before, earlier] = points[n - 1] ?? [place, value];
       const crossed = [x.low, x.high].filter((edge) => before < edge && edge < place);
-      const edges = crossed.map((edge) => earlier + (value - earlier) * (edge - before) / (place - before));
+      const shares = crossed.map((edge) => (edge - before) / (place - before));
+      const edges = shares.map((share) => (isLog ? earlier * (value / earlier) ** share : earlier + (value - earlier) * share));
       return x.low <= place && place <= x.high ? [...edges, value] : edges;
     });
   }
@@ -141,7 +143,7 @@
     const xName = xLabels.lastChild;
     xLabels.innerHTML = x.ticks.map((tick, n) => `<text x="${percent(x.fraction(tick))}" y="100%">${x.labels[n]}</text>`).join("");
     xLabels.append(xName);
-    set(yName.firstChild, { y: -14 - 6 * longest(y) }).textContent = remark;
+    set(yName.firstChild, { y: -11 - 7 * longest(y) }).textContent = remark;
     for (const dot of frame.querySelectorAll("circle")) dot.remove();
 
     const [grid, ...paths] = canvas.children;
@@ -165,7 +167,7 @@
   // Returns the axes for a user's choices. A zoom without an upper end follows new points.
   function layout(data, { isLog = data.isLog, xs, ys, smooth }) {
     const x = axis(xs ? [xs[0], Math.min(xs[1], data.x[1])] : data.x, false, Number(data.isWhole));
-    const values = data.lines.flatMap(({ points }) => valuesWithin(points, x)).filter((value) => !isNaN(value));
+    const values = data.lines.flatMap(({ points }) => valuesWithin(points, x, isLog)).filter((value) => !isNaN(value));
     const drawable = values.filter((value) => !isLog || value > 0);
     const fitted = drawable.filter((value) => value <= (data.top ?? Infinity));
     const whole = axis(fitted.length ? range(fitted) : [1, 10], isLog);

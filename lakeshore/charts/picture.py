@@ -96,7 +96,7 @@ def plot_image(plot: Plot, alt: str) -> str:
         f"<g text-anchor='middle' transform='translate(0 16)'>{x_labels}"
         f"<text x='50%' y='100%' dy='14'>{escape(plot.x_name)}</text></g>"
         "<svg y='50%' overflow='visible'><text text-anchor='middle' transform='rotate(-90)' "
-        f"y='{-14 - 6 * plot.label_length()}'>{plot.y_remark()}</text></svg>"
+        f"y='{-11 - 7 * plot.label_length()}'>{plot.y_remark()}</text></svg>"
         f"<svg viewBox='0 0 {_UNITS_X} {_UNITS_Y}' preserveAspectRatio='none' overflow='visible' fill='none' "
         f"stroke-linejoin='round' stroke-linecap='round'>{''.join(paths)}</svg>{''.join(dots)}</svg>"
     )
