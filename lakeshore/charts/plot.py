@@ -7,8 +7,9 @@ The HTML has neither scripts nor style attributes, so it suits a strict content 
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from html import escape
+from itertools import pairwise
 from typing import Final
 
 from lakeshore.charts.axes import x_axis, y_axis
@@ -30,9 +31,14 @@ _LABEL: Final = 48
 
 
 def has_curve(metric: Metric) -> bool:
-    """Return whether a metric has the two finite values that a line needs."""
-    values = filter(math.isfinite, metric.points)
-    return next(values, None) is not None and next(values, None) is not None
+    """Return whether a metric has a line to draw."""
+    return _advances(zip(metric.places, metric.points, strict=False))
+
+
+def _advances(points: Iterable[Point]) -> bool:
+    """Return whether a finite value lies to the right of the one before it."""
+    places = (place for place, value in points if math.isfinite(value))
+    return any(before < after for before, after in pairwise(places))
 
 
 def grouped(metrics: Mapping[str, Metric], first: str = "") -> list[list[Metric]]:
@@ -90,7 +96,7 @@ def plot_html(
     """
     most = max(32, min(200, POINTS // max(1, len(curves))))
     lines = [line for curve in curves for line in _lines(curve, most)]
-    if not any(len(finite(line.points)) > 1 for line in lines):
+    if not any(_advances(line.points) for line in lines):
         return ""
     places = [place for line in lines for place, _ in line.points]
     is_whole = all(place == int(place) for place in places)

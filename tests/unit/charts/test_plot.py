@@ -197,6 +197,7 @@ def test_only_the_first_and_the_last_plots_of_a_display_carry_the_script() -> No
 
 def test_one_point_is_not_a_plot() -> None:
     assert plot_html("loss", []) == metrics_html({"loss": metric("loss", [1, math.nan])}) == ""
+    assert grouped({"loss": Metric("loss", 1, [3, 2, 1], [1, 1, 0])}) == []
 
 
 def test_names_stay_text_and_nothing_needs_an_inline_style() -> None:
