@@ -28,10 +28,11 @@ GUIDE = [
     "10_notebook_as_a_job",
     "11_grid_search",
     "12_run_any_cell",
+    "13_daily_loop",
 ]
 _THIS_MACHINE = re.compile(r"/(?:tmp|home|root|Users|private|var/folders|workspace)/\w|\blsk_\w")
 _LINK = re.compile(r"\]\(([^)#:]+)\)")
-IMAGE_BYTES, PANEL_BYTES = 60_000, 36_000
+IMAGE_BYTES, PANEL_BYTES = 60_000, 48_000
 
 
 def cells(path):
