@@ -102,9 +102,10 @@ def load_on_click(shell: Any, plane: Plane, id: str) -> list[str]:
                 f"`%lakeshore load {id} --allow-pickled`"
             )
 
-    if session_of(shell).lineage.is_in_statement:  # a front end may deliver a click in another thread
-        return ["not loaded, because a cell is running. Click again when it has finished"]
     try:
+        # A front end may deliver a click in another thread, which must not update objects that a cell uses.
+        if session_of(shell).lineage.is_in_statement and BackgroundLoad.of(shell, plane, id) is not None:
+            return ["not loaded, because a cell is running. Click again when it has finished"]
         notes = [] if agent_url(plane) is None else bring_back_all(plane, [id])
         return load_into(shell, plane, id, check_trust, now=True) + notes
     except PickleRefused as error:

@@ -24,7 +24,7 @@ from lakeshore.notebook import fetch, job_refs
 from lakeshore.notebook.debugging import attach_frames
 from lakeshore.notebook.origin import origin
 from lakeshore.notebook.recorded_source import recorded
-from lakeshore.notebook.run import background, lookups, resend
+from lakeshore.notebook.run import background, lookups, page_notice, resend
 from lakeshore.notebook.run import code as cell_code
 from lakeshore.notebook.run.attach import Attachment
 from lakeshore.notebook.run.grid.command import GridRun
@@ -95,7 +95,11 @@ class Run:
         status.notes = self.notes
         status.hides_if_short = cell.options.is_automatic
         status.is_attached = earlier is not None
+        if self._options.notify:
+            page_notice.ask_permission(id)
         row, stored = self._follow(id, status, earlier, changeable)
+        if self._options.notify:
+            page_notice.notify(self._plane, row)
         self._session.jobs.note_finished(cell.key, row)
         self._session.unloaded.forget(id)
         environment.discard(id)
