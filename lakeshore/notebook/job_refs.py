@@ -217,7 +217,12 @@ class Failure:
 
 
 def outcomes_of(
-    plane: Plane, ids: Sequence[str], *, timeout: float = math.inf, results: bool = True
+    plane: Plane,
+    ids: Sequence[str],
+    *,
+    timeout: float = math.inf,
+    results: bool = True,
+    on_wake: Callable[[], object] | None = None,
 ) -> list[Any]:
     """Wait like `wait`, but return a `Failure` for each job that did not succeed instead of raising."""
     deadline = time.monotonic() + timeout
@@ -226,7 +231,15 @@ def outcomes_of(
     for id in ids:
         try:
             remaining = deadline - time.monotonic()
-            packed = wait_for(plane, id, remaining, watch=watch, on_stall=_print_stall, interval=LOOK_SECONDS)
+            packed = wait_for(
+                plane,
+                id,
+                remaining,
+                watch=watch,
+                on_stall=_print_stall,
+                interval=LOOK_SECONDS,
+                on_wake=on_wake,
+            )
             outcomes.append(decode(packed, plane, id) if results else None)
         except (InvocationFailed, InvocationCancelled) as error:
             outcomes.append(Failure(id, error))

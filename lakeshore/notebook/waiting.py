@@ -3,10 +3,18 @@
 from __future__ import annotations
 
 import contextlib
+import time
+from typing import Final
 
-from lakeshore.notebook import job_refs
-from lakeshore.operations.saving import saving_of
+from lakeshore.notebook import detached_workers, job_refs
+from lakeshore.operations.saving import is_cell, saving_of
+from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
+from lakeshore.planes.workers import absence
+from lakeshore.states import TERMINAL, State
+
+_WORKER_SECONDS: Final = 1.0
+"""The interval between checks of whether a cell's job has a worker."""
 
 
 def last_save(plane: Plane, id: object) -> str:
@@ -16,6 +24,26 @@ def last_save(plane: Plane, id: object) -> str:
         with contextlib.suppress(ValueError):  # the user has assigned another text to `_lakeshore`
             row = plane.get(id)
     return "" if row is None else saving_of(plane, row).text(row)
+
+
+def wait_with_workers(plane: Plane, ids: list[str]) -> None:
+    """Wait for jobs. Like a cell under ``run``, start the automatic worker whenever such a cell lacks one."""
+    unfinished = list(ids) if capabilities(plane).path is not None else []
+    due_at = 0.0
+
+    def ensure_worker() -> None:
+        nonlocal due_at
+        while unfinished and time.monotonic() >= due_at:
+            row = plane.get(unfinished[0])
+            if row is None or row["state"] in TERMINAL or not is_cell(row):
+                del unfinished[0]
+                continue
+            due_at = time.monotonic() + _WORKER_SECONDS
+            if row["state"] == State.QUEUED or absence(row, time.time()):
+                detached_workers.ensure(plane, row["queue"])
+
+    with job_refs.interruptible(plane, ids):
+        job_refs.outcomes_of(plane, ids, results=False, on_wake=ensure_worker)
 
 
 def after_waiting(plane: Plane, ids: list[str]) -> None:

@@ -99,9 +99,14 @@ def _is_report(value: Any) -> bool:
     return False
 
 
+def is_cell(row: Mapping[str, Any]) -> bool:
+    """Return whether ``%%lakeshore run`` has submitted a job."""
+    return any(re.fullmatch(CELL_TAG, tag) for tag in row.get("tags") or ())
+
+
 def may_have_snapshots(row: Mapping[str, Any]) -> bool:
     """Return whether ``%%lakeshore run`` has submitted a job, and a worker has ever claimed it."""
-    return bool(row.get("fence")) and any(re.fullmatch(CELL_TAG, tag) for tag in row.get("tags") or ())
+    return bool(row.get("fence")) and is_cell(row)
 
 
 def saving_of(plane: Plane, row: Mapping[str, Any]) -> Saving:

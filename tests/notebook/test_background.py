@@ -1,5 +1,9 @@
 """`%%lakeshore run --background`, and `%lakeshore load` of its job."""
 
+import contextlib
+import os
+import signal
+
 import pytest
 import running
 from far_plane import FAR, FarPlane
@@ -122,12 +126,36 @@ def test_an_array_is_not_rebuilt_from_memory_that_the_notebook_has_changed(k):
     assert k.ok("rest.tolist(), whole.tolist()") == "([0.0, 0.0], [0.0, 0.0, 0.0, 5.0])"
 
 
-def test_the_results_of_two_jobs_from_the_same_model_replace_each_other_in_place(k):
-    k.ok(MODEL, BACKGROUND + TRAIN + " # 1", "first = _lakeshore\ncfg['lr'] = 2", BACKGROUND + TRAIN + "; 2")
+def test_the_results_of_two_jobs_of_one_cell_replace_each_other_in_place(k):
+    k.ok(MODEL, BACKGROUND + TRAIN, "first = _lakeshore\ncfg['lr'] = 2", BACKGROUND + TRAIN)
     assert REPLACED not in said(k, LOAD)
     assert k.ok(STATE) == "([4.0, 4.0, 4.0], True, True, True, True)"
     assert REPLACED not in said(k, "%lakeshore load first")
     assert k.ok(STATE + ", opt.steps") == "([1.0, 1.0, 1.0], True, True, True, True, 2)"
+
+
+def test_the_results_of_another_cell_are_not_lost_silently(k):
+    k.ok("scores = {}", BACKGROUND + "scores['a'] = 1", "first = _lakeshore", BACKGROUND + "scores['b'] = 2")
+    k.ok("%lakeshore load first")
+    assert f"`scores`, {REPLACED}" in said(k, LOAD)
+    assert k.ok("scores, _lakeshore_replaced") == "({'b': 2}, {'scores': {'a': 1}})"
+
+
+@pytest.mark.parametrize("has_panel", [True, False])
+def test_a_killed_worker_is_replaced(start, k, has_panel):
+    first = k if has_panel else start()
+    cell = BACKGROUND + "import os\nopen('pids', 'w').write(f'{os.getppid()} {os.getpid()}')\n" + HOLD
+    id = first.ok(cell + f"x = {has_panel}", "_lakeshore").strip("'")
+    k.wait_for("runs")
+    if not has_panel:
+        first.close()
+    for pid in (k.folder / "pids").read_text().split():
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(int(pid), signal.SIGKILL)
+    if has_panel:
+        wait_until(lambda: runs(k) == 2)
+    go(k)
+    assert k.ok(f"%lakeshore load {id}", "x") == str(has_panel)
 
 
 def test_a_failed_job_gives_its_variables_and_says_that_it_failed(k):

@@ -17,7 +17,7 @@ from typing import Any
 from lakeshore import wire
 from lakeshore.analysis.primitives import PLAIN_TYPES
 from lakeshore.cells.stored import Stored
-from lakeshore.errors import UnknownInvocation, WireError
+from lakeshore.errors import DispatchError, UnknownInvocation, WireError
 from lakeshore.metrics.numbers import Metric, Progress, add_numbers, yielded_progress
 from lakeshore.metrics.reports import Reported
 from lakeshore.notebook import detached_workers
@@ -46,7 +46,7 @@ from lakeshore.notebook.render.values import (
 )
 from lakeshore.operations.best_values import ExtremesReader
 from lakeshore.operations.rewinds import Redraws
-from lakeshore.operations.saving import Saving, may_have_snapshots
+from lakeshore.operations.saving import Saving, is_cell, may_have_snapshots
 from lakeshore.operations.status import is_present, limits_of, limits_text, origin_of
 from lakeshore.operations.stored import StoredFacts
 from lakeshore.operations.summary import listed_envelope
@@ -254,11 +254,21 @@ class JobFeed:
             if not self._wait_notes.is_about_allocation and not self._worker_present():
                 notes.append(no_worker_note(row["queue"], self.plane))
         fault = absence(row, self._clock())
+        if fault == "gone" and is_cell(row) and not self._worker_present():
+            notes += self._replace_worker(row["queue"])
         if fault:
             if fault == "silent":
                 fault += f"; its lease expired at {timestamp(row['lease_expires_at'])}"
             notes.append(_absent_note(row["worker_id"], fault, self._worker_present()))
         return notes
+
+    def _replace_worker(self, queue: str) -> list[str]:
+        """Start the automatic worker, as a cell that waits for its job does. Return a note if that fails."""
+        try:
+            detached_workers.ensure(self.plane, queue)
+        except DispatchError as error:
+            return [str(error)]
+        return []
 
     def _take_saving(self, row: Mapping[str, Any]) -> list[str]:
         """Record when a cell was last saved. Return its notes about snapshots."""

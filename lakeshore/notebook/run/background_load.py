@@ -20,10 +20,11 @@ from lakeshore.notebook.run.notes import listed
 from lakeshore.notebook.run.numbering import digests_of
 from lakeshore.notebook.run.session import session_of
 from lakeshore.notebook.run.taking import ledger_of
-from lakeshore.notebook.run.unloaded import changed_by
+from lakeshore.notebook.run.unloaded import LoadedMark, changed_by
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.space import check_variables
 from lakeshore.reuse.earlier_cells import Earlier
+from lakeshore.reuse.kernel_jobs import CellKey
 from lakeshore.states import TERMINAL, State
 from lakeshore.text import first_line
 
@@ -40,6 +41,8 @@ class BackgroundLoad:
         self._ledger = ledger_of(shell)
         self._job = job
         self._id = job.row["id"]
+        origin = job.envelope.cfg["origin"]
+        self._cell = self._session.unloaded.keys.get(self._id, CellKey(self._id, origin.get("cell_id")))
         self._before = variables_in(shell.user_ns)
         self._edited: set[str] = set()
 
@@ -97,12 +100,13 @@ class BackgroundLoad:
         if unloaded.last_loaded != (self._id, self._job.row["finished_at"]):
             return False
         return all(
-            has_mark(self._ledger, name, {unloaded.loaded[name]}) for name in unloaded.loaded.keys() & names
+            has_mark(self._ledger, name, {unloaded.loaded[name].mark})
+            for name in unloaded.loaded.keys() & names
         )
 
     def find_edited(self, names: Collection[str]) -> None:
         """Record which of these variables the notebook has changed, before they get the job's values."""
-        self._edited = edited_among(self._ledger, self._id, names, digests_of(self._job.cell))
+        self._edited = edited_among(self._ledger, self._id, self._cell, names, digests_of(self._job.cell))
 
     def finish(self, names: Collection[str], *, is_whole: bool) -> list[str]:
         """Record that some or all of the job's variables were loaded. Return notes."""
@@ -112,7 +116,7 @@ class BackgroundLoad:
         for name in names:
             unloaded.loaded.pop(name, None)
             if name in namespace:
-                unloaded.loaded[name] = mark_of(self._ledger, name)
+                unloaded.loaded[name] = LoadedMark(mark_of(self._ledger, name), self._cell)
         notes = self._keep_replaced()
         if row["state"] == State.CANCELLED:
             notes.insert(0, "the job was cancelled, so the cell has not run to its end")

@@ -39,11 +39,11 @@ class InPlace:
 
     Parameters
     ----------
-    edited : collection of str
-        Those of the job's results whose values in the notebook are the notebook's own work.
+    edited : set of str
+        Those of the job's results that the notebook has changed too. Any others that are found are added.
     """
 
-    def __init__(self, shell: Any, job: Earlier, stored: Stored, edited: Collection[str]) -> None:
+    def __init__(self, shell: Any, job: Earlier, stored: Stored, edited: set[str]) -> None:
         assert stored.ending is not None
         self._shell = shell
         self._job = job
@@ -106,9 +106,11 @@ class InPlace:
         with uninterrupted(), without_collections():
             if not self._restore(numbering, restorable):
                 return False
-            self._apply(result, inputs, numbering)
+            replaced = self._apply(result, inputs, numbering)
+        # The job's list of its changes omits a variable if it has changed a very deep part of it.
+        self._edited |= (differing & ours.keys() & replaced) - results
         needed = {*self._job.cell["firm"]} - same_timers(self._job.cell, inputs.cell)
-        others = sorted((differing & needed & ours.keys()) - results)
+        others = sorted((differing & needed & ours.keys()) - results - replaced)
         if others:
             self._notes.append(f"the job used other values of {listed(others)} than the notebook has now")
         return True
@@ -147,7 +149,8 @@ class InPlace:
             input_digest(copy, table.namespace) == digests[name] for name, copy in numbering.copies.items()
         )
 
-    def _apply(self, result: Result, inputs: Inputs, numbering: Numbering) -> None:
+    def _apply(self, result: Result, inputs: Inputs, numbering: Numbering) -> set[str]:
+        """Apply the result. Return the variables that got the copies which the job has changed."""
         namespace = self._shell.user_ns
         ending = self._ending
         changed = [*ending["changed"], *ending["replaced"], *ending["lost"]]
@@ -159,6 +162,7 @@ class InPlace:
         inputs.table = numbering.table
         self._taker.apply(result, inputs, self._job)
         self._notes += old_holders(replaced, namespace, REPLACED)
+        return set(names)
 
     def _result(self, inputs: Inputs) -> Result:
         """Return the job's result, without the settings that the notebook has changed too."""

@@ -6,12 +6,11 @@ import argparse
 from functools import partial
 from typing import Any
 
-from lakeshore.notebook import job_refs
 from lakeshore.notebook.run.grid.loading import best_job
 from lakeshore.notebook.selection import find_sweep
 from lakeshore.notebook.tables import say
 from lakeshore.notebook.variables import load_into, require_consent
-from lakeshore.notebook.waiting import after_waiting, last_save
+from lakeshore.notebook.waiting import after_waiting, last_save, wait_with_workers
 
 
 def load(shell: Any, options: argparse.Namespace, names: dict[str, Any]) -> None:
@@ -22,8 +21,7 @@ def load(shell: Any, options: argparse.Namespace, names: dict[str, Any]) -> None
         saved = last_save(plane, ids[0]) if len(ids) == 1 else ""
         if saved:
             say([f"waiting for the job, which was {saved}. To load that snapshot instead, add --now"])
-        with job_refs.interruptible(plane, ids):
-            job_refs.outcomes_of(plane, ids, results=False)
+        wait_with_workers(plane, ids)
     if len(ids) > 1:
         best, why = best_job(plane, ids, options.ref)
         say([why])

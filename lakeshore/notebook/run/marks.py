@@ -11,7 +11,8 @@ from lakeshore.notebook.held.download import held_digest_of
 from lakeshore.notebook.held.ledger import Ledger
 from lakeshore.notebook.held.placeholder import Placeholder, claim_of
 from lakeshore.notebook.run.session import session_of
-from lakeshore.notebook.run.unloaded import Mark
+from lakeshore.notebook.run.unloaded import Mark, is_same_cell
+from lakeshore.reuse.kernel_jobs import CellKey
 
 
 def mark_of(ledger: Ledger, name: str) -> Mark:
@@ -38,18 +39,23 @@ def marks_at_start(
     return marks
 
 
-def edited_among(ledger: Ledger, job: str, names: Iterable[str], given: Mapping[str, bytes]) -> set[str]:
-    """Return the variables whose values are the notebook's own work.
+def edited_among(
+    ledger: Ledger, job: str, cell: CellKey, names: Iterable[str], given: Mapping[str, bytes]
+) -> set[str]:
+    """Return the variables whose values would be lost if they got those of a job of this `cell`.
 
-    A value is not if it is unchanged since the job's cell ran, if it has the digest of what the job was
-    `given`, or if it was loaded from a background job and is unchanged since.
+    Nothing is lost of a value that is unchanged since the cell ran, or has the digest of what the job was
+    `given`. The same holds for the unchanged results of another job of the cell, which are an alternative.
     """
     namespace = ledger.shell.user_ns
     unloaded = session_of(ledger.shell).unloaded
     at_start = unloaded.marks.get(job, {})
+    alternatives = {
+        name: each.mark for name, each in unloaded.loaded.items() if is_same_cell(each.cell, cell)
+    }
     edited = set()
     for name in namespace.keys() & set(names):
-        known = {at_start.get(name), given.get(name), unloaded.loaded.get(name)}
+        known = {at_start.get(name), given.get(name), alternatives.get(name)}
         if id(namespace[name]) not in known and not has_mark(ledger, name, known):
             edited.add(name)
     return edited

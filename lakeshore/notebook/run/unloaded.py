@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from IPython.core.error import UsageError
 
@@ -20,6 +20,18 @@ if TYPE_CHECKING:
 
 Mark = bytes | int
 """The digest of a value, or its `id`. See `lakeshore.notebook.run.marks`."""
+
+
+class LoadedMark(NamedTuple):
+    """The mark of a variable just after it was loaded from a job, and that job's cell."""
+
+    mark: Mark
+    cell: CellKey
+
+
+def is_same_cell(one: CellKey, other: CellKey) -> bool:
+    """Return whether two keys are of one cell, which may have been edited in between."""
+    return one.tag == other.tag if None in (one.id, other.id) else one.id == other.id
 
 
 def changed_by(ending: Ending) -> set[str]:
@@ -52,10 +64,8 @@ class _Started:
     changed: set[str] = field(default_factory=set)
 
     def is_of(self, key: CellKey | None) -> bool:
-        """Return whether the jobs are of this cell, which may have been edited since."""
-        if key is None:
-            return False
-        return self.key.tag == key.tag if None in (self.key.id, key.id) else self.key.id == key.id
+        """Return whether the jobs are of this cell."""
+        return key is not None and is_same_cell(self.key, key)
 
     def refresh(self) -> None:
         """Read which variables the jobs have changed, as far as they have finished."""
@@ -99,7 +109,7 @@ class Unloaded:
     keys, marks : dict
         For each job, its cell and the marks of the notebook's variables when that cell ran.
     loaded : dict
-        The mark that each variable had when it was last loaded from such a job.
+        The variables that were loaded from such jobs, by name.
     last_loaded : tuple or None
         The id and the finishing time of the job, if the last load has brought all of its variables.
     """
@@ -107,7 +117,7 @@ class Unloaded:
     def __init__(self, shell: Any) -> None:
         self.keys: dict[str, CellKey] = {}
         self.marks: dict[str, dict[str, Mark]] = {}
-        self.loaded: dict[str, Mark] = {}
+        self.loaded: dict[str, LoadedMark] = {}
         self.last_loaded: tuple[str, float | None] | None = None
         self._shell = shell
         self._started: list[_Started] = []
