@@ -17,6 +17,8 @@ _MOST_LINES: Final = 40
 _COMPARED_LINES: Final = 2000
 _LINE_CHARACTERS: Final = 200
 _MOST_CHANGES: Final = 20
+_CACHED: Final = 128
+"""A live panel asks for the same differences every second."""
 
 
 class Line(NamedTuple):
@@ -44,8 +46,7 @@ def code_changes(jobs: Sequence[SweepJob]) -> list[CodeChange]:
     times = {n: job.row["submitted_at"] for n, job in enumerate(jobs) if job.row and job.origin.source}
     changes = []
     for before, after in reversed(list(pairwise(sorted(times, key=times.__getitem__)))):
-        old, new = jobs[before].origin, jobs[after].origin
-        lines = () if old.source == new.source else _difference(old, new)
+        lines = _changed_lines(jobs[before], jobs[after])
         if lines:
             changes.append(CodeChange(before, after, lines))
         if len(changes) == _MOST_CHANGES:
@@ -53,14 +54,34 @@ def code_changes(jobs: Sequence[SweepJob]) -> list[CodeChange]:
     return changes[::-1]
 
 
-@lru_cache(maxsize=4 * _MOST_CHANGES)  # a live panel asks for the same differences every second
-def _difference(before: Origin, after: Origin) -> tuple[Line, ...]:
-    """Return the differing lines with their neighbours, or nothing if the cells are unrelated."""
-    old, new = _code_lines(before.source), _code_lines(after.source)
-    if old == new or (set(old).isdisjoint(new) and not before.is_same_cell(after)):
+def _changed_lines(before: SweepJob, after: SweepJob) -> list[Line]:
+    """Return the changes in the cell and then in the code that it uses, unless the cells are unrelated."""
+    lines: list[Line] = []
+    if before.origin.source != after.origin.source:
+        if not _are_related(before.origin, after.origin):
+            return []
+        lines += _difference(before.origin.source, after.origin.source)
+    old, new = before.definitions, after.definitions
+    if old is not None and new is not None and old != new and (outside := _difference(old, new)):
+        lines += [Line("gap", "# outside the cell:"), *outside]
+    return lines
+
+
+@lru_cache(maxsize=_CACHED)
+def _are_related(one: Origin, other: Origin) -> bool:
+    """Return whether two cells are one cell, or may be copies of each other."""
+    has_common_line = not set(_code_lines(one.source)).isdisjoint(_code_lines(other.source))
+    return has_common_line or one.is_same_cell(other)
+
+
+@lru_cache(maxsize=_CACHED)
+def _difference(before: str, after: str) -> tuple[Line, ...]:
+    """Return the differing lines with their neighbours."""
+    old, new = _code_lines(before), _code_lines(after)
+    if old == new:
         return ()
     if max(len(old), len(new)) > _COMPARED_LINES:
-        return (Line("gap", "the cells differ, but are too long to compare"),)
+        return (Line("gap", "the code differs, but is too long to compare"),)
     lines: list[Line] = []
     for group in difflib.SequenceMatcher(None, old, new).get_grouped_opcodes(1):
         if lines:

@@ -22,6 +22,7 @@ from lakeshore.metrics.names import Goal
 from lakeshore.metrics.numbers import Metric, Progress, add_numbers, number_of, yielded_progress
 from lakeshore.metrics.reports import Reported
 from lakeshore.metrics.usage import Usage
+from lakeshore.operations.definitions import definitions_in
 from lakeshore.operations.frames import VALUE, frame_in, newest_of, starts_attempt, value_in
 from lakeshore.operations.summary import run_time
 from lakeshore.planes.base import Newest
@@ -63,6 +64,8 @@ class SweepJob:
         The name of the job or its function, or ``""`` for a plain payload.
     origin : Origin
         The notebook and the cell that submitted the job.
+    definitions : str or None
+        The code that its cell uses from other cells. See `definitions_in`.
     arguments : dict
         The arguments by name, except arrays and tables.
     unswept : set of str
@@ -98,6 +101,7 @@ class SweepJob:
     usage: Usage | None = None
     split_result: str = ""
     origin: Origin = field(default_factory=Origin)
+    definitions: str | None = None
     _settings: dict[str, Any] | None = None
     _yielded: dict[str, Metric] = field(default_factory=dict)
     _yielded_progress: Progress | None = None
@@ -164,6 +168,7 @@ class SweepJob:
         self.arguments = envelope.arguments()
         self._settings = None
         if "process" in envelope.cfg:
+            self.definitions = definitions_in(envelope)
             swept = envelope.cfg.get("grid")
             self.unswept = self.arguments.keys() - (swept if type(swept) is dict else ())
 

@@ -63,6 +63,22 @@ def test_the_runs_of_an_edited_cell(start):
     assert "fast, unstable" in k.run("%lakeshore ls").text
 
 
+def test_changes_outside_the_cell_are_shown(start):
+    k = start()
+    (k.folder / "scaling.py").write_text("FACTOR = lambda: 1\n")
+    network = "password = 'x{0}'\nclass Net:\n    def loss(self):\n\n        return {0}\nmodel = Net()"
+    cell = "%%lakeshore run{}\nprint('loss:', model.loss() * scaling.FACTOR() * width)"
+    k.ok("import importlib, scaling\nwidth = 1", network.format(0.5), cell.format(""))
+    (k.folder / "scaling.py").write_text("FACTOR = lambda: 100\n")
+    k.ok("importlib.reload(scaling)", network.format(0.25), cell.format(" --grid width=[2,3]"))
+    k.ok("%lakeshore wait _lakeshore")
+
+    text = k.run("runs = %lakeshore compare --text").text
+    assert k.ok("len(runs)") == "3" and text.count("code changed") == 1
+    assert "-         return 0.5\n" in text and "+         return 0.25" in text
+    assert "+ import scaling" in text and "password" not in text
+
+
 def test_a_generated_name_stays_in_its_notebook(start, tmp_path):
     cats, dogs = (start(JPY_SESSION_NAME=str(tmp_path / f"{name}.ipynb")) for name in ("cats", "dogs"))
     cats.ok("%%lakeshore run\nmodel = 'cats'")
