@@ -4,10 +4,10 @@
 (() => {
   const TAG = "lakeshore-plot-v1";
   if (customElements.get(TAG)) return;
-  const UNITS_X = 900, UNITS_Y = 400, STRIPS = 40, ROWS = 5, LEAST_DRAG = 12;
+  const UNITS_X = 900, UNITS_Y = 400, STRIPS = 40, ROWS = 5, LEAST_DRAG = 12, FEW_POINTS = 16;
   const sheet = new CSSStyleSheet();
   sheet.replaceSync(`
-    :host{display:flex;justify-content:end;align-items:center;gap:4px;font-size:11px;line-height:16px;white-space:nowrap}
+    :host{display:flex;justify-content:end;align-items:center;gap:4px;padding-bottom:3px;font-size:11px;line-height:16px;white-space:nowrap}
     @media print{:host{display:none}}
     label{display:flex;align-items:center;gap:4px;margin-right:4px;opacity:.8}
     input{appearance:none;width:64px;height:16px;margin:0;background:linear-gradient(#888,#888) 50%/100% 2px no-repeat;accent-color:#3b74d8;cursor:pointer;touch-action:none}
@@ -94,6 +94,12 @@
     });
   }
 
+  // A long curve has only its highs and lows, at uneven distances. Their average may differ from that of all values.
+  function isUneven({ points }) {
+    const [least, most] = range(points.slice(1).map(([x], n) => x - points[n][0]));
+    return points.length > FEW_POINTS && most > 1.5 * least;
+  }
+
   // Returns the values of a line within a range of x, including those at which it enters and leaves the range.
   function valuesWithin(points, x, isLog) {
     return points.flatMap(([place, value], n) => {
@@ -143,6 +149,7 @@
     const xName = xLabels.lastChild;
     xLabels.innerHTML = x.ticks.map((tick, n) => `<text x="${percent(x.fraction(tick))}" y="100%">${x.labels[n]}</text>`).join("");
     xLabels.append(xName);
+    if (smooth && data.lines.some(isUneven)) xName.append(" \u00b7 smoothing is approximate");
     set(yName.firstChild, { y: -11 - 7 * longest(y) }).textContent = remark;
     for (const dot of frame.querySelectorAll("circle")) dot.remove();
 

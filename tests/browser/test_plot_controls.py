@@ -110,12 +110,14 @@ def test_a_running_cell_keeps_the_choices_and_a_saved_one_offers_them(lab: Front
         plot.drag("#smooth", (0.1, 0.5), (0.6, 0.5), until=lambda: len(plot.lines()) == 2)
         plot.drag(".lk-hover", (0.75, 0.5), (1.05, 0.5), until=lambda: plot.ticks("x")[0] >= 75)
         assert plot.is_log() and plot.ticks("x")[-1] == 100
+        assert "step" in plot.svg().itertext()
         raw, smooth = plot.lines()
         assert raw[80:90] != sorted(raw[80:90]) and smooth[80:90] == sorted(smooth[80:90])
     finally:
         (lab.root / "plots-go").touch()
     plot.expect_value("step 200\nloss: 1")
     assert plot.is_log() and len(plot.lines()) == 2 and plot.ticks("x")[0] >= 75
+    assert "step · smoothing is approximate" in plot.svg().itertext(), "201 points are too many to draw"
     expect(output).to_contain_text("succeeded")
     lab.wait_idle()
     plot.press("#reset", until=lambda: plot.ticks("x")[0] == 0)
