@@ -120,6 +120,8 @@ USELESS = [
     ("lr=[1,2]", "x = optimizer['lr']", "`optimizer`"),
     ("lr=[1,2]", "x = optimizer['lr']\nprint(f'lr={lr}')", "`optimizer`"),
     ("cfg.lr=[1,2]", "x = fit(other, cfg)", "`other`"),
+    ("math.tau=[1,2]", "x = math.tau", "not sent"),
+    ("lr=[1] depth=[2]", "x = lr", "--grid depth"),
     ("lr=[1] --grid lr=[2]", "x = lr", "twice"),
     ("lr=[]", "x = lr", "list of values"),
     ("lr=[1,(n for n in [])]", "x = lr", "cannot be sent"),

@@ -61,7 +61,7 @@ class Axis(NamedTuple):
     top : TopValue or None
         The cell's assignment of the target, or else of its owner.
     is_in_notebook : bool
-        Whether the cell reads the notebook's value, which is therefore replaced.
+        Whether the cell may read the notebook's value, which is therefore replaced.
     """
 
     path: Path
@@ -106,15 +106,14 @@ class Grid:
         _check_distinct(paths)
         for path in paths:
             _fetch_owner(shell.user_ns, path)
-        self._reads = cell_code.names_in(shell, self._tree).reads
-        self._reach = Reach(shell, self._reads)
+        self._reach = Reach(shell, cell_code.names_in(shell, self._tree).reads)
         self.axes = [self._axis(path, *option) for path, option in zip(paths, options, strict=True)]
 
     def _axis(self, path: Path, written: str, source: str) -> Axis:
         namespace = self._shell.user_ns
         top = _assignment_of(path, self._tree)
         exists = len(path) > 1 or path[0] in namespace
-        is_in_notebook = top is None or (len(path) == 1 and exists and path[0] in self._reads)
+        is_in_notebook = top is None or (len(path) == 1 and path[0] in self._reach.reads)
         values = _values_of(name_of(path), source, namespace)
         if is_in_notebook and exists:
             try:

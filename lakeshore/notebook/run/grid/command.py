@@ -25,6 +25,7 @@ from lakeshore.notebook.run.notes import listed
 from lakeshore.notebook.run.session import session_of
 from lakeshore.notebook.run.submission import Prepared, Submitter
 from lakeshore.notebook.run.taking import ledger_of
+from lakeshore.operations import summary
 from lakeshore.operations.members import Members
 from lakeshore.planes.contract import Plane
 from lakeshore.reuse.cell_identity import point_tag
@@ -56,11 +57,14 @@ class GridRun:
                 "--attach reuses one job, and --grid starts several. Leave out --attach: a sweep reuses the "
                 "jobs of its combinations by itself."
             )
+        if "=" in queue:
+            raise UsageError(f"each variable needs its own option. Write --grid {queue}")
         options.background = True
         self._shell = shell
         self._run = run
         self._cell = cell
         self._options = options
+        self._plane = plane
         self._grid = Grid(shell, cell.code, options.grid)
         self._reuse = Reuse(shell, plane, queue)
         self._notes = list(self._grid.notes)
@@ -124,18 +128,35 @@ class GridRun:
         """Submit a job for each of these points. Return their ids by the points' numbers."""
         if not points:
             return {}
-        name = self._options.name or f"cell-{self._cell.place['cell']}"
+        name = self._options.name or self._default_name(reused.values())
         members = Members.new([name] * len(points), None, [], reused=[reused[n] for n in sorted(reused)])
         ids = dict(zip(points, members.ids(), strict=True))
+        seen: dict[str, Point] = {}
         with self._run.submitter() as submitter:
             for number, point in points.items():
                 with self._inputs_at(point) as (cell, inputs):
                     _check_stored(inputs)
-                    cfg = self._cfg_of(point, inputs)
+                    self._check_differ(seen.setdefault(_fingerprint(inputs), point), point)
+                    cfg = {"name": name, **self._cfg_of(point, inputs)}
                     if len(points) + len(reused) > 1:
                         cfg["sweep"] = members.cfg()
                     submitter.add(cell, inputs, id=ids[number], cfg=cfg)
         return ids
+
+    def _default_name(self, reused: Iterable[str]) -> str:
+        """Return the name of the sweep that this one extends, or else the usual name of a cell's job."""
+        names = {summary.name_of(self._plane, id) for id in reused}
+        shared = names.pop() if len(names) == 1 else None
+        return shared or f"cell-{self._cell.place['cell']}"
+
+    def _check_differ(self, one: Point, other: Point) -> None:
+        """Reject two points with the same inputs, as when the value is an attribute of a library."""
+        for axis, first, second in zip(self._grid.axes, one, other, strict=True):
+            if first is not second:
+                raise UsageError(
+                    f"--grid {name_of(axis.path)} cannot affect this cell: it is not sent to the worker, so "
+                    "the jobs would get the same inputs. Assign it at the top of the cell."
+                )
 
     def _cfg_of(self, point: Point, inputs: Inputs) -> dict[str, Any]:
         labels = {}
@@ -143,11 +164,21 @@ class GridRun:
         for axis, value in zip(self._grid.axes, point, strict=True):
             name = name_of(axis.path)
             labels[name] = value.label
-            swept[name] = Swept(path=list(axis.path), literal=value.literal, is_in_cell=axis.top is not None)
+            swept[name] = Swept(
+                path=list(axis.path), literal=value.literal, is_in_notebook=axis.is_in_notebook
+            )
         parameters = parameters_of(inputs.cell, self._shell.user_ns, inputs.departure.claims)
         # The swept values come first, because listings show only the beginning.
         shown = labels | {name: value for name, value in parameters.items() if name not in labels}
         return {"grid": swept, "shown": [wire.pack([]), wire.pack(shown)]}
+
+
+def _fingerprint(inputs: Inputs) -> str:
+    """Return a text that is the same for two jobs only if they get the same code and values."""
+    identity = inputs.cell["identity"]
+    contents = {name: variable["content"] for name, variable in identity["variables"].items()}
+    others = identity["environment"], identity["settings"], identity.get("other_modules")
+    return repr((inputs.cell["code"], contents, others))
 
 
 def _import_generators(imports: list[str]) -> None:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import ast
 from collections.abc import Iterator
+from types import ModuleType
 from typing import Any, Final, NoReturn
 
 from IPython.core.error import UsageError
@@ -70,6 +71,8 @@ class Effect:
                 f"the cell creates `{self._root}` and does not name this entry.{self._suggestion()} To sweep "
                 f"it, assign `{self._name}` at the top of the cell."
             )
+        if kinds == {Kind.PRINTS}:
+            return f"the cell only prints `{self._name}`, so its value does not change any variable"
         if not users:
             return None
         return (
@@ -130,7 +133,8 @@ class Effect:
             owner = places.value_at(self._shell.user_ns, self._path[:-1])
         except places.NoSuchPart:
             return False
-        return bool(self._reach.holders_of(owner) - {self._root})
+        is_module = issubclass(type(self._shell.user_ns[self._root]), ModuleType)  # others may import it
+        return is_module or bool(self._reach.holders_of(owner) - {self._root})
 
     def _is_used_at_top(self) -> bool:
         """Return whether the statement that gets the value may derive other entries from it."""

@@ -26,13 +26,13 @@ class Swept(TypedDict):
     ----------
     literal : str or None
         The value's source, if it may be stored and has one.
-    is_in_cell : bool
-        Whether it replaced an assignment in the cell, so that it is among the job's results.
+    is_in_notebook : bool
+        Whether it replaced a value of the notebook. Otherwise it is among the job's results.
     """
 
     path: list[str | int]
     literal: str | None
-    is_in_cell: bool
+    is_in_notebook: bool
 
 
 def best_job(plane: Plane, ids: list[str], ref: str) -> tuple[str, str]:
@@ -79,7 +79,7 @@ def adopted_values(namespace: dict[str, Any], plane: Plane, id: str) -> Iterator
     with contextlib.ExitStack() as undo:
         for name, swept in grid.items():
             path = tuple(swept["path"])
-            if swept["is_in_cell"] or (len(path) > 1 and str(path[0]) not in namespace):
+            if not swept["is_in_notebook"] or (len(path) > 1 and str(path[0]) not in namespace):
                 continue
             try:
                 if swept["literal"] is None or type(namespace.get(str(path[0]))) is Placeholder:

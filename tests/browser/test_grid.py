@@ -1,0 +1,59 @@
+"""A sweep of an unchanged PyTorch cell in JupyterLab."""
+
+from __future__ import annotations
+
+import pytest
+from playwright.sync_api import expect
+
+from tests.browser.conftest import under_load
+from tests.browser.test_run import Project, project
+
+__all__ = ["project"]
+pytestmark = [pytest.mark.browser, pytest.mark.slow]
+
+MODEL = """\
+import dataclasses, torch
+from torch import nn
+
+@dataclasses.dataclass(frozen=True)
+class Config:
+    lr: float = 1.0
+    epochs: int = 20
+
+cfg = Config()
+X = torch.cartesian_prod(torch.linspace(-1, 1, 16), torch.linspace(-1, 1, 16))
+y = (X[:, 0] > 0).long()
+model = nn.Linear(2, 2)
+"""
+SWEEP = """\
+%%lakeshore run gpu --grid cfg.lr={rates}
+optimizer = torch.optim.SGD(model.parameters(), lr=cfg.lr)
+for epoch in range(cfg.epochs):
+    if epoch == 10 and cfg.lr == 0.1:
+        pause()
+    optimizer.zero_grad()
+    loss = nn.functional.cross_entropy(model(X), y)
+    loss.backward()
+    optimizer.step()
+    print(f"epoch {{epoch}}: loss {{loss.item():.4f}}")
+"""
+
+
+def test_a_sweep_shows_its_live_table_is_extended_and_gives_its_best_model(project: Project) -> None:
+    pytest.importorskip("torch")
+    front = project.front
+    patience = under_load(120_000)
+    project.open(MODEL, SWEEP.format(rates="[0.5,0.1]"), SWEEP.format(rates="[0.5,0.1,0.01]"))
+    front.run(0, 1, 2)
+    project.await_pause()
+    expect(front.output(2)).to_contain_text("1 running", timeout=patience)
+    assert front.execute("print(cfg.lr)").strip() == "1.0"
+    project.go()
+    expect(front.output(2)).to_contain_text("2 succeeded", timeout=patience)
+
+    front.run(3)
+    expect(front.output(3)).to_contain_text("2 of 3 combinations")
+    expect(front.output(3)).to_contain_text("3 succeeded", timeout=patience)
+    assert project.states() == ["succeeded"] * 3
+    expect(front.cell("%lakeshore load _lakeshore")).to_contain_text("cfg.lr = 0.5")
+    assert front.execute("print(optimizer.param_groups[0]['params'][0] is model.weight)").strip() == "True"
