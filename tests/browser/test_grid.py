@@ -55,5 +55,5 @@ def test_a_sweep_shows_its_live_table_is_extended_and_gives_its_best_model(proje
     expect(front.output(3)).to_contain_text("2 of 3 combinations")
     expect(front.output(3)).to_contain_text("3 succeeded", timeout=patience)
     assert project.states() == ["succeeded"] * 3
-    expect(front.cell("%lakeshore load _lakeshore")).to_contain_text("cfg.lr = 0.5")
+    expect(front.cell("%lakeshore load")).to_contain_text("cfg.lr = 0.5")
     assert front.execute("print(optimizer.param_groups[0]['params'][0] is model.weight)").strip() == "True"

@@ -8,7 +8,6 @@ from lakeshore.notebook.arguments import (
     GPU_ADVICE,
     KEEP_HELP,
     Parser,
-    add_ref,
     duration,
     finite_number,
     kept_variables,
@@ -145,7 +144,14 @@ def _job_of_cell(p: Parser) -> None:
 
 def add_load(p: Parser) -> None:
     """Add the arguments of `load`."""
-    add_ref(p)
+    p.add_argument(
+        "ref",
+        nargs="?",
+        default="_lakeshore",
+        metavar="REF",
+        help="job id, unique id prefix, name, or variable that holds jobs (default: the last job or sweep). "
+        "Of several jobs, the best is loaded.",
+    )
     p.add_argument("names", nargs="*", type=variable_name, metavar="NAME", help="load only these variables")
     p.add_argument(
         "--now", action="store_true", help="do not wait for an unfinished job, but load its latest snapshot"

@@ -6,6 +6,8 @@ import argparse
 from functools import partial
 from typing import Any
 
+from IPython.core.error import UsageError
+
 from lakeshore.notebook.run.grid.loading import best_job
 from lakeshore.notebook.selection import find_sweep
 from lakeshore.notebook.tables import say
@@ -15,6 +17,11 @@ from lakeshore.notebook.waiting import after_waiting, last_save, wait_with_worke
 
 def load(shell: Any, options: argparse.Namespace, names: dict[str, Any]) -> None:
     """Wait for a job, and load its variables into the notebook. Of several jobs, take the best."""
+    if options.ref == "_lakeshore" and options.ref not in names:
+        raise UsageError(
+            "this kernel has not started a job. Pass a job's id or name, as in %lakeshore load JOB. To list "
+            "jobs, run %lakeshore ls."
+        )
     plane, ids = find_sweep(shell, options.ref, names)
     require_consent(shell, plane, is_given=options.allow_pickled)
     if not options.now:

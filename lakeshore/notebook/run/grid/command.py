@@ -84,10 +84,11 @@ class GridRun:
             ids |= self._submit({n: point for n, point in enumerate(points) if n not in ids}, ids)
         ordered = [ids[number] for number in range(len(points))]
         self._shell.user_ns["_lakeshore"] = ordered
+        self._read -= {name_of(axis.path) for axis in self._grid.axes}
         unloaded = session_of(self._shell).unloaded.notes(self._read, reader=self._cell.key)
         self._run.notes += [*dict.fromkeys(self._notes), *unloaded, *self._reuse.notes(len(points))]
         if len(ordered) > 1:
-            self._run.notes.append("to get the variables of the best job, run %lakeshore load _lakeshore")
+            self._run.notes.append("to get the variables of the best job, run %lakeshore load")
         self._run.show_in_background(self._cell, ordered, self._changeable)
 
     def _points(self) -> list[Point]:
