@@ -115,6 +115,12 @@ def _not_found(id: str) -> UnknownInvocation:
     )
 
 
+def ranking_of(plane: Plane, ids: Sequence[str], rank: str | None, metric: str | None) -> Ranking:
+    """Rank jobs as `table` does. Without `rank` and `metric`, jobs that have no order are no error."""
+    jobs = _read(plane, ids)
+    return Ranking(jobs) if rank is None and metric is None else _ranking(plane, jobs, rank, metric)
+
+
 def _read(plane: Plane, ids: Sequence[str]) -> list[SweepJob]:
     sweep = Sweep(plane, ids)
     sweep.poll()

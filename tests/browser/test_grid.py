@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 from playwright.sync_api import expect
 
@@ -46,14 +48,18 @@ def test_a_sweep_shows_its_live_table_is_extended_and_gives_its_best_model(proje
     project.open(MODEL, SWEEP.format(rates="[0.5,0.1]"), SWEEP.format(rates="[0.5,0.1,0.01]"))
     front.run(0, 1, 2)
     project.await_pause()
-    expect(front.output(2)).to_contain_text("1 running", timeout=patience)
+    expect(front.output(2)).to_contain_text("1 of 2 finished", timeout=patience)
     assert front.execute("print(cfg.lr)").strip() == "1.0"
     project.go()
-    expect(front.output(2)).to_contain_text("2 succeeded", timeout=patience)
+    expect(front.output(2)).to_contain_text(
+        re.compile("2 of 2 finished|2 succeeded|succeeded 2"), timeout=patience
+    )
 
     front.run(3)
     expect(front.output(3)).to_contain_text("2 of 3 combinations")
-    expect(front.output(3)).to_contain_text("3 succeeded", timeout=patience)
+    expect(front.output(3)).to_contain_text(
+        re.compile("3 of 3 finished|3 succeeded|succeeded 3"), timeout=patience
+    )
     assert project.states() == ["succeeded"] * 3
     expect(front.cell("%lakeshore load")).to_contain_text("cfg.lr = 0.5")
     assert front.execute("print(optimizer.param_groups[0]['params'][0] is model.weight)").strip() == "True"

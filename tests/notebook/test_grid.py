@@ -68,16 +68,20 @@ def test_a_sweep_runs_only_its_new_combinations_and_load_takes_the_best(start):
     assert "2 of 3" in text
     assert n_runs(kernel) == 3
 
+    assert kernel.run("%lakeshore load --metric los").error == "UsageError"
     assert "best of 3" in kernel.run("%lakeshore load wider").text
-    assert kernel.ok("lr, model") == "(0.5, {'w': 2.0})"
+    assert kernel.ok("lr, model, alias is model") == "(0.5, {'w': 2.0}, True)"
     text, rows = sweep(kernel, "--grid lr=[0.25,0.5]", TRAIN, "lr", "loss")
     assert rows == [[0.25, 5.0], [0.5, 4.0]]
     assert "`model`" in text
-    assert kernel.ok("worst = runs.head(1)", "%lakeshore load worst", "lr, model") == "(0.25, {'w': 3.0})"
+    assert kernel.ok("worst = runs.iloc[0]", "%lakeshore load worst", "lr, model") == "(0.25, {'w': 3.0})"
 
 
 def test_the_value_reaches_each_kind_of_place_and_the_notebook_keeps_its_own(start):
     kernel = start()
+    (kernel.folder / "config.py").write_text("LR = 9.0")
+    (kernel.folder / "trainer.py").write_text("import config\ndef rate(): return config.LR")
+    kernel.ok("import config, trainer")
     kernel.ok(SETTINGS, "state = lambda: repr([lr, cfg, CFG.lr, vars(inherited), args, settings])")
     before = kernel.ok("state()")
     targets = ["lr", "cfg.lr", "inherited.lr", "args.inner.lr", 'settings["opt"]["lr"]']
@@ -85,6 +89,11 @@ def test_the_value_reaches_each_kind_of_place_and_the_notebook_keeps_its_own(sta
     sweep(kernel, options, "got = uses_lr(), net.rate(), inherited.lr, args.inner.lr, settings['opt']['lr']")
     assert kernel.ok("state()") == before
     assert kernel.ok("%lakeshore load ids", "got, cfg.lr, net.cfg is cfg") == "((0, 1, 2, 3, 4), 1, True)"
+
+    cell = "print(f'loss={trainer.rate() + CFG.lr}')"
+    _, rows = sweep(kernel, "--grid config.LR=[0.5,1.5] --grid CFG.lr=[2,4]", cell, "loss")
+    assert rows == [[2.5], [4.5], [3.5], [5.5]]
+    assert kernel.ok("%%lakeshore run\ntrainer.rate(), CFG.lr") == "(9.0, 9.0)"
 
     cell = """%%time
 rate, size = 0.1, (1,

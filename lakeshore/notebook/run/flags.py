@@ -154,6 +154,14 @@ def add_load(p: Parser) -> None:
     )
     p.add_argument("names", nargs="*", type=variable_name, metavar="NAME", help="load only these variables")
     p.add_argument(
+        "--metric", metavar="NAME", help="metric that decides the best job (default: the main one)"
+    )
+    p.add_argument(
+        "--rank",
+        choices=("last", "best"),
+        help="whether the last or the best value of each job's curve counts (default: last)",
+    )
+    p.add_argument(
         "--now", action="store_true", help="do not wait for an unfinished job, but load its latest snapshot"
     )
     _allow_variables(p)

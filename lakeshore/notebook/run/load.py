@@ -30,7 +30,7 @@ def load(shell: Any, options: argparse.Namespace, names: dict[str, Any]) -> None
             say([f"waiting for the job, which was {saved}. To load that snapshot instead, add --now"])
         wait_with_workers(plane, ids)
     if len(ids) > 1:
-        best, why = best_job(plane, ids, options.ref)
+        best, why = best_job(plane, ids, options)
         say([why])
         ids = [best]
     check_trust = partial(require_consent, shell, plane, ids[0], is_given=options.allow_pickled)

@@ -6,6 +6,7 @@ import argparse
 import contextlib
 import itertools
 import math
+import shlex
 import sys
 from collections.abc import Iterable, Iterator
 from typing import Any, Protocol
@@ -80,16 +81,27 @@ class GridRun:
                 self._find_earlier(points)
             if self._reuse.has_restored:  # the first points were compared with other inputs
                 self._find_earlier(points)
-            ids = self._reuse.chosen()
-            ids |= self._submit({n: point for n, point in enumerate(points) if n not in ids}, ids)
+            reused = self._reuse.chosen()
+            new = {number: point for number, point in enumerate(points) if number not in reused}
+            name = self._options.name or self._default_name(reused.values())
+            ids = reused | self._submit(new, reused, name)
         ordered = [ids[number] for number in range(len(points))]
         self._shell.user_ns["_lakeshore"] = ordered
-        self._read -= {name_of(axis.path) for axis in self._grid.axes}
-        unloaded = session_of(self._shell).unloaded.notes(self._read, reader=self._cell.key)
-        self._run.notes += [*dict.fromkeys(self._notes), *unloaded, *self._reuse.notes(len(points))]
+        self._run.notes += [*dict.fromkeys(self._notes), *self._unloaded_notes(ordered)]
+        self._run.notes += self._reuse.notes(len(points))
         if len(ordered) > 1:
-            self._run.notes.append("to get the variables of the best job, run %lakeshore load")
+            # Only a new job records which jobs the name stands for.
+            ref = shlex.quote(name) if new else "_lakeshore"
+            self._run.notes.append(f"to get the variables of the best job, run %lakeshore load {ref}")
         self._run.show_in_background(self._cell, ordered, self._changeable)
+
+    def _unloaded_notes(self, ids: list[str]) -> list[str]:
+        """Return the notes about other background jobs that change the sweep's inputs."""
+        unloaded = session_of(self._shell).unloaded
+        for id in ids:
+            unloaded.forget(id)
+        swept = {name_of(axis.path) for axis in self._grid.axes}
+        return unloaded.notes(self._read - swept, reader=self._cell.key)
 
     def _points(self) -> list[Point]:
         axes = [axis.values for axis in self._grid.axes]
@@ -125,11 +137,10 @@ class GridRun:
             yield cell, inputs
         self._changeable |= background.changeable(code, inputs)
 
-    def _submit(self, points: dict[int, Point], reused: dict[int, str]) -> dict[int, str]:
+    def _submit(self, points: dict[int, Point], reused: dict[int, str], name: str) -> dict[int, str]:
         """Submit a job for each of these points. Return their ids by the points' numbers."""
         if not points:
             return {}
-        name = self._options.name or self._default_name(reused.values())
         members = Members.new([name] * len(points), None, [], reused=[reused[n] for n in sorted(reused)])
         ids = dict(zip(points, members.ids(), strict=True))
         seen: dict[str, Point] = {}

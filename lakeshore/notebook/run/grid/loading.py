@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import argparse
 import ast
 import contextlib
 from collections.abc import Iterator
@@ -12,9 +13,8 @@ from IPython.core.error import UsageError
 from lakeshore.charts.numbers import cell_text
 from lakeshore.notebook.held.placeholder import Placeholder
 from lakeshore.notebook.run.grid import places
-from lakeshore.operations.ranking import Ranking
 from lakeshore.operations.summary import listed_envelope
-from lakeshore.operations.sweep import Sweep
+from lakeshore.operations.tables import ranking_of
 from lakeshore.planes.contract import Plane
 from lakeshore.states import State
 
@@ -35,20 +35,20 @@ class Swept(TypedDict):
     is_in_notebook: bool
 
 
-def best_job(plane: Plane, ids: list[str], ref: str) -> tuple[str, str]:
+def best_job(plane: Plane, ids: list[str], options: argparse.Namespace) -> tuple[str, str]:
     """Return the job that the table of these jobs marks as the best, and a sentence that says why."""
-    sweep = Sweep(plane, ids)
-    sweep.poll()
-    while sweep.is_behind:
-        sweep.poll()
-    jobs = list(sweep.jobs.values())
-    ranking = Ranking(jobs)
+    ref = options.ref
+    try:
+        ranking = ranking_of(plane, ids, options.rank, options.metric)
+    except ValueError as error:
+        raise UsageError(str(error)) from None
+    jobs = ranking.jobs
     succeeded = [job for job in jobs if job.state == State.SUCCEEDED]
-    if ranking.best is not None:
+    if ranking.best is not None and ranking.deciding is not None:
         best = jobs[ranking.best]
         among = f"{len(jobs)} jobs" if len(succeeded) == len(jobs) else f"the {len(succeeded)} that succeeded"
-        value = cell_text(ranking.metrics[ranking.metric].values[ranking.best])
-        return best.id, f"job {best.id} is the best of {among}, with {ranking.metric} {value}"
+        value = cell_text(ranking.deciding.values[ranking.best])
+        return best.id, f"job {best.id} is the best of {among}, with {ranking.deciding.title} {value}"
     if len(succeeded) == 1:
         return succeeded[0].id, f"job {succeeded[0].id} is the only one of {len(jobs)} that succeeded"
     if not succeeded:
@@ -56,13 +56,10 @@ def best_job(plane: Plane, ids: list[str], ref: str) -> tuple[str, str]:
             f"none of the {len(jobs)} jobs of {ref} has succeeded. To load the variables of one anyway, pass "
             f"its id, such as {ids[0]}."
         )
-    why = "the jobs have no metric"
-    if ranking.metric:
-        why = f"they cannot be ranked by {ranking.metric}"
+    why = f"they cannot be ranked by {ranking.metric}" if ranking.metric else "they have no metric"
     raise UsageError(
-        f"{ref} refers to {len(jobs)} jobs, and none is marked as the best, because {why}. Pass a single job "
-        f"id, or one row of the table: `runs = %lakeshore table {ref}`, `best = runs.head(1)` after sorting, "
-        "and then `%lakeshore load best`."
+        f"{ref} refers to {len(jobs)} jobs, and none is the best, because {why}. Choose a metric with "
+        f"--metric, or pass a single job id, such as {ids[0]}, or one row of `%lakeshore table {ref}`."
     )
 
 
