@@ -8,7 +8,7 @@ import itertools
 import math
 import shlex
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from typing import Any, Protocol
 
 from IPython.core.error import UsageError
@@ -43,7 +43,7 @@ class Steps(Protocol):
     def submitter(self) -> Submitter:
         """Return the context manager that submits jobs of the cell."""
 
-    def show_in_background(self, cell: Prepared, ids: list[str], changeable: Iterable[str]) -> None:
+    def show_in_background(self, cell: Prepared, ids: list[str], changeable: Collection[str]) -> None:
         """Show the notes and the live panel of the jobs."""
 
 
