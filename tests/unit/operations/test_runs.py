@@ -95,3 +95,20 @@ def test_curves_are_whole_or_say_that_they_are_not(q):
     with pytest.warns(UserWarning, match=longer):
         steps = q.curves(longer)["step"].tolist()
     assert steps[:EXACT_POINTS] == list(range(EXACT_POINTS)) and steps[-1] == EXACT_POINTS + 4999
+
+
+def resumes():
+    for step in range(run.resume(0), 6000):
+        run.log(loss=step % 7, step=step)
+        if step == 4000:
+            run.checkpoint(step + 1)
+        if step == 5000 and run.attempt == 1:
+            raise ValueError("interrupted")
+
+
+@pytest.mark.slow
+def test_a_resumed_curve_is_whole(q):
+    id = q.submit(thunk(resumes).with_options(retries=1))
+    while run_worker(q, once=True, backoff=0):
+        pass
+    assert q.curves(id)["step"].tolist() == list(range(6000))
