@@ -9,7 +9,8 @@ from typing import Any
 from IPython.core import completer as ipython_completer
 
 from lakeshore.errors import LakeshoreError
-from lakeshore.notebook.commands import CELL_COMMANDS, COMMANDS, SCHEDULE_ACTIONS, flags
+from lakeshore.notebook.command_table import COMMANDS, SCHEDULE_ACTIONS
+from lakeshore.notebook.commands import CELL_COMMANDS, flags
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 

@@ -19,6 +19,7 @@ from lakeshore.operations.best_values import ExtremesReader
 from lakeshore.operations.comparison import ROWS, Arrangement, Comparison, compare
 from lakeshore.operations.metrics import JobMetrics
 from lakeshore.operations.outputs import Outputs, outputs_in
+from lakeshore.operations.runs import Runs, runs_of_cell
 from lakeshore.operations.status import changed_rows
 from lakeshore.operations.stored import StoredFacts
 from lakeshore.operations.sweep import Sweep, SweepJob
@@ -66,6 +67,7 @@ class Followed:
         self._plane, self._lock = plane, Lock()
         self._jobs: OrderedDict[Hashable, _Job] = OrderedDict()
         self._stored: OrderedDict[Hashable, StoredFacts] = OrderedDict()
+        self._runs: OrderedDict[Hashable, Runs | None] = OrderedDict()
         self._sweeps: OrderedDict[Hashable, _Group] = OrderedDict()
 
     def measured(self, row: Mapping[str, Any], seconds: float = READ_SECONDS) -> Measured:
@@ -93,6 +95,12 @@ class Followed:
         with self._lock:
             stored = _kept(self._stored, key, _GROUPS, lambda: StoredFacts(self._plane, row["id"]))
             return outputs_in(stored, folder=Origin.of(envelope).folder, prefix=envelope.prefix)
+
+    def runs(self, id: str) -> Runs | None:
+        """Return the `runs_of_cell` of a job. They are searched again only after another submit."""
+        newest = [row["id"] for row in self._plane.invocations(limit=1)]
+        with self._lock:
+            return _kept(self._runs, (id, *newest), _GROUPS, lambda: runs_of_cell(self._plane, id))
 
     def compared(self, ids: Sequence[str], wanted: Arrangement) -> Comparison:
         """Compare jobs. See `compare`."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from functools import cache
 from itertools import islice
 from typing import Final, NamedTuple
@@ -70,8 +71,9 @@ def _recent(plane: Plane) -> list[Sender]:
 
 def _of_same_cell(anchor: Sender, senders: Sequence[Sender]) -> list[Sender]:
     """Return `anchor` and the other jobs of its cell, newest first."""
-    is_same_cell = cache(anchor.origin.is_same_cell)  # the jobs of a sweep have one origin
-    same = [each for each in senders if each.id == anchor.id or is_same_cell(each.origin)]
+    # Comparing code is slow, and many origins differ only in their execution counts.
+    is_same_cell = cache(anchor.origin.is_same_cell)
+    same = [each for each in senders if each.id == anchor.id or is_same_cell(replace(each.origin, cell=""))]
     return same if anchor in same else [*same, anchor]
 
 

@@ -18,7 +18,6 @@ from lakeshore.operations.comparison import Arrangement
 from lakeshore.operations.find import stored_members
 from lakeshore.operations.members import Members
 from lakeshore.operations.metrics import status_of
-from lakeshore.operations.runs import runs_of_cell
 from lakeshore.operations.scores import metrics_text, progress_text, scores_of
 from lakeshore.operations.space import largest_table, space_text
 from lakeshore.operations.status import origin_of
@@ -167,7 +166,7 @@ def comparison(plane: NamespaceStore, query: Mapping[str, str]) -> dict[str, Any
         title = f"Sweep of {members.name or 'several functions'}"
         title += f" (the first {SWEEP_JOBS:,} jobs)" if members.size > SWEEP_JOBS else ""
     elif query["runs"]:
-        runs = runs_of_cell(plane, _row_of(plane, query["runs"])["id"])
+        runs = plane.followed.runs(_row_of(plane, query["runs"])["id"])
         if runs is None:
             raise Refusal(
                 "not_found",
