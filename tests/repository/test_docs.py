@@ -7,6 +7,7 @@ The generated tables must have every magic, command, flag and environment variab
 Python API are checked by test_public_names.py.
 """
 
+import argparse
 import ast
 import contextlib
 import functools
@@ -184,10 +185,17 @@ def documented_flags(page, command):
     return flags | {"-h", "--help"}
 
 
+def offered_flags(parser):
+    """Return the flags of a parser, except the hidden ones that only answer with advice."""
+    return {
+        flag for flag, action in parser._option_string_actions.items() if action.help != argparse.SUPPRESS
+    }
+
+
 def test_every_magic_is_documented_with_its_flags():
     for name in magics.COMMANDS:
         for parser in magics._with_actions(magics.parser(name)):
-            assert documented_flags("magics.md", parser.prog) == set(parser._option_string_actions)
+            assert documented_flags("magics.md", parser.prog) == offered_flags(parser), parser.prog
 
 
 def test_every_shell_command_is_documented_with_its_flags():
@@ -198,7 +206,7 @@ def test_every_shell_command_is_documented_with_its_flags():
         assert flags <= documented_flags("cli.md", title), title
         pending += [(f"{title} {name}", inner) for name, inner in getattr(command, "commands", {}).items()]
     worker = daemon.parser()
-    assert documented_flags("cli.md", worker.prog) == set(worker._option_string_actions)
+    assert documented_flags("cli.md", worker.prog) == offered_flags(worker)
 
 
 def test_every_environment_variable_is_documented():
