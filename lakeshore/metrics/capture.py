@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from dataclasses import dataclass, field, fields
 from functools import lru_cache
 from itertools import pairwise
 from typing import Any, Final, NamedTuple, NotRequired, TypedDict
@@ -14,13 +13,13 @@ from lakeshore.metrics.bars import Bar, html_bar, html_rows, keras_bar, tqdm_bar
 from lakeshore.metrics.curves import Curves
 from lakeshore.metrics.hints import Unplotted
 from lakeshore.metrics.labels import Labels, settings_label
-from lakeshore.metrics.lines import FIRST_NUMBER, LONGEST_LINE, NOTHING, Layout, Pair, read_line
+from lakeshore.metrics.layout import FIRST_NUMBER, NOTHING, Layout, Pair
+from lakeshore.metrics.lines import LONGEST_LINE, read_line
 from lakeshore.metrics.loops import Loop
 from lakeshore.metrics.names import is_never_metric, is_score, is_setting, key_of, split_in, with_split
 from lakeshore.metrics.numbers import AXES
 from lakeshore.metrics.runs import Change, Runs
-from lakeshore.metrics.subjects import Subjects
-from lakeshore.metrics.tables import Row, read_row
+from lakeshore.metrics.streams import Stream, in_table
 
 _UP: Final = "\x1b[A"
 """tqdm moves the cursor up once for each bar around the one that it has drawn."""
@@ -32,8 +31,6 @@ _MOST_DOUBTED: Final = 100
 """The number of values that are held back for a key that may not be a metric."""
 _LEAST_UNNAMED: Final = 3
 """The number of lines in which an unnamed number must rise before it counts as their counter."""
-_MOST_BETWEEN_ROWS: Final = 20
-"""A printed table has ended after this many other lines."""
 _KERAS_SUMMARY: Final = re.compile(r" - \d+s - ")
 """Matches the line for each epoch that Keras 2 prints instead of a bar."""
 
@@ -48,6 +45,8 @@ class _Description(NamedTuple):
     ----------
     epoch, epochs : float or None
         The numbers in a text such as ``Epoch 3/10``.
+    step : float or None
+        The number in a text such as ``Round 3``.
     is_named_epochs : bool
         Whether the whole description is "epoch" or "epochs".
     values : dict
@@ -56,75 +55,10 @@ class _Description(NamedTuple):
 
     epoch: float | None
     epochs: float | None
+    step: float | None
     is_named_epochs: bool
     split: str
     values: dict[str, str]
-
-
-@dataclass(slots=True)
-class _Stream:
-    """What one stream has printed. Streams are separate, because the order between them is not reliable.
-
-    Attributes
-    ----------
-    unfinished : str
-        The last line break, and the text after it.
-    follows_bar : bool
-        Whether the line before that text was a tqdm bar.
-    next_line : str
-        See `Layout.next_line`.
-    split : str
-        The `Layout.heading` of the line before, or of the line above the indented ones.
-    axis, step
-        The latest counter, which also applies to the following lines that have none.
-    epoch : float or None
-        The number in the latest heading such as ``Epoch 3/10``.
-    last_of_epoch : Bar or None
-        The Keras bar that completed that epoch.
-    drawn : set
-        The keys, values and steps in the latest Keras bar, which may be drawn again.
-    has_summaries : bool
-        Whether Keras prints a line for each epoch. Its bars are then about the validation data.
-    moves : int
-        How often the counter has changed.
-    headers, n_since_row
-        The `Layout.headers` of the current table, and the number of other lines since its latest row.
-    """
-
-    unfinished: str = ""
-    follows_bar: bool = False
-    next_line: str = ""
-    split: str = ""
-    axis: str = ""
-    step: float = 0.0
-    epoch: float | None = None
-    last_of_epoch: Bar | None = None
-    drawn: set[tuple[str, str, float]] = field(default_factory=set)
-    has_summaries: bool = False
-    moves: int = 0
-    headers: Sequence[Sequence[str]] = ()
-    n_since_row: int = 0
-    subjects: Subjects = field(default_factory=Subjects)
-
-    def to_stored(self) -> dict[str, Any]:
-        """Return the fields as plain values."""
-        stored = {each.name: getattr(self, each.name) for each in fields(self)}
-        stored["headers"] = [list(keys) for keys in self.headers]
-        stored["subjects"] = self.subjects.state()
-        stored["last_of_epoch"] = None if self.last_of_epoch is None else list(self.last_of_epoch)
-        stored["drawn"] = [list(each) for each in self.drawn]
-        return stored
-
-    @classmethod
-    def from_stored(cls, stored: dict[str, Any]) -> _Stream:
-        """Reverse `to_stored`."""
-        stream = cls(**{name: value for name, value in stored.items() if name != "subjects"})
-        if "subjects" in stored:  # earlier releases did not store it
-            stream.subjects.restore(stored["subjects"])
-        if stored["last_of_epoch"] is not None:
-            stream.last_of_epoch = Bar(*stored["last_of_epoch"])
-        stream.drawn = {(key, text, step) for key, text, step in stored["drawn"]}
-        return stream
 
 
 class CaptureState(TypedDict):
@@ -156,7 +90,7 @@ class Capture:
         self.unplotted = Unplotted()
         self._labels = Labels(curves, self._rename)
         self._runs = Runs(curves)
-        self._streams: dict[str, _Stream] = {}
+        self._streams: dict[str, Stream] = {}
         self._loops: dict[tuple[int, float | None, str], Loop] = {}
         self._doubted: dict[str, list[_Point]] = {}
         self._tables: dict[str, tuple[int, set[str]]] = {}  # the last row read, and its keys
@@ -177,7 +111,7 @@ class Capture:
         """Continue to read the output of an earlier attempt, from where its `state` was taken."""
         self.advance.restore(state["advance"])
         self._labels.restore(state["labels"])
-        self._streams = {name: _Stream.from_stored(stored) for name, stored in state["streams"].items()}
+        self._streams = {name: Stream.from_stored(stored) for name, stored in state["streams"].items()}
         for depth, total, split, stored in state["loops"]:
             self._loops[depth, total, split] = Loop.from_stored(stored)
         for key, points in state["doubted"].items():
@@ -188,7 +122,7 @@ class Capture:
 
     def text(self, name: str, text: str) -> None:
         """Read more of the stream with this name."""
-        stream = self._streams.setdefault(name, _Stream())
+        stream = self._streams.setdefault(name, Stream())
         text = stream.unfinished + text
         *lines, last = text.replace("\r", "\n").split("\n")
         breaks = text[: len(text) - len(last)][-2:]
@@ -211,7 +145,7 @@ class Capture:
         for name in self._streams:
             self.text(name, "\n")
 
-    def _line(self, name: str, stream: _Stream, line: str) -> None:
+    def _line(self, name: str, stream: Stream, line: str) -> None:
         depth = 0
         stream.follows_bar = False
         if not line.isprintable():
@@ -233,7 +167,7 @@ class Capture:
 
         layout, numbers = read_line(line)
         if stream.headers or layout.headers:
-            layout, numbers = _in_table(stream, line, layout, numbers)
+            layout, numbers = in_table(stream, line, layout, numbers)
         if self.unplotted.is_watching:
             self.unplotted.take(line, has_scores=any(is_score(pair.key) for pair in layout.pairs))
         announced = stream.next_line
@@ -263,7 +197,7 @@ class Capture:
             if all(is_setting(pair.key) for pair in layout.pairs):
                 stream.subjects.title(line)
 
-    def _counted(self, name: str, stream: _Stream, layout: Layout, numbers: Sequence[str]) -> None:
+    def _counted(self, name: str, stream: Stream, layout: Layout, numbers: Sequence[str]) -> None:
         """Take the counters of a line as progress, and add its values at the finest counter."""
         pairs, epoch_at, epochs_at, step_at, steps_at, axis = layout[:6]  # faster than its attributes
         step = total = epoch = None
@@ -277,7 +211,7 @@ class Capture:
                 stream.epoch = epoch
                 stream.last_of_epoch = None
             self._epoch(name, epoch)
-        if step_at >= 0:
+        if step_at >= 0 and "." not in numbers[step_at]:  # as in "loss of the batch 0.5"
             step = _count(numbers, step_at)
         if step is not None:
             if steps_at >= 0:
@@ -307,16 +241,15 @@ class Capture:
             for point in self._evident(pair, numbers[pair.at], axis, step):
                 self._curves.add(pair.key, *point, period=total or 0.0, may_repeat=not step.is_integer())
 
-    def _epoch(self, source: str, epoch: float) -> bool:
-        """Take the epoch that a stream or a bar shows, and return whether it has changed."""
+    def _epoch(self, source: str, epoch: float) -> None:
+        """Take the epoch that a stream or a bar shows."""
         change = self._runs.epoch(source, epoch)
         if change in (Change.FIRST, Change.RESTART):  # what preceded a training, such as its settings
             self._doubted = {key: points for key, points in self._doubted.items() if len(points) > 1}
         if change is Change.RESTART:
             self._loops.clear()
-        return change is not Change.NONE
 
-    def _uncounted(self, stream: _Stream, layout: Layout, numbers: Sequence[str]) -> None:
+    def _uncounted(self, stream: Stream, layout: Layout, numbers: Sequence[str]) -> None:
         """Add the values of a line without a counter, at the latest counter unless they have another axis."""
         if self._curves.is_logged:
             return
@@ -382,20 +315,23 @@ class Capture:
         values = described.values | _texts(*read_line(bar.postfix))
         if split:
             values = {with_split(split, key): text for key, text in values.items()}
-        is_next_epoch = False
         if described.epoch is not None and not counts_epochs:
-            is_next_epoch = self._epoch(f"bar {split}", described.epoch)
+            self._epoch(f"bar {split}", described.epoch)
         if len(self._loops) >= _MOST_REMEMBERED:
             self._loops.clear()
         loop = self._loops.setdefault((depth, bar.total, split), Loop())
         if counts_epochs and bar.done < loop.done:  # another training
             loop = self._loops[depth, bar.total, split] = Loop()
-        loop.advance_to(bar, has_values=bool(values), is_next_epoch=is_next_epoch)
+        loop.advance_to(
+            bar,
+            has_values=bool(values),
+            number=described.step if described.epoch is None else described.epoch,
+        )
         axis = "epoch" if counts_epochs else f"{split} step".lstrip()  # validation has its own count
         for key, point in loop.new_points(bar, values).items():
-            self._add(key, point.text, axis, point.place)
+            self._add(self._runs.key_in_bar(key, f"{depth} {bar.total}", axis), point.text, axis, point.place)
 
-    def _keras(self, stream: _Stream, bar: Bar) -> None:
+    def _keras(self, stream: Stream, bar: Bar) -> None:
         self.advance.bar(bar)
         if bar.total is None or stream.has_summaries:
             return
@@ -452,31 +388,6 @@ class Capture:
                 self._add(key, text, axis, step)
 
 
-def _in_table(
-    stream: _Stream, line: str, layout: Layout, numbers: Sequence[str]
-) -> tuple[Layout, Sequence[str]]:
-    """Return the layout and the numbers of a line, which may be a header or a row of a stream's table."""
-    row = read_row(stream.headers, line) if len(line) <= LONGEST_LINE else None
-    stream.n_since_row = 0 if row or layout.headers else stream.n_since_row + 1
-    if layout.headers or stream.n_since_row > _MOST_BETWEEN_ROWS:
-        stream.headers = layout.headers
-    return (layout, numbers) if row is None else _row_layout(row)
-
-
-def _row_layout(row: Row) -> tuple[Layout, Sequence[str]]:
-    numbers = list(row.values.values())
-    layout = Layout(tuple(Pair(key, at) for at, key in enumerate(row.values)), label=row.label)
-    for axis, (count, total) in row.counters.items():
-        at = len(numbers)
-        total_at = at + 1 if total else -1
-        numbers += (count, total)
-        if axis == "epoch":
-            layout = layout._replace(epoch=at, epochs=total_at)
-        else:
-            layout = layout._replace(step=at, steps=total_at, axis=axis)
-    return layout, numbers
-
-
 def _is_evidence(pair: Pair, text: str, points: list[_Point]) -> bool:
     """Return whether the values of a key, the last of which is `text`, show that the key is a metric."""
     if pair.needs_decimals and text.lstrip("+-").isdecimal():
@@ -504,6 +415,7 @@ def _read_description(text: str) -> _Description:
     return _Description(
         epoch=_count(numbers, layout.epoch),
         epochs=_count(numbers, layout.epochs),
+        step=_count(numbers, layout.step),
         is_named_epochs=key_of(text) in ("epoch", "epochs"),
         split=split_in(text),
         values={} if text.startswith("Best trial") else _texts(layout, numbers),  # Optuna also logs it

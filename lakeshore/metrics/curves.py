@@ -11,7 +11,7 @@ from lakeshore.metrics.reports import OUTLINE_POINTS, piece
 from lakeshore.metrics.thinning import thinned
 
 if TYPE_CHECKING:
-    from lakeshore.metrics.lines import Pair
+    from lakeshore.metrics.layout import Pair
 
 KEPT_POINTS: Final = 3 * EXACT_POINTS
 """The room for the written points of a curve. They are all kept, because a curve may be written again."""

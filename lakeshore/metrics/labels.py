@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from lakeshore.metrics.curves import Curves
-from lakeshore.metrics.lines import Pair
+from lakeshore.metrics.layout import Pair
 from lakeshore.metrics.names import REPEATS
 from lakeshore.metrics.numbers import LONGEST_KEY
 

@@ -30,6 +30,8 @@ class Loop:
         The steps of the earlier bars, and of the current one.
     reached : float
         The highest step of the current bar that was drawn or got a point.
+    number : float or None
+        The epoch or the round in the description of the current bar.
     has_values : bool
         Whether the bar had any metrics when it was last drawn.
     first_keys : frozenset of str
@@ -42,6 +44,7 @@ class Loop:
     offset: float = 0.0
     done: float = 0.0
     reached: float = 0.0
+    number: float | None = None
     has_values: bool = False
     first_keys: frozenset[str] = frozenset()
     shown: dict[str, _Shown] = field(default_factory=dict)
@@ -61,14 +64,12 @@ class Loop:
         loop.shown = {key: _Shown(*shown) for key, shown in stored["shown"].items()}
         return loop
 
-    def advance_to(self, bar: Bar, *, has_values: bool, is_next_epoch: bool) -> None:
+    def advance_to(self, bar: Bar, *, has_values: bool, number: float | None) -> None:
         """Take the next state of the current bar, or the first state of the next bar."""
         is_blank = not bar.done and not has_values
-        if (
-            bar.done < self.done
-            or (is_blank and self.has_values)
-            or (is_next_epoch and self.is_complete(bar))
-        ):
+        is_renumbered = number != self.number and self.done == bar.total
+        self.number = number
+        if bar.done < self.done or (is_blank and self.has_values) or is_renumbered:
             # The last steps of a bar that is erased are never drawn, so one that got halfway counts in full.
             if bar.total is not None and bar.total <= 2 * self.reached:
                 self.offset += bar.total
@@ -78,10 +79,6 @@ class Loop:
         self.done = bar.done
         self.has_values = has_values
         self.reached = max(self.reached, bar.done)
-
-    def is_complete(self, bar: Bar) -> bool:
-        """Return whether the current bar has reached the total of `bar`."""
-        return bar.total is not None and self.done >= bar.total
 
     def new_points(self, bar: Bar, values: dict[str, str]) -> dict[str, _Shown]:
         """Return the values that get a point. A postfix stays until it is set again, so most do not."""

@@ -15,24 +15,30 @@ FILLER: Final = re.compile(
     r"|of|on|reached|results?|set|stats|steps|summary|the|to|vs|was|with|\w+/(?:s|sec|it|step|batch)",
     re.IGNORECASE,
 )
+EVENT: Final = re.compile(
+    r"sav(?:e|ed|ing)|checkpoint\w*|improv\w+|best|better|worse|done|finished|patience|stop\w*|reduc\w+"
+)
+"""Matches a word that reports an event in a loop, and so does not name a model."""
 _ANY_SPLIT: Final = "|".join(SPLITS)
 _PHRASE: Final = re.compile(
     r"(?<![\w/@.\-])(?P<name>[^\W\d][\w/@^\-]{0,40})(?: (?:value|rate))?"
-    r"(?: ?[(\[](?P<remark>[\w |%]{1,30})[)\]]| (?=(?:after|at|during|for|in|is|of|on|over|was|@) |\|))"
+    r"(?: ?[(\[](?P<remark>[\w |%]{1,30})[)\]]| (?=(?:after|at|during|for|in|is|of|on|over|so|was|@) |\|))"
     r"(?P<phrase>(?:[\w |#@'-]|\0(?= [a-z])){0,60}?)"
-    r"(?:[:=]| (?:is|was)|(?<=\bis)|(?<=\bwas)|(?<=\bof)|(?<=\|))"
+    r"(?:[:=]| (?:is|was)|(?<=\bis)|(?<=\bwas)|(?<=\bnow)|(?<=\bof)|(?<=\|))"
     r" {0,8}(?=\0(?! (?:\w+ )?(?:images|samples|examples)))",
     re.IGNORECASE,
 )
 _PHRASE_FILLER: Final = re.compile(
-    r"all|current|data|dataset|during|epoch|examples|images|iteration|model|my|network|now|our|over|run|samples"
-    r"|split|step|this|whole",
+    r"all|current|data|dataset|during|end|epoch|examples|far|images|iteration|last|model|my|network|now|our|over|run|samples"
+    r"|so|split|step|that|this|whole",
     re.IGNORECASE,
 )
 _MOST_QUALIFIERS: Final = 2
 _MARK: Final = re.compile(
-    rf"(?:[(\[]|\b(?:on|for|in) (?:the )?|\b(?:split|phase|mode|stage|set|data|dataset)['\"]? ?[:=] ?['\"]?"
-    rf"|(?<=[\0%,|-]) +(?=\w+(?: set| data)? *(?:$|[,|/]|\0)))({_ANY_SPLIT})(?![\w/-]| ?[:=])",
+    r"(?:\0%?[ ,|-]{1,4}(?:[(\[]|(?:on|for|in) (?:the )?)?|\0%?[(\[]"
+    r"|\b(?:split|phase|mode|stage|set|data|dataset)['\"]? ?[:=] ?['\"]?)"
+    rf"({_ANY_SPLIT})(?=(?: (?:set|data|dataset|split|samples|images))?"
+    r"(?: *(?:$|[)\],.;|/'\"])| and | \w+=))",
     re.IGNORECASE,
 )
 _ALTERNATIVES: Final = re.compile(r"\b[^\W\d]\w*(?:(?: ?/ ?[^\W\d]\w*)+|\([^\W\d]\w*\))")
@@ -62,7 +68,8 @@ def _name_of(found: re.Match[str]) -> str:
     if len(words) > _MOST_QUALIFIERS or any(is_score(key_of(word)) for word in words):
         return ""
     # The number in "on 10000 test images" is a size, but other numbers may tell different scores apart.
-    if "\0" in phrase and not (words and words[-1].lower() in SPLITS):
+    is_size = "last \0" in phrase or bool(words and words[-1].lower() in SPLITS)
+    if "\0" in phrase and not is_size:
         return ""
     name = "_".join([*words, found["name"]])
     is_assigned = found[0].rstrip().endswith((":", "="))
@@ -78,6 +85,9 @@ def split_marks(text: str, start: int) -> list[tuple[int, str]]:
 def shared_names(text: str, n_values: int) -> list[str]:
     """Return a name for each value after a text such as ``train/val loss: ``, or none if they are unclear."""
     clause = re.split(r"[,;|\0]", text)[-1]
+    names = [key_of(name) for name in clause.strip(" :=").split("/")]
+    if len(names) == n_values and all(is_score(name) and name.count("_") == 1 for name in names):
+        return names  # as in "train loss/val loss"
     for found in _ALTERNATIVES.finditer(clause):
         parts = [key_of(part) for part in re.findall(r"\w+", found[0])]
         if len(parts) != n_values:

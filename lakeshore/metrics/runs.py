@@ -8,12 +8,13 @@ from typing import Any, Final
 from lakeshore.metrics.curves import Curves
 
 _MOST_LABELS: Final = 64
+_MOST_KEYS: Final = 256
+_MOST_BARS: Final = 4
 
 
 class Change(Enum):
-    """How an epoch differs from the previous one."""
+    """Whether an epoch begins the first training, a later one, or neither."""
 
-    NONE = auto()
     FIRST = auto()
     OTHER = auto()
     RESTART = auto()
@@ -28,6 +29,7 @@ class Runs:
         self._labels: list[str] = []
         self._place = [0.0, 0.0]  # the epoch and the step of the latest line with settings
         self._is_scheduled = False
+        self._bars: dict[str, list[str]] = {}  # the kinds of bar that have shown each key
 
     def state(self) -> dict[str, Any]:
         """Return what `restore` needs."""
@@ -36,6 +38,7 @@ class Runs:
             "labels": list(self._labels),
             "place": self._place,
             "is_scheduled": self._is_scheduled,
+            "bars": {key: list(kinds) for key, kinds in self._bars.items()},
             "breaks": dict(self._curves.breaks),
             "long_counters": sorted(self._curves.long_counters),
         }
@@ -46,6 +49,7 @@ class Runs:
         self._labels = state["labels"]
         self._place = state["place"]
         self._is_scheduled = state["is_scheduled"]
+        self._bars = state["bars"]
         self._curves.breaks = state["breaks"]
         self._curves.long_counters = set(state["long_counters"])
 
@@ -53,7 +57,7 @@ class Runs:
         """Take an epoch. Streams and bars are separate sources, because they may count differently."""
         known = self._epochs.get(source)
         if known is not None and epoch == known[1]:
-            return Change.NONE
+            return Change.OTHER
         lowest = epoch if known is None else min(epoch, known[0])
         self._epochs[source] = [lowest, epoch]
         if known is not None and epoch == lowest:  # other earlier epochs are mentioned in passing
@@ -61,6 +65,16 @@ class Runs:
             return Change.RESTART
         self._curves.begin_epoch()
         return Change.FIRST if known is None else Change.OTHER
+
+    def key_in_bar(self, key: str, kind: str, axis: str) -> str:
+        """Return the key of a bar's value. Bars of different lengths may be about different data."""
+        if len(self._bars) >= _MOST_KEYS:
+            return key
+        kinds = self._bars.setdefault(f"{axis} {key}", [])
+        if kind not in kinds and len(kinds) < _MOST_BARS:
+            kinds.append(kind)
+        number = kinds.index(kind) + 1 if kind in kinds else _MOST_BARS
+        return key if number == 1 else f"{key} (bar={number})"
 
     def label(self, settings: str, epoch: float, step: float) -> str:
         """Return the settings of a line if they name its run. Those that change during a run do not."""

@@ -9,7 +9,7 @@ from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
 from lakeshore.metrics.names import SETTING
-from lakeshore.metrics.phrases import FILLER
+from lakeshore.metrics.phrases import EVENT, FILLER
 
 _MOST_TITLES: Final = 8
 _LONGEST_TITLE: Final = 200
@@ -17,8 +17,6 @@ _MOST_WORDS: Final = 8
 _LABEL_WORDS: Final = 3
 _MOST_KEYS: Final = 256
 _WORD: Final = re.compile(r"(?<![\w.])[^\W\d]\w*")
-_EVENT: Final = re.compile(r"sav(?:e|ed|ing)|checkpoint\w*|improv\w+|best|done|finished|patience|stopping")
-"""Matches a word of a line that reports an event, instead of announcing the values below it."""
 _SETTING: Final = re.compile(rf"{SETTING}([-+]?\d[\d.e-]*)", re.IGNORECASE)
 
 
@@ -141,9 +139,9 @@ def _label_of(words: Sequence[str], shared: Sequence[str]) -> str:
 def _title_of(line: str) -> str:
     """Return the words of a line that may be a heading, or an empty string."""
     words = _WORD.findall(line.lower())
-    if len(words) > _MOST_WORDS or any(map(_EVENT.fullmatch, words)):
+    if len(words) > _MOST_WORDS or any(map(EVENT.fullmatch, words)):
         return ""
-    return " ".join(word for word in words if not FILLER.fullmatch(word))
+    return " ".join(word for word in words if word == "a" or not FILLER.fullmatch(word))
 
 
 @lru_cache(maxsize=64)

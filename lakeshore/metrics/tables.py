@@ -12,6 +12,7 @@ from lakeshore.metrics.phrases import FILLER
 _BORDERS: Final = " \t|│┃"
 _WIDE_GAP: Final = re.compile(r"\s*[|│┃,;]\s*|\s{2,}|\t")
 _GAP: Final = re.compile(r"[\s|│┃,;]+")
+_AFTER_SPLIT: Final = re.compile(rf"\b({'|'.join(SPLITS)}) (?=\w)", re.IGNORECASE)
 _NAME: Final = re.compile(r"[^\W\d][\w/@^.()%\- ]*")
 _COUNT: Final = re.compile(r"(\d{1,15})(?:/(\d{1,15}))?")
 _VALUE: Final = re.compile(r"([-+]?(?:\d+\.?\d*|\.\d+)(?:[eE][-+]?\d+)?|nan|NaN|-?inf)(?: ?[%s])?")
@@ -44,7 +45,7 @@ def headers_in(line: str) -> tuple[tuple[str, ...], ...]:
     """Return the ways to read a line as a header. Only the rows show whether a name may contain a space."""
     headers = []
     for gap in (_WIDE_GAP, _GAP):
-        names = gap.split(line.strip(_BORDERS))
+        names = gap.split(_AFTER_SPLIT.sub(r"\1_", line.strip(_BORDERS)))
         if not 2 <= len(names) <= _MOST_COLUMNS or not all(map(_NAME.fullmatch, names)):
             continue
         keys = [key_of(name.removesuffix("(%)")) for name in names]
@@ -53,6 +54,12 @@ def headers_in(line: str) -> tuple[tuple[str, ...], ...]:
         if not is_prose and len(set(keys)) == len(keys) and not COUNTERS.keys().isdisjoint(keys):
             headers.append(tuple(key for key in keys if key not in _FLAG_COLUMNS))
     return tuple(dict.fromkeys(headers))
+
+
+def is_any_header(line: str) -> bool:
+    """Return whether a line consists of names in columns, and so ends the table before it."""
+    names = _WIDE_GAP.split(line.strip(_BORDERS))
+    return "," not in line and len(names) > 1 and all(name.replace("_", "").isalpha() for name in names)
 
 
 def read_row(headers: Sequence[Sequence[str]], line: str) -> Row | None:

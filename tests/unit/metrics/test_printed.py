@@ -66,6 +66,14 @@ def loop(*forms):
         ("{n} {a}", "value"),
         ("{n}00 tensor({a}, grad_fn=<MseLossBackward0>)", "value"),
         ("Epoch {n}: {a}", "value"),
+        ("Loss at the end of epoch {n}: {a}", "loss"),
+        ("Average loss over the last 50 steps: {a}", "average_loss"),
+        ("Epoch {n}: the loss is now {a}", "loss"),
+        ("[fit:41] epoch {n} loss={a}", "loss"),
+        ("epoch {n} loss {a} | val {b}", "loss"),
+        ("epoch {n} loss {a} (val {b})", "loss"),
+        ("Loss :     {a}", "loss"),
+        ("Best reward so far: {a}", "best_reward"),
         ("epoch=1, i={n}00, loss={a}", "loss"),
     ],
 )
@@ -77,6 +85,7 @@ def test_a_name_need_not_be_next_to_its_value(form, key):
     "forms",
     [
         ["train/val loss: {a}/{b}"],
+        ["train loss/val loss: {a}/{b}"],
         ["epoch {n} loss (train / val) = {a} / {b}"],
         ["epoch {n} train_loss/val_loss {a}/{b}"],
         ["epoch {n} loss: {a} (train), {b} (val)"],
@@ -110,12 +119,13 @@ def test_an_unknown_name_is_kept_apart_by_the_data_of_its_line():
         ("Epoch\tTrain Loss\tVal Loss", "{n}/3\t{a}\t{b}"),
         ("| Step | Train Loss | Val Loss |", "| {n} | {a} | {b} |"),
         ("epoch train_loss val_loss", "{n} {a} {b} (00:12)"),
+        ("epoch train loss val loss", "{n} {a} {b}"),
         ("epoch,train_loss,val_loss", "{n},{a},{b}"),
         ("epoch  train_loss  cp  val_loss", "{n}  \x1b[36m{a}\x1b[0m  +  {b}"),
     ],
 )
 def test_a_table_gives_a_curve_for_each_column(header, row):
-    lines = [header, "-----  -----", *loop(row, "saved the model")]
+    lines = [header, "-----  -----", *loop(row, "saved the model"), "id  size  score", "4  0.5  0.5"]
     assert values(lines) == {"train_loss": A, "val_loss": B}
     assert places(lines)["val_loss"] == [1, 2, 3]
 
@@ -128,6 +138,15 @@ def test_a_table_gives_a_curve_for_each_column(header, row):
         (
             ["epoch {n} loss={a} time={a}", "acc={b} time={b}"],
             {"loss": A, "loss_time": A, "acc": B, "acc_time": B},
+        ),
+        (["epoch {n} loss={a} (gen)", "epoch {n} loss={b} (disc)"], {"gen_loss": A, "disc_loss": B}),
+        (["Test Error:", " acc: {a}"], {"test_acc": A}),
+        (
+            [
+                "Round {n}: 100%|##| 9/9 [00:01<00:00, 9it/s, acc={a}]",
+                "Round {n}: 100%|##| 2/2 [00:01<00:00, 2it/s, acc={b}]",
+            ],
+            {"acc": A, "acc (bar=2)": B},
         ),
         (["Epoch {n}/3", "5/5 - 1s - loss: {a}   - ETA: 0s - loss: {b}"], {"loss": A}),
         (
@@ -156,6 +175,7 @@ def test_a_column_may_name_the_data():
         ["settings: batch=32, patience=5, workers=2", "settings: batch=64, patience=3, workers=4"],
         ["batch=32, patience=5, workers=2", "batch=64, patience=3, workers=4"],
         ["{'epoch': 10, 'step': 2, 'mosaic': 1.0, 'box': 7.5}"],
+        ["settings: batch=32, focal_loss=1.5, workers=2"],
         ["lr=0.1", "lr=0.01", "lr=0.001"],
         ["   precision  recall", *loop("{n}   {a}   {b}")],
         ["7 0.25", "2 0.5", "9 0.125", "3 0.75"],
@@ -203,8 +223,10 @@ def test_remarks_within_a_loop_do_not_split_its_curve():
     assert values(["Starting", "loss: 0.9", "Saved the model", "loss: 0.8", "Slowing down", "loss: 0.7"]) == {
         "loss": [0.9, 0.8, 0.7]
     }
+    assert values(["epoch 1 loss=0.9 (improved)", "epoch 2 loss=1.0"]) == {"loss": [0.9, 1.0]}
     lines = loop("Epoch {n}", "loss: {a}", "best so far: {b} at epoch 1")
     assert places(lines)["loss"] == [1, 2, 3]
+    assert places(loop("Epoch {n}", "mean of a batch {b}", "loss: {a}")) == {"loss": [1, 2, 3]}
 
 
 @pytest.mark.parametrize(
