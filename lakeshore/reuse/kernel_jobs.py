@@ -46,7 +46,8 @@ class KernelJobs:
         self.process = os.urandom(8).hex()
         self.inspected: dict[str, dict[str, bytes | None]] = {}
         self.origins: dict[str, Origin] = {}
-        self._finished_cells: set[CellKey] = set()
+        self._finished_cells: dict[CellKey, str] = {}  # the last job of each, oldest first
+        self._pages: dict[str, str] = {}
         self._finished: set[str] = set()
         self._unsuccessful: dict[CellKey, JobRow] = {}  # the last job of a cell, which the user may requeue
         self._detached: set[str] = set()
@@ -80,13 +81,28 @@ class KernelJobs:
 
     def note_finished(self, key: CellKey, row: JobRow) -> None:
         """Record that a cell's job has finished."""
-        self._finished_cells.add(key)
+        self._finished_cells.pop(key, None)
+        self._finished_cells[key] = row["id"]
         self._finished.add(row["id"])
         self._unsuccessful.pop(key, None)
         if row["state"] != State.SUCCEEDED:
             self._unsuccessful[key] = row
         self._detached.discard(row["id"])
         self._unmentioned.pop(row["id"], None)
+
+    def note_page(self, id: str, page: str | None) -> None:
+        """Record the page that gets a job's output. None means that the user need not be told of its end."""
+        self._pages.pop(id, None)
+        if page is not None:
+            self._pages[id] = page
+
+    def unseen_job(self, key: CellKey, page: str | None) -> str | None:
+        """Return a cell's last job if it was shown by another page, which may have been closed by then."""
+        id = self._finished_cells.get(key)
+        if id is None:  # in a notebook of a format before 4.5, each page gives the cells new ids
+            of_code = (id for cell, id in reversed(self._finished_cells.items()) if cell.tag == key.tag)
+            id = next(of_code, None)
+        return id if id is not None and self._pages.get(id, page) != page else None
 
     def may_have_candidates(self, key: CellKey) -> bool:
         """Return whether `is_candidate` may accept any job, so that listing the jobs is worthwhile."""

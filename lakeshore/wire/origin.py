@@ -81,7 +81,7 @@ class Origin:
         """Return whether two jobs come from one cell, which may have been edited in between.
 
         The front end's ids decide. Without lasting ids, similar code counts as the same cell. That is an
-        estimate, so it must not decide whether a job is reused or cancelled.
+        estimate, so it must not decide whether a job is reused.
         """
         if not self._is_same_notebook(other):
             return False

@@ -141,6 +141,10 @@ class Front:
         for index in indexes:
             self.page.evaluate(RUN, [index, True])
 
+    def start(self, index: int) -> None:
+        """Run a cell without waiting for it."""
+        self.page.evaluate(RUN, [index, False])
+
     def run_all(self) -> None:
         """Start a Run All without waiting for it."""
         self.page.evaluate("() => { window.jupyterapp.commands.execute('notebook:run-all-cells') }")
@@ -151,7 +155,7 @@ class Front:
 
     def output(self, index: int) -> Any:
         """Locate the output area of one cell, so that a search never matches the source code."""
-        return self.page.locator(".jp-Notebook .jp-Cell").nth(index).locator(".jp-OutputArea")
+        return self.page.locator(".jp-Notebook .jp-Cell").nth(index).locator(".jp-Cell-outputArea")
 
     def save(self) -> dict[str, Any]:
         """Save the notebook and return the file's content."""

@@ -134,7 +134,7 @@ def job_in(output: Any) -> str:
 
 
 def expect_buttons(output: Any, *labels: str) -> None:
-    expect(output.get_by_role("button")).to_have_text(list(labels))
+    expect(output.locator(".jupyter-button:visible")).to_have_text(list(labels))
 
 
 @pytest.mark.skipif(find_spec("torch") is None, reason="PyTorch is not installed")
@@ -163,8 +163,8 @@ def test_a_training_survives_its_kernel_and_runs_once(project: Project) -> None:
     expect(training.locator(STATUS)).to_contain_text("succeeded on this machine")
     assert project.states() == ["succeeded"]
     saved = lab.save()["cells"][3]["outputs"]
-    assert [output["output_type"] for output in saved] == ["display_data", "stream"]
-    assert 'alt="loss by epoch' in "".join(saved[0]["data"]["text/html"])
+    assert [output["output_type"] for output in saved] == ["display_data", "display_data", "stream"]
+    assert 'alt="loss by epoch' in "".join(saved[1]["data"]["text/html"])
 
 
 def test_an_interrupt_detaches_and_the_button_cancels(project: Project) -> None:

@@ -1,12 +1,15 @@
 """Stop, edit, run: a cell knows its unfinished jobs, and a waiting job names the job that it waits for."""
 
+import contextlib
+import queue
 import re
 
 import pytest
+from jupyter_client import BlockingKernelClient
 
 from lakeshore import Dispatch
 from tests import running
-from tests.running import RUN, Seen
+from tests.running import HOLD, RUN, Seen
 
 pytestmark = pytest.mark.slow
 
@@ -38,9 +41,26 @@ def stop_at(k, code, text, *, cell_id=None, answer=None):
         k.client.input(answer)
     while text not in seen.text:
         seen.note(k.client.get_iopub_msg(timeout=120))
-    k.manager.interrupt_kernel()
-    assert k.client.get_shell_msg(timeout=90)["content"]["ename"] == "Detached"
+    interrupt(k)
     return k.ok("str(_lakeshore)").strip("'"), seen.text
+
+
+def interrupt(k):
+    """Interrupt the cell. Python ignores an interrupt that arrives in a finalizer, so it may take another."""
+    for _ in range(6):
+        k.manager.interrupt_kernel()
+        with contextlib.suppress(queue.Empty):
+            return k.client.get_shell_msg(timeout=20)
+    raise AssertionError("the cell did not stop")
+
+
+def reopen(k):
+    """Replace the client, as when the notebook is closed and opened again."""
+    k.client.stop_channels()
+    k.client = BlockingKernelClient()
+    k.client.load_connection_info(k.manager.get_connection_info())
+    k.client.start_channels()
+    k.client.wait_for_ready(90)
 
 
 def states(k, *ids):
@@ -101,3 +121,25 @@ def test_a_job_with_doubtful_inputs_is_replaced_with_one_answer(start):
     second, text = stop_at(k, cell, "training with", answer="r")
     assert "Use that job instead" in text
     assert states(k, first, second) == ["cancelled", "running"]
+
+
+def test_a_job_that_finished_after_its_page_was_closed_is_offered_once(start):
+    k = start()
+    k.ok("from lakeshore.reuse import earlier_cells\nearlier_cells.WORTH_ASKING_SECONDS = 0\nlosses = []")
+    cell = RUN + HOLD + "losses.append(len(losses))\nprint('trained')"
+    k.client.execute(cell)
+    k.wait_for("runs")
+    k.client.stop_channels()
+    (k.folder / "go").touch()
+    reopen(k)
+    first = k.ok("str(_lakeshore)").strip("'")
+    seen = k.run(cell, answer="y")
+    assert f"attached to job {first}" in seen.text and "changed `losses`" in seen.text
+    assert "trained" in seen.text and k.ok("losses") == "[0]"
+
+    assert first not in k.run(cell).text
+    assert k.ok("losses") == "[0, 1]"
+    second = k.ok("str(_lakeshore)").strip("'")
+    reopen(k)
+    assert f"--attach {second}" in k.run(cell).text
+    assert (k.folder / "runs").read_text() == "xxx"

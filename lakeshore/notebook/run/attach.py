@@ -9,6 +9,7 @@ from typing import Any
 from IPython.core.error import UsageError
 
 from lakeshore.notebook import job_refs
+from lakeshore.notebook.panels.new_pages import page_id
 from lakeshore.notebook.panels.surface import WidgetSurface, can_ask, surface
 from lakeshore.notebook.run import previous
 from lakeshore.notebook.run.inputs import Inputs
@@ -17,11 +18,11 @@ from lakeshore.notebook.run.previous import job_text
 from lakeshore.notebook.run.session import session_of
 from lakeshore.notebook.run.submission import Prepared
 from lakeshore.planes.contract import JobRow, Plane
-from lakeshore.planes.space import check_variables
+from lakeshore.planes.space import check_variables, has_lost_variables
 from lakeshore.reuse import earlier_cells
 from lakeshore.reuse.earlier_cells import Earlier
 from lakeshore.reuse.kernel_jobs import CellKey
-from lakeshore.states import TERMINAL
+from lakeshore.states import TERMINAL, State
 from lakeshore.wire.origin import Origin
 
 
@@ -55,7 +56,7 @@ class Attachment:
             self._plane, self._queue, key, inputs.cell, self._jobs, self._shell.user_ns, may_set_up=may_set_up
         )
         if earlier is None:
-            return None
+            return self._unseen(inputs, key)
         if earlier.verdict == "same":
             return earlier
         if earlier.verdict == "unsure" and earlier.is_worth_asking and self._wants(earlier):
@@ -63,6 +64,29 @@ class Attachment:
         self.notes.append(Remark(_why_not_used(earlier)))
         if earlier.row["state"] not in TERMINAL:  # it has the same code, even if it is from another cell
             self._previous = [earlier.row]
+        return None
+
+    def _unseen(self, inputs: Inputs, key: CellKey) -> Earlier | None:
+        """Offer the cell's last job if its page was closed. Return the job if the user wants it."""
+        id = self._jobs.unseen_job(key, page_id(self._shell))
+        row = None if id is None else self._plane.get(id)
+        if row is None:
+            return None
+        ran = f"{job_text(row)} has already run this code, from a page that may have closed before the end"
+        earlier = None
+        if row["state"] == State.SUCCEEDED and not has_lost_variables(row):
+            earlier = earlier_cells.compare(self._plane, row, inputs.cell, self._jobs, self._shell.user_ns)
+        if earlier is not None and earlier.is_worth_asking and can_ask(self._shell):
+            differing = [*earlier.differences.changed, *earlier.differences.unsure]
+            if differing:
+                ran += f". Since that job started, it or something else has changed {listed(differing, '{}')}"
+            if _ask(f"{ran}. Use its output and variables instead of running the cell again?") == "y":
+                return earlier
+        elif earlier is not None:
+            self.notes.append(Remark(f"{ran}. To use its result instead, add --attach {row['id']}"))
+        else:
+            self.notes.append(Remark(f"{ran}. To see its output, run %lakeshore stream {row['id']}"))
+        self._jobs.note_page(row["id"], None)
         return None
 
     def ask_about_previous(self, cell: Prepared, used: Collection[str]) -> None:

@@ -95,6 +95,7 @@ class Run:
         status.notes = self.notes
         status.hides_if_short = cell.options.is_automatic
         status.is_attached = earlier is not None
+        status.cancels_on_interrupt = self._options.on_interrupt == "cancel"
         if self._options.notify:
             page_notice.ask_permission(id)
         row, stored = self._follow(id, status, earlier, changeable)

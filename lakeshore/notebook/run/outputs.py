@@ -74,6 +74,7 @@ class Follower:
                 row = self._row()
                 if row["state"] in TERMINAL:
                     self._metrics.poll()
+                    self._status.note_finished()
                     return row
                 self._log = self._open_log()  # the log has ended, but the job was just requeued
             except WaitTimeout:
@@ -143,6 +144,7 @@ class Follower:
         if item.get("clear") or self._run not in (None, self._log.run):  # a new attempt replaces the output
             self._clear()
         self._run = self._log.run
+        self._status.note_output(item)
         if "text" in item:
             stream = sys.stderr if item["stream"] == "stderr" else sys.stdout
             stream.write(item["text"])

@@ -8,14 +8,19 @@ import sys
 import time
 from collections import Counter
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any, Final
 
 from lakeshore.errors import LakeshoreError
+from lakeshore.notebook.panels.new_pages import page_id
 from lakeshore.notebook.panels.surface import Display, WidgetSurface, publish, surface
 from lakeshore.notebook.render.panel import cell_html
 from lakeshore.notebook.render.state import PanelState
 from lakeshore.notebook.render.text import usage_text
+from lakeshore.notebook.run.mirror import HIDING, Mirror, can_mirror
 from lakeshore.notebook.run.notes import Remark
+from lakeshore.notebook.run.session import session_of
+from lakeshore.notebook.tables import NO_MATH
 from lakeshore.notebook.variables import load_on_click
 from lakeshore.operations.metrics import JobMetrics
 from lakeshore.operations.saving import Saving
@@ -36,6 +41,10 @@ _COLOURS: Final = {State.SUCCEEDED: "#2e8b57", State.FAILED: "#d32f2f", State.RU
 SHORT_SECONDS: Final = 2.0
 """Under ``%lakeshore auto``, a job that succeeds within this time has no status line."""
 STARTING: Final = "starting a worker"
+_UNLESS_REPLACED: Final = (
+    "<style>@keyframes lk-fresh{from,to{visibility:hidden;height:0}}.lk-stale{animation:lk-fresh 10s}</style>"
+)
+"""Hides a note for ten seconds. Every update starts that time again, so only a frozen line shows the note."""
 
 
 def show_remark(shell: Any, text: str) -> None:
@@ -44,8 +53,7 @@ def show_remark(shell: Any, text: str) -> None:
     if getattr(shell, "kernel", None) is None:
         sys.stdout.write(f"{plain}\n")
         return
-    line = f'<div class="lakeshore-run" role="status" style="{_LINE}">{_html(Remark(text))}</div>'
-    publish({"text/html": line, "text/plain": plain})
+    publish({"text/html": _remark_html(text), "text/plain": plain})
 
 
 def place_text(hardware: Hardware, agent: str | None) -> str:
@@ -69,6 +77,15 @@ def _html(note: str) -> str:
     return f'<div style="{style}">{text}</div>'
 
 
+def _block(content: str) -> str:
+    inner = f'<div class="{NO_MATH}">{content}</div>'
+    return f'<div class="lakeshore-run" role="status" style="{_LINE}">{inner}</div>'
+
+
+def _remark_html(text: str) -> str:
+    return _block(_html(Remark(text)))
+
+
 class Status:
     """The status line of one job.
 
@@ -86,6 +103,8 @@ class Status:
         Whether the line only appears once the job takes long, or has more to report than its success.
     is_attached : bool
         Whether the job was submitted before this run of the cell.
+    cancels_on_interrupt : bool
+        Whether an interrupt cancels the job.
     """
 
     def __init__(self, shell: Any, id: str, queue: str) -> None:
@@ -105,8 +124,13 @@ class Status:
         self.saving = Saving()
         self.hides_if_short = False
         self.is_attached = False
+        self.cancels_on_interrupt = False
+        self._jobs = session_of(shell).jobs
+        self._jobs.note_page(id, page_id(shell))
+        self._mirror: Mirror | None = None
         self._created_at = time.monotonic()
         self._is_detached = False
+        self._is_followed = True
 
     def show(self, row: Mapping[str, Any] | None = None, detail: str = "", *, last: bool = False) -> None:
         """Display a row's state, or refresh the last one. Without a kernel, print only the `last` line."""
@@ -121,12 +145,30 @@ class Status:
         if not self._is_live:
             if last or (self._detail and bundle != self._shown):
                 sys.stdout.write(f"{bundle['text/plain']}\n")
-        elif self._display is None:
-            self._display = Display()
-            self._display.show(bundle)
-        elif bundle != self._shown:
-            self._display.replace(bundle, last=last)
+        else:
+            self._publish(bundle, last=last)
         self._shown = bundle
+
+    def _publish(self, bundle: dict[str, str], *, last: bool) -> None:
+        if not self._shown and self._row["state"] not in TERMINAL and can_mirror(self._shell):
+            on_seen = partial(self._jobs.note_page, self._id, None)
+            self._mirror = Mirror(self._shell, self._id, _remark_html, on_seen)
+        published = bundle
+        if self._mirror is not None:
+            published = {**bundle, "text/html": bundle["text/html"] + HIDING}
+            if self._display is None:
+                self._mirror.place()
+            self._mirror.show_status(bundle["text/html"])
+        if self._display is None:
+            self._display = Display()
+            self._display.show(published)
+        elif bundle != self._shown:
+            self._display.replace(published, last=last)
+
+    def note_output(self, item: dict[str, Any]) -> None:
+        """Record an item of the job's log that the cell shows, for pages that are opened later."""
+        if self._mirror is not None:
+            self._mirror.add(item)
 
     def _is_worth_showing(self) -> bool:
         state = self._row["state"]
@@ -155,6 +197,12 @@ class Status:
             sys.stdout.write(f"lakeshore: {note}\n")
             self._printed.add(note)
 
+    def note_finished(self) -> None:
+        """Record that the job has finished. The line is not updated while its variables are loaded."""
+        self._is_followed = False
+        if self._display is not None:
+            self.show()
+
     def note_outage(self, error: Exception) -> None:
         """Show that the cell is waiting for an unavailable plane."""
         self.show(self._row, f"waiting for the plane: {error}")
@@ -168,7 +216,7 @@ class Status:
         state = self._row["state"]
         where = ""
         if state == State.QUEUED:
-            where = f" in {self._queue}"
+            where = f" in queue {self._queue}"
         elif self.place is not None:
             where = f" on {self.place}"
         text = f"{state}{where}"
@@ -190,16 +238,30 @@ class Status:
             job = f"attached to {job} from {timestamp(self._row['submitted_at'])}"
         peak = usage_text(panel) if panel.ended else ""
         saved = self.saving.text(self._row, is_lasting=self._is_detached or not self._is_live)
-        line = " · ".join(filter(None, (self._state_text(), saved, job, peak, self._detail)))
+        may_age = self._is_live and self._row["state"] not in TERMINAL
+        updated = f"updated {timestamp(time.time())}" if may_age else ""
+        line = " · ".join(filter(None, (self._state_text(), saved, job, peak, self._detail, updated)))
         curves = cell_html(panel, time.time()) if self._is_live else ""
         colour = _COLOURS.get(self._row["state"], "inherit")
         dot = f'<span style="color:{colour}">●</span>'
         notes = [*self._saving_notes(), *self.notes, *self._clicked]
+        content = f"{dot} {html.escape(line)}{''.join(map(_html, notes))}"
+        if self.metrics is not None and self.metrics.hint:
+            content += _html(Remark(self.metrics.hint))
+        if may_age and self._is_followed:
+            content += f'{_UNLESS_REPLACED}<div class="lk-stale">{_html(self._how_to_refresh())}</div>'
         return {
-            "text/html": f'<div class="lakeshore-run" role="status" style="{_LINE}">'
-            f"{dot} {html.escape(line)}{''.join(map(_html, notes))}</div>{curves}",
+            "text/html": _block(content) + curves,
             "text/plain": "\n".join(f"lakeshore: {each}" for each in (line, *notes)),
         }
+
+    def _how_to_refresh(self) -> str:
+        if self.cancels_on_interrupt:
+            return f"this line is out of date. When the kernel is idle, run `%lakeshore stream {self._id}`"
+        return (
+            "this line is out of date. To refresh it, interrupt the kernel if it is still waiting for the "
+            "job, and run the cell again. The job continues meanwhile"
+        )
 
     def _panel(self) -> PanelState:
         panel = PanelState(self._id, state=self._row["state"], started_at=self._row.get("started_at"))
@@ -214,6 +276,7 @@ class Status:
     def detached(self, plane: Plane, *, has_snapshots: bool) -> None:
         """Show that the job continues in the background, and offer to cancel it or to load its snapshot."""
         self._is_detached = True
+        self._is_followed = False
         self.show(
             self._row,
             f"run the cell again to attach to the job, or cancel the job with %lakeshore cancel {self._id}",
