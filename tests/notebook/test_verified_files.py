@@ -1,5 +1,7 @@
 """After Restart and Run All, a cell's files are those of a plain kernel, whoever reads or writes them."""
 
+import sys
+
 import pytest
 from running import HOLD, RUN, project
 
@@ -170,3 +172,12 @@ def test_files_that_the_job_did_not_ask_for_start_no_new_job(tmp_path, folder):
 
         (folder / "out" / "step-2").touch()
         assert start().ok(cell, "steps") == "2"
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs inotify")
+def test_an_unused_module_is_no_input_of_a_job_that_runs_a_program(run_all, folder):
+    cells = ("import plots, time", RUN + TOKEN + "!true\ntime.sleep(1.5)", "token")
+    (folder / "plots.py").write_text("COLOR = 'red'")
+    token = run_all(*cells)
+    (folder / "plots.py").write_text("COLOR = 'blue'")
+    assert run_all(*cells) == token

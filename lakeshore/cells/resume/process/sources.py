@@ -13,7 +13,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from lakeshore.analysis.modules import loaded_own_modules
+from lakeshore.analysis.modules import is_own_source, loaded_own_modules
+from lakeshore.cells.module_origins import recorded_origins
 from lakeshore.shipping.manifest import SentModule, modules_in
 from lakeshore.shipping.module_sources import sources_of
 from lakeshore.tracking import accesses
@@ -43,8 +44,21 @@ class SourceReader:
             return
         with contextlib.suppress(KeyError):  # an import has just failed, and the next call tries again
             names = [name for name in loaded_own_modules() if name not in self.sources]
-            self.sources = sources_of(names) | self.sources
+            recorded = _recorded_sources(names)
+            self.sources = (
+                sources_of(name for name in names if name not in recorded) | recorded | self.sources
+            )
             self._n_modules = n_modules
+
+
+def _recorded_sources(names: list[str]) -> Sources:
+    """Return the sources that are in memory. Reading a file would make it look like an input."""
+    sources: Sources = {}
+    for name in names:
+        origin = recorded_origins().get(name)
+        if origin is not None and origin.source and is_own_source(sys.modules[name]):
+            sources[name] = [origin.file, origin.source]
+    return sources
 
 
 @contextlib.contextmanager
