@@ -22,7 +22,7 @@ from lakeshore.operations.status import is_present
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane, check_name
 from lakeshore.planes.place import environment_id
-from lakeshore.planes.workers import Share, share_of
+from lakeshore.planes.workers import PRESENT_SECONDS, Share, share_of
 from lakeshore.worker import launch, record
 from lakeshore.worker.options import THREAD_INSTEAD
 from lakeshore.worker.record import Record
@@ -71,8 +71,9 @@ def ensure_for_submit(plane: Plane, queue: str) -> None:
 
 
 def is_starting(plane: Plane, queue: str) -> bool:
-    """Return whether a worker for the queue has been launched, but is not ready yet."""
-    return _is_possible(plane) and any(found.starts for found in record.living(plane, queue).values())
+    """Return whether a worker for the queue has been launched, but may not have requested a job yet."""
+    records = record.living(plane, queue).values() if _is_possible(plane) else ()
+    return any(found.starts or time.time() - found.started_at < PRESENT_SECONDS for found in records)
 
 
 def start_command(plane: Plane, queue: str) -> str:
