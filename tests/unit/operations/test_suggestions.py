@@ -15,7 +15,12 @@ from lakeshore.operations.why import Suggestion
 @pytest.mark.parametrize(
     ("suggestion", "shell", "magic", "python"),
     [
-        (Suggestion("worker start", "a b"), "worker start --queue 'a b'", "worker start 'a b'", "q.worker()"),
+        (
+            Suggestion("worker start", "a b"),
+            "worker start --queue 'a b'",
+            "worker start 'a b' --detach",
+            "q.worker()",
+        ),
         (Suggestion("resume", "gpu"), "resume gpu", "resume gpu", "q.resume()"),
         (Suggestion("requeue", "j"), "requeue j", "requeue j", "q.requeue('j')"),
         (
