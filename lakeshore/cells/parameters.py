@@ -188,6 +188,7 @@ def _settings_in(value: Any) -> Mapping[Any, Any]:
     if members["__module__"].startswith("ml_collections."):
         return _settings_in(own.get("_fields"))
     defaults = _data_among(members) if members["__module__"] == "__main__" else {}
+    defaults.pop("model_config", None)  # the options of Pydantic itself
     entries = defaults | own
     if len(entries) > _MOST_ENTRIES:  # as in `TrainingArguments`, of which people set only a few
         changed = (name for name, item in own.items() if small_value(members.get(name)) != small_value(item))

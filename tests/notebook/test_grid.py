@@ -158,16 +158,16 @@ def test_jobs_start_alike_from_a_held_model_and_resume_with_their_value(start):
 first = random.random() + np.random.rand() + weights[0]
 for epoch in range(4):
     if epoch == 2 and not os.path.exists(f'crashed-{lr}'):
-        open(f'crashed-{lr}', 'w').close()
+        os.mkdir(f'crashed-{lr}')
         os.kill(os.getpid(), 9)
-    open('runs', 'a').write('x')
+    os.makedirs(f'steps/{os.urandom(8).hex()}')
     weights += lr
     print(f'epoch {epoch} loss={10 - weights[0]} first={first}')
 """
     _, rows = sweep(kernel, "--grid lr=[1,2]", cell, "loss", "first")
     assert [loss for loss, _ in rows] == [6, 2]
     assert rows[0][1] == rows[1][1]
-    assert n_runs(kernel) == 8
+    assert len(list((kernel.folder / "steps").iterdir())) == 8
     assert kernel.ok("float(weights[0])") == "0.0"
 
 
