@@ -53,6 +53,7 @@ from lakeshore.operations.summary import listed_envelope
 from lakeshore.operations.sweep import Sweep
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import PROGRESS_SUFFIX, Plane
+from lakeshore.planes.default import agent_url
 from lakeshore.planes.hosted import host_of
 from lakeshore.planes.limits import Limits
 from lakeshore.planes.renaming import given_name
@@ -271,12 +272,16 @@ class JobFeed:
         return []
 
     def _take_saving(self, row: Mapping[str, Any]) -> list[str]:
-        """Record when a cell was last saved. Return its notes about snapshots."""
+        """Record where a cell runs, and when it was last saved. Return its notes about snapshots."""
         if not may_have_snapshots(row):
             return []
         if self.ended or time.monotonic() >= self._saving_at:
             self._saving_at = time.monotonic() + SAVING_SECONDS
             self._saving.read(self._facts)
+        if self._facts.hardware is not None and self.panel.worker is not None:
+            from lakeshore.notebook.run.status import place_text  # only cells need it
+
+            self.panel.place = place_text(self._facts.hardware, agent_url(self.plane))
         self.panel.saved = self._saving.text(row)
         if self.panel.saved:
             self.has_variables = True

@@ -24,6 +24,8 @@ class PanelState:
         The job's name and queue. The queue is None for a topic.
     state : str
         A `State`, or ``"topic"``.
+    place : str or None
+        The host and the hardware that a cell has reported, which are shown instead of its worker.
     earlier_seconds : float
         How long the job had run until the snapshot that this attempt resumes.
     frames : int
@@ -64,6 +66,7 @@ class PanelState:
     state: str = State.QUEUED
     attempt: int = 0
     worker: str | None = None
+    place: str | None = None
     submitted_at: float | None = None
     not_before: float | None = None
     started_at: float | None = None

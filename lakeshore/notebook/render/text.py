@@ -109,7 +109,7 @@ def facts(state: PanelState, now: float) -> list[str]:
     if state.attempt > 1:
         words.append(f"attempt {state.attempt}")
     if state.worker:
-        words.append(f"on {clip(state.worker, 60)}")
+        words.append(f"on {clip(state.place or state.worker, 60)}")
     if state.state != State.QUEUED:
         seconds = state.run_time(now)
         if seconds is not None:

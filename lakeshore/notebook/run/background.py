@@ -14,7 +14,6 @@ from lakeshore.notebook.tables import say
 from lakeshore.operations.stored import StoredFacts
 from lakeshore.operations.summary import name_of
 from lakeshore.planes.contract import JobRow, Plane
-from lakeshore.shipping.project import Wanted
 from lakeshore.states import TERMINAL
 from lakeshore.text import timestamp
 
@@ -33,12 +32,11 @@ def changeable(code: Code, inputs: Inputs) -> set[str]:
     return names | code.own | code.deletes
 
 
-def add_lacked_files(plane: Plane, ids: list[str], wanted: Wanted) -> None:
-    """Add the files that a cell's background jobs have lacked on a host, so that its next job gets them."""
-    for id in ids:
-        facts = StoredFacts(plane, id)
-        facts.read()
-        wanted.add(facts.missing)
+def lacked_files(plane: Plane, id: str) -> list[str]:
+    """Return the files that a job has lacked on a host."""
+    facts = StoredFacts(plane, id)
+    facts.read()
+    return facts.missing
 
 
 def attached_note(row: JobRow) -> str:

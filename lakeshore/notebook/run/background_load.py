@@ -26,7 +26,7 @@ from lakeshore.planes.space import check_variables
 from lakeshore.reuse.earlier_cells import Earlier
 from lakeshore.reuse.kernel_jobs import CellKey
 from lakeshore.states import TERMINAL, State
-from lakeshore.text import first_line
+from lakeshore.text import first_line, some
 
 KEPT: Final = "_lakeshore_replaced"
 """The variable with the notebook's own values that the last load has replaced, by name."""
@@ -90,6 +90,10 @@ class BackgroundLoad:
             return None
         for name in ending.get("missed", ()):
             notes.append(f"the cell looked for a variable, but {lookups.not_sent(name, {})}")
+        if stored.missing:
+            notes.append(
+                f"the job lacked {some(stored.missing)} on the host. Run the cell again to send more files"
+            )
         loaded = sorted(names & self._shell.user_ns.keys())
         line = f"loaded {listed(loaded) or 'no variables'} from job {self._id}"
         return [line, *self.finish(names, is_whole=True), *notes]
@@ -154,7 +158,7 @@ class BackgroundLoad:
         # The placeholder of a held variable is void once its name has another value.
         kept = {name: before[name] for name in names if not _is_held(before[name])}
         if kept:
-            namespace[KEPT] = self._shell.user_ns_hidden[KEPT] = kept
+            namespace[KEPT] = kept
             note += f". To get the notebook's value back, use {KEPT}[{next(iter(kept))!r}]"
         return [note]
 

@@ -162,7 +162,7 @@ class Collector:
         hidden = self._shell.user_ns_hidden
         for name, value in self._variables.items():
             is_output = name.startswith("_") and name in hidden and hidden[name] is value
-            if not is_output and name not in _OF_IPYTHON and name != "_lakeshore":
+            if not is_output and name not in _OF_IPYTHON and not name.startswith("_lakeshore"):
                 self._want(name, GUESSED_BYTES)
 
     def _want(self, name: str, limit: float = math.inf) -> None:

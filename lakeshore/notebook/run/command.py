@@ -149,8 +149,9 @@ class Run:
             cell_tag(code.tree, is_quiet=code.is_quiet, placement=host.placement()), _cell_id(shell)
         )
         wanted = self._session.wanted.setdefault(key.tag, Wanted())
-        if host.placement() is not None:
-            background.add_lacked_files(plane, self._session.unloaded.ids_of(key), wanted)
+        last_job = self._session.unloaded.last_job_of(key)
+        if last_job is not None and host.placement() is not None:  # nobody has followed it to its end
+            wanted.add(background.lacked_files(plane, last_job))
         job_options = JobOptions.on(plane)._replace(
             allowed=options.env, may_retry=options.retries != 0, is_automatic=is_automatic, wanted=wanted
         )

@@ -135,9 +135,9 @@ class Unloaded:
         self.keys |= dict.fromkeys(ids, key)
         self.marks |= dict.fromkeys(ids, marks)
 
-    def ids_of(self, key: CellKey) -> list[str]:
-        """Return the jobs that the last run of a cell has left."""
-        return [id for each in self._started if each.is_of(key) for id in each.ids]
+    def last_job_of(self, key: CellKey) -> str | None:
+        """Return the latest background job of a cell, even if it has been loaded."""
+        return next((id for id, each in reversed(self.keys.items()) if is_same_cell(each, key)), None)
 
     def note_assigned(self, names: Collection[str]) -> None:
         """Record that variables have new values, so that reading them needs no note."""

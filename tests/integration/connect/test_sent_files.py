@@ -153,3 +153,18 @@ def test_large_data_is_sent_once_and_then_only_where_it_has_changed(notebook):
     with large.open("r+b") as file:
         file.write(b"edited")
     assert 8 < sent_mebibytes() < 10
+
+
+def test_a_background_cell_gets_the_file_that_it_has_lacked_and_returns_its_own(notebook):
+    notebook.write({"scores.csv": "0.5", "big/x.bin": "", "big/y.bin": ""})
+    for name in ("big/x.bin", "big/y.bin"):
+        os.truncate(notebook.folder / name, 9 * 2**20)
+    code = f"log.append(len(open({backwards('big/x.bin')}).read()))\nopen('scores.csv', 'w').write('0.9')"
+    notebook.ok("log = []\nsame = log")
+    notebook.ok(f"%%lakeshore run gpu --background\n{code}")
+    assert "lacked big/x.bin" in notebook.ok("%lakeshore load _lakeshore")
+
+    notebook.ok(f"%%lakeshore run gpu --background\n{code}")
+    notebook.ok("%lakeshore load _lakeshore")
+    assert notebook.value("same") == [9 * 2**20]
+    assert [path.read_text() for path in notebook.folder.glob("scores*")] == ["0.9"]
