@@ -13,6 +13,7 @@ from waiting import wait_until
 BACKGROUND = "%%lakeshore run q --background\n"
 LOAD = "%lakeshore load _lakeshore"
 REPLACED = "which the notebook had changed"
+UNLOADED = "does not see the results"
 MODEL = """
 import numpy as np
 class Net:
@@ -72,18 +73,18 @@ def test_a_cell_returns_at_once_and_is_loaded_in_place(k):
     for reader in ("model.w", "alias", "predict()", "x = model\ny = model"):
         assert said(k, reader).count(f"background job {id}, which may change") == 1
     assert f"%lakeshore load {id}" in k.run("report").text
-    assert "lakeshore" not in said(k, "1 + 1")
+    assert UNLOADED not in said(k, "1 + 1")
     assert f"attached to job {id}" in said(k, cell)
 
     go(k)
     k.ok("%lakeshore wait _lakeshore")
     assert "has changed `model`" in said(k, "model, cfg")
-    assert "lakeshore" not in said(k, "cfg")
-    assert id in said(k, RUN + "seen = model.w.tolist()")
+    assert UNLOADED not in said(k, "cfg")
+    assert f"{UNLOADED} of background job {id}" in said(k, RUN + "seen = model.w.tolist()")
     assert k.ok("seen") == "[0.0, 0.0, 0.0]"
     assert REPLACED not in said(k, f"%lakeshore load {id}")
     assert k.ok(STATE) == "([1.0, 1.0, 1.0], True, True, True, True)"
-    assert "lakeshore" not in said(k, "model")
+    assert UNLOADED not in said(k, "model")
     assert "already has" in said(k, f"%lakeshore load {id}")
     assert k.ok(RUN + "model.w.tolist(), opt.steps") == "([1.0, 1.0, 1.0], 2)"
     assert runs(k) == 1
@@ -160,7 +161,7 @@ def test_a_killed_worker_is_replaced(start, k, has_panel):
 
 def test_a_failed_job_gives_its_variables_and_says_that_it_failed(k):
     k.ok("log = []\nsame = log", BACKGROUND + "log.append(1)\n1 / 0\nlog.append(2)")
-    assert "ZeroDivisionError" in said(k, LOAD)
+    assert "the end of the cell: ZeroDivisionError" in said(k, LOAD)
     assert k.ok("same") == "[1]"
 
 
@@ -203,7 +204,7 @@ def test_a_cell_runs_after_another_job_with_the_variables_of_now(k):
     seen = k.run("%%lakeshore run q --after first\nprint(score)")
     assert "reads `score`, which job" in seen.text
     cell = "%%lakeshore run q --background --priority 9 --after first\nseen = open('score').read(), len(log)"
-    assert "does not see the results" in said(k, cell)
+    assert UNLOADED in said(k, cell)
     assert "attached to" in said(k, cell)
     go(k)
     assert k.ok(LOAD, "seen") == "('1', 0)"
@@ -220,7 +221,7 @@ def test_auto_and_notifications(start, k):
         "%lakeshore auto told", "log = []", "%%lakeshore run told --background --notify\nlog.append(1)"
     )
     id = notified.ok("%%lakeshore local\n_lakeshore").strip("'")
-    assert id in said(notified, "len(log)")
+    assert f"{UNLOADED} of background job {id}" in said(notified, "len(log)")
     assert notified.ok(f"%lakeshore load {id}", "len(log)") == "1"
     wait_until((k.folder / "told").exists)
     notified.close()
