@@ -110,11 +110,12 @@ def plot_html(
     alt = f"{subject} by {plot.x_name}, from {number(min(values))} to {number(max(values))}"
     entries = [f"<b>{escape(title)}</b>"] if title else []
     entries += map(_entry, curves if legend else ())
+    controls = controls_html(plot, key=f"{title or labels[0]} by {plot.x_name}", goal=better)
     strips = strips_html([(line.label, line.points) for line in lines], x, plot.x_name, goal=better)
     return (
         f'<div class="lk-plot"><div class="lk-legend">{" ".join(entries)}</div><div class="lk-area">'
         f'{plot_image(plot, alt)}<div class="lk-hover lk-left-{plot.left_margin()}">{strips}</div></div>'
-        f"{controls_html(plot, key=title or labels[0], goal=better)}</div>"
+        f"{controls}</div>"
     )
 
 
