@@ -41,8 +41,9 @@ HOLD = """output => {
 STYLE = """
 .jp-cell-toolbar, .jp-Collapser, .jp-InputPrompt, .jp-OutputPrompt { display: none !important }
 .jp-Cell { outline: none !important; box-shadow: none !important; padding: 10px !important }
+.jp-OutputArea * { animation-play-state: paused !important }
 .jp-RenderedText pre { max-height: 3lh; overflow: hidden }"""
-"""Hides JupyterLab's controls, and all but the first lines of printed text."""
+"""Hides JupyterLab's controls and most printed lines. Keeps a copied status from showing that it is old."""
 
 
 def take(front: Front) -> None:
