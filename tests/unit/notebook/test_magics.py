@@ -42,9 +42,8 @@ def test_loading_twice_leaves_one_of_each(nb: Notebook) -> None:
 def test_reloading_hands_a_running_job_back_at_once(nb: Notebook, tmp_path) -> None:
     started = tmp_path / "started"
     nb("%lakeshore worker start gpu")
-    nb(
-        f"%%lakeshore submit gpu -q\nimport os, time\nos.mkdir({str(started)!r})\nwhile True: time.sleep(0.01)"
-    )
+    cell = f"import os, time\nos.mkdir({str(started)!r})\nwhile True:\n    time.sleep(0.01)"
+    nb("%%lakeshore submit gpu -q\n" + cell)
     id = nb.names["_lakeshore"]
     wait_until(started.exists, 60)  # a thread that is stopped during an import may leave a file open
     nb("%reload_ext lakeshore")  # the job never finishes, so this would hang if it waited for the job
