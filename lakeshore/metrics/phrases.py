@@ -29,8 +29,8 @@ _PHRASE: Final = re.compile(
     re.IGNORECASE,
 )
 _PHRASE_FILLER: Final = re.compile(
-    r"all|current|data|dataset|during|end|epoch|examples|far|images|iteration|last|model|my|network|now|our|over|run|samples"
-    r"|so|split|step|that|this|whole",
+    r"all|current|data|dataset|during|end|epoch|examples|far|images|iteration|last|model|my|network"
+    r"|now|our|over|run|samples|so|split|step|that|this|whole",
     re.IGNORECASE,
 )
 _MOST_QUALIFIERS: Final = 2
