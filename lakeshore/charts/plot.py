@@ -28,6 +28,8 @@ POINTS: Final = 600
 DIVERGED: Final = 1000.0
 """A line that rises to this multiple of the typical line's highest value leaves the plot."""
 _LABEL: Final = 48
+_COUNTED_RUNS: Final = 20
+"""A downsampled curve may have lost some of its runs if it has more than this."""
 
 
 def has_curve(metric: Metric) -> bool:
@@ -137,7 +139,8 @@ def _entry(curve: Curve) -> str:
     label, value = escape(one_line(curve.label, _LABEL)), curve.metric.value
     newest = f"\u00a0<b>{number(value)}</b>" if is_number(value) else ""
     n_runs = count_runs(curve.metric)
-    runs = f" (last of {n_runs} runs)" if n_runs > 1 else ""
+    count = n_runs if n_runs <= _COUNTED_RUNS else "many"
+    runs = f" (last of {count} runs)" if n_runs > 1 else ""
     return f'<span class="lk-num">{key_html(curve.style)}\u00a0{label}{newest}{runs}</span>'
 
 

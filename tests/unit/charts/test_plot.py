@@ -174,6 +174,7 @@ def test_each_restart_of_the_epochs_begins_a_new_line() -> None:
     assert hovers(html)[0] == "epoch 1\nloss, run 1: 9\nloss, run 2: 7\nloss, run 3: 5"
     assert [values for _, _, values in data(html)["lines"]] == ["9 8", "7 6", "5 4"]
     assert sparkline(loss) == sparkline(metric("loss", [5, 4]))
+    assert "(last of many runs)" in metrics_html({"loss": Metric("loss", 1, [2, 1] * 30, [1, 2] * 30)})
 
 
 @pytest.mark.parametrize(
