@@ -43,6 +43,8 @@ _NAMES_TEXT: Final = re.compile(r"tokens|keys|session|\w+(token|key)", re.IGNORE
 """Words that may name a credential if the value is text, but not if it is a number."""
 _REPOSITORY: Final = re.compile(r"(?=.*/)(?=.*[-_.])[A-Za-z0-9]{1,12}([-_./][A-Za-z0-9]{1,12})+")
 """A relative path or a model's name, such as ``Qwen/Qwen2.5-0.5B``, which consists of short words."""
+_OF_OPTIMIZER: Final = ("lr", "initial_lr", "momentum", "weight_decay")
+"""A scheduler keeps the rate that the optimizer was created with as ``initial_lr``."""
 NOT_SMALL: Final = object()
 
 
@@ -59,6 +61,7 @@ def parameters_of(cell: Cell, namespace: Mapping[str, Any], outdated: Collection
         for name in sorted(names):
             if name in namespace and not name.startswith("_"):
                 found.update(islice(_leaves((name,), namespace[name]), MOST_PARAMETERS))
+                found.update(_of_optimizer(name, namespace[name], tree))
         found.update(_of_own_modules(tree, namespace, cell["identity"].get("used_modules", {})))
         _add_top_values(found, tree)
         for path in found.keys() & _growing(tree):
@@ -80,6 +83,30 @@ def _growing(tree: ast.Module) -> set[Path | None]:
     """Return the lists that the cell appends to, which are results."""
     attributes = (node for node in ast.walk(tree) if isinstance(node, ast.Attribute))
     return {path_of(node.value) for node in attributes if node.attr in ("append", "extend")}
+
+
+def _of_optimizer(name: str, value: Any, tree: ast.Module) -> Iterator[tuple[Path, Any]]:
+    """Yield the settings of a PyTorch optimizer, except those that the cell may set, as in ``g["lr"] = x``.
+
+    They can differ from the variables that it was created from. Groups that differ give a tuple.
+    """
+    optimizer = loaded_class("torch.optim", "Optimizer")
+    if optimizer is None or not issubclass(type(value), optimizer):
+        return
+    groups = attributes_of(value).get("param_groups")
+    if type(groups) is not list or any(type(group) is not dict for group in groups):
+        return
+    assigned = set()
+    for node in ast.walk(tree):
+        match node:
+            case ast.Subscript(slice=ast.Constant(value=str(key)), ctx=ast.Store()):
+                assigned.add(key)
+    for key in _OF_OPTIMIZER:
+        items = tuple(_scalar(group.get(key, NOT_SMALL)) for group in groups)
+        if key not in assigned and NOT_SMALL not in items:
+            small = items[0] if len(set(items)) == 1 else small_value(items)
+            if small is not NOT_SMALL:
+                yield (name, key), small
 
 
 def _of_own_modules(

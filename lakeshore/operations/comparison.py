@@ -13,6 +13,7 @@ from lakeshore.charts.numbers import cell_text, column_texts
 from lakeshore.metrics.names import Goal
 from lakeshore.operations.best_values import Extremes
 from lakeshore.operations.code_changes import CodeChange, code_changes
+from lakeshore.operations.continuations import continuation_notes
 from lakeshore.operations.effects import effect_curves, numeric_arguments, settings_text
 from lakeshore.operations.ranking import Column, Ranking, sorted_rows
 from lakeshore.operations.sweep import SweepJob
@@ -112,6 +113,8 @@ class Comparison:
         Whether the main metric has curves and a goal, so that there is a choice for `Arrangement.rank`.
     changes : list of CodeChange
         What changed in the code of the jobs' cells. The indexes refer to `names`, which names all jobs.
+    continuations : list of str
+        Sentences about the jobs that started from the variables of earlier ones.
     n_missing, n_unlisted, n_unplotted : int
         The numbers of jobs that do not exist, that the table omits, and whose curves do not fit in the plot.
     is_behind : bool
@@ -132,6 +135,7 @@ class Comparison:
     can_rank: bool
     changes: list[CodeChange]
     names: list[str]
+    continuations: list[str]
     n_missing: int
     n_unlisted: int
     n_unplotted: int
@@ -214,6 +218,7 @@ def compare(jobs: Sequence[SweepJob], wanted: Arrangement, extremes: Extremes | 
         can_rank=bool(ranking.goal) and ranking.metric in with_curves,
         changes=code_changes(jobs),
         names=names,
+        continuations=continuation_notes(jobs, names),
         n_missing=n_missing,
         n_unlisted=len(jobs) - len(listed),
         n_unplotted=len(drawable) - len(styles),

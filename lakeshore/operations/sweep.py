@@ -30,6 +30,7 @@ from lakeshore.planes.contract import PROGRESS_SUFFIX, Plane
 from lakeshore.planes.renaming import given_name
 from lakeshore.states import TERMINAL, State
 from lakeshore.wire.envelope import short_text
+from lakeshore.wire.last_changes import LastChange, last_changes_in
 from lakeshore.wire.origin import Origin
 from lakeshore.wire.values import load_items, load_small
 
@@ -66,6 +67,8 @@ class SweepJob:
         The notebook and the cell that submitted the job.
     definitions : str or None
         The code that its cell uses from other cells. See `definitions_in`.
+    last_changes : dict
+        The earlier jobs that last changed the variables which its cell reads.
     arguments : dict
         The arguments by name, except arrays and tables.
     unswept : set of str
@@ -102,6 +105,7 @@ class SweepJob:
     split_result: str = ""
     origin: Origin = field(default_factory=Origin)
     definitions: str | None = None
+    last_changes: dict[str, LastChange] = field(default_factory=dict)
     _settings: dict[str, Any] | None = None
     _yielded: dict[str, Metric] = field(default_factory=dict)
     _yielded_progress: Progress | None = None
@@ -169,6 +173,7 @@ class SweepJob:
         self._settings = None
         if "process" in envelope.cfg:
             self.definitions = definitions_in(envelope)
+            self.last_changes = last_changes_in(envelope)
             swept = envelope.cfg.get("grid")
             self.unswept = self.arguments.keys() - (swept if type(swept) is dict else ())
 

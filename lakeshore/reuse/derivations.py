@@ -12,6 +12,7 @@ from lakeshore.analysis.primitives import ATOMS
 from lakeshore.reuse.read_files import FileSet
 from lakeshore.reuse.statement import Trait, digest_of_repr
 from lakeshore.reuse.survey import CODE, content_of, home_of, survey
+from lakeshore.wire.last_changes import LastChange
 
 _LONGEST_PLAIN: Final = 1000
 _IMMUTABLE: Final = (*ATOMS, PurePath)
@@ -95,6 +96,8 @@ class Entry:
         The digest of a large value, computed when it is first needed as a source.
     is_timer : bool
         Whether it is a reading of a clock.
+    last_change : LastChange or None
+        The latest job that has assigned or changed it.
     """
 
     origin: bytes
@@ -108,6 +111,7 @@ class Entry:
     large_content: bytes | None = None
     is_from_job: bool = False
     is_timer: bool = False
+    last_change: LastChange | None = None
 
     def trace_of(self, content: bytes | None) -> Trace:
         """Return the trace of the value, given its present digest."""
@@ -163,6 +167,12 @@ class Derivations:
             name: entry is None or "asks for a GPU" in entry.traits
             for name, entry in entries.items()
             if entry is None or not entry.is_from_job
+        }
+
+    def last_changes(self, names: Iterable[str]) -> dict[str, LastChange]:
+        """Return the `Entry.last_change` of each of these variables that has one."""
+        return {
+            name: entry.last_change for name, entry in self.entries_of(names).items() if entry.last_change
         }
 
     def rebind(self, values: Mapping[int, object]) -> None:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import time
-from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping
 from itertools import islice
 from types import CodeType
 from typing import Any, Final, NamedTuple
@@ -25,6 +25,7 @@ from lakeshore.reuse.step import ModuleStates, Step
 from lakeshore.tracking import accesses
 from lakeshore.tracking.activity import Activity
 from lakeshore.tracking.patches import reporting_entropy
+from lakeshore.wire.last_changes import LastChange
 
 _MOST_REPLACED: Final = 10_000
 _RunCode = Callable[..., Awaitable[Any]]
@@ -47,11 +48,12 @@ class _Running(NamedTuple):
 
 
 class _Job(NamedTuple):
-    """The job that a statement stands for, with the variables that it assigned and those that it got."""
+    """The job that a statement stands for, with the variables that it assigned, got and changed."""
 
     id: str
     assigned: frozenset[str]
     given: frozenset[str]
+    changes: Mapping[str, LastChange]
 
 
 class Lineage:
@@ -103,9 +105,11 @@ class Lineage:
         """Return whether the generator of a loaded library was seeded."""
         return name in self.seeded or generators.shows_seed(name)
 
-    def note_job(self, id: str, assigned: Iterable[str], given: Iterable[str]) -> None:
+    def note_job(
+        self, id: str, assigned: Iterable[str], given: Iterable[str], changes: Mapping[str, LastChange]
+    ) -> None:
         """Record the running statement as job `id`, which read `given` and assigned `assigned`."""
-        self._job = _Job(id, frozenset(assigned), frozenset(given))
+        self._job = _Job(id, frozenset(assigned), frozenset(given), changes)
         if not self.is_in_statement:  # a button has loaded the job
             with self._never_failing():
                 self._record_job(self._job, Statement.of(compile("", "<button>", "exec")), has_drawn=False)
@@ -190,6 +194,8 @@ class Lineage:
             entry = Entry(origin, id(values[name]), trace, reads=reads, traits=traits, is_from_job=True)
             entry.is_timer = name in timers
             self.variables.assign(name, entry)
+        for name, entry in self.variables.entries_of(job.changes).items():
+            entry.last_change = job.changes[name]
         self.variables.join([*given, *job.assigned])
 
     def _note_replaced(self, paths: Collection[str]) -> None:

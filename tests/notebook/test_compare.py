@@ -63,6 +63,27 @@ def test_the_runs_of_an_edited_cell(start):
     assert "fast, unstable" in k.run("%lakeshore ls").text
 
 
+def test_a_run_that_continues_another_one_says_so(start):
+    pytest.importorskip("torch")
+    k = start()
+    create = "model = torch.nn.Linear(1, 1)\nopt = torch.optim.SGD(model.parameters(), lr=cfg['lr'])"
+    train = """%%lakeshore run
+for epoch in range(cfg['epochs']):
+    loss = (model(x) - 5).square().sum()
+    opt.zero_grad(); loss.backward(); opt.step()
+print('loss:', loss.item())
+"""
+    k.ok("import torch\ncfg, x = {'lr': 0.01, 'epochs': 2}, torch.ones(1)", f"%%lakeshore run\n{create}")
+    k.ok(train, "%lakeshore rename _lakeshore one", "cfg['lr'] = 0.1")
+    k.ok(train, "%lakeshore rename _lakeshore two", create, train, "%lakeshore rename _lakeshore three")
+
+    text = k.run("runs = %lakeshore compare --text").text
+    assert "two continued from `model`, `opt` of one\n" in text and text.count("continued") == 1
+    assert "two continued from `model`, `opt` of job " in k.run("%lakeshore compare two three --text").text
+    k.ok("table = %lakeshore table runs")
+    assert k.ok("table[['cfg.lr', 'opt.lr']].values.tolist()") == "[[0.01, 0.01], [0.1, 0.01], [0.1, 0.1]]"
+
+
 def test_changes_outside_the_cell_are_shown(start):
     k = start()
     (k.folder / "scaling.py").write_text("FACTOR = lambda: 1\n")

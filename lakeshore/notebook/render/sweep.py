@@ -24,6 +24,7 @@ from lakeshore.notebook.render.text import TEXT_BYTES, counts_text, fitted
 from lakeshore.notebook.render.values import clip
 from lakeshore.operations.best_values import Extremes
 from lakeshore.operations.code_changes import CodeChange, code_changes
+from lakeshore.operations.continuations import continuation_notes
 from lakeshore.operations.ranking import Column, Ranking, sorted_rows
 from lakeshore.operations.sweep import SweepJob
 from lakeshore.states import TERMINAL, State
@@ -323,7 +324,7 @@ class View:
         return order
 
     def _facts(self) -> list[str]:
-        """Return the lines above the table: the shared arguments, the best job, and the usual error."""
+        """Return the lines above the table, such as the shared arguments and the best job."""
         facts = []
         texts = {name: cell_text(value) for name, value in self.ranking.shared.items()}
         shared = [f"{name}={text}" for name, text in texts.items() if text]
@@ -338,6 +339,7 @@ class View:
             if call:
                 fact += f" with {call}"
             facts.append(clip(fact, 300))
+        facts += continuation_notes(self.state.jobs, self.names)
         n_unread = sum(job.id not in self.state.extremes for job in self.state.jobs)
         if self.ranking.is_by_best and n_unread:
             facts.append(f"the ranking lacks {n_unread} jobs whose curves have not been read yet")

@@ -45,6 +45,7 @@ from lakeshore.shipping.module_sources import loaded_sources
 from lakeshore.shipping.project import Wanted
 from lakeshore.shipping.shipment import Shipment
 from lakeshore.tracking.accesses import LONGEST_PATH
+from lakeshore.wire.last_changes import LastChange
 from lakeshore.wire.parcel_records import Kind, label_of, records_to_stored
 
 BESIDE_BYTES: Final = 16 * 1024 * 1024
@@ -121,6 +122,8 @@ class Inputs:
         The modules that the cell imports, or that the variables which it needs refer to.
     references : dict
         See `Packer.references`.
+    last_changes : dict
+        The earlier jobs that last changed the variables which the cell reads.
     notes : list of str
         Sentences for the status line.
     """
@@ -136,6 +139,7 @@ class Inputs:
     used: set[str]
     references: dict[str, list[int]]
     departure: Departure
+    last_changes: dict[str, LastChange]
     notes: list[str]
 
 
@@ -261,6 +265,7 @@ def collect(
         used=_used_modules(code, collector, shell.compile.flags & FUTURES),
         references=packer.references,
         departure=departure,
+        last_changes=lineage.variables.last_changes({*collector.firm, *departure.claims}),
         notes=notes,
     )
 

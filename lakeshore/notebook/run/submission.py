@@ -208,6 +208,10 @@ class Submitter:
         holder = departure.holder()
         if holder is not None:
             call = call.with_cfg(holder=holder)
+        if inputs.last_changes:
+            call = call.with_cfg(
+                last_changes={name: list(each) for name, each in inputs.last_changes.items()}
+            )
         if options.background:
             call = call.with_cfg(background=True)
         if cell.after or cell.after_any:

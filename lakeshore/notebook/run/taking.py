@@ -26,6 +26,7 @@ from lakeshore.notebook.run.restore import restore_inputs
 from lakeshore.notebook.run.session import session_of
 from lakeshore.operations.stored import Ending
 from lakeshore.reuse.earlier_cells import Earlier
+from lakeshore.wire.last_changes import LastChange
 
 
 class Result(NamedTuple):
@@ -87,5 +88,15 @@ class Taker:
             jobs.note_loaded(self._id, digests)
             self._notes += arrival.record_snapshot(result.snapshot["superseded"], applied)
         lineage.imports |= dict.fromkeys(name for name in cell["own_imports"] if name in sys.modules)
-        lineage.note_job(self._id, applied.assigned, inputs.names)
+        read = {*cell["firm"], *inputs.departure.claims}
+        changes = {name: LastChange(self._id, name in read) for name in _changed_names(ending, applied)}
+        lineage.note_job(self._id, applied.assigned, inputs.names, changes)
         return applied
+
+
+def _changed_names(ending: Ending, applied: Applied) -> set[str]:
+    """Return the variables that a job has assigned or changed in place, including the held ones."""
+    names = {*applied.assigned, *ending.get("descriptions", ())}
+    for group in ending["resided"]["groups"] if "resided" in ending else ():
+        names.update(group["changed_names"])
+    return names
