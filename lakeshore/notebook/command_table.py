@@ -376,7 +376,7 @@ COMMANDS: Mapping[str, tuple[Callable[[Parser], None], str]] = {
     "requeue": (_requeue, "run failed or cancelled jobs again"),
     "why": (add_ref, "explain why a job is not running, and suggest a fix"),
     "tag": (_tag, "add or remove a job's tags"),
-    "rename": (_rename, "give a job another name"),
+    "rename": (_rename, "give a job or a sweep another name"),
     "delete": (_delete, "delete finished jobs, with their variables and logs"),
     "pause": (_queue, "pause a queue; running jobs continue"),
     "resume": (_queue, "resume a paused queue"),

@@ -283,10 +283,20 @@ class LineCommands:
         rows = [{"id": id, "tags": ", ".join(tag(id))} for id in ids]
         return Record(**rows[0]) if len(rows) == 1 else Table(rows, ("id", "tags"))
 
-    def _rename(self, options: argparse.Namespace, names: dict[str, Any]) -> Record:
-        plane, id = find_job(options.ref, names)
-        actions.rename(plane, id, options.name)
-        return Record(id=id, name=options.name)
+    def _rename(self, options: argparse.Namespace, names: dict[str, Any]) -> Record | Table:
+        from lakeshore.notebook.sweep_refs import is_one_sweep
+
+        plane, ids = find_sweep(self.shell, options.ref, names)
+        plane = impatient(plane)
+        if len(ids) > 1 and not is_one_sweep(plane, ids):
+            raise UsageError(
+                f"expected one job or one sweep, but {options.ref} holds {len(ids)} jobs that were submitted "
+                f"separately. Pass a single id, such as {ids[0]}, or group the jobs with %lakeshore tag."
+            )
+        for id in ids:
+            actions.rename(plane, id, options.name)
+        rows = [{"id": id, "name": options.name} for id in ids]
+        return Record(**rows[0]) if len(rows) == 1 else Table(rows, ("id", "name"))
 
     def _pause(self, options: argparse.Namespace, names: dict[str, Any]) -> Record:
         plane = _plane_with_queue(options.queue, names)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from lakeshore.errors import UnknownInvocation
@@ -14,6 +14,7 @@ from lakeshore.operations.senders import is_generated
 from lakeshore.operations.summary import listed_envelope
 from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.place import working_folder
+from lakeshore.planes.renaming import given_name
 from lakeshore.text import age, one_line
 from lakeshore.wire.origin import Origin
 
@@ -35,6 +36,9 @@ def resolve(
     found = None
     if ids:
         found = _named(plane, ref, ids[0])
+        if found is None and len(ids) > 1 and len(renamed := _renamed(plane, ref, ids[0])) > 1:
+            sys.stdout.write(f"lakeshore: {ref!r} is a sweep of {len(renamed)} jobs\n")
+            return renamed
     elif not any(job_refs.ids_in(namespace.get(ref))):  # otherwise its jobs are deleted or on another plane
         found = _recent(plane, ref, notebook)
     if found is None:
@@ -54,6 +58,28 @@ def resolve(
         note += f"; skipping {missing} that {verb} not found"
     sys.stdout.write(f"lakeshore: {note}\n")
     return stored
+
+
+def is_one_sweep(plane: Plane, ids: Sequence[str]) -> bool:
+    """Return whether the sweep of the newest job includes all the others, so that a name can select them."""
+    rows = filter(None, map(plane.get, ids))
+    newest = max(rows, key=lambda row: row["submitted_at"], default=None)
+    return newest is not None and set(ids) <= set(_sweep_of(plane, newest))
+
+
+def _sweep_of(plane: Plane, row: JobRow) -> list[str]:
+    """Return the stored jobs of the sweep that a job belongs to, if there is one."""
+    members = Members.of(listed_envelope(plane, row["id"]))
+    return [] if members is None else stored_members(plane, members, row["queue"])
+
+
+def _renamed(plane: Plane, name: str, id: str) -> list[str]:
+    """Return the jobs of the sweep of job `id` that were renamed to `name`, if that job was too."""
+    row = plane.get(id)
+    if row is None or given_name(row.get("tags")) != name:
+        return []
+    rows = filter(None, map(plane.get, _sweep_of(plane, row)))
+    return [each["id"] for each in rows if given_name(each.get("tags")) == name]
 
 
 def _named(plane: Plane, ref: str, id: str) -> tuple[JobRow, Members] | None:

@@ -99,6 +99,12 @@ def test_changes_outside_the_cell_are_shown(start):
     assert "-         return 0.5\n" in text and "+         return 0.25" in text
     assert "+ import scaling" in text and "password" not in text
 
+    k.ok("sweep = _lakeshore", "%lakeshore rename _lakeshore by-width", "t = %lakeshore table by-width")
+    assert k.ok("list(t.index) == sweep, set(t['name'])") == "(True, {'by-width'})"
+    k.ok("%lakeshore rename by-width wider", "%lakeshore load wider")
+    assert k.ok("width") == "2"
+    assert "one job or one sweep" in k.run("%lakeshore rename runs all").text
+
 
 def test_a_generated_name_stays_in_its_notebook(start, tmp_path):
     cats, dogs = (start(JPY_SESSION_NAME=str(tmp_path / f"{name}.ipynb")) for name in ("cats", "dogs"))
