@@ -8,6 +8,7 @@ import time
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
+from lakeshore.charts.columns import differing
 from lakeshore.errors import NotSupported, UnknownInvocation
 from lakeshore.metrics.numbers import EXACT_POINTS, Metric
 from lakeshore.operations.best_values import ExtremesReader
@@ -50,7 +51,8 @@ def curves(plane: Plane, ids: Jobs) -> pandas.DataFrame:
     pandas = _import_pandas()
     rows: list[dict[str, Any]] = []
     axes: dict[str, None] = {}
-    for id in _ids_of(ids):
+    job_ids = _ids_of(ids)
+    for id in job_ids:
         if plane.get(id) is None:
             raise _not_found(id)
         reader = JobMetrics(plane, id, limit=sys.maxsize, reads_scalars=True)
@@ -67,7 +69,22 @@ def curves(plane: Plane, ids: Jobs) -> pandas.DataFrame:
     names = dict.fromkeys(["id", _RESTART, *axes, *(name for row in rows for name in row)])
     if not any(row[_RESTART] for row in rows):
         del names[_RESTART]
-    return pandas.DataFrame(rows, columns=list(names))
+    frame = pandas.DataFrame(rows, columns=list(names))
+    for position, (name, values) in enumerate(_varied_settings(plane, job_ids).items(), 1):
+        column = name
+        while column in frame:  # a job may also log its `lr`
+            column += "_"
+        frame.insert(position, column, [values[row["id"]] for row in rows])
+    return frame
+
+
+def _varied_settings(plane: Plane, ids: Sequence[str]) -> dict[str, dict[str, Any]]:
+    """Return the arguments and parameters that differ between jobs, each with its values by job id."""
+    if len(ids) < 2:
+        return {}
+    jobs = _read(plane, ids)
+    varied, _ = differing([job.settings for job in jobs])
+    return {name: {job.id: job.settings.get(name) for job in jobs} for name in varied}
 
 
 def _curve_rows(id: str, metrics: Sequence[Metric]) -> list[dict[str, Any]]:

@@ -479,6 +479,7 @@ class SyncQueue:
         The columns are ``id``, the axes, and the metrics that the jobs printed, logged or yielded. An axis is
         what the job counted, such as ``epoch`` or ``step``, or else ``position``, the number of the value.
         If an axis goes back, as in a loop over several learning rates, the column ``restart`` counts that.
+        The arguments that differ between the jobs follow ``id``. One with the name of a metric ends in ``_``.
 
         A job stores the first 100,000 printed or logged values of each metric, and a sample of any further
         ones. There is a warning in that case.

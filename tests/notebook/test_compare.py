@@ -58,8 +58,9 @@ def test_the_runs_of_an_edited_cell(start):
     assert k.ok("val_loss") == "1.0"
     assert "Did you mean val_loss?" in k.run("%lakeshore table runs --metric val_los").text
     k.ok("curves = %lakeshore curves runs")
-    assert k.ok("list(curves), len(curves)") == "(['id', 'epoch', 'val_loss'], 15)"
+    assert k.ok("list(curves), len(curves)") == "(['id', 'lr', 'epoch', 'val_loss'], 15)"
     assert k.ok("curves[curves.id == dip].val_loss.tolist()") == "[1.0, 0.5, 0.0, 0.5, 1.0]"
+    assert k.ok("curves.lr.tolist()[::5]") == "[0.125, 0.5, 0.125]"
     assert "fast, unstable" in k.run("%lakeshore ls").text
 
 
