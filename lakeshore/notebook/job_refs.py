@@ -25,7 +25,7 @@ from lakeshore.errors import (
     WaitTimeout,
 )
 from lakeshore.notebook.origin import notebook_path
-from lakeshore.operations.find import find_ids
+from lakeshore.operations.find import find_ids, nearest_name
 from lakeshore.operations.senders import is_generated, own_among, senders_of
 from lakeshore.operations.wait import Watch, wait_for
 from lakeshore.planes.contract import JobRow, Plane, check_id
@@ -118,9 +118,9 @@ def chosen(
     elif ref in namespace:
         variable = f" (the variable {ref} does not hold a job id)"
     raise UnknownInvocation(
-        f"job {ref!r} not found{variable}. Pass a job's id, id prefix, key or name, or a variable that "
-        "holds its id. To list jobs, run %lakeshore ls. To show or change which store or control plane is "
-        "in use, run %lakeshore plane."
+        f"job {ref!r} not found{variable}.{nearest_name(plane, ref)} Pass a job's id, id prefix, key or "
+        "name, or a variable that holds its id. To list jobs, run %lakeshore ls. To show or change which "
+        "store or control plane is in use, run %lakeshore plane."
     )
 
 

@@ -9,12 +9,15 @@ from itertools import islice
 from typing import Any, Final
 
 from lakeshore import wire
-from lakeshore.errors import NotSupported, UnknownInvocation
+from lakeshore.errors import DispatchError, NotSupported, UnknownInvocation
 from lakeshore.operations.members import Members
+from lakeshore.operations.senders import is_generated
+from lakeshore.operations.status import changed_rows
 from lakeshore.operations.summary import listed_envelope, name_of
 from lakeshore.planes.base import BasePlane, capabilities
 from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.limits import name_in
+from lakeshore.planes.renaming import given_name
 from lakeshore.text import nearest
 
 MAX_ROWS: Final = 10_000
@@ -132,6 +135,19 @@ def recent_names(plane: Plane, queue: str, state: str | None = None, limit: int 
         names += [name_in(row["envelope"]) for _, row in rows.values() if row]
         ids -= rows.keys()
     return names
+
+
+def nearest_name(plane: Plane, ref: str) -> str:
+    """Return `` Did you mean X?`` if `ref` is close to a name that was chosen for a recent job."""
+    names = set()
+    with contextlib.suppress(DispatchError, NotSupported):  # the suggestion must not replace the error
+        rows = list(rows_of(plane, limit=MAX_NAMES))
+        names = {given_name(row.get("tags")) for row in rows}
+        others = [row["id"] for row in rows[:_MAX_REMOTE_NAMES] if not given_name(row.get("tags"))]
+        for _, (_, row) in changed_rows(plane, dict.fromkeys(others)):
+            if row is not None and row.get("envelope"):
+                names.add(name_in(row["envelope"]))
+    return nearest(ref, (name for name in names - {"", ref} if name.isprintable() and not is_generated(name)))
 
 
 def unknown_name(plane: Plane, queue: str, name: str, *, only_near: bool = False) -> str:

@@ -106,6 +106,12 @@ def test_changes_outside_the_cell_are_shown(start):
     assert k.ok("width") == "2"
     assert "one job or one sweep" in k.run("%lakeshore rename runs all").text
 
+    assert "Did you mean --background?" in k.run("%%lakeshore run background -n baseline\nx = 1").text
+    assert "Did you mean" not in k.run("%%lakeshore run --queue background\nx += 1").text
+    assert k.ok("x") == "2"
+    for typo, name in (("baselin", "baseline"), ("widr", "wider")):
+        assert f"Did you mean {name}?" in k.run(f"%lakeshore load {typo}").text
+
 
 def test_a_generated_name_stays_in_its_notebook(start, tmp_path):
     cats, dogs = (start(JPY_SESSION_NAME=str(tmp_path / f"{name}.ipynb")) for name in ("cats", "dogs"))

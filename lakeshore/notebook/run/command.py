@@ -27,6 +27,7 @@ from lakeshore.notebook.recorded_source import recorded
 from lakeshore.notebook.run import background, lookups, page_notice, resend
 from lakeshore.notebook.run import code as cell_code
 from lakeshore.notebook.run.attach import Attachment
+from lakeshore.notebook.run.flags import mistaken_queue_notes
 from lakeshore.notebook.run.grid.command import GridRun
 from lakeshore.notebook.run.inputs import Inputs, JobOptions, collect_reachable
 from lakeshore.notebook.run.killed import last_snapshot
@@ -78,6 +79,8 @@ class Run:
         cell = self.prepare(header, body, number)
         if cell is None:
             return None
+        if header is not None:
+            self.notes += mistaken_queue_notes(self._options)
         if self._options.grid:
             GridRun(self._shell, self, cell, self._options, self._plane, self._queue).run()
             return None

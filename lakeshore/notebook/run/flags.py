@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+from typing import Final
 
 from lakeshore.notebook.arguments import (
     GPU_ADVICE,
@@ -14,6 +15,8 @@ from lakeshore.notebook.arguments import (
     nonempty_text,
     variable_name,
 )
+
+_SWITCHES: Final = ("background", "fresh", "replace", "notify", "no-resume", "allow-pickled")
 
 
 def _axis(text: str) -> tuple[str, str]:
@@ -80,6 +83,18 @@ def add_run(p: Parser) -> None:
     p.refuse("--gpu", GPU_ADVICE)
     add_waiting(p)
     _job_of_cell(p)
+
+
+def mistaken_queue_notes(options: argparse.Namespace) -> list[str]:
+    """Return a hint if the queue of `run` is probably a switch without its dashes."""
+    queue = options.queue
+    is_explicit = any(word.startswith("--queue") or word == f"--{queue}" for word in options.words)
+    if queue not in _SWITCHES or is_explicit:
+        return []
+    return [
+        f"{queue!r} was taken as the name of a queue. Did you mean --{queue}? If you meant the queue, write "
+        f"--queue {queue}"
+    ]
 
 
 def add_auto(p: Parser) -> None:
