@@ -91,10 +91,8 @@ def mistaken_queue_notes(options: argparse.Namespace) -> list[str]:
     is_explicit = any(word.startswith("--queue") or word == f"--{queue}" for word in options.words)
     if queue not in _SWITCHES or is_explicit:
         return []
-    return [
-        f"{queue!r} was taken as the name of a queue. Did you mean --{queue}? If you meant the queue, write "
-        f"--queue {queue}"
-    ]
+    hint = f"Did you mean --{queue}? If you meant the queue, write --queue {queue}"
+    return [f"{queue!r} was taken as the name of a queue. {hint}"]
 
 
 def add_auto(p: Parser) -> None:

@@ -233,6 +233,17 @@ def test_a_comparison_keeps_a_spike_and_shows_the_lines_that_differ(served: Serv
     assert column(text, "differing lines") == ["lr = 0.1", "lr = 0.2"]
 
 
+def test_a_run_that_continued_another_one_is_marked(served: Served) -> None:
+    origin = {"source": "%%lakeshore run\ntrain()", "cell_id": "a"}
+    ids = [plant(served, {}, cfg={"origin": origin, "process": "p", "last_changes": "damaged"})]
+    for _ in range(6):
+        changes = {"model": [ids[-1], True], EVIL: [ids[-1], True], "data": ["setup", False], "x": 1}
+        ids.append(plant(served, {}, cfg={"origin": origin, "process": "p", "last_changes": changes}))
+    text = view(served, f"runs={ids[0]}")
+    assert "fit #2 continued from `model`" in text and "<script>x" not in text and "`data`" not in text
+    assert "fit #5, fit #6, fit #7 also continued" in text
+
+
 def test_the_runs_of_a_cell_are_ranked_renamed_and_their_changes_shown(served: Served) -> None:
     def ran(cell_id: str, code: str, *values: float) -> str:
         origin = {"source": f"%%lakeshore run\nprepare()\n{code}", "cell_id": cell_id}
