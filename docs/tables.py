@@ -19,14 +19,17 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from lakeshore import Dispatch, daemon, settings
 from lakeshore.cli.app import app
+from lakeshore.keys import _NAME_BYTES
 from lakeshore.notebook import commands
-from lakeshore.planes.contract import LONGEST_SPAN
+from lakeshore.planes.contract import LONGEST_ID, LONGEST_NAME, LONGEST_SPAN
 from lakeshore.planes.health import MEANINGS
 from lakeshore.planes.protocol import LONGEST, MOST_VALUES, OBJECT_BYTES, SMALL_LIMIT
 from lakeshore.server import Options, create_app
 from lakeshore.server.blobs import UPLOADS
-from lakeshore.server.files import KEY_BYTES, LINE_BYTES
-from lakeshore.server.http import JSON_BYTES
+from lakeshore.server.context import _STORAGE_SECONDS
+from lakeshore.server.files import _SLOWEST_STORAGE, KEY_BYTES, LINE_BYTES
+from lakeshore.server.http import _SLOWEST, JSON_BYTES
+from lakeshore.server.producer import _WATCH_LIMIT, _WATCH_LIMIT_OF_TOKEN
 from lakeshore.server.run import background
 from lakeshore.states import TRANSITIONS
 
@@ -187,16 +190,24 @@ def server_limits() -> str:
         ("Request bodies in memory, per token", f"{default.token_bytes // 2**20} MiB", "429"),
         ("Delay or lease", f"{LONGEST_SPAN:,} seconds", "400"),
         ("Lease without heartbeats (`--legacy-lease`)", f"{default.field_lease / 3600:g} h", ""),
-        ("Job id", "128 characters from `A-Z a-z 0-9 _ -`", "400"),
-        ("Job key, worker id, or name", "255 bytes of UTF-8 without control characters", "400"),
-        ("File key", f"{KEY_BYTES} bytes of UTF-8, and 255 bytes per path segment", "400"),
+        ("Job id", f"{LONGEST_ID} characters from `A-Z a-z 0-9 _ -`", "400"),
+        ("Job key, worker id, or name", f"{LONGEST_NAME} bytes of UTF-8 without control characters", "400"),
+        ("File key", f"{KEY_BYTES} bytes of UTF-8, and {_NAME_BYTES} bytes per path segment", "400"),
         ("A string in the metadata of uploaded code", f"{LINE_BYTES} bytes of UTF-8", "400"),
         ("File size", f"{OBJECT_BYTES // 2**30} GiB", "413"),
         ("Unfinished uploads per namespace", f"{UPLOADS}", "429, or 507 if the storage is full"),
-        ("Response time of the file storage", "25 s, plus 1 s per MiB of the file", "503"),
+        (
+            "Response time of the file storage",
+            f"{_STORAGE_SECONDS:g} s, plus 1 s per {_SLOWEST_STORAGE / 2**20:g} MiB of the file",
+            "503",
+        ),
         ("Duration of a long poll", f"{default.hold:g} s", ""),
         ("Open streams per token (`--max-streams`)", f"{default.streams}", "429"),
-        ("Journals and jobs that panels watch", "10,000 per token, and 1,000 per request", "429"),
+        (
+            "Journals and jobs that panels watch",
+            f"{_WATCH_LIMIT_OF_TOKEN:,} per token, and {_WATCH_LIMIT:,} per request",
+            "429",
+        ),
         (
             "Connections (`--max-connections`)",
             f"{default.connections:,}, or fewer if the open file limit is lower",
@@ -206,7 +217,7 @@ def server_limits() -> str:
         ("Request headers", f"{default.header_bytes // 1024} KiB within {default.header_seconds:g} s", ""),
         ("Trailers of a chunked body", f"{default.header_bytes // 1024} KiB", "400"),
         ("Duplicate length or `Host` headers, other codings than `chunked`, `CONNECT`", "Not allowed", "400"),
-        ("Time to send a body", f"{default.body_seconds:g} s, plus 1 s per KiB", "408"),
+        ("Time to send a body", f"{default.body_seconds:g} s, plus 1 s per {_SLOWEST / 1024:g} KiB", "408"),
         ("Pause while sending a body", f"{default.body_seconds:g} s", "408"),
         ("Pause while reading a response", f"{default.stall_seconds:g} s", closed),
     ]

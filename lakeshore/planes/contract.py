@@ -28,7 +28,11 @@ KINDS: tuple[str, ...] = ("fifo", "priority", "filo", "boltzmann")
 """The claim orders, which `Store._next_row` implements. "priority" is an alias of "fifo"."""
 POISON_LOSSES = 3
 """A job that has lost its worker this many times is not run again."""
-_ID = re.compile("[A-Za-z0-9_-]{1,128}")
+LONGEST_ID = 128
+"""The maximum number of characters in a job id."""
+_ID = re.compile(f"[A-Za-z0-9_-]{{1,{LONGEST_ID}}}")
+LONGEST_NAME = 255
+"""The maximum number of bytes in a name, a key or a worker id."""
 LONGEST_SPAN = 10 * 366 * 86400
 """The maximum length of a delay or a lease, in seconds."""
 SEQ_LIMIT = 2**62
@@ -586,7 +590,9 @@ def check_id(value: object, what: str = "id") -> str:
             hint = " Submit the call first to get its id: id = q.submit(call)"
         raise ValueError(f"{what}: expected a str, got {type(value).__name__} {reprlib.repr(value)}.{hint}")
     if _ID.fullmatch(value) is None:
-        raise ValueError(f"{what}: expected 1 to 128 characters from A-Z a-z 0-9 _ -, got {value[:140]!r}.")
+        raise ValueError(
+            f"{what}: expected 1 to {LONGEST_ID} characters from A-Z a-z 0-9 _ -, got {value[:140]!r}."
+        )
     return value
 
 
@@ -598,8 +604,8 @@ def check_name(value: object, what: str) -> str:
         ord(c) < 32 or 127 <= ord(c) < 160 or 0xD800 <= ord(c) < 0xE000 for c in value
     ):
         raise ValueError(f"{what}: expected a str without control characters, got {value[:60]!r}.")
-    if not 1 <= len(value.encode("utf-8", "surrogatepass")) <= 255:
-        raise ValueError(f"{what}: expected 1 to 255 bytes of UTF-8, got {value[:60]!r}.")
+    if not 1 <= len(value.encode("utf-8", "surrogatepass")) <= LONGEST_NAME:
+        raise ValueError(f"{what}: expected 1 to {LONGEST_NAME} bytes of UTF-8, got {value[:60]!r}.")
     return value
 
 
