@@ -84,6 +84,11 @@ print('loss:', loss.item())
     k.ok("table = %lakeshore table runs")
     assert k.ok("table[['cfg.lr', 'opt.lr']].values.tolist()") == "[[0.01, 0.01], [0.1, 0.01], [0.1, 0.1]]"
 
+    k.ok("large, ids = torch.nn.Embedding(5000, 1000), []")
+    for keep in ("", "--keep none", ""):
+        k.ok(f"%%lakeshore run {keep}\nlarge.weight.data += 1", "ids.append(_lakeshore)")
+    assert k.run("%lakeshore compare ids --text").text.count("continued from `large` of cell-") == 2
+
 
 def test_changes_outside_the_cell_are_shown(start):
     k = start()

@@ -7,6 +7,7 @@ import sys
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
+from lakeshore.cells.descriptions import descriptions
 from lakeshore.cells.ending import Applied
 from lakeshore.cells.input_digests import input_digest
 from lakeshore.cells.parcel import Parcel
@@ -78,7 +79,9 @@ class Taker:
         arrival.restore_groups()
         applied, notes = results.take(shell, ending, result.parcel(), inputs.table, cell["own_imports"])
         self._notes += notes
+        touched: set[str] = set()
         if result.snapshot is None:
+            touched = _changed_by_groups(ending, inputs)  # before they are replaced by placeholders
             self._notes += arrival.record(ending, applied)
         else:
             changed = {name: shell.user_ns.get(name) for name in ending["descriptions"]}
@@ -89,14 +92,19 @@ class Taker:
             self._notes += arrival.record_snapshot(result.snapshot["superseded"], applied)
         lineage.imports |= dict.fromkeys(name for name in cell["own_imports"] if name in sys.modules)
         read = {*cell["firm"], *inputs.departure.claims}
-        changes = {name: LastChange(self._id, name in read) for name in _changed_names(ending, applied)}
+        touched.update(applied.assigned, ending.get("descriptions", ()))
+        changes = {name: LastChange(self._id, name in read) for name in touched}
         lineage.note_job(self._id, applied.assigned, inputs.names, changes)
         return applied
 
 
-def _changed_names(ending: Ending, applied: Applied) -> set[str]:
-    """Return the variables that a job has assigned or changed in place, including the held ones."""
-    names = {*applied.assigned, *ending.get("descriptions", ())}
-    for group in ending["resided"]["groups"] if "resided" in ending else ():
-        names.update(group["changed_names"])
-    return names
+def _changed_by_groups(ending: Ending, inputs: Inputs) -> set[str]:
+    """Return the inputs that a job has changed in place, if the changes are held instead of returned."""
+    table = inputs.table
+    objects = [
+        table.objects[group["base"][index]]
+        for group in (ending["resided"]["groups"] if "resided" in ending else ())
+        for index in (*group["outdated"], *group["unkept"], *group["lost"])
+    ]
+    variables = {name: table.namespace[name] for name in inputs.names if name in table.namespace}
+    return set(descriptions(variables, (), objects))
