@@ -218,6 +218,8 @@ class Capture:
                 total = _count(numbers, steps_at)
             if total and step <= total:
                 self.advance.bar(Bar(step, total))
+            if pairs and epoch is not None:
+                self._runs.epoch_of_step(name, epoch)
         elif epoch is not None:
             axis = "epoch"
             step = epoch
@@ -235,11 +237,11 @@ class Capture:
             label = self._runs.label(settings_label(layout.settings, numbers), epoch or 0.0, step)
         pairs = self._labels.pairs_of(label, pairs)
         if not layout.is_doubtful:
-            self._curves.add_line(pairs, numbers, axis, step, total or 0.0)
+            self._curves.add_line(pairs, numbers, axis, step, total or 0.0, layout.form)
             return
         for pair in pairs:
             for point in self._evident(pair, numbers[pair.at], axis, step):
-                self._curves.add(pair.key, *point, period=total or 0.0, may_repeat=not step.is_integer())
+                self._curves.add_counted(pair.key, *point, total or 0.0, layout.form)
 
     def _epoch(self, source: str, epoch: float) -> None:
         """Take the epoch that a stream or a bar shows."""
@@ -270,7 +272,7 @@ class Capture:
                 for point in self._evident(
                     labelled, numbers[pair.at], stream.axis if fits else "", stream.step
                 ):
-                    self._curves.add_uncounted(labelled.key, *point)
+                    self._curves.add_uncounted(labelled.key, *point, layout.form)
 
     def _rename(self, key: str, new: str) -> None:
         self._curves.rename(key, new)

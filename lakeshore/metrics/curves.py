@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import pairwise
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from lakeshore.metrics.forms import CHECKED_COUNTS, Forms, alternates
 from lakeshore.metrics.numbers import EXACT_POINTS, MAX_KEYS, MAX_POINTS, Metric, as_float, is_number
 from lakeshore.metrics.reports import OUTLINE_POINTS, piece
 from lakeshore.metrics.thinning import thinned
@@ -80,6 +82,22 @@ class _Curve:
         places[n_exact:], points[n_exact:] = thinned(places[n_exact:], points[n_exact:], most)
         return places, points
 
+    def drop_latest(self) -> None:
+        """Remove the latest point, before another one is put in its place."""
+        self.count -= 1
+        if self.waiting:
+            del self.waiting[-2:]
+        else:
+            del self.written.places[-1:], self.written.points[-1:]
+            self.written.index -= 1
+            self.is_whole = True
+
+    def is_mixed(self) -> bool:
+        """Return whether the values take turns, although they do not each have a step of their own."""
+        places = [*self.written.places, *self.waiting[::2]]
+        has_own_steps = self.written.axis and all(before != after for before, after in pairwise(places))
+        return not has_own_steps and alternates([*self.written.points, *self.waiting[1::2]])
+
     def next_epoch(self, step: float, period: float) -> None:
         """Continue to the right of the curve, because its counter has gone back to `step` in a new epoch."""
         if period >= self.step:  # the last steps of the period may not have been printed
@@ -117,6 +135,8 @@ class Curves:
         For each curve, whether an epoch or a run has begun since its latest value.
     long_counters : set of str
         The curves whose counter has gone on from one epoch to the next. If it goes back, a run has begun.
+    forms : Forms
+        Which lines the printed values have come from.
     """
 
     def __init__(self) -> None:
@@ -124,6 +144,7 @@ class Curves:
         self.renamed: set[str] = set()
         self.breaks: dict[str, str] = {}
         self.long_counters: set[str] = set()
+        self.forms = Forms()
         self.is_logged = self.has_news = False
 
     def __len__(self) -> int:
@@ -176,24 +197,37 @@ class Curves:
             curve.is_exact = True
 
     def add_line(
-        self, pairs: Iterable[Pair], numbers: Sequence[str], axis: str, step: float, period: float
+        self, pairs: Iterable[Pair], numbers: Sequence[str], axis: str, step: float, period: float, form: str
     ) -> None:
-        """Add the values of a line with a counter. This is `add` with a shortcut for the usual case."""
+        """Add the values of a line with a counter. This is `add_counted` with a shortcut."""
         curves = self._curves
         breaks = self.breaks
+        forms = self.forms.latest
         for key, at, _, _, _ in pairs:
             curve = curves.get(key)
-            is_usual = curve is not None and step > curve.step and key not in breaks
+            is_usual = (
+                curve is not None and step > curve.step and key not in breaks and forms.get(key) == form
+            )
             if curve is None or not is_usual or curve.is_exact or curve.written.axis != axis:
-                self.add(key, float(numbers[at]), axis, step, period=period, may_repeat=not step.is_integer())
+                self.add_counted(key, float(numbers[at]), axis, step, period, form)
             else:
                 curve.gap = step - curve.step
                 curve.step = step
                 self.has_news = True
                 curve.put(step + curve.offset, float(numbers[at]))
 
-    def add_uncounted(self, key: str, value: float, axis: str, step: float) -> None:
+    def add_counted(self, key: str, value: float, axis: str, step: float, period: float, form: str) -> None:
+        """Add a value of a line with a counter."""
+        key = self._key_in_form(key, value, axis, step, form)
+        if key:
+            self.add(key, value, axis, step, period=period, may_repeat=not step.is_integer())
+            self._check_levels(key)
+
+    def add_uncounted(self, key: str, value: float, axis: str, step: float, form: str = "") -> None:
         """Add a value that has no counter of its own, at the counter that was printed last, if any."""
+        key = self._key_in_form(key, value, axis, step, form)
+        if not key:
+            return
         curve = self._curves.get(key)
         if curve is not None and not curve.is_exact and self.breaks.get(key) == _NEW_RUN:
             if curve.count == 1:  # the results of different runs do not form a curve
@@ -201,6 +235,35 @@ class Curves:
             elif not curve.written.axis:
                 curve.offset = -curve.count
         self.add(key, value, axis, step)
+        self._check_levels(key)
+
+    def _key_in_form(self, key: str, value: float, axis: str, step: float, form: str) -> str:
+        """Return the key of the curve for a value in a line of some form, or nothing for a repetition."""
+        if not form:
+            return key
+        curve = self._curves.get(key)
+        if curve is not None and axis and curve.written.axis not in ("", axis):
+            return self._key_in_form(f"{axis}_{key}", value, axis, step, form)
+        if curve is None or curve.is_exact:
+            return self.forms.key_of(key, form, is_step_taken=False)
+        is_counted = bool(axis and curve.written.axis)
+        is_same_step = step == curve.step and key not in self.breaks
+        is_other_form = self.forms.latest.get(key, form) != form
+        is_step_taken = is_same_step or not is_counted
+        if is_step_taken and value == curve.value and (is_counted or is_other_form):
+            return ""
+        return self.forms.key_of(key, form, is_step_taken=is_step_taken)
+
+    def _check_levels(self, key: str) -> None:
+        """Keep only the latest value of a curve that has turned out to be a mixture of several."""
+        curve = self._curves.get(key)
+        if curve is None or curve.is_exact:
+            return
+        if key in self.forms.mixed or (curve.count in CHECKED_COUNTS and curve.is_mixed()):
+            self.forms.mixed.add(key)
+            self.forms.latest.pop(key, None)  # so that `add_line` does not take its shortcut
+            self.clear(key)
+            self._curves[key].put(curve.place, curve.value)
 
     def add(
         self, key: str, value: float, axis: str, step: float, *, period: float = 0, may_repeat: bool = False
@@ -224,10 +287,10 @@ class Curves:
         self.has_news = True
         key = curve.written.key
         since = self.breaks.pop(key, "")
+        is_next_epoch = since == _NEW_EPOCH and axis != "epoch" and key not in self.long_counters
         if not axis or (axis == "trial" and _is_overtaken(step, curve)):
             step = curve.step
         is_back = step < curve.step and curve.count > 0
-        is_next_epoch = since == _NEW_EPOCH and axis != "epoch" and key not in self.long_counters
         if is_back and not is_next_epoch and since != _NEW_RUN:
             self.begin_run()
             del self.breaks[key]
@@ -241,6 +304,8 @@ class Curves:
             curve.next_epoch(step, period)
         elif is_back or (since == _NEW_RUN and step == curve.step):
             curve.offset = 0.0
+            if curve.count and step == curve.place and not may_repeat:  # only a lower x begins a new line
+                curve.drop_latest()
         elif step > curve.step:
             curve.gap = step - curve.step
             if since == _NEW_EPOCH and not curve.offset:
@@ -266,6 +331,7 @@ class Curves:
         curve.is_whole = True
         self.has_news = True
         self.renamed.add(key)
+        self.forms.rename(key, new)
         if key in self.breaks:
             self.breaks[new] = self.breaks.pop(key)
 

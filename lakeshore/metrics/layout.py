@@ -50,6 +50,8 @@ class Layout(NamedTuple):
         The result of `headers_in`.
     is_doubtful : bool
         Whether the line has a counter but no score, so that it may list settings.
+    form : str
+        The result of `form_of`, which tells the lines of one `print` from those of another.
     """
 
     pairs: tuple[Pair, ...] = ()
@@ -64,6 +66,7 @@ class Layout(NamedTuple):
     settings: tuple[Pair, ...] = ()
     headers: tuple[tuple[str, ...], ...] = ()
     is_doubtful: bool = False
+    form: str = ""
 
 
 NOTHING: Final = Layout()

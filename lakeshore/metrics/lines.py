@@ -14,6 +14,7 @@ from itertools import pairwise, starmap
 from operator import itemgetter
 from typing import Any, Final
 
+from lakeshore.metrics.forms import form_of
 from lakeshore.metrics.layout import FIRST_NUMBER, NOTHING, Layout, Pair, position
 from lakeshore.metrics.names import (
     COUNTERS,
@@ -220,7 +221,7 @@ def _layout_of(template: str) -> Layout:
     if not pairs:
         return counters if counters != NOTHING else NOTHING  # callers compare with it by identity
     label = _label(template, text, pairs[0]) or _later_label(text)
-    return counters._replace(pairs=pairs, label=label, settings=settings)
+    return counters._replace(pairs=pairs, label=label, settings=settings, form=form_of(counters, pairs))
 
 
 def _distinct(pairs: list[Pair]) -> tuple[Pair, ...]:

@@ -26,6 +26,7 @@ class Runs:
     def __init__(self, curves: Curves) -> None:
         self._curves = curves
         self._epochs: dict[str, list[float]] = {}  # the lowest and the latest of each source
+        self._trained = 0.0  # the epoch of the latest line that also had a step and values
         self._labels: list[str] = []
         self._place = [0.0, 0.0]  # the epoch and the step of the latest line with settings
         self._is_scheduled = False
@@ -35,23 +36,27 @@ class Runs:
         """Return what `restore` needs."""
         return {
             "epochs": dict(self._epochs),
+            "trained": self._trained,
             "labels": list(self._labels),
             "place": self._place,
             "is_scheduled": self._is_scheduled,
             "bars": {key: list(kinds) for key, kinds in self._bars.items()},
             "breaks": dict(self._curves.breaks),
             "long_counters": sorted(self._curves.long_counters),
+            "forms": self._curves.forms.state(),
         }
 
     def restore(self, state: dict[str, Any]) -> None:
         """Continue from the `state` of an earlier attempt."""
         self._epochs = state["epochs"]
+        self._trained = state["trained"]
         self._labels = state["labels"]
         self._place = state["place"]
         self._is_scheduled = state["is_scheduled"]
         self._bars = state["bars"]
         self._curves.breaks = state["breaks"]
         self._curves.long_counters = set(state["long_counters"])
+        self._curves.forms.restore(state["forms"])
 
     def epoch(self, source: str, epoch: float) -> Change:
         """Take an epoch. Streams and bars are separate sources, because they may count differently."""
@@ -65,6 +70,12 @@ class Runs:
             return Change.RESTART
         self._curves.begin_epoch()
         return Change.FIRST if known is None else Change.OTHER
+
+    def epoch_of_step(self, source: str, epoch: float) -> None:
+        """Take the epoch of a line with a step and values. If it goes back, it is not said in passing."""
+        if epoch < self._trained and epoch != self._epochs[source][0]:  # `epoch` handles the lowest one
+            self._curves.begin_run()
+        self._trained = epoch
 
     def key_in_bar(self, key: str, kind: str, axis: str) -> str:
         """Return the key of a bar's value. Bars of different lengths may be about different data."""

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field, fields
 from typing import Any, Final
 
 from lakeshore.metrics.bars import Bar
+from lakeshore.metrics.forms import form_of
 from lakeshore.metrics.layout import Layout, Pair
 from lakeshore.metrics.lines import LONGEST_LINE
 from lakeshore.metrics.subjects import Subjects
@@ -106,4 +107,4 @@ def _row_layout(row: Row) -> tuple[Layout, Sequence[str]]:
             layout = layout._replace(epoch=at, epochs=total_at)
         else:
             layout = layout._replace(step=at, steps=total_at, axis=axis)
-    return layout, numbers
+    return layout._replace(form=form_of(layout, layout.pairs)), numbers

@@ -237,7 +237,7 @@ def test_remarks_within_a_loop_do_not_split_its_curve():
         (["iteration {n} loss={a}"], [1, 2, 3]),
         (["epoch {n} batch 1/2 loss={a}", "epoch {n} batch 2/2 loss={a}"], [1, 2, 3, 4, 5, 6]),
         (["step {n}0 loss={a}", "epoch {n} ended"], [10, 20, 30]),
-        (["epoch {n} loss={a}"] * 3, list(range(9))),
+        (["epoch {n} loss={a}", "epoch {n} loss={a}1", "epoch {n} loss={a}2"], list(range(9))),
         (["Epoch {n}/3", "5/5 - 0s - loss: {a}"], [1, 2, 3]),
         (["Epoch {n}: 100%|##| 5/5 [00:01<00:00, 5it/s, loss={a}]"], [5, 10, 15]),
     ],
