@@ -16,7 +16,7 @@ _KERAS: Final = re.compile(
     r" *(\d{1,18})/(\d{1,18}|Unknown) (?:━+ |\[[=>.]+\] )?(?:- )?(?:ETA: )?(\d+s|\d+(?::\d\d){1,2})"
     r"(?: -)?(?: \d+[mu]?s/\w+)?(?: - (.*))? *$"
 )
-_KERAS_TIME: Final = re.compile(r" - \d+s - ")
+_KERAS_TIME: Final = re.compile(r" - \d+s(?: \d+[mu]?s/\w+)? - ")
 _PROGRESS: Final = re.compile(r"<progress\b([^<>]*)>([^<]*</progress>[^<]*)?")
 _ATTRIBUTE: Final = re.compile(r"\b(value|max)=['\"]?(\d{1,18})")
 _HTML_LEFT: Final = re.compile(r"(?:<|&lt;) ?(\d+(?::\d\d){1,2})")

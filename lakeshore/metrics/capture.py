@@ -284,7 +284,7 @@ class Capture:
         if self._curves.is_logged:
             return
         if axis:
-            self._curves.add(key, float(text), axis, step, may_repeat=True)
+            self._curves.add_shown(key, float(text), axis, step)
         else:
             self._curves.add_uncounted(key, float(text), axis, step)
 

@@ -82,6 +82,9 @@ class _Curve:
         places[n_exact:], points[n_exact:] = thinned(places[n_exact:], points[n_exact:], most)
         return places, points
 
+    def is_at(self, axis: str, step: float) -> bool:
+        return self.step == step and self.written.axis == axis
+
     def drop_latest(self) -> None:
         """Remove the latest point, before another one is put in its place."""
         self.count -= 1
@@ -100,7 +103,7 @@ class _Curve:
 
     def next_epoch(self, step: float, period: float) -> None:
         """Continue to the right of the curve, because its counter has gone back to `step` in a new epoch."""
-        if period >= self.step:  # the last steps of the period may not have been printed
+        if period and period >= self.step:  # the last steps of the period may not have been printed
             self.offset += period
         elif step:
             self.offset += self.step
@@ -219,9 +222,21 @@ class Curves:
     def add_counted(self, key: str, value: float, axis: str, step: float, period: float, form: str) -> None:
         """Add a value of a line with a counter."""
         key = self._key_in_form(key, value, axis, step, form)
-        if key:
-            self.add(key, value, axis, step, period=period, may_repeat=not step.is_integer())
-            self._check_levels(key)
+        if not key:
+            return
+        curve = self._curves.get(key)
+        is_long = curve is not None and curve.count >= _MOST_REPEATS
+        if curve is not None and is_long and curve.is_at(axis, step) and self._is_next_epoch(key, axis):
+            curve.next_epoch(step, period)  # the previous epoch has printed only this step
+        self.add(key, value, axis, step, period=period, may_repeat=not step.is_integer())
+        self._check_levels(key)
+
+    def add_shown(self, key: str, value: float, axis: str, step: float) -> None:
+        """Add a value of a bar or a display. Bars that all end at the same step give no curve."""
+        curve = self._curves.get(key)
+        if curve is not None and curve.count == 1 and curve.is_at(axis, step):
+            self.clear(key)
+        self.add(key, value, axis, step, may_repeat=True)
 
     def add_uncounted(self, key: str, value: float, axis: str, step: float, form: str = "") -> None:
         """Add a value that has no counter of its own, at the counter that was printed last, if any."""
@@ -239,7 +254,8 @@ class Curves:
 
     def _key_in_form(self, key: str, value: float, axis: str, step: float, form: str) -> str:
         """Return the key of the curve for a value in a line of some form, or nothing for a repetition."""
-        if not form:
+        is_other_form = self.forms.latest.get(key) != form
+        if not form or not (axis or is_other_form):
             return key
         curve = self._curves.get(key)
         if curve is not None and axis and curve.written.axis not in ("", axis):
@@ -248,9 +264,11 @@ class Curves:
             return self.forms.key_of(key, form, is_step_taken=False)
         is_counted = bool(axis and curve.written.axis)
         is_same_step = step == curve.step and key not in self.breaks
-        is_other_form = self.forms.latest.get(key, form) != form
         is_step_taken = is_same_step or not is_counted
-        if is_step_taken and value == curve.value and (is_counted or is_other_form):
+        if not (is_other_form or is_step_taken):
+            return key
+        is_repeated = is_step_taken and value == curve.value
+        if is_repeated and (is_counted or is_other_form):
             return ""
         return self.forms.key_of(key, form, is_step_taken=is_step_taken)
 
@@ -286,8 +304,8 @@ class Curves:
             return
         self.has_news = True
         key = curve.written.key
+        is_next_epoch = self._is_next_epoch(key, axis)
         since = self.breaks.pop(key, "")
-        is_next_epoch = since == _NEW_EPOCH and axis != "epoch" and key not in self.long_counters
         if not axis or (axis == "trial" and _is_overtaken(step, curve)):
             step = curve.step
         is_back = step < curve.step and curve.count > 0
@@ -312,8 +330,13 @@ class Curves:
                 self.long_counters.add(key)
         curve.step = step
         curve.put(step + curve.offset, value)
-        if curve.count == _MOST_REPEATS and not may_repeat and axis != "trial":
+        is_telling = curve.count == _MOST_REPEATS or (curve.count == 2 and since == _NEW_EPOCH)
+        if is_telling and not may_repeat and axis != "trial":
             self._renumber_if_stuck(curve)
+
+    def _is_next_epoch(self, key: str, axis: str) -> bool:
+        """Return whether an epoch has begun since a curve's latest value, and its counter starts again."""
+        return self.breaks.get(key) == _NEW_EPOCH and axis != "epoch" and key not in self.long_counters
 
     def clear(self, key: str) -> None:
         """Make the next value of a printed curve replace its points."""

@@ -49,6 +49,7 @@ COUNTERS: Final = {
     "minibatch": "step",
     "batch_id": "step",
     "batch_idx": "step",
+    "batch_index": "step",
     "iteration": "iteration",
     "iter": "iteration",
     "itr": "iteration",

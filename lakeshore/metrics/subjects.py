@@ -17,6 +17,7 @@ _MOST_WORDS: Final = 8
 _LABEL_WORDS: Final = 3
 _MOST_KEYS: Final = 256
 _WORD: Final = re.compile(r"(?<![\w.])[^\W\d]\w*")
+_ITEM: Final = re.compile(r"\D*?(?<!\w)(\d{1,4})\D*")
 _SETTING: Final = re.compile(rf"{SETTING}([-+]?\d[\d.e-]*)", re.IGNORECASE)
 
 
@@ -30,7 +31,7 @@ class Verdict(NamedTuple):
     first_label : str
         The label of the key's earlier values, if this is the first one that shows that they need a label.
     is_new_run : bool
-        Whether a setting has changed since the key's previous value.
+        Whether a setting or the number of a heading has changed since the key's previous value.
     """
 
     label: str = ""
@@ -50,6 +51,8 @@ class _Seen:
         The words of each line of text in the latest group of such lines before a value.
     shared : list of str or None
         The words that its headings have in common, once it has had two different ones.
+    numbered : list
+        The results of `_item_in` for that group of lines.
     """
 
     n_titles: int = 0
@@ -59,6 +62,7 @@ class _Seen:
     settings: str = ""
     label: str = ""
     shared: list[str] | None = None
+    numbered: list[list[Any]] = field(default_factory=list)
 
 
 class Subjects:
@@ -97,6 +101,7 @@ class Subjects:
         n_new = self._n_titles - seen.n_titles
         is_next_step = moves != seen.moves
         first_label = ""
+        is_next_item = False
         if n_new:
             lines = self._titles[-n_new:]
             titles = [title for title in map(_title_of, lines) if title]
@@ -104,7 +109,11 @@ class Subjects:
                 first_label = _relabel(seen, titles)
             seen.titles = titles or seen.titles
             settings += "".join(map(_settings_in, lines))
-        is_new_run = bool(settings and seen.settings) and settings != seen.settings and not is_next_step
+            numbered = [item for item in map(_item_in, lines) if item]
+            is_next_item = any([title, number - 1] in seen.numbered for title, number in numbered)
+            seen.numbered = [list(item) for item in numbered]
+        is_other_setting = bool(settings and seen.settings) and settings != seen.settings
+        is_new_run = (is_other_setting or is_next_item) and not is_next_step
         seen.settings = settings or seen.settings
         seen.n_titles = self._n_titles
         seen.moves = moves
@@ -142,6 +151,14 @@ def _title_of(line: str) -> str:
     if len(words) > _MOST_WORDS or any(map(EVENT.fullmatch, words)):
         return ""
     return " ".join(word for word in words if word == "a" or not FILLER.fullmatch(word))
+
+
+@lru_cache(maxsize=64)
+def _item_in(line: str) -> tuple[str, int] | None:
+    """Return the words and the number of a heading such as ``Classifier 3``, which need not count steps."""
+    item = _ITEM.fullmatch(line)
+    title = _title_of(line) if item else ""
+    return (title, int(item[1])) if item and title else None
 
 
 @lru_cache(maxsize=64)

@@ -74,6 +74,7 @@ def loop(*forms):
         ("epoch {n} loss {a} (val {b})", "loss"),
         ("Loss :     {a}", "loss"),
         ("Best reward so far: {a}", "best_reward"),
+        ("epoch: 0, batch index: {n}0, loss {a}", "loss"),
         ("epoch=1, i={n}00, loss={a}", "loss"),
     ],
 )
@@ -140,6 +141,9 @@ def test_a_table_gives_a_curve_for_each_column(header, row):
             {"loss": A, "loss_time": A, "acc": B, "acc_time": B},
         ),
         (["epoch {n} loss={a} (gen)", "epoch {n} loss={b} (disc)"], {"gen_loss": A, "disc_loss": B}),
+        (["epoch {n} loss={a}", "loss={b} acc={a}"], {"loss": A, "loss (line=2)": B, "acc": A}),
+        (["loss={a}", "loss={b} acc={a}"], {"loss": A, "loss (line=2)": B, "acc": A}),
+        (["Epoch {n}/3", "5/5 [==] - ETA: 0s - loss: {b} - 0s 1ms/step - loss: {a}"], {"loss": A}),
         (["Test Error:", " acc: {a}"], {"test_acc": A}),
         (
             [
@@ -157,6 +161,39 @@ def test_a_table_gives_a_curve_for_each_column(header, row):
 )
 def test_numbers_that_share_a_name_are_kept_apart(forms, expected):
     assert values(loop(*forms)) == expected
+
+
+@pytest.mark.parametrize(
+    "lines",
+    [
+        loop("epoch {n} loss={a}", "epoch {n} loss={a}"),
+        loop("loss: {a}", "epoch {n} loss={a}"),
+        loop("epoch {n} loss={a}", "loss: {a}"),
+    ],
+)
+def test_a_value_that_is_printed_twice_counts_once(lines):
+    assert values(lines) == {"loss": A}
+
+
+@pytest.mark.parametrize("form", ["loss: {value}", "epoch {epoch} loss: {value}"])
+@pytest.mark.parametrize("levels", [(1, 2), (1, 3, 2), (4, 3, 2, 1)])
+def test_values_that_take_turns_give_no_curve(form, levels):
+    turns = [(epoch, level + 1 / (epoch + 4)) for epoch in range(30) for level in levels]
+    numbers = [value for _, value in turns]
+    assert values(form.format(epoch=epoch, value=value) for epoch, value in turns) == {"loss": numbers[-1:]}
+    assert values(f"step {n} loss: {value}" for n, value in enumerate(numbers)) == {"loss": numbers}
+
+
+def test_an_appended_run_is_not_joined_to_the_one_before():
+    training = loop("epoch {n} batch 0 loss={a}", "epoch {n} batch 5 loss={b}")
+    appended = ["load epoch 2", "epoch 2 batch 0 loss=0.5", "epoch 3 batch 0 loss=0.25"]
+    assert places(training + appended) == {"loss": [0, 5, 10, 15, 20, 25, 0, 5]}
+    lines = ["epoch 1", "epoch 2 loss=0.9", "epoch 1", "epoch 2 loss=0.8", "epoch 3 loss=0.7"]
+    assert values(lines) == {"loss": [0.8, 0.7]}
+
+
+def test_the_scores_of_two_epochs_are_not_put_at_one_step():
+    assert places(loop("Epoch {n}", "batch 9 loss={a}", "acc={b}")[:6])["acc"] == [0, 1]
 
 
 def test_a_trial_that_finishes_late_does_not_begin_a_new_line():
@@ -212,6 +249,8 @@ def test_the_scores_of_different_models_are_not_joined(forms):
         ["k = {n}, accuracy = {a}"],
         ["Fold {n}", "accuracy: {a}"],
         ["max_depth={n}", "accuracy: {a}"],
+        ["Classifier {n} has", "accuracy: {a}"],
+        ["5/5 [=====] - 0s 9ms/step - accuracy: {a}"],
         ["epoch 1", "epoch 2", "accuracy: {a}"],
     ],
 )
@@ -289,6 +328,7 @@ def test_a_resumed_job_reads_on_as_if_it_had_not_stopped():
         *("Fitting tree", "accuracy: 0.5", "Fitting forest", "accuracy: 0.75"),
         *("epoch  loss", *loop("{n}  {a}")),
         *loop("epoch {n} batch 1/2 error={a}", "epoch {n} batch 2/2 error={b}") * 2,
+        *loop("mae={a}", "mae={b} mse={a}"),
     ]
     for stop in range(2, len(lines)):
         first, second, reported = Recorder(), Recorder(), Reported()
