@@ -25,6 +25,7 @@ _PIECE_POINTS: Final = 16_384
 """The maximum number of points in a piece, which must fit into one frame."""
 _MOST_REPEATS: Final = 3
 """A counter that is the same for this many first values is not the axis of their curve."""
+_LEAST_LOOP: Final = 2
 _MOST_CONCURRENT: Final = 16
 _NEW_EPOCH, _NEW_RUN = "epoch", "run"
 
@@ -270,7 +271,14 @@ class Curves:
         is_repeated = is_step_taken and value == curve.value
         if is_repeated and (is_counted or is_other_form):
             return ""
-        return self.forms.key_of(key, form, is_step_taken=is_step_taken)
+        own_key = self.forms.key_of(key, form, is_step_taken=is_step_taken)
+        rival = self._curves.get(own_key)
+        if curve.count == 1 and rival is not None and rival.count >= _LEAST_LOOP:
+            del self._curves[key]  # a single value before a loop must not pass for the result
+            self.rename(own_key, key)
+            self.forms.promote(key, form)
+            return key
+        return own_key
 
     def _check_levels(self, key: str) -> None:
         """Keep only the latest value of a curve that has turned out to be a mixture of several."""

@@ -60,6 +60,12 @@ class Forms:
             self.mixed.remove(key)
             self.mixed.add(new)
 
+    def promote(self, key: str, form: str) -> None:
+        """Let a form that has had a curve of its own change places with the form that has had the key."""
+        former = self.latest.get(key, "")
+        self._rivals[key] = [former if rival == form else rival for rival in self._rivals[key]]
+        self.latest[key] = form
+
     def key_of(self, key: str, form: str, *, is_step_taken: bool) -> str:
         """Return the key for a value in a line of some form, or nothing if too many forms share the key."""
         rivals = self._rivals.get(key, [])

@@ -63,7 +63,7 @@ _ARGUMENTS: Final = re.compile(r"(?<=\w)\((?![A-Za-z]+\))(?:[^()]|\([^()]*\))*\)
 _COUNTER: Final = re.compile(
     r"(?<![\w/-])(?<!best )(?<!per )(?<!that )(?<!this )"
     rf"({'|'.join(COUNTERS).replace('_', '[_ ]')})"
-    r"(?: no\.)?['\"]?[ \t:=#\[('\"]{0,8}(\0)\]?(?: {0,8}(?:/|of) {0,8}(\0))?(?![\w%]|[.:-][\0\d])",
+    r"(?: no\.| number)?['\"]?[ \t:=#\[('\"]{0,8}(\0)\]?(?: {0,8}(?:/|of) {0,8}(\0))?(?![\w%]|[.:-][\0\d])",
     re.IGNORECASE,
 )
 _COUNTED_AFTER: Final = re.compile(

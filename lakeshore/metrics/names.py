@@ -144,7 +144,7 @@ _BESIDE_SCORE: Final = re.compile(r"(?:split|fold)?\d*|s|cv|agg|oob|final|averag
 _MEASURE: Final = re.compile(r"lr|rate|time|norm|mfu|kl|entropy|return")
 _NEVER: Final = re.compile(
     r"version|ver|v_num|id|[pu]id|port|seed|rank|line|date|year|code|status|errno|cuda|python|state|timestamp"
-    r"|eta|remaining"
+    r"|eta|remaining|max_(?:iters?|epochs)"
 )
 
 _LOWER_CASE_WORDS: Final = re.compile(r"[a-z][a-z0-9]*")

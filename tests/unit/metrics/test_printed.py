@@ -75,6 +75,8 @@ def loop(*forms):
         ("Loss :     {a}", "loss"),
         ("Best reward so far: {a}", "best_reward"),
         ("epoch: 0, batch index: {n}0, loss {a}", "loss"),
+        ("For Epoch = 1, Batch Number = {n}00, Loss = {a}", "loss"),
+        ("iteration: {n} of max_iter: 40, perplexity: {a}", "perplexity"),
         ("epoch=1, i={n}00, loss={a}", "loss"),
     ],
 )
@@ -182,6 +184,12 @@ def test_values_that_take_turns_give_no_curve(form, levels):
     numbers = [value for _, value in turns]
     assert values(form.format(epoch=epoch, value=value) for epoch, value in turns) == {"loss": numbers[-1:]}
     assert values(f"step {n} loss: {value}" for n, value in enumerate(numbers)) == {"loss": numbers}
+
+
+@pytest.mark.parametrize("form", ["epoch {n} loss={a}", "loss={a} acc={b}"])
+def test_a_value_before_a_loop_does_not_keep_its_name(form):
+    found = values(["loss: 2.5", *loop(form)])
+    assert (found["loss"], found.keys() - {"acc"}) == (A, {"loss"})
 
 
 def test_an_appended_run_is_not_joined_to_the_one_before():
