@@ -15,6 +15,7 @@ from lakeshore.notebook.run.background_load import BackgroundLoad
 from lakeshore.notebook.run.grid.loading import adopted_values
 from lakeshore.notebook.run.holders import REPLACED, old_holders
 from lakeshore.notebook.run.notes import listed
+from lakeshore.notebook.run.overwritten import overwritten_notes
 from lakeshore.notebook.run.session import session_of
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.default import agent_url
@@ -59,7 +60,8 @@ def load_into(
     if names:
         return _load_variables(shell, plane, id, check_trust, names, now=now)
     with adopted_values(shell.user_ns, plane, id) as adopted:
-        return _load_variables(shell, plane, id, check_trust, names, now=now) + adopted
+        lines = _load_variables(shell, plane, id, check_trust, names, now=now) + adopted
+    return lines + overwritten_notes(plane, id)
 
 
 def _load_variables(

@@ -125,6 +125,37 @@ def test_a_training_survives_the_link_and_the_kernel(lab, notebook, tmp_path):
     assert kernel.value("float(model.score(X[:1000], X[:1000, 0] > 0.5))") > 0.9
 
 
+SWEEP = """\
+%%lakeshore run --grid lr=[0.25,0.5,1.0]
+target = float(open("target.txt").read())
+for epoch in range(4):
+    model["w"] += steps.size(lr)
+    print(f"epoch {epoch} loss={abs(target - model['w'])}")
+for name in ("model.pt", f"model-{lr}.pt"):
+    with open(name, "w") as file:
+        file.write(str(model["w"]))
+"""
+
+
+def test_a_loaded_job_of_a_sweep_names_the_file_that_a_later_job_has_overwritten(notebook, tmp_path):
+    (tmp_path / "steps.py").write_text("def size(lr):\n    return lr\n")
+    (tmp_path / "target.txt").write_text("2")
+    kernel = notebook()
+    ok(kernel, "%lakeshore connect gpubox")
+    ok(kernel, "import steps\nlr, model = 9.0, {'w': 0.0}")
+    ok(kernel, SWEEP)
+    output = ok(kernel, "ids = _lakeshore\n%lakeshore load")
+    assert kernel.value("(lr, model)") == (0.5, {"w": 2.0})
+    assert (tmp_path / "model-0.5.pt").read_text() == "2.0"
+    assert "lakeshore: model.pt changed after this job" in output
+    ok(kernel, re.search(r"To download the job's version: (%lakeshore fetch \w+)", output)[1])
+    assert (tmp_path / "model.pt").read_text() == "2.0"
+
+    output = ok(kernel, "%lakeshore load {ids[1]}")
+    assert "changed after" not in output
+    assert "a later version of model.pt on the host" in output
+
+
 def test_the_examples_of_the_guide_run(notebook):
     kernel = notebook()
     for cell in blocks(ROOT / "docs" / "lab-machine.md", "python", "ipython"):

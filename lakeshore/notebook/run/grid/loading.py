@@ -47,8 +47,13 @@ def best_job(plane: Plane, ids: list[str], options: argparse.Namespace) -> tuple
     if ranking.best is not None and ranking.deciding is not None:
         best = jobs[ranking.best]
         among = f"{len(jobs)} jobs" if len(succeeded) == len(jobs) else f"the {len(succeeded)} that succeeded"
-        value = cell_text(ranking.deciding.values[ranking.best])
-        return best.id, f"job {best.id} is the best of {among}, with {ranking.deciding.title} {value}"
+        values = ranking.deciding.values
+        value = cell_text(values[ranking.best])
+        score = f"{ranking.deciding.title} {value}"
+        if all(each == values[ranking.best] for each in values):
+            doubt = "Check that the swept values have an effect"
+            return best.id, f"all {len(jobs)} jobs have {score}, so job {best.id} is as good as any. {doubt}"
+        return best.id, f"job {best.id} is the best of {among}, with {score}"
     if len(succeeded) == 1:
         return succeeded[0].id, f"job {succeeded[0].id} is the only one of {len(jobs)} that succeeded"
     if not succeeded:

@@ -1,0 +1,117 @@
+"""Notes for the files that no longer belong to a loaded job, as when all jobs of a sweep write `model.pt`."""
+
+from __future__ import annotations
+
+import posixpath
+from pathlib import Path
+from typing import Final
+
+from lakeshore.cells.stored import Stored
+from lakeshore.errors import NotSupported
+from lakeshore.notebook.returned.delivery import JobFiles
+from lakeshore.operations.members import Members
+from lakeshore.operations.stored import StoredFacts, Written
+from lakeshore.operations.summary import listed_envelope
+from lakeshore.planes.contract import JobRow, Plane
+from lakeshore.planes.default import agent_url
+from lakeshore.planes.host_files import AgentFiles, Range
+from lakeshore.planes.place import machine_id, working_folder
+from lakeshore.reuse.stale_files import LocalFiles
+from lakeshore.shipping.returned import Returned
+from lakeshore.states import State
+from lakeshore.text import some
+from lakeshore.tracking.accesses import unobserved
+from lakeshore.tracking.stamps import FileUse, time_stamp_of
+
+_MOST_FILES: Final = 2000
+_CHANGED: Final = "{} changed after this job had finished, and may not match the loaded variables"
+_OWN_NAMES: Final = "To keep the files of each job, give them different names"
+
+
+def overwritten_notes(plane: Plane, id: str) -> list[str]:
+    """Return notes about the files that a job wrote, and that have another content now."""
+    row = plane.get(id)
+    if row is None or row["state"] != State.SUCCEEDED:  # otherwise it may have left its files unfinished
+        return []
+    is_hosted = agent_url(plane) is not None
+    stored = Stored(plane, id)
+    stored.read(until_ending=not is_hosted)
+    with unobserved():
+        if is_hosted:
+            return _on_host(row, stored)
+        if stored.machine in (None, machine_id()):
+            return _on_this_machine(stored)
+        return _on_other_machine(stored)
+
+
+def _outputs(stored: StoredFacts) -> dict[str, FileUse]:
+    return {path: use for path, use in stored.uses.items() if use.kind == "output"}
+
+
+def _on_this_machine(stored: StoredFacts) -> list[str]:
+    files = LocalFiles()
+    names = []
+    for path, use in _outputs(stored).items():
+        now = time_stamp_of(path)
+        if now is None or use.stamp is None or now.has_size_and_time_of(use.stamp):
+            continue
+        if files.check(path, use) == "differs":
+            names.append(files.name_of(path))
+    return [f"{_CHANGED.format(some(names))}. {_OWN_NAMES}"] if names else []
+
+
+def _on_other_machine(stored: StoredFacts) -> list[str]:
+    """Its files cannot be checked, but one other job of a sweep shows which names all of them use."""
+    outputs = _outputs(stored)
+    members = Members.of(listed_envelope(stored.plane, stored.id)) if outputs else None
+    others = [] if members is None else [id for id in members.reused + members.ids() if id != stored.id]
+    if not others or stored.plane.get(others[-1]) is None:
+        return []
+    other = StoredFacts(stored.plane, others[-1])
+    other.read(until_ending=True)
+    shared = sorted(outputs.keys() & _outputs(other).keys())
+    if not shared:
+        return []
+    doubt = "so the worker's version may not match the loaded variables"
+    return [f"other jobs of the sweep also wrote {some(shared)}, {doubt}. {_OWN_NAMES}"]
+
+
+def _on_host(row: JobRow, stored: Stored) -> list[str]:
+    folder = working_folder()
+    if stored.folder is None or folder is None:
+        return []
+    job = JobFiles(row, stored, Returned(Path(folder)), {})
+    written = job.written[:_MOST_FILES]
+    there = _changed_on_host(stored, stored.folder, written)
+    here = [file for file in written if _differs_here(job, file, is_changed_on_host=file in there)]
+    notes = []
+    if here:
+        advice = _OWN_NAMES
+        if all(file.content is not None or file not in there for file in here):
+            advice = f"To download the job's version: %lakeshore fetch {stored.id}"
+        notes.append(f"{_CHANGED.format(some([file.name for file in here]))}. {advice}")
+    if there:
+        names = some([file.name for file in there])
+        notes.append(f"further jobs will find a later version of {names} on the host. {_OWN_NAMES}")
+    return notes
+
+
+def _differs_here(job: JobFiles, file: Written, *, is_changed_on_host: bool) -> bool:
+    """Return whether a local file has another version. One that is still pending will get the host's."""
+    path = job.returned.project / file.name
+    if path.exists():
+        return job.local(file.name, file) != "current"
+    return is_changed_on_host and path.is_symlink()
+
+
+def _changed_on_host(stored: Stored, folder: str, files: list[Written]) -> list[Written]:
+    ranges = [Range(posixpath.join(folder, file.name), 0, 0) for file in files]
+    try:
+        pieces = AgentFiles(stored.plane).read(ranges) if ranges else []
+    except NotSupported:  # an old agent
+        return []
+    return [
+        file
+        for file, piece in zip(files, pieces, strict=True)
+        if piece is not None and (piece.size_bytes, piece.modified_ns) != (file.size_bytes, file.modified_ns)
+    ]
