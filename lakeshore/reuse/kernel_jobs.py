@@ -62,6 +62,10 @@ class KernelJobs:
         """Return whether the user has stopped waiting for a job, and has not attached to it again."""
         return id in self._detached
 
+    def has_finished(self, id: str) -> bool:
+        """Return whether this kernel has taken the result of a job."""
+        return id in self._finished
+
     def note_loaded(self, id: str, digests: Mapping[str, bytes | None]) -> None:
         """Record variables that the user has loaded, so that running the cell still attaches to the job."""
         self.inspected.setdefault(id, {}).update(digests)

@@ -85,6 +85,15 @@ def test_each_job_of_a_sweep_starts_from_the_variable_that_stayed_with_the_worke
     assert "changed after" not in k.run("%lakeshore load {ids[2]}").text
     assert k.ok("lr, float(big[0])") == "(4, 4.0)"
 
+    # The notebook now has `big`, and only the changes to it stay with the worker.
+    k.ok("alias = big", FAR.replace("\n", " --grid lr=[-1,-2]\n") + cell, "ids = _lakeshore")
+    k.ok("%lakeshore wait ids")
+    assert "have changed `big`" in k.run(FAR + "big[0]").text
+    assert "loaded `big`" in k.run("%lakeshore load").text
+    assert k.ok("lr, float(big[0]), alias is big") == "(-2, 2.0, True)"
+    k.ok("%lakeshore load {ids[0]}")
+    assert k.ok("lr, float(big[0]), alias is big") == "(-1, 3.0, True)"
+
 
 def test_every_way_to_a_large_variable_sees_its_new_value(k, far):
     k.ok(

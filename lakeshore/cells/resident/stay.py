@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
 from lakeshore.cells.changes import Changes, Watch
+from lakeshore.cells.descriptions import descriptions
 from lakeshore.cells.ending import Outcome, assigned_variables, pack_outcome, variables_in
 from lakeshore.cells.parcel import Parcel, Unpacked, unpack
 from lakeshore.cells.resident.division import Division, Piece, Pieces, divide
@@ -301,7 +302,7 @@ class Stay:
         maker = GroupMaker(self.table, self._job, count, [(each.group, each.live) for each in changed], split)
         made = [maker.make(group) for group in division.groups]
         groups = [group for group, _ in made]
-        _describe(ending, groups)
+        _describe(ending, groups, self.table)
         ending["notes"] += [left_behind_note(label, "job") for label in sorted(maker.left_behind)]
         ending["resided"] = Resided(
             holder=holder,
@@ -420,8 +421,11 @@ class Stay:
         residence.last_job = self._job
 
 
-def _describe(ending: Ending, groups: list[HeldGroup]) -> None:
-    """List the variables of groups where readers that know nothing of groups look for them."""
+def _describe(ending: Ending, groups: list[HeldGroup], table: Table) -> None:
+    """List the variables that groups have or update, where readers that know nothing of groups look."""
+    outdated = [table.objects[group["base"][index]] for group in groups for index in group["outdated"]]
+    updated = descriptions(variables_in(table.namespace), (), outdated)
+    ending["descriptions"] |= {name: text for name, text in updated.items() if name not in ending["refused"]}
     for group in groups:
         for name, variable in group["variables"].items():
             if is_value_name(name):

@@ -160,7 +160,6 @@ def add_load(p: Parser) -> None:
     p.add_argument(
         "ref",
         nargs="?",
-        default="_lakeshore",
         metavar="REF",
         help="job id, unique id prefix, name, or variable that holds jobs (default: the last job or sweep). "
         "Of several jobs, the best is loaded.",

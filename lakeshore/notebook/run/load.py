@@ -3,26 +3,25 @@
 from __future__ import annotations
 
 import argparse
+import shlex
 from functools import partial
 from typing import Any
 
 from IPython.core.error import UsageError
 
 from lakeshore.notebook.run.grid.loading import best_job
+from lakeshore.notebook.run.session import session_of
 from lakeshore.notebook.selection import find_sweep
 from lakeshore.notebook.tables import say
 from lakeshore.notebook.variables import load_into, require_consent
 from lakeshore.notebook.waiting import after_waiting, last_save, wait_with_workers
+from lakeshore.operations.summary import name_of
+from lakeshore.planes.contract import Plane
 
 
 def load(shell: Any, options: argparse.Namespace, names: dict[str, Any]) -> None:
     """Wait for a job, and load its variables into the notebook. Of several jobs, take the best."""
-    if options.ref == "_lakeshore" and options.ref not in names:
-        raise UsageError(
-            "this kernel has not started a job. Pass a job's id or name, as in %lakeshore load JOB. To list "
-            "jobs, run %lakeshore ls."
-        )
-    plane, ids = find_sweep(shell, options.ref, names)
+    plane, ids = _jobs(shell, options, names)
     require_consent(shell, plane, is_given=options.allow_pickled)
     if not options.now:
         saved = last_save(plane, ids[0]) if len(ids) == 1 else ""
@@ -37,3 +36,23 @@ def load(shell: Any, options: argparse.Namespace, names: dict[str, Any]) -> None
     after_waiting(plane, ids)
     lines = load_into(shell, plane, ids[0], check_trust, options.names, now=options.now)
     say(lines)
+
+
+def _jobs(shell: Any, options: argparse.Namespace, names: dict[str, Any]) -> tuple[Plane, list[str]]:
+    """Return the jobs to load. If `options` has no reference, set the one that messages should use."""
+    if options.ref is None:
+        session = session_of(shell)
+        last = names.get("_lakeshore")
+        waiting = session.unloaded.latest()
+        # Under `auto`, each cell since the background cell has become the last job.
+        if waiting is not None and isinstance(last, str) and session.jobs.has_finished(last):
+            plane, ids = waiting
+            options.ref = shlex.quote(name_of(plane, ids[-1]) or ids[-1])
+            return plane, ids
+        options.ref = "_lakeshore"
+    if options.ref == "_lakeshore" and options.ref not in names:
+        raise UsageError(
+            "this kernel has not started a job. Pass a job's id or name, as in %lakeshore load JOB. To list "
+            "jobs, run %lakeshore ls."
+        )
+    return find_sweep(shell, options.ref, names)

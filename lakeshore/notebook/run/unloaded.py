@@ -135,6 +135,10 @@ class Unloaded:
         self.keys |= dict.fromkeys(ids, key)
         self.marks |= dict.fromkeys(ids, marks)
 
+    def latest(self) -> tuple[Plane, list[str]] | None:
+        """Return the jobs of the last background cell that has not been loaded."""
+        return (self._started[-1].plane, self._started[-1].ids) if self._started else None
+
     def last_job_of(self, key: CellKey) -> str | None:
         """Return the latest background job of a cell, even if it has been loaded."""
         return next((id for id, each in reversed(self.keys.items()) if is_same_cell(each, key)), None)
