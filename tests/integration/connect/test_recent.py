@@ -31,7 +31,8 @@ def test_a_new_kernel_loads_and_cancels_jobs_on_the_host(lab, home, tmp_path):
     with contextlib.closing(Kernel(home, tmp_path)) as morning:
         ok(morning, START)
         ok(morning, SHOW)
-        assert morning.value("[list(row[2]) for row in view.rows]") == [["open", "cancel"], ["open", "load"]]
+        buttons = morning.value("[list(row[2]) for row in view.rows]")
+        assert buttons == [["open", "compare", "cancel"], ["open", "compare", "load"]]
         ok(morning, "later, done = view._widgets.values(); done.buttons['load'].click()")
         assert morning.value("answer") == 42
         ok(morning, "screen.CONFIRM_SECONDS, screen.DOUBLE_CLICK_SECONDS = 600, 0")
