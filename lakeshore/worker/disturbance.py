@@ -62,6 +62,7 @@ class Watch:
         self._terminated_at = -math.inf  # a subprocess, by another process's SIGTERM
         self._exposed_at: float | None = None  # the signal has found subprocesses
         self._handled_at: float | None = None  # the signal has reached a handler of the job
+        self._signal_at = -math.inf  # the latest signal, whatever it has found
         self._usage: object = None
         self._signalled: set[int] = set()  # the subprocesses that the job itself is terminating
 
@@ -107,6 +108,7 @@ class Watch:
             return
         self._look_for_exits()
         now = time.monotonic()
+        self._signal_at = now
         has_lost_one = now < self._ended_at + SIGNAL_WAIT or now < self._terminated_at + _HANDLER_DELAY
         if has_lost_one or _has_subprocesses():
             self._exposed_at = now
@@ -131,14 +133,17 @@ class Watch:
             self._signalled.discard(pid)
         elif code in _BY_SIGTERM:
             self._terminated_at = time.monotonic()
+            # The handler may have run while the exit was being noted, and then has found nothing.
+            if self._exposed_at is None and self._terminated_at < self._signal_at + SIGNAL_WAIT:
+                self._exposed_at = self._signal_at
             self._on_suspicion()
 
     def _look_for_exits(self) -> None:
         """Notice subprocesses that have ended, even if code that is not patched has waited for them."""
         usage = resource.getrusage(resource.RUSAGE_CHILDREN)
         if usage != self._usage:
+            self._ended_at = time.monotonic()  # first, since the signal's handler may run between these lines
             self._usage = usage
-            self._ended_at = time.monotonic()
 
     def is_suspected(self) -> bool:
         """Return whether the signal may have ended a subprocess, so that `is_disturbed` is worth a call."""
