@@ -91,6 +91,11 @@ def positional_parameters(code: CodeType) -> tuple[str, ...]:
     return code.co_varnames[: code.co_argcount]
 
 
+def named_parameters(code: CodeType) -> tuple[str, ...]:
+    """Return the names of a function's parameters, without ``*args`` and ``**kwargs``."""
+    return code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
+
+
 def closure_variables(code: CodeType) -> tuple[str, ...]:
     """Return the names of the cells in a function's ``__closure__``."""
     return code.co_freevars

@@ -19,6 +19,7 @@ from collections.abc import Mapping
 from types import FrameType, FunctionType, ModuleType
 from typing import Any, Final, TypedDict
 
+from lakeshore.analysis.bytecode import named_parameters
 from lakeshore.analysis.modules import MAIN_MODULES, is_own, is_users_definition
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells import arrays
@@ -115,7 +116,7 @@ def _frame(
     line = line or code.co_firstlineno
     numbers = range(max(1, line - _CONTEXT_LINES), line + _CONTEXT_LINES + 1)
     excerpt = {number: linecache.getline(code.co_filename, number) for number in numbers}
-    arguments = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
+    arguments = named_parameters(code)
     return Frame(
         file=code.co_filename,
         name=code.co_name,

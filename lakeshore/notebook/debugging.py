@@ -18,6 +18,7 @@ from collections.abc import Callable, Iterator
 from types import CodeType, FrameType, FunctionType, TracebackType
 from typing import TYPE_CHECKING, Any, Final
 
+from lakeshore.analysis.bytecode import inner_codes
 from lakeshore.notebook.tables import say
 from lakeshore.patching import Patches
 
@@ -199,7 +200,7 @@ def _raising_code(record: Frame) -> CodeType:
         ast.copy_location(node, ast.Pass(lineno=line, end_lineno=line, col_offset=0, end_col_offset=0))
     code = compile(tree, record["file"], "exec", dont_inherit=True, optimize=0)
     if is_function:
-        code = next(constant for constant in code.co_consts if isinstance(constant, CodeType))
+        (code,) = inner_codes(code)
     return code.replace(co_name=record["name"], co_qualname=record["name"])
 
 
