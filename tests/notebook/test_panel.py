@@ -147,7 +147,7 @@ def test_ten_thousand_frames_cost_few_messages_and_few_bytes(kernel: Kernel) -> 
     size = sum(len(json.dumps(m["content"])) for _, m in panel)
     assert len(panel) <= 80 + 24 * seconds, Counter(m["msg_type"] for _, m in panel)
     assert size <= 100_000 + 180_000 * seconds
-    assert len(json.dumps(record)) <= 30_000
+    assert len(json.dumps(record)) <= 44_000  # with 14,000 for the script of the plots
     assert "10,000 frames" in record["text/html"] and "epoch=9999" in record["text/plain"]
     assert "application/vnd.jupyter.widget-view+json" not in record
 
