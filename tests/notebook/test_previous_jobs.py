@@ -41,7 +41,7 @@ def stop_at(k, code, text, *, cell_id=None, answer=None):
         k.client.input(answer)
     while text not in seen.text:
         seen.note(k.client.get_iopub_msg(timeout=120))
-    interrupt(k)
+    assert interrupt(k)["content"]["ename"] == "Detached"
     return k.ok("str(_lakeshore)").strip("'"), seen.text
 
 
