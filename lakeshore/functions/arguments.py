@@ -32,6 +32,7 @@ def read_calls(
     *,
     note: Callable[[str], None],
     namespace: dict[str, Any] | None = None,
+    most_values: int | None = None,
 ) -> list[dict[str, Any]]:
     """Return the keyword arguments for each call of `fn`, one call per combination of the grid values.
 
@@ -43,6 +44,8 @@ def read_calls(
         Called with a hint if a value may not have the type that the user intended.
     namespace : dict, optional
         The variables of a notebook. If given, a value can be any Python expression.
+    most_values : int, optional
+        The number of values after which a grid is cut off, since its iterable may be endless.
 
     Raises
     ------
@@ -61,7 +64,9 @@ def read_calls(
             value = typed(reader) if namespace is None else _expression(typed, reader, text, namespace)
             if not is_grid:
                 return value
-            if isinstance(value, str) or not isinstance(value, Iterable) or not (values := list(value)):
+            is_list = isinstance(value, Iterable) and not isinstance(value, str)
+            values = list(itertools.islice(value, most_values)) if is_list else []
+            if not values:
                 raise ValueError(_LIST.format(name))
         except ValueError as error:
             raise ValueError(f"{given}: {error}") from error.__cause__

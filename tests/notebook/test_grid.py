@@ -135,7 +135,8 @@ USELESS = [
     ("lr=[]", "x = lr", "list of values"),
     ("lr=[1,(n for n in [])]", "x = lr", "cannot be sent"),
     ("f(lr)=[1]", "x = lr", "expected a variable"),
-    ("lr=range(2000)", "x = lr", "2,000"),
+    ("lr=range(2000)", "x = lr", "at most 1,000"),
+    ("lr=range(50) --grid cfg.lr=range(40)", "x = lr + cfg.lr", "2,000"),
 ]  # fmt: skip
 
 
@@ -146,6 +147,9 @@ def test_a_value_that_cannot_affect_the_cell_is_an_error_and_nothing_is_stored(s
         seen = kernel.run(f"%%lakeshore run --grid {options}\n{cell}")
         assert seen.error == "UsageError", (options, cell, seen.text)
         assert expected in seen.text, (options, cell, seen.text)
+    kernel.ok("from itertools import count")
+    for values in ("range(10**9)", "range(1000000000)", "count()"):
+        assert "at most 1,000" in kernel.run(f"%%lakeshore run --grid lr={values}\nx = lr").text
     assert kernel.ok("rows = %lakeshore ls", "len(rows), lr") == "(0, 9.0)"
     text, _ = sweep(kernel, "--grid lr=[1]", "x = optimizer['lr'] * lr")
     assert "created `optimizer`" in text

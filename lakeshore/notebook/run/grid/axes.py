@@ -28,6 +28,10 @@ from lakeshore.notebook.submit.source import FUTURES
 from lakeshore.text import one_line
 
 MOST_JOBS: Final = 1000
+JOB_LIMIT: Final = (
+    f"A cell can be swept over at most {MOST_JOBS:,} combinations. Use fewer values, or define a function "
+    "and sweep it with %%lakeshore submit --grid."
+)
 _LONGEST_LITERAL: Final = 1000
 _LABEL_CHARACTERS: Final = 60
 _LENT_PREFIX: Final = "_lakeshore_grid_"
@@ -229,9 +233,13 @@ def _values_of(name: str, source: str, namespace: dict[str, Any]) -> list[Value]
         sys.stdout.write(f"lakeshore: {sentence}\n")
 
     try:
-        calls = read_calls(lambda **_: None, [], [(name, source)], note=note, namespace=namespace)
+        calls = read_calls(
+            lambda **_: None, [], [(name, source)], note=note, namespace=namespace, most_values=MOST_JOBS + 1
+        )
     except ValueError as error:
         raise UsageError(str(error)) from error
+    if len(calls) > MOST_JOBS:
+        raise UsageError(f"--grid {name} has too many values. {JOB_LIMIT}")
     values: dict[bytes, Value] = {}
     for number, call in enumerate(calls, 1):
         value = call[name]

@@ -18,7 +18,7 @@ from lakeshore.analysis.top_values import name_of
 from lakeshore.cells import generators, surroundings
 from lakeshore.cells.parameters import parameters_of
 from lakeshore.notebook.run import background
-from lakeshore.notebook.run.grid.axes import MOST_JOBS, Grid, Point
+from lakeshore.notebook.run.grid.axes import JOB_LIMIT, MOST_JOBS, Grid, Point
 from lakeshore.notebook.run.grid.earlier import Reuse
 from lakeshore.notebook.run.grid.loading import Swept
 from lakeshore.notebook.run.inputs import Inputs
@@ -107,10 +107,7 @@ class GridRun:
         axes = [axis.values for axis in self._grid.axes]
         n_points = math.prod(map(len, axes))
         if n_points > MOST_JOBS:
-            raise UsageError(
-                f"--grid has {n_points:,} combinations, but a cell can be swept over at most {MOST_JOBS:,}. "
-                "Use fewer values, or define a function and sweep it with %%lakeshore submit --grid."
-            )
+            raise UsageError(f"--grid has {n_points:,} combinations. {JOB_LIMIT}")
         return list(itertools.product(*axes))
 
     def _find_earlier(self, points: list[Point]) -> None:
