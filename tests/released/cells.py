@@ -44,7 +44,8 @@ def last_line(*cells):
     def collect(message):
         if message["msg_type"] == "error":
             print(message["content"]["evalue"], file=sys.stderr)
-        texts.append(message["content"].get("text", ""))
+        if message["content"].get("name") == "stdout":
+            texts.append(message["content"]["text"])
 
     for code in ("%load_ext lakeshore", *cells):
         client.execute_interactive(code, output_hook=collect, timeout=120, allow_stdin=False)
