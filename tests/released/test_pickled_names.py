@@ -6,28 +6,60 @@ Add a name here when a pickle starts to refer to it, and never remove one.
 """
 
 import importlib
+import pkgutil
 
 import pytest
 
 PICKLED = {
+    "analysis.suspended": "Position fill",
     "cells.arrays": "fill_tensor make_array make_mapped make_tensor make_view",
     "cells.bulks.transfer": "load_bulk",
     "cells.devices.reducers": "make_device make_generator make_storage",
     "cells.job": "run_cell",
     "cells.module_state": "imported_function own_module reset_places set_places",
-    "cells.rebuild": "cell closed_file function lock module module_global set_attributes set_cell "
-    "set_dict sharing_instance thread_local weak",
-    "cells.trained.accelerated": "arguments_attribute loader_device process_attribute",
     "cells.opened.hdf5": "closed reopen",
     "cells.opened.reducers": "open_plain open_with seek",
     "cells.opened.sources": "Source",
+    "cells.parcel": "Parcel",
+    "cells.rebuild": "attribute_dict cell closed_file function lock module module_global set_attributes "
+    "set_cell set_dict sharing_instance thread_local weak",
+    "cells.resume.files.csv_files": "_reader _writer",
+    "cells.resume.files.handles": "_Raw _Text _job_stream _open_buffered _open_gzip _open_raw _open_text",
+    "cells.resume.files.memory_maps": "_map_again",
+    "cells.resume.files.records": "_Records",
+    "cells.resume.files.temporary": "_file _folder",
+    "cells.resume.frameworks.aspect": "Unfinished",
+    "cells.resume.frameworks.keras": "Checkpoint Progress",
+    "cells.resume.frameworks.lightning": "Checkpoint Progress",
+    "cells.resume.frameworks.training": "Saved",
+    "cells.resume.frameworks.transformers": "Checkpoint Progress",
+    "cells.resume.iterators.bars": "_blank_bar _continue_track _fill_bar",
+    "cells.resume.iterators.containers": "_find_entry _look_up",
+    "cells.resume.iterators.counted": "_Call _Source _call_again",
+    "cells.resume.iterators.frames": "_blank _finished",
+    "cells.resume.iterators.loaders": "_Epoch _History _Saved _blank _fill_without_workers _postpone",
+    "cells.resume.iterators.wrappers": "_make",
+    "cells.resume.live": "complete rebuild",
+    "cells.resume.lossy": "_blank _proxy",
+    "cells.resume.modes.aspect": "_Saved",
+    "cells.resume.modes.pytorch": "Saved _Autocast _Autograd _Inference",
+    "cells.resume.modes.reducers": "_entered_catch_warnings _entered_errstate _entered_limiter "
+    "_joblib_default",
+    "cells.resume.process.addresses": "Address Address.follow",
+    "cells.resume.process.attributes": "_Saved _Suspect",
+    "cells.resume.process.figures": "_Open",
+    "cells.resume.started": "Started",
+    "cells.set_up.record": "Assignment Call Omission",
+    "cells.trained.accelerated": "arguments_attribute loader_device process_attribute",
     "cells.trained.boosting": "load_matrix",
     "cells.trained.compiled": "decorated make_context make_script",
     "cells.trained.left_behind": "LeftBehind own_value",
     "cells.trained.loops": "StoppedWorkers",
     "cells.trained.modules": "AbsentDevices device_ids hook_id",
+    "cells.trained.seeds": "load_layer",
     "cells.updates": "set_array set_items set_names set_state set_tensor set_vars take_over",
-    "context": "scope",
+    "cells.views": "view",
+    "context": "WrittenKey scope",
     "executor": "_call_each",
     "functions.bundles": "load_bundled",
     "functions.columns": "fill_objects load_atoms",
@@ -44,7 +76,11 @@ PICKLED = {
     "notebook_jobs.parameters": "Code",
     "pools.batch": "on_copies",
     "pools.mapped": "copy_of_mapped open_mapped",
+    "shipping.traces": "Traces",
+    "tracking.reads": "Recorded",
+    "tracking.stamps": "FileUse Stamp",
     "wire.codecs": "_decode_result_of load_pickle",
+    "wire.parcel_records": "Record",
     "worker.patches": "OutputStream _clear",
 }
 LOOKED_UP = {
@@ -61,7 +97,7 @@ def pairs(table):
 
 @pytest.mark.parametrize(("module", "name"), pairs(PICKLED))
 def test_it_is_defined_where_pickles_look_for_it(module, name):
-    found = getattr(importlib.import_module(module), name)
+    found = pkgutil.resolve_name(f"{module}:{name}")
     assert (found.__module__, found.__qualname__) == (module, name)
 
 
