@@ -39,7 +39,7 @@ def reachable(values: Iterable[Any]) -> Iterator[Any]:
         elif id(value) not in seen and len(seen) < _MOST_OBJECTS:
             seen[id(value)] = value
             yield value
-            parts = islice(_parts(value), _MOST_PARTS)
+            parts = islice(parts_of(value), _MOST_PARTS)
             waiting.extend(part for part in parts if type(part) not in _IGNORED)
 
 
@@ -48,7 +48,8 @@ def is_text(value: object) -> bool:
     return issubclass(type(value), (str, PurePath))
 
 
-def _parts(value: Any) -> Iterator[Any]:
+def parts_of(value: Any) -> Iterator[Any]:
+    """Yield the objects that `reachable` finds directly within a value."""
     kind = type(value)
     if kind is FunctionType:
         yield from _function_parts(value)

@@ -63,11 +63,14 @@ def files_listed_in(read: Collection[str]) -> dict[str, list[str]]:
 def _search(folder: Path, texts: set[str]) -> dict[str, list[str]]:
     search = PathSearch(folder, HiddenFiles(folder))
     search.add(texts)
-    known = [*search.found.files, *(name for group in search.found.groups.values() for name in group)]
+    known = [
+        *search.found.files,
+        *(name for group in search.found.files_by_group().values() for name in group),
+    ]
     # If the start of a name cannot be told, any file with that ending may be meant.
     endings = (text for text in texts if _ENDING.fullmatch(text))
     search.add({f"*{ending}" for ending in endings if not any(name.endswith(ending) for name in known)})
-    groups = {name: [name] for name in search.found.files} | search.found.groups
+    groups = {name: [name] for name in search.found.files} | search.found.files_by_group()
     return {
         os.path.normpath(folder / name): [os.path.normpath(folder / each) for each in files[:_MOST_FILES]]
         for name, files in groups.items()

@@ -1,7 +1,9 @@
 """Send the modules and files that a job needs to its worker, and bring back the files that it writes.
 
-The submitter makes a `shipment` from a job's `mentions` and `named_paths` and the rest of the `project`,
-without what is `hidden`. It is stored as a `manifest` and an `upload`. On a host, the `workspace` places
+The submitter makes a `shipment` from a job's `mentions` and the rest of the `project`, without what is
+`hidden`. Of all `named_paths`, `file_choice` takes only the `written_paths`.
+
+The shipment is stored as a `manifest` and an `upload`. On a host, the `workspace` places
 `host_copies` of the files, enters `job_imports`, and stops a job that uses `unsent_files`.
 The guide's page "Code and files" states the rules.
 """

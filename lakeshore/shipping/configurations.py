@@ -28,18 +28,25 @@ def is_configuration(name: str) -> bool:
     return name.endswith(_CONFIGURATIONS)
 
 
+def read_small(path: Path) -> str:
+    """Return the content of a small text file, or an empty string for any other file."""
+    try:
+        return path.read_text("utf-8-sig") if path.stat().st_size <= _MOST_BYTES else ""
+    except (OSError, UnicodeError):
+        return ""
+
+
 def paths_in(path: Path) -> set[str]:
     """Return the strings in a small text file that may be paths."""
-    try:
-        if path.stat().st_size > _MOST_BYTES:
-            return set()
-        text = path.read_text("utf-8")
-    except (OSError, UnicodeError):
-        return set()
-    if not is_configuration(path.name):
-        # Such a file may be anybody's text, so it cannot ask for anything above the job's directory.
-        inside = (word for word in paths_among_words(text) if ".." not in word)
-        return set(sorted(inside)[:_MOST_PATHS])
+    text = read_small(path)
+    if is_configuration(path.name):
+        return values_in(text)
+    inside = (word for word in paths_among_words(text) if ".." not in word)
+    return set(sorted(inside)[:_MOST_PATHS])
+
+
+def values_in(text: str) -> set[str]:
+    """Return the values in a configuration of any format."""
     values = set()
     for match in _VALUE.finditer(_COMMENT.sub("", text)):
         value = match["double"] or match["single"] or match["bare"]

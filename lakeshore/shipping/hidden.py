@@ -2,18 +2,21 @@
 
 A file is hidden if its name, or that of a directory above it, starts with a dot. A symbolic link is hidden
 if its target is. Only the part of a path below the project counts, so a project may itself be in a hidden
-directory. The user asks for a hidden file by listing it in the project's `INCLUDE_FILE`.
+directory. The user asks for a hidden file by listing it in the project's `INCLUDE_FILE`. A line of that file
+that starts with ``!`` is an exclusion.
 """
 
 from __future__ import annotations
 
+import codecs
 import fnmatch
 import functools
 import os
 import posixpath
 from pathlib import Path, PurePath
-from typing import Final, NamedTuple
+from typing import Final
 
+from lakeshore.shipping.exclusions import Exclusions
 from lakeshore.text import some
 
 INCLUDE_FILE: Final = ".lakeshoreinclude"
@@ -43,17 +46,10 @@ def not_sent(names: list[str], where: str) -> str:
     return f"the job names {some(names)}, but hidden files and links to them are not sent. {fix}."
 
 
-class _Rule(NamedTuple):
-    """A pattern of `INCLUDE_FILE`, split at its slashes. An exception is a line that starts with ``!``."""
-
-    pattern: list[str]
-    is_exception: bool
-
-
 class HiddenFiles:
     """The hidden files of the project in `folder`. All names are relative to it, with forward slashes.
 
-    With `excludes_any`, an exception in `INCLUDE_FILE` also withholds a file whose name is not hidden.
+    With `excludes_any`, an exclusion in `INCLUDE_FILE` also withholds a file whose name is not hidden.
     """
 
     def __init__(self, folder: Path, *, excludes_any: bool = False) -> None:
@@ -62,18 +58,32 @@ class HiddenFiles:
 
     def excludes(self, name: str) -> bool:
         """Return whether the user has asked that a path stays on this machine."""
-        return self._excludes_any and bool(self._rules) and _has_exception(_parts_of(name), self._rules)
+        return self._excludes_any and self._is_excluded(name)
 
     def withholds(self, name: str) -> bool:
         """Return whether a file or directory must stay on this machine."""
         if self.excludes(name):
             return True
-        if is_hidden(name) and not _is_selected(_parts_of(name), self._rules):
+        if is_hidden(name) and not self._is_selected(_parts_of(name), self._patterns):
             return True
         if self.leads_to_hidden(name):
             # The target itself must be asked for. Listing a directory does not ask for those of its links.
-            return not _is_selected(self._target_of(name), self._rules_for_targets)
+            return not self._is_selected(self._target_of(name), self._patterns_for_targets)
         return False
+
+    def _is_selected(self, parts: list[str], patterns: list[list[str]]) -> bool:
+        """Return whether a pattern asks for a path, and no exclusion covers it."""
+        is_listed = any(_starts_with(parts, pattern) for pattern in patterns)
+        return is_listed and not self._is_excluded("/".join(parts))
+
+    def _is_excluded(self, name: str) -> bool:
+        """Return whether an exclusion covers a path, or the target of its links."""
+        exclusions = self._exclusions
+        if exclusions is None:
+            return False
+        is_folder = os.path.isdir(f"{self._folder}/{name}")  # noqa: PTH112 - it raises no error
+        spellings = {posixpath.normpath(name), "/".join(self._target_of(name))}
+        return any(exclusions.match(each, is_folder=is_folder) for each in spellings)
 
     def leads_to_hidden(self, name: str) -> bool:
         """Return whether a path is hidden once all links are followed. The path may be absolute."""
@@ -91,45 +101,35 @@ class HiddenFiles:
         return PurePath(os.path.realpath(self._folder)).parts
 
     @functools.cached_property
-    def _rules(self) -> list[_Rule]:
-        """The lines of `INCLUDE_FILE`."""
+    def _lines(self) -> list[str]:
+        """The lines of `INCLUDE_FILE`, without comments."""
         try:
-            text = (self._folder / INCLUDE_FILE).read_text("utf-8-sig", "replace")
+            data = (self._folder / INCLUDE_FILE).read_bytes()
         except OSError:
             return []
-        rules = []
-        for line in map(str.strip, text.replace("\0", "").splitlines()):
-            if line and not line.startswith("#"):
-                pattern = _parts_of(line.removeprefix("!").lstrip("/"))
-                rules.append(_Rule(pattern, is_exception=line.startswith("!")))
-        return rules
+        is_wide = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))  # as PowerShell writes it
+        text = data.decode("utf-16" if is_wide else "utf-8-sig", "replace")
+        lines = map(str.lstrip, text.replace("\0", "").splitlines())
+        return [line for line in lines if line and not line.startswith("#")]
 
     @functools.cached_property
-    def _rules_for_targets(self) -> list[_Rule]:
-        """The rules with their links followed, so that listing a link by its name asks for its target."""
-        return [rule._replace(pattern=self._target_of("/".join(rule.pattern))) for rule in self._rules]
+    def _exclusions(self) -> Exclusions | None:
+        patterns = [line[1:].lstrip() for line in self._lines if line.startswith("!")]
+        return Exclusions(patterns) if patterns else None
+
+    @functools.cached_property
+    def _patterns(self) -> list[list[str]]:
+        """The lines that ask for hidden files, split at their slashes."""
+        return [_parts_of(line.rstrip().lstrip("/")) for line in self._lines if not line.startswith("!")]
+
+    @functools.cached_property
+    def _patterns_for_targets(self) -> list[list[str]]:
+        """The patterns with their links followed, so that listing a link by its name asks for its target."""
+        return [self._target_of("/".join(pattern)) for pattern in self._patterns]
 
 
 def _parts_of(name: str) -> list[str]:
     return posixpath.normpath(name).split("/")
-
-
-def _is_selected(parts: list[str], rules: list[_Rule]) -> bool:
-    """Return whether a rule asks for a path, and no exception covers it."""
-    if _has_exception(parts, rules):
-        return False
-    return any(not rule.is_exception and _starts_with(parts, rule.pattern) for rule in rules)
-
-
-def _has_exception(parts: list[str], rules: list[_Rule]) -> bool:
-    return any(rule.is_exception and _is_excepted(parts, rule.pattern) for rule in rules)
-
-
-def _is_excepted(parts: list[str], pattern: list[str]) -> bool:
-    """Return whether a pattern matches a path or a directory above it. Here, a wildcard matches any name."""
-    if len(parts) < len(pattern):
-        return False
-    return all(map(fnmatch.fnmatchcase, parts, pattern))
 
 
 def _starts_with(parts: list[str], pattern: list[str]) -> bool:

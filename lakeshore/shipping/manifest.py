@@ -217,7 +217,7 @@ class Manifest:
     @property
     def is_empty(self) -> bool:
         """Whether a worker would have nothing to provide or to report."""
-        return not (self.files or self.modules or self.left) and set(self.folders) <= {"."}
+        return not (self.files or self.modules or self.left or self.listed) and set(self.folders) <= {"."}
 
     def joined(self, later: Manifest) -> Manifest:
         """Return a manifest that also has the entries of one that was made later."""

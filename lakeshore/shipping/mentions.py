@@ -2,18 +2,35 @@
 
 from __future__ import annotations
 
+import os
 import sys
-from collections.abc import Iterable
-from pathlib import Path
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from itertools import islice
+from pathlib import Path, PurePath
 from types import CodeType, FunctionType, ModuleType
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis import bytecode, modules, parsing
 from lakeshore.analysis.imports import likely_imports
+from lakeshore.analysis.literals import literals_of
 from lakeshore.analysis.modules import Location
-from lakeshore.analysis.object_graph import is_text, reachable
+from lakeshore.analysis.object_graph import is_text, parts_of, reachable
+from lakeshore.shipping.written_paths import Strings
 
 _LONGEST_TEXT: Final = 1024
+_MOST_ITEMS: Final = 10_000
+_MOST_SETTINGS: Final = 500
+"""A dict with more entries is a collection, even if its keys are names."""
+_MOST_FIELDS: Final = 4
+"""A sequence of up to this length is a record, such as a path and its label."""
+
+
+class _Place(NamedTuple):
+    """Where a string stands: under a key that records share, or in the collection with a given id."""
+
+    key: object
+    is_named: bool
 
 
 class Mentions:
@@ -31,12 +48,15 @@ class Mentions:
     ----------
     texts : set of str
         The strings and paths that may name a file.
+    strings : Strings
+        Where they stand.
     modules : dict
         The path and source of each of the user's modules, or None and b"" for a namespace package.
     """
 
     def __init__(self, folder: Path, *, is_separate: bool = False) -> None:
         self.texts: set[str] = set()
+        self.strings = Strings()
         self.modules: dict[str, list[Any]] = {}
         self._first = [str(folder)]
         self._is_separate = is_separate
@@ -59,19 +79,43 @@ class Mentions:
             self._add_code(code, "")
         for text in parsing.texts_outside_python(source):
             self._add_text(text)
+            self.strings.add_written(text)
+            self.strings.literals.add(text)
 
     def add_values(self, values: Iterable[Any]) -> None:
         """Add values and what they contain, with the code and modules of the user's functions and classes."""
+        values = list(values)
+        for text in filter(_is_short_text, values):
+            self.strings.add_setting(str(text))
+        places = defaultdict[_Place, list[str]](list)
         for value in reachable(values):
             kind = type(value)
             if is_text(value):
                 self._add_text(str(value))
-            elif kind is CodeType:
+                if issubclass(kind, PurePath):
+                    self.strings.paths.add(str(value))
+                continue
+            for place, text in _texts_in(value):
+                places[place].append(str(text))
+            if kind is CodeType:
                 self._add_code(value, "")
             elif kind is FunctionType or issubclass(kind, type):
                 self._add_if_own(sys.modules.get(value.__module__))
             elif issubclass(kind, ModuleType):
                 self._add_if_own(value)
+        for place, texts in places.items():
+            if place.is_named and len(set(texts)) == 1:
+                self.strings.add_setting(texts[0])
+            else:
+                self.strings.add_column(texts)
+
+    def add_variables_named(self) -> None:
+        """Add the values of the environment variables that the code names, if they may be relative paths."""
+        for name in (self.strings.literals | self.strings.unsure).intersection(os.environ):
+            value = os.environ[name]
+            if value.isprintable() and not value.startswith("/"):
+                self._add_text(value)
+                self.strings.add_written(value)
 
     def _add_if_own(self, module: object) -> None:
         if modules.is_own(module):
@@ -84,8 +128,15 @@ class Mentions:
     def _add_code(self, code: CodeType, package: str) -> None:
         for text in bytecode.string_literals(code):
             self._add_text(text)
+            self.strings.literals.add(text)
+        literals = literals_of(code)
+        for text in filter(_is_short_text, literals.values):
+            self.strings.add_written(text)
+        self.strings.appended |= literals.appended
+        self.strings.literal_lists += literals.lists
         for pattern in bytecode.strings_passed_to(code, "rglob"):
             self._add_text(f"**/{pattern}")
+            self.strings.paths.add(f"**/{pattern}")
         for each in likely_imports(code):
             try:
                 name = each.absolute(package)
@@ -123,3 +174,30 @@ class Mentions:
             return modules.find_in(self._submodule_folders[parent], leaf)
         loaded = sys.modules[name]
         return modules.location_of(loaded) if modules.is_own(loaded) else None
+
+
+def _is_short_text(value: object) -> bool:
+    return is_text(value) and 0 < len(str(value)) < _LONGEST_TEXT
+
+
+def _texts_in(value: Any) -> Iterator[tuple[_Place, Any]]:
+    """Yield the strings that are directly within a value, each with its place."""
+    kind = type(value)
+    if issubclass(kind, dict):
+        is_record = dict.__len__(value) <= _MOST_SETTINGS
+        for key, part in list(islice(dict.items(value), _MOST_ITEMS)):
+            if _is_short_text(part):
+                is_named = is_record and type(key) is str and not key.isdigit()
+                yield _Place(key if is_named else id(value), is_named), part
+    elif issubclass(kind, (list, tuple, set, frozenset)):
+        parts = list(islice(parts_of(value), _MOST_ITEMS))
+        is_record = len(parts) <= _MOST_FIELDS or hasattr(kind, "_fields")
+        for index, part in enumerate(parts):
+            if _is_short_text(part):
+                yield _Place((kind, len(parts), index) if is_record else id(value), is_named=False), part
+    elif issubclass(kind, (FunctionType, ModuleType, type)):
+        parts = list(parts_of(value))
+        if kind is FunctionType and modules.is_users_definition(value):
+            parts += value.__defaults__ or ()
+        for index, part in enumerate(filter(_is_short_text, parts)):
+            yield _Place((id(value), index), is_named=True), part

@@ -1,19 +1,23 @@
-"""Find the files and directories that strings name, alone or when they are joined with each other."""
+"""Find the files and directories that strings may name, alone or when they are joined with each other.
+
+Many of them are coincidences. `lakeshore.shipping.written_paths` decides which may leave this machine.
+"""
 
 # ruff: noqa: PTH110, PTH111, PTH112, PTH113, PTH114 - unlike `pathlib`, `os.path` accepts any string
 
 from __future__ import annotations
 
 import copy
+import functools
 import glob
 import os
 import posixpath
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import islice
 from pathlib import Path
-from typing import Final, Self
+from typing import Final, NamedTuple, Self
 
 from lakeshore.shipping.file_versions import Listings
 from lakeshore.shipping.hidden import CLUTTER, HiddenFiles, is_hidden
@@ -26,6 +30,13 @@ _EXTENSION: Final = re.compile(r"\.\w+$")
 _SEPARATORS: Final = str.maketrans(dict.fromkeys("='\"<>|;", " "))
 
 
+class Group(NamedTuple):
+    """The files of a directory or pattern, cut off after more than the search's limit, and those withheld."""
+
+    files: list[str]
+    hidden: set[str]
+
+
 @dataclass(slots=True)
 class NamedPaths:
     """What exists of the paths that some strings name. All but `absolute` are relative paths.
@@ -35,7 +46,7 @@ class NamedPaths:
     files : set of str
         The files that are named individually.
     groups : dict
-        For each directory or pattern, its files. The list is cut off after more than the search's limit.
+        For each directory or pattern, a function that lists its files.
     folders : set of str
         The directories that a named path starts with, even if the rest of that path does not exist.
     hidden : set of str
@@ -45,10 +56,15 @@ class NamedPaths:
     """
 
     files: set[str] = field(default_factory=set)
-    groups: dict[str, list[str]] = field(default_factory=dict)
+    groups: dict[str, Callable[[], Group]] = field(default_factory=dict)
     folders: set[str] = field(default_factory=set)
     hidden: set[str] = field(default_factory=set)
     absolute: set[str] = field(default_factory=set)
+
+    def files_by_group(self) -> dict[str, list[str]]:
+        """Return the files of each directory, and of each pattern that matches any."""
+        listed = {name: expand().files for name, expand in self.groups.items()}
+        return {name: files for name, files in listed.items() if files or name in self.folders}
 
 
 class _Clues:
@@ -70,20 +86,16 @@ class _Clues:
         self.pieces: set[str] = set()
         self.absolute: set[str] = set()
         # Any string may be a command line. The arguments of a `map` may be many, so each word is tried once.
-        words = set(" ".join(texts).translate(_SEPARATORS).split())
-        for text in texts.union(word for word in words if "." in word or "/" in word):
+        for text in texts | path_words(" ".join(texts)):
             self._add(text)
 
     def _add(self, text: str) -> None:
-        looks_absolute = text.startswith("~/") or (text.startswith("/") and text.count("/") > 1)
-        if looks_absolute and os.path.exists(os.path.expanduser(text)):
+        if _is_absolute(text):
             self.absolute.add(text)
+        text = as_relative_path(text)
+        if not text:
             return
-        text = text.removeprefix("sqlite:").lstrip("/")  # as in f"{folder}/train.csv"
-        if not text or "://" in text:
-            return
-        text = posixpath.normpath(text)
-        pattern = _as_pattern(text)
+        pattern = as_pattern(text)
         if pattern is not None:
             self.patterns.add(pattern)
         start = text.partition("/")[0]
@@ -91,7 +103,25 @@ class _Clues:
         self.pieces.update((start, text.rpartition("/")[2]))
 
 
-def _as_pattern(text: str) -> str | None:
+def path_words(text: str) -> set[str]:
+    """Return the words of a command line or a query that have a dot or a slash."""
+    return {word for word in text.translate(_SEPARATORS).split() if "." in word or "/" in word}
+
+
+def _is_absolute(text: str) -> bool:
+    looks_absolute = text.startswith("~/") or (text.startswith("/") and text.count("/") > 1)
+    return looks_absolute and os.path.exists(os.path.expanduser(text))
+
+
+def as_relative_path(text: str) -> str:
+    """Return a string as a normalized relative path, or an empty string if it cannot be one."""
+    path = text.removeprefix("sqlite:").lstrip("/")  # as in f"{folder}/train.csv"
+    if not path or "://" in path or _is_absolute(text):
+        return ""
+    return posixpath.normpath(path)
+
+
+def as_pattern(text: str) -> str | None:
     """Return a string as a glob pattern, or None if it is none or would match almost everything."""
     if " " in text and "{" not in text:  # a sentence, which is not worth searching
         return None
@@ -182,28 +212,40 @@ class PathSearch:
 
     def _match(self, base: str, pattern: str) -> None:
         # A pattern such as "*.csv" must not collect the files of the parent directory.
-        if base == ".." or (base != "." and pattern.startswith("..")):
+        if posixpath.basename(base) == ".." or (base != "." and pattern.startswith("..")):
             return
+        key = _join(base, pattern)
+        if not os.path.isdir(self._folder / key):  # otherwise its wildcards are a part of its name
+            self._add_group(key, self._matches(base, pattern))
+
+    def _matches(self, base: str, pattern: str) -> Iterator[str]:
         matches = glob.iglob(pattern, root_dir=self._folder / base, recursive=True)  # noqa: PTH207 - a wildcard skips hidden files
-        names = [_join(base, match) for match in islice(matches, self._most_files + 1)]
-        files = (file for name in names if self._may_send(name) for file in self._files_in(name))
-        group = list(islice(files, self._most_files + 1))
-        if group:
-            self.found.groups[_join(base, pattern)] = group
+        for match in islice(matches, self._most_files + 1):
+            yield _join(base, match)
+
+    def _add_group(self, key: str, names: Iterable[str]) -> None:
+        @functools.cache
+        def expand() -> Group:
+            hidden: set[str] = set()
+            allowed = (name for name in names if self._may_send(name, hidden))
+            files = (file for name in allowed for file in self._files_in(name, hidden))
+            return Group(list(islice(files, self._most_files + 1)), hidden)
+
+        self.found.groups.setdefault(key, expand)
 
     def _note(self, name: str) -> None:
         """Add a path that a string names."""
         path = self._folder / name
         is_folder = os.path.isdir(path)
-        if not self._may_send(name):
+        if not self._may_send(name, self.found.hidden):
             # The user may have asked for one of its files, as in Path(".config") / "run.yaml".
             if is_folder and posixpath.basename(name) not in CLUTTER and name not in self._bases:
                 self._bases.append(name)
             return
         if is_folder:
             holds_the_project = self._folder.is_relative_to(path.resolve())
-            if name not in self.found.groups and not holds_the_project:
-                self.found.groups[name] = list(islice(self._files_in(name), self._most_files + 1))
+            if not holds_the_project:
+                self._add_group(name, [name])
             self._add_folder(name)
             return
         if os.path.isfile(path):
@@ -218,15 +260,15 @@ class PathSearch:
         if name not in self._bases:
             self._bases.append(name)
 
-    def _may_send(self, name: str) -> bool:
-        """Return whether a path may leave this machine. If not, remember to tell the user."""
+    def _may_send(self, name: str, hidden: set[str]) -> bool:
+        """Return whether a path may leave this machine. If not, add it to `hidden`, to tell the user."""
         if not self._hidden.withholds(name):
             return True
         if os.path.exists(self._folder / name) and posixpath.basename(name) not in CLUTTER:
-            self.found.hidden.add(name)
+            hidden.add(name)
         return False
 
-    def _files_in(self, name: str) -> Iterator[str]:
+    def _files_in(self, name: str, hidden: set[str]) -> Iterator[str]:
         """Yield a file, or the files in a directory. Notebooks are left out, since each save changes them."""
         if os.path.isfile(f"{self._folder}/{name}"):
             if not name.endswith(".ipynb"):
@@ -240,9 +282,9 @@ class PathSearch:
             if is_hidden(entry) or self._hidden.excludes(inner):
                 is_sent = not self._hidden.withholds(inner)  # nobody has named it, so nobody is told
             else:
-                is_sent = not os.path.islink(f"{path}/{entry}") or self._may_send(inner)
+                is_sent = not os.path.islink(f"{path}/{entry}") or self._may_send(inner, hidden)
             if is_sent:
-                yield from self._files_in(inner)
+                yield from self._files_in(inner, hidden)
 
 
 def _join(base: str, name: str) -> str:

@@ -17,6 +17,16 @@ _CREDENTIAL: Final = re.compile(
     """,
     re.IGNORECASE | re.VERBOSE,
 )
+_CERTAIN_CREDENTIAL: Final = re.compile(
+    r"""
+    (^|/) (secrets?|credentials?) / | client_secret | adminsdk
+    | ( secrets? | credentials? | passw(or)?ds? | api.?keys? | service.?account
+      | (^|/|access.|api.|auth.|hf.) token ) (\.(json|ya?ml|toml|ini|cfg|txt))? $
+    | (^|/) (kaggle\.json|kubeconfig|id_(rsa|dsa|ecdsa|ed25519)) $
+    | \. (key|pem|p12|pfx|ppk|jks|kdbx|ovpn|env|tfstate|tfvars) $
+    """,
+    re.IGNORECASE | re.VERBOSE,
+)
 _PERSONAL: Final = ("Desktop", "Documents", "Downloads", "Dropbox", "OneDrive")
 _SHARED: Final = ("/tmp", "/private/tmp", "/content/drive/MyDrive")  # noqa: S108 - they are only compared
 
@@ -24,6 +34,11 @@ _SHARED: Final = ("/tmp", "/private/tmp", "/content/drive/MyDrive")  # noqa: S10
 def may_be_credential(name: str) -> bool:
     """Return whether the relative path of a file suggests that it has a password, a token or a key."""
     return _CREDENTIAL.search(name) is not None
+
+
+def is_credential(name: str) -> bool:
+    """Return whether a path has a name that data rarely has: ``hf_token.txt``, but not ``token_ids.npy``."""
+    return _CERTAIN_CREDENTIAL.search(name) is not None
 
 
 def is_project(folder: Path) -> bool:

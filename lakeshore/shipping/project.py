@@ -25,6 +25,8 @@ _MOST_ENTRIES: Final = 2000
 _FILE_BYTES: Final = 8 * 1024 * 1024
 _TOTAL_BYTES: Final = 32 * 1024 * 1024
 """The limits for the files that are sent although the job does not name them."""
+_MOST_SINGLE: Final = 2
+"""A job that has lacked more files of one kind is going through all of them."""
 _OF_TOOLS: Final = frozenset({"node_modules", *CLUTTER})
 _IN_ENVIRONMENTS: Final = ("pyvenv.cfg", "conda-meta")
 
@@ -41,11 +43,14 @@ class Wanted:
         The directories to list in full.
     uploads : set of str
         The files to upload even if the host seems to have them.
+    can_ask : bool
+        Whether a job that lacks a file is expected to run again without the user.
     """
 
     paths: set[str] = field(default_factory=set)
     folders: set[str] = field(default_factory=set)
     uploads: set[str] = field(default_factory=set)
+    can_ask: bool = True
 
     def add(self, missing: Iterable[str]) -> bool:
         """Add the paths that a job has lacked. Return whether the next job gets more than that one."""
@@ -65,17 +70,19 @@ class Wanted:
         return is_listed or folder in self.paths or sum(name.startswith(inside) for name in self.paths) > 1
 
     def _with_others(self, name: str) -> list[str]:
-        """Return a path or pattern for the files like this one, if the job has lacked one of them before."""
+        """Return a pattern for the files like this one, if the jobs have lacked several of them before."""
         extension = posixpath.splitext(name)[1]
         folder = posixpath.dirname(name)
-        others = (other for other in self.paths - {name} if posixpath.splitext(other)[1] == extension)
+        others = (other for other in self.uploads - {name} if posixpath.splitext(other)[1] == extension)
         alike = list(map(posixpath.dirname, others))
-        common = max((posixpath.commonpath([folder, other]) for other in alike), key=len, default="")
+        if len(alike) < _MOST_SINGLE:
+            return []
+        common = sorted((posixpath.commonpath([folder, other]) for other in alike), key=len)[-_MOST_SINGLE]
         if common.strip("./"):
             listed = (each for each in self.folders if f"{common}/".startswith(f"{each}/"))
-            return [min(listed, key=len, default=common)]
-        if extension and folder in alike:
-            return [posixpath.join(folder, f"*{extension}")]
+            return [f"{min(listed, key=len, default=common)}/**/*{extension}"]
+        if extension and not folder and alike.count(folder) >= _MOST_SINGLE:
+            return [f"*{extension}"]
         return []
 
 
@@ -119,6 +126,17 @@ class Rest:
             name = waiting.popleft()
             if name not in self.folders:
                 waiting += self._list(name)
+
+    def add_name(self, name: str) -> None:
+        """Add one file, or one directory without its entries."""
+        path = self._folder / name
+        with contextlib.suppress(OSError):  # it has just been removed
+            found = path.stat()
+            if path.is_file() and not self._is_sent(name):
+                self.files[name] = ListedFile(found.st_size, found.st_mtime)
+            elif path.is_dir() and name not in self.folders:
+                self.folders.add(name)
+                self.unlisted.append(name)
 
     def _list(self, name: str) -> list[str]:
         """Add the entries of one directory, and return the directories among them."""

@@ -1,26 +1,25 @@
 """Collect the modules and files that a job needs on another machine, within the limits of a job.
 
-`lakeshore.shipping.mentions` finds the job's strings and modules, and `lakeshore.shipping.named_paths` the
-paths that the strings name. `lakeshore.shipping.project` lists the other files. The result is a `Manifest`,
+`lakeshore.shipping.mentions` finds the job's strings and modules, and `lakeshore.shipping.file_choice` the
+paths that the user wrote. `lakeshore.shipping.project` lists the other files. The result is a `Manifest`,
 from which `lakeshore.shipping.workspace` provides them on the worker.
 """
 
 from __future__ import annotations
 
-import contextlib
 import copy
 import os
 import posixpath
 import time
-from collections.abc import Iterable
-from pathlib import Path, PurePath
+from collections.abc import Iterable, Sequence
+from itertools import filterfalse
+from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple, NotRequired, Self, TypedDict
 
 from lakeshore.planes.content.progress import Bar
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.ssh.plane import SshDispatch
-from lakeshore.shipping import configurations
-from lakeshore.shipping.absolute_paths import AbsolutePaths
+from lakeshore.shipping.file_choice import Choice, FileChooser, relative_to
 from lakeshore.shipping.file_versions import LocalFile, read_file
 from lakeshore.shipping.hidden import INCLUDE_FILE, HiddenFiles, is_hidden
 from lakeshore.shipping.manifest import (
@@ -39,8 +38,9 @@ from lakeshore.shipping.manifest import (
 )
 from lakeshore.shipping.mentions import Mentions
 from lakeshore.shipping.module_sources import visible_loaded_modules
-from lakeshore.shipping.named_paths import NamedPaths, PathSearch
-from lakeshore.shipping.private_files import is_project, may_be_credential, without_private
+from lakeshore.shipping.named_paths import PathSearch
+from lakeshore.shipping.outside_files import Boundary, announce
+from lakeshore.shipping.private_files import is_project, without_private
 from lakeshore.shipping.project import Rest, Wanted
 from lakeshore.shipping.returned import Returned
 from lakeshore.shipping.upload import LABEL, Upload
@@ -49,6 +49,7 @@ from lakeshore.wire.content import Split, name_of, size_of
 from lakeshore.wire.large import Source
 
 ABSOLUTE: Final = "it is outside the project"
+_CREDENTIAL: Final = "it is named like a credential, and the job's code does not have its own path"
 _INLINE_BYTES: Final = 64 * 1024
 """If the files below this size have no more than this in total, they are stored inside the manifest."""
 _BUSY_SECONDS: Final = 600.0
@@ -91,6 +92,8 @@ class Shipment:
         The plane of the host, which tells what is already there.
     wanted : Wanted, optional
         What earlier jobs of the same code have lacked.
+    history : sequence of str, optional
+        The cells that the notebook has run, if the job would run again with a file that it lacks.
     most_bytes : int, optional
         The limit for the total size of the files, if they are carried to a worker that is on no host.
     """
@@ -104,10 +107,12 @@ class Shipment:
         kind: Literal["cell", "function", "notebook"] = "cell",
         plane: Plane | None = None,
         wanted: Wanted | None = None,
+        history: Sequence[str] | None = None,
         most_bytes: int | None = None,
     ) -> None:
         self._folder = folder
         self._is_notebook = kind == "notebook"
+        self._is_call = kind == "function"
         self._host = plane if isinstance(plane, SshDispatch) else None
         self._is_in_place = self._host is not None and self._host.runs_in(folder)
         self._is_uploaded = most_bytes is None and not self._is_in_place
@@ -116,11 +121,13 @@ class Shipment:
         if self._is_uploaded:
             self._limits = _Limits(MOST_FILES, MOST_BYTES, MOST_BYTES)
         self._wanted = wanted or Wanted()
-        self._guesses: set[str] = set()  # the wanted paths that the job does not name itself
         self._total_bytes = 0
         self._at = time.time()
         self._hidden = HiddenFiles(folder, excludes_any=self._is_uploaded)
-        self._search = PathSearch(folder, self._hidden, self._limits.n_files)
+        search = PathSearch(folder, self._hidden, self._limits.n_files)
+        self._chooser = FileChooser(
+            folder, self._hidden, search, self._wanted, history, self._is_notebook, self._is_uploaded
+        )
         self._earlier = Manifest()  # what the job gets from the shipment that this one continues
         mentions = Mentions(folder, is_separate=self._is_notebook)
         mentions.add_values(values)
@@ -142,7 +149,7 @@ class Shipment:
         if not mentions.texts and not mentions.modules:
             return None
         more = copy.copy(self)
-        more._search = self._search.continued()
+        more._chooser = self._chooser.continued()
         more._earlier = self.manifest
         more._collect(mentions, has_project=False)
         if more.manifest.is_empty:
@@ -154,7 +161,8 @@ class Shipment:
         self._sizes: dict[str, int] = {}
         self._files: dict[str, LocalFile] = {}
         self._upload: Upload | None = None
-        named = self._find(mentions)
+        named = self._chooser.choose(mentions)
+        self.manifest.root = named.root
         for name in sorted(named.files, key=lambda name: (self._size(name), name)):
             if not self._take([name], self._limits):
                 self._leave(name, self.too_large)
@@ -164,15 +172,18 @@ class Shipment:
                 self._leave(name, f"it is excluded in {INCLUDE_FILE}")
             elif not self._has_file_in(name):
                 self._leave(name, HIDDEN)
+        for name in sorted(named.credentials):
+            if not self._has(name):
+                self._leave(name, _CREDENTIAL)
         for name in sorted(named.absolute):
             self._leave(name, ABSOLUTE)
         for name, module in sorted(modules_in(mentions.modules).items()):
             if name not in self._earlier.modules:
-                file = module.file and self._relative(module.file)
+                file = module.file and relative_to(self._folder, module.file)
                 self.manifest.modules[name] = SentModule(file, module.source)
         self.manifest.folders = sorted(named.folders)
         if self._is_uploaded:
-            self._take_rest(complete & named.groups.keys(), has_project=has_project)
+            self._take_rest(named, complete & named.groups.keys(), has_project=has_project)
         if not has_project:
             self.manifest.partial = [
                 name for name in sorted(named.folders - complete) if self._is_partial(name, named)
@@ -191,68 +202,6 @@ class Shipment:
             f"{each}{size(limits.total_bytes)} in total"
         )
 
-    def _find(self, mentions: Mentions) -> NamedPaths:
-        """Return the named paths, including those in the scripts and configuration files that are named."""
-        absolute = AbsolutePaths(self._folder)
-        examined: set[str] = set()
-        self._guesses = self._wanted.paths - mentions.texts
-        mentions.texts |= self._guesses
-        while True:
-            texts = mentions.texts | _variables_named(mentions.texts)
-            if self._is_uploaded:
-                texts = set(map(absolute.made_relative, texts))
-                self.manifest.root = absolute.root
-            self._search.add(texts, self._bases(mentions))
-            new = self._with_paths(self._search.found) - examined
-            if not new:
-                return self._search.found
-            examined |= new
-            for name in sorted(new):
-                self._examine(name, mentions)
-
-    def _with_paths(self, named: NamedPaths) -> set[str]:
-        """Return the named files that may name others."""
-        names = {
-            name for name in named.files if name.endswith(".py") or configurations.is_configuration(name)
-        }
-        if len(named.files) <= configurations.MOST_EXAMINED:
-            names |= named.files
-        for group in named.groups.values():
-            if len(group) <= configurations.MOST_EXAMINED:
-                names.update(filter(configurations.is_configuration, group))
-            if self._is_notebook and len(group) <= MODEST_FILES:  # as after sys.path.append("src")
-                names.update(name for name in group if name.endswith(".py"))
-        return names
-
-    def _examine(self, name: str, mentions: Mentions) -> None:
-        path = self._folder / name
-        if not name.endswith(".py"):
-            if self._is_uploaded:
-                mentions.texts |= configurations.paths_in(path)
-            return
-        before = set(mentions.modules)
-        with contextlib.suppress(OSError):  # it is reported when the file is read
-            mentions.add_source(path.read_bytes())
-        if self._is_uploaded and not self._is_notebook:
-            # A script imports from its own directory first, where the host may have another version.
-            imported = modules_in(mentions.modules)
-            files = (imported[each].file for each in imported.keys() - before)
-            mentions.texts.update(self._relative(file) for file in files if file is not None)
-
-    def _bases(self, mentions: Mentions) -> set[str]:
-        """Return the directories that modules may start from, as in ``Path(__file__).parent / "a.txt"``."""
-        bases: set[str] = set()
-        for name, module in modules_in(mentions.modules).items():
-            if module.file is not None and b"__file__" in module.source:
-                up_to_import_root = Path(module.file).absolute().parents[: name.count(".") + 2]
-                bases.update(map(self._relative, up_to_import_root))
-        return {base for base in bases if not self._hidden.withholds(base)}
-
-    def _relative(self, path: str | Path) -> str:
-        with contextlib.suppress(ValueError):  # on Windows, it may be on another drive
-            path = os.path.relpath(path, self._folder)
-        return PurePath(path).as_posix()
-
     def _size(self, name: str) -> int:
         try:
             return os.path.getsize(f"{self._folder}/{name}")  # noqa: PTH202 - strings are faster
@@ -265,13 +214,11 @@ class Shipment:
     def _has_file_in(self, folder: str) -> bool:
         return any(name.startswith(f"{folder}/") for name in self._sizes)
 
-    def _take_groups(self, named: NamedPaths) -> set[str]:
+    def _take_groups(self, named: Choice) -> set[str]:
         """Add the directories and patterns that fit, smallest first. Return the directories they cover."""
         complete: set[str] = set()
         for group in sorted(named.groups, key=lambda group: (len(named.groups[group]), group)):
             names = named.groups[group]
-            if group in self._guesses:
-                names = [name for name in names if not may_be_credential(name)]
             is_folder = group in named.folders
             # In Path("data") / "a.csv", the directory is only named on the way to the file.
             is_on_the_way = (
@@ -299,20 +246,24 @@ class Shipment:
         self._total_bytes += n_bytes
         return True
 
-    def _take_rest(self, complete: set[str], *, has_project: bool) -> None:
+    def _take_rest(self, named: Choice, complete: set[str], *, has_project: bool) -> None:
         """Add the data of the user's packages and, with `has_project`, the rest of the project."""
         manifest = self.manifest
         files = {module.file for module in manifest.modules.values() if module.file is not None}
         packages = {posixpath.dirname(file) or "." for file in files if file.endswith("__init__.py")}
         rest = Rest(self._folder, self._hidden, self._has, self._wanted.folders | complete)
         rest.add(sorted(packages))
-        of_packages = set(rest.files)
-        if has_project:
-            rest.add([".", *(name for name in manifest.folders if not name.startswith(".."))])
-            candidates = rest.files.keys() if is_project(self._folder) else of_packages
-        else:  # calls come by the thousand, and each places its files
+        if not has_project:  # calls come by the thousand, and each places its files
             rest.files = {name: file for name, file in rest.files.items() if not name.endswith(".py")}
-            candidates = rest.files.keys()
+        candidates = set(rest.files)
+        near = [".", *manifest.folders] if has_project else sorted(named.in_data & named.folders)
+        rest.add(name for name in near if not name.startswith(".."))
+        rest.add(sorted(self._wanted.folders))
+        # The job must not miss any of these unnoticed, but nothing more than its name is sent.
+        for name in sorted(named.in_data | named.credentials):
+            rest.add_name(name)
+        if is_project(self._folder):
+            candidates.update(filterfalse(Boundary(self._folder).is_outside, rest.files))
         manifest.unnamed = rest.small_files(without_private(self._folder, list(candidates)))
         self._sizes |= {name: rest.files.pop(name).size_bytes for name in manifest.unnamed}
         manifest.listed = rest.files
@@ -362,9 +313,9 @@ class Shipment:
             size_bytes = path.stat().st_size
         self.manifest.left[name.encode(errors="replace").decode()] = LeftFile(reason, size_bytes)
 
-    def _is_partial(self, folder: str, named: NamedPaths) -> bool:
+    def _is_partial(self, folder: str, named: Choice) -> bool:
         """Return whether a directory has data that is not sent."""
-        for entry in self._search.listings.entries(folder):
+        for entry in self._chooser.search.listings.entries(folder):
             name = posixpath.normpath(f"{folder}/{entry}")
             is_data = not is_hidden(entry) and not name.endswith((".py", ".ipynb"))
             if is_data and not self._has(name) and name not in named.folders:
@@ -377,7 +328,12 @@ class Shipment:
             manifest = self.manifest
             if self._is_in_place:  # the job uses the files where they are
                 manifest = Manifest(modules=manifest.modules)
-            self._upload = Upload(manifest, self._files, self._on_host(manifest))
+            on_host = self._on_host(manifest)
+            self._upload = Upload(manifest, self._files, on_host)
+            if self._is_uploaded:
+                contents = {name: each for name, each in self._contents().items() if name not in on_host}
+                host = "the host" if self._host is None else self._host.host
+                announce(self._folder, contents, host, is_call=self._is_call)
         if split is not None:
             split.parts |= self._upload.parts
         return self._upload.option
@@ -399,6 +355,14 @@ class Shipment:
         file = self._files[name]
         return b"".join(map(file.piece, range(len(file.pieces))))
 
+    def _contents(self) -> dict[str, str]:
+        """Return the content name of each file and module by its relative path."""
+        contents = {name: file.content for name, file in self.manifest.files.items()}
+        for module in self.manifest.modules.values():
+            if module.file is not None:
+                contents[module.file] = name_of(Source.of(module.source))
+        return contents
+
     def identity(self) -> SentFiles:
         """Return what tells whether a later shipment has the same files and modules."""
         manifest = self.manifest
@@ -412,11 +376,5 @@ class Shipment:
         return SentFiles(at=self._at, files=files, unnamed=unnamed)
 
 
-def _has_named_part(folder: str, named: NamedPaths) -> bool:
+def _has_named_part(folder: str, named: Choice) -> bool:
     return any(name.startswith(f"{folder}/") for name in (*named.files, *named.groups))
-
-
-def _variables_named(texts: set[str]) -> set[str]:
-    """Return the values of the environment variables that strings name, if they may be relative paths."""
-    values = (os.environ[name] for name in texts.intersection(os.environ))
-    return {value for value in values if value.isprintable() and not value.startswith("/")}

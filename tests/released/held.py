@@ -20,8 +20,8 @@ from cells import last_line
 NOTEBOOKS = {
     "held": [
         "%lakeshore load changed",
-        "print(float(w.sum()), model['w'] is w, model['head'].tolist(), float(df.b.sum()), "
-        "len(rows), rows[5])",
+        "print(float(w.sum()), model['w'] is w, model['head'].tolist(), float(df.b.sum()), end=' ')",
+        "print(len(rows), rows[5])",
     ],
     "sweep": [
         "%lakeshore load swept",

@@ -107,12 +107,15 @@ class Run:
         self._session.jobs.note_finished(cell.key, row)
         self._session.unloaded.forget(id)
         environment.discard(id)
-        if self._session.wanted[cell.key.tag].add(stored.missing):
+        wanted = self._session.wanted[cell.key.tag]
+        lacked = resend.lacked_paths(row, stored, inputs)
+        if wanted.add(lacked):
             if resend.is_repeatable(row, stored, inputs):
-                status.notes = [f"the job needs {some(stored.missing)}, so the cell runs again"]
+                status.notes = [f"the job needs {some(lacked)}, so the cell runs again"]
                 status.show(row, last=True)
                 return Run(self._shell, self._options, self._plane).run(header, body, number)
-            self.notes.append(f"if you run the cell again, it gets {some(stored.missing)}")
+            wanted.can_ask = False
+            self.notes.append(f"if you run the cell again, it gets {some(lacked)}")
         try:
             applied = self._take(row, stored, inputs, earlier)
         finally:
@@ -152,6 +155,8 @@ class Run:
             cell_tag(code.tree, is_quiet=code.is_quiet, placement=host.placement()), _cell_id(shell)
         )
         wanted = self._session.wanted.setdefault(key.tag, Wanted())
+        if options.background or options.grid or not loads:
+            wanted.can_ask = False
         last_job = self._session.unloaded.last_job_of(key)
         if last_job is not None and host.placement() is not None:  # nobody has followed it to its end
             wanted.add(background.lacked_files(plane, last_job))

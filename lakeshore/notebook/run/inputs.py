@@ -15,6 +15,7 @@ from pathlib import Path, PurePath
 from types import ModuleType
 from typing import Any, Final, NamedTuple
 
+from lakeshore.analysis.bytecode import string_constants
 from lakeshore.analysis.modules import namespace_of
 from lakeshore.analysis.parsing import compile_tree, parse_source
 from lakeshore.cells import environment
@@ -210,12 +211,19 @@ def collect(
 
     values = [namespace[name] for name in names]
     texts += [str(value) for value in values if issubclass(type(value), (str, PurePath))]
-    mentioned = [*texts, *collector.codes, *values, *collector.held_modules()]
+    # The code itself shows how it uses its strings. Open files and the code that stays with a worker remain.
+    without_code = collector.texts.difference(*map(string_constants, collector.codes))
+    mentioned = [*without_code, *collector.codes, *values, *collector.held_modules()]
     python = [code.text, *code.inner]
     shipment = None
     modules = own.sources({*collector.modules, *own.rewritten})
     if options.is_hosted:
-        shipment = Shipment(Path.cwd(), mentioned, python, plane=departure.link.plane, wanted=options.wanted)
+        can_ask = options.wanted is not None and options.wanted.can_ask and not departure.groups
+        history = shell.history_manager.input_hist_raw if can_ask else None
+        plane = departure.link.plane
+        shipment = Shipment(
+            Path.cwd(), mentioned, python, plane=plane, wanted=options.wanted, history=history
+        )
         identity["shipment"] = shipment.identity()
         own.ship(shipment, identity)
         modules = {}

@@ -92,7 +92,7 @@ class Guesses:
         search = PathSearch(folder, HiddenFiles(folder))
         search.add({text for text in self.texts if text.isprintable()})
         found = search.found
-        for file in found.files.union(found.absolute, *found.groups.values()) - self._files:
+        for file in found.files.union(found.absolute, *found.files_by_group().values()) - self._files:
             self._files.add(file)
             if file.endswith(".sql"):
                 with contextlib.suppress(OSError), Path(file).open(errors="replace") as opened:

@@ -135,7 +135,7 @@ def submit(
         plan = replace(plan, hints=(*plan.hints, *filter(None, more_hints)))
         _record_origin(shell, calls, number, text)
         if host_of(plane).placement() is not None:
-            used = (part for call in calls for part in (call.fn, call.args, call.kwargs))
+            used = (part for call in calls for part in (call.fn, *call.args, *call.kwargs.values()))
             shipment = Shipment(Path.cwd(), [plan.code, *used], plane=plane)
             for call in calls:
                 call.cfg["files"] = shipment

@@ -13,11 +13,13 @@ import warnings
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import IO, Any, Final
+from typing import IO, Any, Final, cast
 from urllib.parse import urlencode, urlsplit
 
 from lakeshore.errors import DispatchError, NotSupported, PlaneUnavailable
 from lakeshore.locks import Lock
+from lakeshore.planes.contract import Plane
+from lakeshore.planes.hosted import host_of
 from lakeshore.planes.http.client import HttpClient, RetryableError
 from lakeshore.planes.http.connection import ConnectionFailure, HttpxStream, Response, media_type, run
 from lakeshore.planes.protocol import (
@@ -108,6 +110,8 @@ class FileTransfers:
         repository = Repository.find(folder)
         if repository is None:
             return None
+        if host_of(cast(Plane, self)).placement() is not None:
+            repository.apply_exclusions(Path.cwd())
         if self._pushed.pid != os.getpid():  # a lock may have been held during the fork
             self._pushed = _PushedTrees()
         pushed_trees = self._pushed

@@ -63,6 +63,22 @@ class Repository:
 
     def __init__(self, top: Path) -> None:
         self.top = top
+        self._excluding: list[Path] = []
+
+    def apply_exclusions(self, folder: Path) -> None:
+        """Leave out what `INCLUDE_FILE` excludes, at the top or in the directory that a job is from."""
+        self._excluding = sorted({self.top, folder})
+
+    def excluded_among(self, names: list[bytes]) -> set[bytes]:
+        """Return those of the work tree's paths that are excluded."""
+        excluded: set[bytes] = set()
+        for folder in self._excluding:
+            if os.path.lexists(folder / INCLUDE_FILE):
+                hidden = HiddenFiles(folder, excludes_any=True)
+                for name in names:
+                    if hidden.excludes(os.path.relpath(self.top / os.fsdecode(name), folder)):
+                        excluded.add(name)
+        return excluded
 
     @classmethod
     def find(cls, folder: Path) -> Repository | None:
@@ -94,6 +110,7 @@ class Repository:
         files = _run(self.top, ["ls-files", "-z", "-v", "-c", "-o", "-m", "--exclude-standard"], {}).stdout
         changed = {row[2:] for row in _split(files) if not row.startswith(b"H ")}
         changed.add(INCLUDE_FILE.encode())  # it counts even if git ignores it
+        changed.update(os.fsencode(folder / INCLUDE_FILE) for folder in self._excluding)
         staged = _run(self.top, ["diff-index", "--cached", "-z", "HEAD"], {}, check=False).stdout
         return head, staged, tuple((name, _stamp(self.top, name)) for name in sorted(changed))
 
@@ -114,7 +131,9 @@ class _StagedTree:
     files were omitted and why.
     """
 
-    def __init__(self, top: Path, scratch: Path) -> None:
+    def __init__(self, repository: Repository, scratch: Path) -> None:
+        top = repository.top
+        self._repository = repository
         self._top = top
         self._env: dict[str, str] = {}
         self.notes: list[str] = []
@@ -185,7 +204,10 @@ class _StagedTree:
         self._note(nested, "a nested repository that is not a submodule")
         new = self._without_hidden([name for name in new if not name.endswith(b"/")])
         modified = _split(self._git("ls-files", "-z", "-m").stdout)
-        names = list(dict.fromkeys((*new, *modified)))
+        excluded = self._repository.excluded_among([*new, *(row[2:] for row in indexed)])
+        if excluded:
+            self._git("update-index", "-z", "--force-remove", "--stdin", input=b"\0".join([*excluded, b""]))
+        names = [name for name in dict.fromkeys((*new, *modified)) if name not in excluded]
         stamps = [(os.fsdecode(name), _stamp(self._top, name)) for name in names]
         _check_size([(name, stamp[2] if stamp else 0) for name, stamp in stamps])
         if names:
@@ -335,7 +357,7 @@ def shipped(repository: Repository) -> Iterator[PackedTree]:
         tempfile.TemporaryDirectory(prefix="lakeshore-git-", ignore_cleanup_errors=True) as scratch,
         tempfile.TemporaryFile(prefix="lakeshore-code-") as archive,
     ):
-        tree = _StagedTree(repository.top, Path(scratch))
+        tree = _StagedTree(repository, Path(scratch))
         files: list[_File] = []
         faults: list[str] = []
         names = Names()

@@ -94,7 +94,7 @@ def test_a_job_that_goes_through_a_large_directory_gets_it_after_few_attempts(fo
     names = {f"set/{kind}/{n}.png" for kind in "abcdef" for n in range(4)}
     write(folder, dict.fromkeys(names, "pixels"))
     wanted = Wanted()
-    for _ in range(4):
+    for _ in range(5):
         said = []
         with contextlib.suppress(TransportError), job(wanted=wanted, said=said):
             found = {str(path) for path in sorted(Path("set").rglob("*.png")) if path.read_text()}

@@ -1,0 +1,115 @@
+"""Sorts the string literals of compiled code by how the code uses them, to tell paths from other words."""
+
+from __future__ import annotations
+
+import dis
+import functools
+import sys
+from dataclasses import dataclass, field
+from types import CodeType
+from typing import Final
+
+from lakeshore.analysis.bytecode import all_codes, string_literals
+
+_JOINS: Final = frozenset({"join", "joinpath", "Path", "PurePath"})
+_LOOKUPS: Final = ("_SUBSCR", "COMPARE_OP", "CONTAINS_OP")
+_SEQUENCES: Final = ("BUILD_LIST", "BUILD_SET")
+_NULL_FOLLOWS_FUNCTION: Final = sys.version_info >= (3, 13)
+
+
+@dataclass(slots=True)
+class Literals:
+    """The literals of some code. A string that is used in several ways is in several sets.
+
+    Attributes
+    ----------
+    values : set of str
+        The strings that are assigned, returned or passed on. A key, as in ``row["name"]``, is none, and
+        neither is a string that is only compared, or a parent directory that is added to `sys.path`.
+    appended : set of str
+        Those of them that continue something, as in ``root / "data"`` or ``os.path.join(root, "data")``.
+    lists : list
+        The strings of each list, tuple or set.
+    """
+
+    values: set[str] = field(default_factory=set)
+    appended: set[str] = field(default_factory=set)
+    lists: list[list[str]] = field(default_factory=list)
+
+
+@functools.lru_cache(maxsize=2048)
+def literals_of(code: CodeType) -> Literals:
+    """Return the literals of code and of the code within it. The result is shared, so do not change it."""
+    found = Literals()
+    of_user = string_literals(code)
+    for each in all_codes(code):
+        steps = [step for step in dis.get_instructions(each) if step.opname != "EXTENDED_ARG"]
+        _sort(steps, of_user, found)
+    return found
+
+
+def _sort(steps: list[dis.Instruction], of_user: frozenset[str], found: Literals) -> None:
+    joined: set[int] = set()
+    imported_from: set[int] = set()
+    listed: set[int] = set()
+    for index, step in enumerate(steps):
+        name = _name_loaded(step)
+        if name in _JOINS:
+            arguments = _arguments(steps, index)
+            joined.update(arguments if name == "joinpath" else arguments[1:])
+        elif name in ("append", "insert") and _name_loaded(steps[index - 1]) == "path":
+            imported_from.update(_arguments(steps, index))
+        elif step.opname in _SEQUENCES:  # a list of one or two items is not stored as one constant
+            items = range(index - step.argval, index)
+            if all(steps[item].opname == "LOAD_CONST" for item in items):
+                listed.update(items)
+                _add_list(tuple(steps[item].argval for item in items), of_user, found)
+
+    for index, step in enumerate(steps[:-1]):
+        consumer = steps[index + 1]
+        if step.opname != "LOAD_CONST" or index in listed or _is_lookup(consumer):
+            continue
+        if isinstance(step.argval, (tuple, frozenset)):
+            _add_list(tuple(step.argval), of_user, found)
+        elif step.argval in of_user and (index not in imported_from or step.argval.strip("./")):
+            found.values.add(step.argval)
+            if index in joined or _operator(consumer) in ("/", "+", "/=", "+="):
+                found.appended.add(step.argval)
+    found.values.update(of_user.intersection(step.argval for step in steps if step.opname == "RETURN_CONST"))
+
+
+def _add_list(items: tuple[object, ...], of_user: frozenset[str], found: Literals) -> None:
+    texts = [item for item in items if isinstance(item, str) and item in of_user]
+    if texts:
+        found.lists.append(texts)
+    for item in items:
+        if isinstance(item, tuple):
+            _add_list(item, of_user, found)
+
+
+def _name_loaded(step: dis.Instruction) -> object:
+    is_name = step.opname.startswith("LOAD_") and step.opname != "LOAD_CONST"
+    return step.argval if is_name else None
+
+
+def _operator(step: dis.Instruction) -> str | None:
+    return step.argrepr if step.opname == "BINARY_OP" else None
+
+
+def _is_lookup(step: dis.Instruction) -> bool:
+    return step.opname.endswith(_LOOKUPS) or _operator(step) == "[]"  # the latter since Python 3.14
+
+
+def _arguments(steps: list[dis.Instruction], function: int) -> list[int]:
+    """Return the indexes of the instructions between the one that loads a function and its call."""
+    indexes: list[int] = []
+    depth = 0
+    for index in range(function + 1, len(steps)):
+        step = steps[index]
+        if step.opname == "PUSH_NULL" and not indexes and _NULL_FOLLOWS_FUNCTION:
+            continue
+        depth += dis.stack_effect(step.opcode, step.arg, jump=False)
+        if depth <= 0:
+            break
+        indexes.append(index)
+    return indexes

@@ -1,0 +1,199 @@
+"""Find the files that a job's strings may mean, and separate those that the user asked for from the rest."""
+
+from __future__ import annotations
+
+import contextlib
+import copy
+import functools
+import json
+import os
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from pathlib import Path, PurePath
+from typing import Final, Self
+
+from lakeshore.shipping import configurations
+from lakeshore.shipping.absolute_paths import AbsolutePaths
+from lakeshore.shipping.hidden import HiddenFiles
+from lakeshore.shipping.manifest import MODEST_FILES, modules_in
+from lakeshore.shipping.mentions import Mentions
+from lakeshore.shipping.named_paths import PathSearch
+from lakeshore.shipping.private_files import is_credential, may_be_credential
+from lakeshore.shipping.project import Wanted
+from lakeshore.shipping.written_paths import Strings, WrittenPaths, looks_like_path
+
+_GOES_UP: Final = re.compile(rb"""parent\b.*\.parent|parents\[|dirname\(.*dirname\(|pardir|["'/]\.\.["'/]""")
+"""Source that leaves the directory of its ``__file__``."""
+
+
+@dataclass(slots=True)
+class Choice:
+    """What a job's strings amount to. All but `absolute` are relative paths.
+
+    Attributes
+    ----------
+    files : set of str
+        The files that the user wrote, or that an earlier job has opened.
+    groups : dict
+        The files of each such directory or pattern. A list is cut off after more than the search's limit.
+    hidden, credentials : set of str
+        Such paths that must stay on this machine.
+    in_data : set of str
+        The files and directories whose names only occur in data.
+    folders, absolute : set of str
+        See `NamedPaths`.
+    root : str
+        See `AbsolutePaths`.
+    """
+
+    files: set[str] = field(default_factory=set)
+    groups: dict[str, list[str]] = field(default_factory=dict)
+    hidden: set[str] = field(default_factory=set)
+    credentials: set[str] = field(default_factory=set)
+    in_data: set[str] = field(default_factory=set)
+    folders: set[str] = field(default_factory=set)
+    absolute: set[str] = field(default_factory=set)
+    root: str = "."
+
+
+@dataclass(slots=True)
+class FileChooser:
+    """Chooses the files of a job. For most attributes, see the parameters of `Shipment`.
+
+    Attributes
+    ----------
+    is_uploaded : bool
+        Whether the files go to a host, where absolute paths are moved.
+    """
+
+    folder: Path
+    hidden: HiddenFiles
+    search: PathSearch
+    wanted: Wanted
+    history: Sequence[str] | None
+    is_notebook: bool
+    is_uploaded: bool
+    _earlier: Strings = field(default_factory=Strings)
+    _bases: frozenset[str] = frozenset()
+
+    def continued(self) -> Self:
+        """Return an independent chooser, whose choice has only what further strings add to this one's."""
+        chooser = copy.copy(self)
+        chooser.search = self.search.continued()
+        return chooser
+
+    def choose(self, mentions: Mentions) -> Choice:
+        """Return the job's files, including those in the scripts and configuration files among them."""
+        absolute = AbsolutePaths(self.folder)
+        made_relative = functools.cache(absolute.made_relative if self.is_uploaded else str)
+        examined: set[str] = set()
+        while True:
+            mentions.add_variables_named()
+            self._bases |= self._bases_of(mentions)
+            # The search enters a limited number of directories, so those of data come last.
+            for texts in (mentions.strings.paths & mentions.texts | self.wanted.paths, mentions.texts):
+                self.search.add(set(map(made_relative, texts)), self._bases)
+            strings = self._earlier | mentions.strings
+            written = WrittenPaths(
+                self.folder, strings, made_relative, self._bases, self.history, self.wanted.paths
+            )
+            choice = self._divide(written)
+            new = self._with_paths(choice) - examined
+            if not new:
+                self._earlier = strings
+                choice.root = absolute.root
+                return choice
+            examined |= new
+            for name in sorted(new):
+                self._examine(name, mentions)
+
+    def _divide(self, written: WrittenPaths) -> Choice:
+        found = self.search.found
+        choice = Choice(folders=found.folders, absolute=set(filter(looks_like_path, found.absolute)))
+        for name in found.files:
+            if name not in self.wanted.paths and not written.covers(name):
+                choice.in_data.add(name)
+            elif is_credential(name) and not written.has_file_name(name):
+                choice.credentials.add(name)
+            else:
+                choice.files.add(name)
+        choice.hidden = set(filter(written.covers, found.hidden))
+        for group, expand in found.groups.items():
+            is_written = written.covers(group)
+            if not is_written and group not in self.wanted.paths:
+                choice.in_data.update({group} & found.folders)
+                continue
+            files, hidden = expand()
+            if not is_written:
+                files = [name for name in files if not may_be_credential(name)]
+            elif not (is_credential(group) and written.is_spelled_out(group)):
+                choice.credentials.update(filter(is_credential, files))
+                files = [name for name in files if name not in choice.credentials]
+            choice.hidden |= hidden
+            if files or group in found.folders:
+                choice.groups[group] = files
+        return choice
+
+    def _with_paths(self, choice: Choice) -> set[str]:
+        """Return the chosen files that may name others."""
+        names = {
+            name for name in choice.files if name.endswith(".py") or configurations.is_configuration(name)
+        }
+        if len(choice.files) <= configurations.MOST_EXAMINED:
+            names |= choice.files
+        for group in choice.groups.values():
+            if len(group) <= configurations.MOST_EXAMINED:
+                names.update(filter(configurations.is_configuration, group))
+            if self.is_notebook and len(group) <= MODEST_FILES:  # as after sys.path.append("src")
+                names.update(name for name in group if name.endswith(".py"))
+        return names
+
+    def _examine(self, name: str, mentions: Mentions) -> None:
+        path = self.folder / name
+        if not name.endswith(".py"):
+            if self.is_uploaded:
+                _add_text_file(path, mentions)
+            return
+        before = set(mentions.modules)
+        with contextlib.suppress(OSError):  # it is reported when the file is read
+            mentions.add_source(path.read_bytes())
+        if self.is_uploaded and not self.is_notebook:
+            # A script imports from its own directory first, where the host may have another version.
+            imported = modules_in(mentions.modules)
+            files = (imported[each].file for each in imported.keys() - before)
+            mentions.add_values([relative_to(self.folder, file) for file in files if file is not None])
+
+    def _bases_of(self, mentions: Mentions) -> set[str]:
+        """Return the directories that modules may start from, as in ``Path(__file__).parent / "a.txt"``."""
+        bases: set[str] = set()
+        for name, module in modules_in(mentions.modules).items():
+            if module.file is not None and b"__file__" in module.source:
+                own, *above = Path(module.file).absolute().parents[: name.count(".") + 2]
+                if not _GOES_UP.search(module.source):
+                    above = [path for path in above if path.is_relative_to(self.folder)]
+                bases.update(relative_to(self.folder, path) for path in (own, *above))
+        return {base for base in bases if not self.hidden.withholds(base)}
+
+
+def _add_text_file(path: Path, mentions: Mentions) -> None:
+    """Add the settings of a configuration file or a script, or the paths in a list of files."""
+    text = configurations.read_small(path)
+    if path.suffix == ".json":  # it is as often data, such as a vocabulary
+        with contextlib.suppress(ValueError, RecursionError):
+            mentions.add_values([json.loads(text)])
+            return
+    if configurations.is_configuration(path.name) and path.suffix != ".json":
+        mentions.add_values(configurations.values_in(text))
+        return
+    paths = configurations.paths_among_words(text)
+    mentions.texts |= paths
+    # Such a file may be anybody's text, so it cannot ask for anything above the job's directory.
+    mentions.strings.columns.append([name for name in paths if ".." not in name and name[:1] not in "/~"])
+
+
+def relative_to(folder: Path, path: str | Path) -> str:
+    """Return a path relative to a directory, with forward slashes."""
+    with contextlib.suppress(ValueError):  # on Windows, it may be on another drive
+        path = os.path.relpath(path, folder)
+    return PurePath(path).as_posix()

@@ -1,0 +1,79 @@
+"""Tell the user about the files from outside the project, before they are uploaded."""
+
+from __future__ import annotations
+
+import functools
+import os
+import posixpath
+import sys
+from collections import Counter, defaultdict
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Final
+
+from lakeshore.text import size, some, visible
+from lakeshore.wire.content import size_of
+
+_MOST_LISTED: Final = 3
+"""More files than this in one directory are named by that directory."""
+_MOST_MESSAGES: Final = 10
+"""The limit for the messages about function calls and one directory, since calls come by the thousand."""
+
+_named: set[tuple[str, str, str]] = set()
+"""The host, path and content of each file that was named. The same content is not uploaded again."""
+_messages: Counter[tuple[str, str]] = Counter()
+
+
+class Boundary:
+    """The boundary of the directory that a job is submitted from."""
+
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder
+        self._inside = os.path.join(os.path.realpath(folder), "")  # noqa: PTH118 - adds a separator
+        self._folder_is_outside = functools.cache(self._leads_outside)
+
+    def is_outside(self, name: str) -> bool:
+        """Return whether a relative path leads out of the directory, upward or through a link."""
+        if os.path.islink(f"{self._folder}/{name}"):  # noqa: PTH114 - strings are faster
+            return self._leads_outside(name)
+        return self._folder_is_outside(posixpath.dirname(name))
+
+    def _leads_outside(self, name: str) -> bool:
+        return not f"{os.path.realpath(self._folder / name)}{os.sep}".startswith(self._inside)
+
+
+def announce(folder: Path, contents: Mapping[str, str], host: str, *, is_call: bool) -> None:
+    """Print the names and sizes of the new outside files among `contents`, which has their content names."""
+    boundary = Boundary(folder)
+    by_top = defaultdict[str, dict[str, int]](dict)
+    for name in filter(boundary.is_outside, sorted(contents)):
+        key = (host, f"{folder}/{name}", contents[name])
+        if key not in _named:
+            _named.add(key)
+            by_top[_top_of(name)][name] = size_of(contents[name])
+    for top, sizes in by_top.items():
+        text = f"sending {_described(sizes)} to {host}, from outside {folder}"
+        if is_call:
+            place = (host, f"{folder}/{top}")
+            _messages[place] += 1
+            if _messages[place] > _MOST_MESSAGES:
+                continue
+            if _messages[place] == _MOST_MESSAGES:
+                text += f". The files in {top} that further calls name are sent without a message"
+        if sys.stderr is not None:
+            sys.stderr.write(f"lakeshore: {visible(text)}\n")
+            sys.stderr.flush()
+
+
+def _top_of(name: str) -> str:
+    """Return a file's directory up to its first name, such as ``../data`` for ``../data/train/1.png``."""
+    parts = (posixpath.dirname(name) or ".").split("/")
+    return "/".join(parts[: parts.count("..") + 1])
+
+
+def _described(sizes: Mapping[str, int]) -> str:
+    if len(sizes) <= _MOST_LISTED:
+        return ", ".join(f"{name} ({size(n_bytes)})" for name, n_bytes in sizes.items())
+    common = posixpath.commonpath(list(sizes))
+    names = f"{len(sizes):,} files in {common}" if common.strip("./") else some(list(sizes))
+    return f"{names} ({size(sum(sizes.values()))})"

@@ -1,0 +1,57 @@
+"""What leaves the laptop: no file for a word in data, and every file that a cell opens."""
+
+import json
+import uuid
+
+import pytest
+
+from tests.integration.connect.test_files import SECONDS, notebook  # noqa: F401 - a fixture
+
+# ruff: noqa: F811 - as above
+
+WORDS = ["the", "cat", "..", "../", "data", "photos", "sat", "on", "secrets", "../notes.txt"]
+
+
+@pytest.fixture
+def study(notebook):
+    """A notebook whose directory is so deep that "../.." still leads to the test's own files."""
+    notebook.folder /= "research/study"
+    notebook.folder.mkdir(parents=True)
+    notebook.ok(f"%cd {notebook.folder}")
+    return notebook
+
+
+def is_on_host(lab, text):
+    return bool(lab.run(f"grep -rlsF --exclude-dir=site-packages {text} .lakeshore || true"))
+
+
+def test_words_in_data_send_no_files(study, lab):
+    private, public = uuid.uuid4().hex, uuid.uuid4().hex
+    names = ["../data/salaries.bin", "../../photos/holiday.jpg", "../patients/records.bin", "../notes.txt"]
+    study.write(dict.fromkeys([*names, "secrets/server.pem", "top.csv", "ward/patients.csv"], private))
+    study.write({".lakeshoreinclude": "!*.csv", "vocab.json": json.dumps(WORDS)})
+    study.write({"../counts.json": '{"patients": 12}', "../data/train.txt": public})
+    study.run("import json\nvocab = dict(enumerate(json.load(open('vocab.json'))))")
+    assert "runs again" not in study.run("found = [vocab[1]]")
+    output = study.run("found.append(json.load(open('../counts.json'))['patients'])")
+    assert "../counts.json (16 B)" in output
+    study.ok("%%lakeshore submit gpu -w -r size\nlen(vocab)")
+    study.ok("path = '../data/train.txt'")
+    assert "runs again" not in study.run("found.append(open(path).read())")
+    assert study.value("found + [size]") == ["cat", 12, public, len(WORDS)]
+    assert is_on_host(lab, public) and not is_on_host(lab, private)
+
+
+def test_a_cell_gets_the_outside_files_that_it_opens(study, lab):
+    private = uuid.uuid4().hex
+    study.write({"../notes.txt": "n", "../data/cat": "c", "../data/salaries.bin": private, "../odd/1": "o"})
+    study.write({"vocab.json": json.dumps(WORDS)})
+    study.ok("import json, os\nwords = json.load(open('vocab.json'))")
+    assert "../notes.txt (1 B)" in study.run("found = [os.path.exists(words[-1])]")
+    study.run("found.append(open(os.path.join(words[2], words[4], words[1])).read())")
+    study.run("found.append(sorted(os.listdir(words[3] + words[4])))")
+    study.run("found.append(open('1/ddo/..'[::-1]).read())")
+    assert study.value("found") == [True, "c", ["cat", "salaries.bin"], "o"]
+    assert not is_on_host(lab, private)
+    reply = study.kernel.run("%%lakeshore run gpu\nopen('../missing.txt')", SECONDS)
+    assert reply.ename == "FileNotFoundError"
