@@ -7,10 +7,10 @@
   const UNITS_X = 900, UNITS_Y = 400, STRIPS = 40, ROWS = 5, LEAST_DRAG = 12, FEW_POINTS = 16;
   const sheet = new CSSStyleSheet();
   sheet.replaceSync(`
-    :host{display:flex;justify-content:end;align-items:center;gap:4px;padding-bottom:3px;font-size:11px;line-height:16px;white-space:nowrap}
+    :host{display:flex;flex-wrap:wrap;justify-content:end;align-items:center;gap:4px;padding-bottom:3px;font-size:11px;line-height:16px;white-space:nowrap}
     @media print{:host{display:none}}
-    label{display:flex;align-items:center;gap:4px;margin-right:4px;opacity:.8}
-    input{appearance:none;width:64px;height:16px;margin:0;background:linear-gradient(#888,#888) 50%/100% 2px no-repeat;accent-color:#3b74d8;cursor:pointer;touch-action:none}
+    label{display:flex;flex:1 0 80px;max-width:112px;align-items:center;gap:4px;margin-right:4px;opacity:.8}
+    input{appearance:none;flex:1;width:0;height:16px;margin:0;background:linear-gradient(#888,#888) 50%/100% 2px no-repeat;accent-color:#3b74d8;cursor:pointer;touch-action:none}
     button{font:inherit;color:inherit;background:none;border:1px solid #8886;border-radius:4px;padding:0 6px;opacity:.8;cursor:pointer}
     button[aria-pressed=true]{background:#3b74d833;border-color:#3b74d8}
     button:disabled{opacity:.35;cursor:default}`);

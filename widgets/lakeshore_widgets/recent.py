@@ -7,6 +7,7 @@ from typing import Any
 
 import ipywidgets
 
+from lakeshore_widgets.button import ImmediateButton
 from lakeshore_widgets.view import View, close_parts
 
 _HINTS = {
@@ -37,12 +38,11 @@ class _Row(ipywidgets.VBox):  # type: ignore[misc]  # ipywidgets has no types
 
     def __init__(self, on_click: Callable[[str], Any]) -> None:
         self.text, self.report = ipywidgets.HTML(), ipywidgets.HTML()
-        self.buttons = {
-            action: ipywidgets.Button(tooltip=hint, layout=ipywidgets.Layout(width="auto", margin="0"))
-            for action, hint in _HINTS.items()
-        }
-        for action, button in self.buttons.items():
-            button.on_click(lambda _, action=action: on_click(action))
+        self.buttons: dict[str, Any] = {}
+        for action, hint in _HINTS.items():
+            kind = ImmediateButton if action == "cancel" else ipywidgets.Button  # the others read the plane
+            self.buttons[action] = kind(tooltip=hint, layout=ipywidgets.Layout(width="auto", margin="0"))
+            self.buttons[action].on_click(lambda _, action=action: on_click(action))
         buttons = ipywidgets.HBox(list(self.buttons.values()))
         buttons.add_class("lakeshore-buttons")
         self._line = ipywidgets.HBox([self.text, buttons])

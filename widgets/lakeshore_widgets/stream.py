@@ -22,18 +22,30 @@ _LABELS = {
 }
 GESTURES = tuple(_LABELS)
 """The names of the buttons."""
+_WITH_TABLE = ".lakeshore-scroll .lk-live:has(.lk-top+.lk-body .lk-cap+.lk-scroll:last-child)"
 _CSS = (
     # Each update replaces the content, so the browser's scroll anchoring would make it jump.
     ".lakeshore-scroll{display:flex;flex-flow:column-reverse;align-items:stretch;overflow:auto;flex:1 1 0;"
     "min-width:34%;margin:0;overflow-anchor:none}"
     ".lakeshore-scroll>*{flex:0 0 auto;margin:0 0 auto!important}"
+    # A table and the log share the height below the status, so that the names of the columns stay in view.
+    ".lakeshore-view:not(.lakeshore-ended) .lakeshore-scroll{container-type:size}"
+    f"{_WITH_TABLE}{{display:flex;flex-flow:column;max-height:100cqh;overflow-y:auto}}"
+    f"{_WITH_TABLE} .lk-body{{min-height:90px;grid-auto-rows:minmax(0,auto);align-items:stretch;"
+    "padding-top:0}"
+    f"{_WITH_TABLE} .lk-body>div{{display:flex;flex-flow:column;min-height:0}}"
+    f"{_WITH_TABLE} .lk-body .lk-scroll{{display:flex;flex-flow:column-reverse;align-items:start}}"
+    f"{_WITH_TABLE} .lk-body pre{{align-content:unsafe end}}"
+    f"{_WITH_TABLE} .lk-body thead{{position:sticky;top:-1px;background:var(--lk-bg)!important}}"
     ".lakeshore-figure{flex:0 1 45%;min-width:0;height:100%;overflow:auto;margin:0 0 0 12px}"
     ".lakeshore-figure:not(:has(.lakeshore-panel)){display:none}"
-    ".lakeshore-side{flex:0 1 34%;min-width:0;margin:0 0 0 16px}"
+    ".lakeshore-side{flex:0 1 34%;min-width:230px;margin:0 0 0 16px}"
     ".lakeshore-side:has(.lk-plot+.lk-plot){flex-basis:60%}"
     ".lakeshore-side .lk-plots{grid-auto-flow:column;grid-template-columns:none;grid-auto-columns:1fr}"
     ".lakeshore-view:not(.lakeshore-ended) .lakeshore-side:not(:has(.lk-plot)){display:none}"
-    "@media (max-width:1000px){.lakeshore-side .lk-plot+.lk-plot{display:none}"
+    # A sidebar takes a part of the window, so the panel's own width decides whether two plots fit.
+    ".lakeshore-content{container-type:inline-size}"
+    "@container (max-width:820px){.lakeshore-side .lk-plot+.lk-plot{display:none}"
     ".lakeshore-side:has(.lk-plot+.lk-plot){flex-basis:45%}}"
     # In a narrow window, the plot is placed below the other content.
     "@media (max-width:700px){.lakeshore-content:has(.lk-plot){flex-flow:column;height:500px!important}"

@@ -8,6 +8,7 @@ from typing import Any
 import ipywidgets
 
 from lakeshore_widgets import notice
+from lakeshore_widgets.button import ImmediateButton
 
 _CSS = (
     ".lakeshore-view{border:1px solid rgba(128,128,128,.28);border-radius:6px;padding:8px 12px;"
@@ -28,6 +29,8 @@ _CSS = (
     "padding:0 10px;color:inherit;background:transparent;box-shadow:none;"
     "border:1px solid rgba(128,128,128,.4);border-radius:4px}"
     ":is(.lakeshore-buttons,.lakeshore-pages) button:hover:enabled{border-color:currentColor}"
+    ".lakeshore-waiting:not(.lakeshore-ended)::after{font-size:12px;opacity:.72;margin-top:4px;"
+    "content:'A click takes effect when the running cell has finished.'}"
     ".lakeshore-notice .jp-OutputArea-output{padding:0;font-size:12px}"
     ".lakeshore-view button:focus-visible{outline:2px solid #3b74d8;outline-offset:1px}"
 )
@@ -53,12 +56,12 @@ class View(ipywidgets.VBox):  # type: ignore[misc]  # ipywidgets has no types
         style_sheet = ipywidgets.HTML(f"<style>{_CSS}{css}</style>", layout=layout(display="none"))
         shared, style = layout(width="auto", margin="0 6px 0 0"), ipywidgets.ButtonStyle()
         self._labels = dict(labels)
-        self._buttons = {
-            gesture: ipywidgets.Button(description=label, tooltip=hint, layout=shared, style=style)
-            for gesture, (label, hint) in labels.items()
-        }
-        for gesture, button in self._buttons.items():
-            button.add_class(f"lakeshore-{gesture}")
+        self._buttons: dict[str, Any] = {}
+        for gesture, (label, hint) in labels.items():
+            # Loading changes the notebook's variables, so it must wait for the running cell.
+            kind = ipywidgets.Button if gesture == "load" else ImmediateButton
+            self._buttons[gesture] = kind(description=label, tooltip=hint, layout=shared, style=style)
+            self._buttons[gesture].add_class(f"lakeshore-{gesture}")
         wrapped = layout(margin="6px 0 0", flex_flow="row wrap")
         row = ipywidgets.HBox(list(self._buttons.values()), layout=wrapped)
         row.add_class("lakeshore-buttons")
@@ -76,6 +79,13 @@ class View(ipywidgets.VBox):  # type: ignore[misc]  # ipywidgets has no types
         button, text = self._buttons[gesture], text or self._labels[gesture][0]
         button.description = text
         button.disabled = not enabled
+
+    def show_waiting(self, *, clicks_wait: bool) -> None:
+        """Show or hide the note that the buttons cannot act until the running cell has finished."""
+        if clicks_wait:
+            self.add_class("lakeshore-waiting")
+        else:
+            self.remove_class("lakeshore-waiting")
 
     def notify(self, text: str, *, refused: str) -> None:
         """Show a browser notification. If `text` is empty, only ask for permission to show notifications.

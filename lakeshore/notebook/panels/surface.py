@@ -21,6 +21,7 @@ from typing import Any, Protocol
 from IPython.core.getipython import get_ipython
 
 from lakeshore.locks import Lock
+from lakeshore.notebook.panels import busy_kernel
 from lakeshore.notebook.panels.plot_script import PlotScript
 from lakeshore.notebook.render.panel import BLANK, STYLE, hiding, report_html, stand_in_html
 from lakeshore.states import State
@@ -380,6 +381,7 @@ class WidgetSurface(Surface):
         view_class = getattr(self._widgets, feed.view)
         self._view = view_class(css=css, gestures=feed.gestures)
         self._view.on_gesture(on_gesture)
+        busy_kernel.listen(getattr(get_ipython(), "kernel", None))
         self._send(feed.parts())
         if feed.has_variables:
             self._view.offer_load()
@@ -406,6 +408,7 @@ class WidgetSurface(Surface):
         if self in _ENDED:  # the job runs again
             _ENDED.remove(self)
             self._view.resume()
+        self._view.show_waiting(clicks_wait=busy_kernel.clicks_wait(get_ipython()))
         n_messages = self._send(feed.parts())
         if feed.has_variables:
             self._view.offer_load()

@@ -9,7 +9,7 @@ from typing import Any
 from IPython.core.error import UsageError
 
 from lakeshore.notebook import job_refs
-from lakeshore.notebook.panels.new_pages import page_id
+from lakeshore.notebook.panels.busy_kernel import page_id
 from lakeshore.notebook.panels.surface import WidgetSurface, can_ask, surface
 from lakeshore.notebook.run import previous
 from lakeshore.notebook.run.inputs import Inputs

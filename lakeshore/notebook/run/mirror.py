@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from lakeshore.charts.controls import has_controls, script
 from lakeshore.locks import Lock
-from lakeshore.notebook.panels.new_pages import answer_new_pages, page_id
+from lakeshore.notebook.panels.busy_kernel import answer_new_pages, page_id
 from lakeshore.notebook.panels.surface import ENDED_VIEWS, Display, can_ask, shows_notices
 from lakeshore.notebook.render.panel import BLANK
 from lakeshore.notebook.run.transcript import Transcript

@@ -12,7 +12,7 @@ from functools import partial
 from typing import Any, Final
 
 from lakeshore.errors import LakeshoreError
-from lakeshore.notebook.panels.new_pages import page_id
+from lakeshore.notebook.panels.busy_kernel import page_id
 from lakeshore.notebook.panels.surface import Display, WidgetSurface, publish, surface
 from lakeshore.notebook.render.panel import cell_html
 from lakeshore.notebook.render.state import PanelState

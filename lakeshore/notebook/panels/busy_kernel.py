@@ -1,0 +1,73 @@
+"""Handle clicks, and give a newly opened page the state of the widgets, while a cell keeps the kernel busy.
+
+JupyterLab sends both on the shell channel, where they wait for the cell. A new page would use a subshell, but
+only learns that there are any from a request that waits too. Since version 7, ipykernel receives all requests
+in a separate thread. This module answers from there, and passes each request on.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from typing import Any
+
+_answers_new_pages = False
+
+
+def page_id(shell: Any) -> str | None:
+    """Return the id of the connection that has sent the current request. A reopened page has a new one."""
+    kernel: Any = getattr(shell, "kernel", None)
+    if not hasattr(kernel, "iopub_socket"):  # not ipykernel
+        return None
+    session: str | None = kernel.get_parent("shell").get("header", {}).get("session")
+    return session
+
+
+def answer_new_pages(kernel: Any, *, is_on: bool) -> None:
+    """Start or stop answering new pages."""
+    global _answers_new_pages
+    _answers_new_pages = is_on
+    listen(kernel)
+
+
+def clicks_wait(shell: Any) -> bool:
+    """Return whether a click now would take effect only after the running cell."""
+    kernel = getattr(shell, "kernel", None)
+    return kernel is not None and not _has_thread(kernel) and shell.displayhook.exec_result is not None
+
+
+def _has_thread(kernel: Any) -> bool:
+    names = ("shell_channel_thread", "shell_channel_thread_main")
+    return all(getattr(kernel, name, None) is not None for name in names)
+
+
+def listen(kernel: Any) -> None:
+    """Look at each request when it arrives. This does nothing in a kernel without that thread."""
+    if not _has_thread(kernel):
+        return
+
+    async def answer_and_receive(frames: list[Any]) -> None:
+        # This relies on the internals of two libraries. If it fails, the page waits for the cell as usual.
+        with contextlib.suppress(Exception):
+            _answer(kernel.session, frames)
+        await kernel.shell_channel_thread_main(frames)
+
+    kernel.shell_channel_thread.io_loop.add_callback(kernel.shell_stream.on_recv, answer_and_receive, False)
+
+
+def _answer(session: Any, frames: list[Any]) -> None:
+    _, parts = session.feed_identities(frames, copy=False)
+    # This checks the signature. Reading the content here too would make the kernel reject it as a replay.
+    message = session.deserialize(parts, content=False, copy=False)
+    if message["msg_type"] != "comm_msg":
+        return
+    import comm
+    from ipywidgets import Widget
+    from lakeshore_widgets.button import click_early
+
+    content = session.unpack(message["content"])
+    is_new_page = content["data"].get("method") == "request_states"
+    if content["data"].get("content") == {"event": "click"}:
+        click_early(content["comm_id"], message["msg_id"])
+    elif is_new_page and _answers_new_pages and not message["header"].get("subshell_id"):
+        Widget._control_comm = comm.create_comm(comm_id=content["comm_id"], primary=False)
+        Widget._handle_control_comm_msg({"content": content})
