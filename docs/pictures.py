@@ -1,6 +1,6 @@
 """Take the screenshots of the README and the guide, from real jobs in JupyterLab.
 
-The README's picture shows the README's own cells. They train on scikit-learn's copy of "Optical Recognition
+The README's pictures show its own cells. Some of them train on scikit-learn's copy of "Optical Recognition
 of Handwritten Digits" by E. Alpaydin and C. Kaynak (https://doi.org/10.24432/C50P49, CC BY 4.0).
 """
 
@@ -49,14 +49,19 @@ STYLE = """
 def take(front: Front) -> None:
     """Run the cells, and save their pictures."""
     readme = (DOCS.parent / "README.md").read_text("utf-8")
-    setup, training, *_ = re.findall(r"```ipython\n(.*?)```", readme, re.DOTALL)
+    start, submit, _, stop, setup, training, *_ = re.findall(r"```ipython\n(.*?)```", readme, re.DOTALL)
     page = front.page
     cell = page.locator(".jp-Notebook .jp-Cell").last
-    front.write("digits.ipynb", setup)
+    front.write("digits.ipynb", start)
     front.open("digits.ipynb")
     page.add_style_tag(content=STYLE)
     front.run(0)
     try:
+        output = front.cell(submit)
+        page.wait_for_function(HOLD, arg=output.element_handle())
+        output.last.screenshot(path=DOCS / "submit.png")
+        front.execute(f"%lakeshore wait inv\n{stop}{setup}")
+        front.clear()
         output = front.cell(training, wait=False)
         page.wait_for_function(HOLD, arg=output.element_handle())
         front.wait_idle(600)
