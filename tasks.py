@@ -4,6 +4,7 @@
     python3 tasks.py test        run the quick tests, which cover every feature; `test all` runs all tests
     python3 tasks.py lint        run ruff and mypy --strict
     python3 tasks.py docs        build the guide into build/docs
+    python3 tasks.py reference   update the generated text of the guide
     python3 tasks.py lab         open the notebooks in JupyterLab
     python3 tasks.py notebooks   run the notebooks afresh and save their outputs
     python3 tasks.py programs    as root on Debian, install the programs that `test all` uses
@@ -34,6 +35,7 @@ EXTRAS = {
     "test": "dev",
     "lint": "dev",
     "docs": "docs",
+    "reference": "notebooks",
     "lab": "notebooks",
     "notebooks": "notebooks",
 }
@@ -339,6 +341,12 @@ def docs(arguments):
     return code
 
 
+def reference(arguments):
+    """Update the generated text of the guide. With `--check`, fail if it is outdated instead."""
+    with isolated() as env:
+        return run([PYTHON, "docs/generate.py", *arguments], env=env)
+
+
 def lab(arguments):
     """Open the notebooks in JupyterLab."""
     root = ["--allow-root"] if as_root() else []
@@ -356,6 +364,7 @@ TASKS = {
     "test": test,
     "lint": lint,
     "docs": docs,
+    "reference": reference,
     "lab": lab,
     "notebooks": notebooks,
     "programs": programs,

@@ -1,7 +1,4 @@
-"""The reference tables of the guide, which are generated from the code when the guide is built.
-
-A page marks the place of a table with an empty block such as ```` ```{generated} magics ````.
-"""
+"""The reference tables of the guide, which generate.py writes into its pages."""
 
 from __future__ import annotations
 
@@ -33,13 +30,7 @@ from lakeshore.server.producer import _WATCH_LIMIT, _WATCH_LIMIT_OF_TOKEN
 from lakeshore.server.run import background
 from lakeshore.states import TRANSITIONS
 
-PLACE = re.compile(r"^```\{generated\} ([\w-]+)\n```$", re.MULTILINE)
 _CODE = re.compile(r"(`[^`]+`|(?<![\w-])--[a-z][a-z-]*|\bLAKESHORE_[A-Z_]+)")
-
-
-def expand(page: str) -> str:
-    """Return the Markdown of a page with its tables filled in."""
-    return PLACE.sub(lambda match: TABLES[match[1]](), page)
 
 
 def _markdown(text: str) -> str:

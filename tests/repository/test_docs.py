@@ -21,7 +21,7 @@ from pathlib import Path
 
 import pytest
 import typer
-from guide import built_page
+from guide import guide_page
 from jupyter_client.manager import KernelManager
 
 from lakeshore import daemon
@@ -176,8 +176,8 @@ def test_the_readme_links_to_every_page_of_the_guide():
 
 
 def documented_flags(page, command):
-    """Return the flags in the table of a command, in the built page."""
-    section = built_page(page).split(f"\n### `{command}`\n")[1].split("\n#")[0]
+    """Return the flags in the table of a command."""
+    section = guide_page(page).split(f"\n### `{command}`\n")[1].split("\n#")[0]
     arguments = " ".join(re.findall(r"^\| `([^`]+)` \|", section, re.MULTILINE))
     flags = set(re.findall(r"(?<![\w-])--?[a-z][a-z-]*", arguments))
     if "also takes the common options" in section:
@@ -213,4 +213,15 @@ def test_every_environment_variable_is_documented():
     variable = re.compile(r"\bLAKESHORE_[A-Z][A-Z_]*")
     sources = [path.read_text("utf-8") for path in (ROOT / "lakeshore").rglob("*.py")]
     used = {name for source in sources for name in variable.findall(source)}
-    assert set(variable.findall(built_page("settings.md"))) == used
+    assert set(variable.findall(guide_page("settings.md"))) == used
+
+
+@pytest.mark.slow
+def test_outdated_generated_text_fails_the_check_until_it_is_updated(tmp_path):
+    page = tmp_path / "settings.md"
+    page.write_text(guide_page("settings.md").replace("| `LAKESHORE_HOME`", "| `OLD`"), "utf-8")
+    generate = [sys.executable, ROOT / "docs/generate.py", page]
+    checked = subprocess.run([*generate, "--check"], capture_output=True, text=True)
+    assert checked.returncode == 1 and "settings.md" in checked.stderr
+    subprocess.run(generate, check=True)
+    assert page.read_text("utf-8") == guide_page("settings.md")

@@ -10,11 +10,11 @@ import pytest
 import lakeshore
 
 REFERENCE = Path(__file__).parents[2] / "docs" / "reference.md"
-_DIRECTIVE = re.compile(r"^\.\. auto[a-z]+:: (lakeshore[\w.]*)", re.MULTILINE)
+_HEADING = re.compile(r"^### `(lakeshore[\w.]*)`", re.MULTILINE)
 
 
 def documented():
-    names = _DIRECTIVE.findall(REFERENCE.read_text("utf-8"))
+    names = _HEADING.findall(REFERENCE.read_text("utf-8"))
     return [name.removeprefix("lakeshore.") for name in names if name.count(".") == 1]
 
 

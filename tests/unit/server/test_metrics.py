@@ -11,7 +11,7 @@ from collections.abc import Iterator
 import httpx
 import postgres_server
 import pytest
-from guide import built_page
+from guide import guide_page
 from prometheus_client.parser import text_string_to_metric_families
 from waiting import wait_until
 
@@ -93,7 +93,7 @@ def told_in_the_guide() -> dict[str, str]:
 
 
 def section() -> str:
-    return built_page("control-plane.md").split("## Monitoring", 1)[1].split("\n## ", 1)[0]
+    return guide_page("control-plane.md").split("## Monitoring", 1)[1].split("\n## ", 1)[0]
 
 
 @pytest.fixture
