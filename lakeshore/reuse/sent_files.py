@@ -128,7 +128,8 @@ class HostFiles:
     @functools.cached_property
     def _folders(self) -> set[str]:
         """The local directories that the job used. They are created for a job, even if they are empty."""
-        return {name for name in self._uses if not name.startswith(("/", "../")) and Path(name).is_dir()}
+        names = (name for name in self._uses if not name.startswith(("/", "../")))
+        return set(filter(os.path.isdir, names))  # unlike `pathlib`, it accepts a text that is no valid path
 
     def _listed_here(self) -> Iterator[str]:
         """Yield the local entries of what the job listed. A shipment omits those of a large directory."""

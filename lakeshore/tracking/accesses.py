@@ -54,6 +54,8 @@ EventListener = Callable[[str, tuple[Any, ...]], None]
 
 LONGEST_PATH: Final = 1024
 """A string of this length or more is not taken for a path."""
+_PATH_MAX: Final = 4096
+_NAME_MAX: Final = 255
 _OUTSIDE: Final = frozenset({"socket.connect", "builtins.input", NEW_ID_EVENT})
 COMMANDS: Final = {"subprocess.Popen": 1, "os.system": 0, "os.exec": 1, "os.posix_spawn": 1}
 """The events that start a program, each with the index of the command among its arguments."""
@@ -214,7 +216,7 @@ def _report_command(command: Any) -> None:
     for word in " ".join(texts).split():
         if "*" in word:
             folder = Path(word.strip("'\"")).parent.absolute()
-            if folder.is_dir() and is_users_file(str(folder)):
+            if is_users_file(str(folder)) and folder.is_dir():
                 report("read", str(folder))
 
 
@@ -297,8 +299,17 @@ def _not_the_users() -> tuple[str, ...]:
     return tuple(f"{folder}".rstrip(os.sep) + os.sep for folder in (*caches, *libraries, *own, *system))
 
 
+def _can_be_path(text: str) -> bool:
+    """Return False for a text that names no file anywhere. ``HTML(page)`` tries its argument as a path."""
+    if "\0" in text or len(text) > _PATH_MAX:
+        return False
+    return len(text) <= _NAME_MAX or all(len(name) <= _NAME_MAX for name in text.split(os.sep))  # noqa: PTH206 - faster
+
+
 def is_users_file(path: str) -> bool:
     """Return whether a file may be the user's data or code, rather than a system, package or cache file."""
+    if not _can_be_path(path):
+        return False
     if path.startswith("/dev/shm/"):  # noqa: S108 - people keep data sets there
         return True
     if "/site-packages/" in path or "/__pycache__" in path or "/ipykernel_" in path:

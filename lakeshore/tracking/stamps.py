@@ -19,6 +19,8 @@ UseKind = Literal[
 _DIGEST_BYTES: Final = 16
 _PIECE_BYTES: Final = 1 << 20
 _MOST_MATCHES: Final = 100_000
+_NO_FILE: Final = (OSError, ValueError)
+"""The errors for a missing file, and for a text with a character that no path can have."""
 
 
 class Stamp(NamedTuple):
@@ -61,7 +63,7 @@ def stamp_of(path: str, *, hashed_bytes: float = -1) -> Stamp | None:
         digest = None
         if stat.S_ISREG(found.st_mode) and found.st_size <= hashed_bytes:
             digest = _digest_of_file(path)
-    except OSError:
+    except _NO_FILE:
         return None
     return Stamp(found.st_size, found.st_mtime_ns, digest)
 
@@ -70,7 +72,7 @@ def time_stamp_of(path: str) -> Stamp | None:
     """Return a stamp that is compared by its size and time, even for a directory."""
     try:
         found = os.stat(path)  # noqa: PTH116 - see `stamp_of`
-    except OSError:
+    except _NO_FILE:
         return None
     return Stamp(found.st_size, found.st_mtime_ns, None)
 
@@ -139,7 +141,7 @@ def identity_of(path: str) -> tuple[int, int] | None:
     """Return the device and the inode of a file, or None if it is missing."""
     try:
         found = os.stat(path)  # noqa: PTH116 - see `stamp_of`
-    except OSError:
+    except _NO_FILE:
         return None
     return found.st_dev, found.st_ino
 
