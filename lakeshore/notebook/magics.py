@@ -186,8 +186,7 @@ def load(ipython: Any) -> None:
     magics = LakeshoreMagics(ipython)
     ipython.register_magics(magics)
     completion.matchers_of(ipython).append(magics.matcher)
-    session_of(ipython).lineage.start()
-    session_of(ipython).watch_settings(ipython)
+    session_of(ipython).start_recording(ipython)
     session_of(ipython).hook.start()
     session_of(ipython).hashes.start()
     watch_debugger(ipython, LakeshoreMagics.lakeshore.__code__)
@@ -221,6 +220,5 @@ def _remove(ipython: Any) -> None:
     auto_of(ipython).unload()
     session_of(ipython).hashes.stop()
     session_of(ipython).hook.stop()
-    session_of(ipython).stop_watching_settings()
-    session_of(ipython).lineage.stop()
+    session_of(ipython).stop_recording()
     Detached.command = "lakeshore cancel"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import atexit
 import contextlib
 from dataclasses import dataclass, field
 from typing import Any
@@ -35,13 +36,18 @@ class Session:
     wanted: dict[str, Wanted] = field(default_factory=dict)
     _watches: contextlib.ExitStack = field(default_factory=contextlib.ExitStack)
 
-    def watch_settings(self, shell: Any) -> None:
-        """Record the settings of libraries from now on."""
+    def start_recording(self, shell: Any) -> None:
+        """Record how variables are computed, and the settings of libraries, from now on."""
+        # Otherwise the garbage collector would remove the patches, after Python has emptied `sys`.
+        atexit.register(self.stop_recording)
+        self.lineage.start()
         self._watches.enter_context(recording(shell, is_kernel=True))
 
-    def stop_watching_settings(self) -> None:
-        """Undo `watch_settings`."""
+    def stop_recording(self) -> None:
+        """Undo `start_recording`."""
+        atexit.unregister(self.stop_recording)
         self._watches.close()
+        self.lineage.stop()
 
 
 def session_of(shell: Any) -> Session:
