@@ -268,7 +268,8 @@ _own: dict[str, tuple[object, bool]] = {}
 def loaded_own_modules() -> list[str]:
     """Return the names of the user's own modules that this process has imported."""
     names = []
-    for name, module in list(sys.modules.items()):
+    # Unlike `copy`, listing the items may start a collection, during which another thread can import.
+    for name, module in sys.modules.copy().items():
         known = _own.get(name)
         if known is None or known[0] is not module:
             is_alias = namespace_of(module).get("__name__") != name

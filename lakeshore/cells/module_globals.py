@@ -19,7 +19,7 @@ def reduce_with_globals(module: ModuleType, can_send: Callable[[object], bool]) 
     """Return how to pickle a module that `is_own`."""
     data = {
         name: value
-        for name, value in vars(module).items()
+        for name, value in vars(module).copy().items()
         if name[:2] != "__" and _is_data(value) and (type(value) in ATOMS or can_send(value))
     }
     return rebuild.module, (module.__name__,), data, None, None, rebuild.set_attributes

@@ -264,7 +264,7 @@ def record_new() -> None:
     global _n_modules
     is_current = (
         namespace_of(sys.modules.get(name)).get("__spec__") is origin.spec
-        for name, origin in _origins.items()
+        for name, origin in _origins.copy().items()
     )
     if _n_modules == len(sys.modules) and all(is_current):
         return

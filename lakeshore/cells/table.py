@@ -177,7 +177,7 @@ class Table:
         """Return the name of the module's global that is this object, or None."""
         names = self._globals.get(module.__name__)
         if names is None:
-            names = {id(value): name for name, value in reversed(list(vars(module).items()))}
+            names = {id(value): name for name, value in reversed(vars(module).copy().items())}
             self._globals[module.__name__] = names
         name = names.get(id(obj))
         return name if name is not None and vars(module).get(name) is obj else None

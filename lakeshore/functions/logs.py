@@ -17,7 +17,7 @@ def logging_setup() -> dict[str, Any] | None:
     """Return this process's stream logging configuration as plain values, or None if there is none."""
     named = [
         (name, logger)
-        for name, logger in logging.root.manager.loggerDict.items()
+        for name, logger in logging.root.manager.loggerDict.copy().items()
         if isinstance(logger, logging.Logger)
         and (logger.level or logger.handlers)
         and name not in KERNEL_LOGGERS

@@ -378,7 +378,7 @@ def _stop(workers: list[KernelWorker], *, drain: bool) -> list[KernelWorker]:
         worker.tell_to_stop(drain=drain)
     _wait_for_exit(workers, IDLE_SECONDS if drain else UNLOAD_SECONDS)
     with _lock:
-        for key, worker in list(_workers.items()):
+        for key, worker in _workers.copy().items():
             if worker in workers:
                 del _workers[key]
                 _stopping.append(worker)

@@ -111,7 +111,7 @@ class Reach:
         self._waiting += filter(modules.is_own, map(sys.modules.get, names))
 
     def _add_attributes(self, module: ModuleType) -> None:
-        attributes = modules.namespace_of(module)
+        attributes = dict(modules.namespace_of(module))  # another thread may assign a global
         names = attributes.keys() & (self.words | self.literals)
         if not self.words.isdisjoint(("vars", "getattr", "__dict__")):
             names |= {name for name, value in attributes.items() if not issubclass(type(value), CODE)}

@@ -292,7 +292,7 @@ class Allocations:
         return job is not None and job.state == "COMPLETING" and is_out_of_memory(None, self._log_of(id))
 
     def _take_reports(self) -> None:
-        for id, (namespace, report) in list(self._reports.items()):
+        for id, (namespace, report) in self._reports.copy().items():
             job = self._listed.get(id)
             if id not in self._state.live:
                 if id in self._finished or job is None or job.has_ended:

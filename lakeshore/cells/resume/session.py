@@ -41,6 +41,7 @@ from lakeshore.cells.resume.snapshots import Checkpoint, Snapshot, State
 from lakeshore.cells.shown_warnings import keeping_shown
 from lakeshore.cells.table import without_collections
 from lakeshore.errors import ClaimLost
+from lakeshore.patching import tolerating
 from lakeshore.text import first_line, timestamp
 from lakeshore.tracking import accesses
 from lakeshore.tracking.reads import Reads
@@ -367,9 +368,13 @@ def _ticking(tick: Callable[[], Any]) -> Iterator[None]:
     done = threading.Event()
 
     def repeat() -> None:
-        with contextlib.suppress(ClaimLost):  # the worker has exited
-            while not done.wait(_TICK_SECONDS):
-                tick()
+        while not done.wait(_TICK_SECONDS):
+            # Without this thread, no snapshot would become due any more.
+            with tolerating("prepare the next snapshot"):
+                try:
+                    tick()
+                except ClaimLost:  # the worker has exited
+                    return
 
     thread = threading.Thread(target=repeat, name="lakeshore-snapshots", daemon=True)
     thread.start()

@@ -104,7 +104,7 @@ class Probe:
 
     def _state(self) -> Iterator[tuple[tuple[int, str], list[int]]]:
         for owner in self._owners:
-            for name, value in list(owner.items()):
+            for name, value in dict(owner).items():
                 if not name.startswith("__") and "cache" not in name.lower():
                     yield (id(owner), name), self._numbers_of(value, depth=1)
 

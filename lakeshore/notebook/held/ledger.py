@@ -250,7 +250,7 @@ class Ledger:
         pairs = list(pairs)
         new = {id(old): value for old, value in pairs}
         for place in self.places() if new else ():
-            for key, value in list(place.items()):
+            for key, value in place.copy().items():
                 if id(value) in new:
                     place[key] = new[id(value)]
         self._derivations.rebind(new)

@@ -129,7 +129,7 @@ def _values(ledger: Ledger) -> list[tuple[str, Any]]:
 def _outside_variables(ledger: Ledger) -> list[Any]:
     """Return all objects that modules and other threads can reach without the notebook's variables."""
     shell = ledger.shell
-    level: list[Any] = [module for module in sys.modules.values() if module is not shell.user_module]
+    level: list[Any] = [each for each in list(sys.modules.values()) if each is not shell.user_module]
     level += [shell.events.callbacks, *_of_other_threads()]
     seen = {id(shell), id(shell.displayhook), *map(id, ledger.places())}
     found: list[Any] = []

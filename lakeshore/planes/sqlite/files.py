@@ -313,7 +313,7 @@ class FileIdentity:
             folder = _stat(self._folder)
             if (folder.st_mtime_ns, folder.st_ino, folder.st_dev) == self._sound:
                 return
-            for name, inode in tuple(self._files.items()):  # another thread may add entries
+            for name, inode in self._files.copy().items():  # another thread may add entries
                 if _inode(_stat(name)) != inode:
                     raise _moved(name, "another file has replaced it")
         except OSError as error:

@@ -192,9 +192,9 @@ class MountLock:
             sys.meta_path.insert(0, _StandardFirst(mount.paths))
             sys.path[:0] = mount.paths
             importlib.invalidate_caches()
-            tops = {name.partition(".")[0] for name in sys.modules} - {"__main__", "__mp_main__"}
+            tops = {name.partition(".")[0] for name in list(sys.modules)} - {"__main__", "__mp_main__"}
             hidden = {top for top in tops if mount.brings(top)}
-            for name, module in list(sys.modules.items()):
+            for name, module in sys.modules.copy().items():
                 if name.partition(".")[0] in hidden and not mount.holds(module):
                     self._replaced[name] = module
                     sys.modules.pop(name, None)
@@ -205,7 +205,7 @@ class MountLock:
         if mount is not None:
             sys.meta_path[:] = [finder for finder in sys.meta_path if not isinstance(finder, _StandardFirst)]
             sys.path[:] = [entry for entry in sys.path if entry not in mount.paths]
-            for name, module in list(sys.modules.items()):
+            for name, module in sys.modules.copy().items():
                 if mount.holds(module):
                     # Also remove it from its parent package, which stays loaded if it has other directories.
                     package, _, last = name.rpartition(".")

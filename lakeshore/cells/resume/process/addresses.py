@@ -82,7 +82,7 @@ def _address_of_object(value: Any) -> Address | None:
     else:  # a library's only instance of its class, as after ``from torch.backends.cuda import matmul``
         home = home_of(value)
         names = namespace_of(sys.modules.get(home))
-        keys = [key for key, each in list(names.items()) if each is value]
+        keys = [key for key, each in dict(names).items() if each is value]
         if not keys or type(value) in ATOMS:
             return None
         address = Address(home, (keys[0],))

@@ -35,7 +35,7 @@ def data(code: UserCode) -> Iterator[Datum]:
         names = namespace_of(sys.modules.get(module))
         codes = [each.code for each in code.codes if each.names is names]
         rebound = {name for each in codes for name in bytecode.globals_assigned(each)}
-        for name, value in list(names.items()):
+        for name, value in dict(names).items():
             address = Address(module, (name,))
             if name in rebound:
                 yield Datum(address, value, is_required=True)
@@ -64,7 +64,7 @@ def _dotted(address: Address) -> str:
 
 
 def _attributes_of(address: Address, names: Any, assigned: frozenset[str]) -> Iterator[Datum]:
-    for name, value in list(names.items()):
+    for name, value in dict(names).items():
         if not name.startswith("__"):
             yield from _data_at(address.then(name), value, assigned)
 

@@ -74,7 +74,7 @@ class Survey:
             self._modules.clear()
         self._users = {*MAIN_MODULES, *loaded_own_modules()}
         found: list[Finding] = []
-        for name, module in list(sys.modules.items()):
+        for name, module in sys.modules.copy().items():
             names = namespace_of(module)
             if names.get("__name__") == name and name not in MAIN_MODULES and not name.startswith(_OURS):
                 owner = self._modules.get(name)
