@@ -7,6 +7,7 @@ pytestmark = pytest.mark.slow
 
 LIBRARY = """
 LEVEL = 0
+LIMIT = 0
 api_key = None
 _state = {"mode": "plain"}
 
@@ -36,6 +37,9 @@ def test_set_up_is_copied_or_named_and_never_done_twice(tmp_path):
         assert NOTE not in seen.text
         k.ok(RUN + "library.LEVEL = 2\nlibrary.set_mode('light')")
         assert k.ok(state) == "(2, 'light', 999)"
+
+        k.ok("def allow():\n    library.LIMIT = 7\nsteps = [allow]", "for step in steps:\n    step()")
+        assert k.ok(RUN + "library.LIMIT") == "7"
 
         k.ok("library.init()\nlibrary.api_key = 'secret'")
         assert NOTE not in k.run(RUN + "csv.field_size_limit()").text

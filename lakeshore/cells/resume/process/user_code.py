@@ -5,13 +5,18 @@ from __future__ import annotations
 import builtins
 import contextlib
 import functools
+import gc
+import heapq
 import sys
+from collections import deque
 from collections.abc import Iterator, Mapping
-from types import CodeType, FunctionType, MethodType, ModuleType
+from itertools import islice
+from types import CodeType, FrameType, FunctionType, MethodType, ModuleType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from lakeshore.analysis import bytecode, parsing
+from lakeshore.analysis import bytecode, dynamic, parsing
 from lakeshore.analysis.modules import MAIN_MODULES, is_own, namespace_of
+from lakeshore.analysis.primitives import ATOMS
 from lakeshore.analysis.side_effects import Dotted, SideEffects, side_effects_of
 from lakeshore.cells import libraries
 
@@ -22,6 +27,13 @@ CACHED_FUNCTION: Final = type(functools.cache(len))
 _CLASS_DICT: Final = vars(type)["__dict__"]
 _MAGICS: Final = frozenset({"run_cell_magic", "run_line_magic"})
 _MOST_WRAPPERS: Final = 16
+_MOST_OBJECTS: Final = 2000
+"""How many objects are examined within one variable. Each plain statement waits for this."""
+_MOST_PARTS: Final = 300
+"""How many items or attributes are examined in each of them."""
+_COLLECTIONS: Final[tuple[Any, ...]] = (list, tuple, set, frozenset, deque)
+_OF_THE_PROCESS: Final = ("logging", "IPython", "ipykernel", "ipywidgets", "lakeshore")
+"""Packages whose instances lead to the state of the whole process."""
 
 
 class Code(NamedTuple):
@@ -45,7 +57,7 @@ class Code(NamedTuple):
 
 
 class UserCode:
-    """The code of a cell, and of the user's functions and classes that it refers to by name, at any depth.
+    """The code of a cell, and of the user's functions and classes that its variables lead to, at any depth.
 
     Attributes
     ----------
@@ -58,11 +70,16 @@ class UserCode:
         self.caches: list[Any] = []
         self._seen: dict[int, object] = {}
         self._waiting: list[object] = []
+        self._words: set[str] = set()
+        self._namespaces: dict[
+            int, Mapping[str, Any]
+        ] = {}  # those in which code may look up any of the words
         for each in codes:
             self._add_code(each.code, each.names)
         while self._waiting:
-            with contextlib.suppress(Exception):  # a proxy may raise anything
-                self._add_value(self._waiting.pop())
+            self._search(self._waiting.pop())
+            if not self._waiting:
+                self._add_looked_up()
 
     @classmethod
     def of_cell(cls, session: Session) -> UserCode:
@@ -80,6 +97,9 @@ class UserCode:
         return frozenset(name for each in self.codes for name in each.effects.attribute_names)
 
     def _add_code(self, outer: CodeType, names: Mapping[str, Any]) -> None:
+        self._words.update(bytecode.identifiers(outer), bytecode.string_literals(outer))
+        if dynamic.reads_any_global(outer):
+            self._namespaces[id(names)] = names
         for code in bytecode.all_codes(outer):
             self.codes.append(Code(code, names))
             for variable, *attributes in bytecode.dotted_reads(code):
@@ -89,11 +109,39 @@ class UserCode:
                         value = namespace_of(value).get(attribute)
                 self._waiting.append(value)
 
+    def _add_looked_up(self) -> None:
+        """Add what code may get as in ``getattr(module, name)`` or ``globals()[name]``."""
+        for names in self._namespaces.values():
+            values = map(names.get, self._words.intersection(list(names)))
+            self._waiting += (value for value in values if id(value) not in self._seen)
+
+    def _search(self, variable: object) -> None:
+        """Add a value and the objects within it. Those with few siblings come first, and rows of data last."""
+        waiting = [(1, 0, variable)]
+        n_found = 0
+        while waiting:
+            rank, _, value = heapq.heappop(waiting)
+            if id(value) in self._seen:
+                continue
+            self._seen[id(value)] = value
+            with contextlib.suppress(Exception):  # a proxy may raise anything
+                self._add_value(value)
+                parts = list(islice(_parts_of(value), min(_MOST_PARTS, _MOST_OBJECTS - n_found)))
+                for part in parts:
+                    n_found += 1
+                    if type(part) in ATOMS:
+                        self._add_value(part)
+                    else:
+                        heapq.heappush(waiting, (rank * len(parts), n_found, part))
+
     def _add_value(self, value: Any) -> None:
-        if id(value) in self._seen:
-            return
-        self._seen[id(value)] = value
         kind = type(value)
+        if kind is str:
+            self._words.add(value)
+        if kind in ATOMS:
+            return
+        if issubclass(kind, ModuleType) and is_own(value):
+            self._namespaces[id(value)] = namespace_of(value)
         if issubclass(kind, type):
             if is_users_module(value.__module__):
                 self._waiting += [*value.__bases__, *vars(value).values()]
@@ -103,7 +151,25 @@ class UserCode:
             self.caches.append(value)
         if kind is FunctionType and is_users_module(value.__globals__.get("__name__")):
             self._add_code(value.__code__, value.__globals__)
-            self._waiting += closure_of(value).values()
+            self._waiting += [*closure_of(value).values(), value.__defaults__, value.__kwdefaults__]
+
+
+def _parts_of(value: Any) -> Iterator[Any]:
+    """Yield the items and the attributes of an object, without running any of its code."""
+    kind = type(value)
+    if kind in ATOMS or issubclass(kind, (type, ModuleType, FrameType)):
+        return
+    if kind is FunctionType:  # a library's decorator may hold a function of the user's
+        yield from (each for each in closure_of(value).values() if type(each) is FunctionType)
+    elif issubclass(kind, dict):
+        if not dict.__contains__(value, "__builtins__"):  # the globals of a module
+            for item in dict.items(value):
+                yield from item
+    elif issubclass(kind, _COLLECTIONS):
+        base = next(each for each in _COLLECTIONS if issubclass(kind, each))
+        yield from base.__iter__(value)
+    elif not home_of(value).startswith(_OF_THE_PROCESS):
+        yield from gc.get_referents(value)
 
 
 def _codes_of_cell(text: str) -> Iterator[CodeType]:
