@@ -21,7 +21,9 @@ _LOOKS: Final = frozenset(
     scatterplot kdeplot pairplot figure subplot subplots title set_title xlabel ylabel legend axis show
     """.split()  # noqa: SIM905 - a list would take a line for each name
 )
-"""Functions and methods of Python and of libraries that leave their arguments as they are."""
+"""Functions and methods that leave their arguments as they are, in Python and in the libraries for data.
+
+Elsewhere, a name may mean something else. `lakeshore.reuse.callees` checks whose function it is."""
 _IN_PLACE: Final = ("inplace", "out", "copy", "overwrite_input", None)
 """The keywords with which they may not. None stands for ``**options``."""
 _CHANGING_METHOD: Final = re.compile(r"sort|reverse|shuffle|remove|discard|pop|clear|\w*update|\w+_")
@@ -29,7 +31,7 @@ _CHANGING: Final = (ast.AugAssign, ast.With, ast.AsyncWith, ast.Await, ast.Class
 
 
 def only_looks(statements: Sequence[ast.stmt], defined: Container[str]) -> bool:
-    """Return whether statements change no object but iterators. `defined` names the user's functions."""
+    """Return whether statements seem to change only iterators. `defined` names the user's functions."""
     for node in (node for statement in statements for node in ast.walk(statement)):
         if isinstance(node, _CHANGING):
             return False

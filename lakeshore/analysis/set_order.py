@@ -41,10 +41,20 @@ class Use(enum.Enum):
 
 
 class Reading(NamedTuple):
-    """One use of the order of a set, or of a hash. `term` is the set, or the argument of `hash`."""
+    """One use of the order of a set, or of a hash. `term` is the set, or the argument of `hash`.
+
+    Attributes
+    ----------
+    function : str or None
+        The user's function that calls `hash`.
+    buckets : str or None
+        The number of buckets that the hash chooses from, as in ``hash(word) % 8``, or else its expression.
+    """
 
     use: Use
     term: Term
+    function: str | None = None
+    buckets: str | None = None
 
 
 def readings_in(tree: ast.Module, namespace: Mapping[str, Any]) -> list[Reading]:
@@ -64,6 +74,9 @@ class _Search(ast.NodeVisitor):
         self._defined: dict[str, ast.FunctionDef] = {}
         self._by_variable: dict[str, list[Reading]] = {}
         self._harmless: set[ast.AST] = set()  # expressions whose own order is not used
+        self._compared: set[ast.AST] = set()  # hashes of which only the equality is used
+        self._buckets: str | None = None
+        self._function: str | None = None
         self._n_calls = 0
         self._depth = 0
 
@@ -90,6 +103,11 @@ class _Search(ast.NodeVisitor):
     def visit_Compare(self, node: ast.Compare) -> None:
         if isinstance(node.ops[0], ast.In | ast.NotIn):
             self._harmless.add(node.comparators[0])
+        match node:
+            case ast.Compare(
+                ast.Call(ast.Name("hash")), [ast.Eq() | ast.NotEq()], [ast.Call(ast.Name("hash"))]
+            ):
+                self._compared.update((node.left, *node.comparators))
         self.generic_visit(node)
 
     def visit_Assign(self, node: ast.Assign) -> None:
@@ -123,7 +141,12 @@ class _Search(ast.NodeVisitor):
     def visit_BinOp(self, node: ast.BinOp) -> None:
         if node in self._harmless:  # as in `set(list(words) + more)`
             self._harmless.update((node.left, node.right))
+        outer = self._buckets
+        if isinstance(node.op, ast.Mod | ast.BitAnd) and not isinstance(node.left, ast.Constant):
+            count = self._scope.term(node.right)
+            self._buckets = str(count.value) if type(count.value) is int else count.text
         self.generic_visit(node)
+        self._buckets = outer
 
     def visit_keyword(self, node: ast.keyword) -> None:
         match node.value:
@@ -179,8 +202,14 @@ class _Search(ast.NodeVisitor):
             for argument in node.args:
                 self._read(Use.POSITIONS, argument)
         match node:
-            case ast.Call(ast.Name("hash"), [argument]):
-                self.readings.append(Reading(Use.HASH, self._scope.term(argument)))
+            case ast.Call(ast.Name("hash"), [argument]) if node not in self._compared:
+                self.readings.append(
+                    Reading(Use.HASH, self._scope.term(argument), self._function, self._buckets)
+                )
+            case ast.Call(
+                ast.Name("len"), [ast.SetComp(item) | ast.Call(ast.Name("set"), [ast.GeneratorExp(item)])]
+            ):
+                self._compared.add(item)
             case ast.Call(ast.Attribute(owner, "pop"), []):
                 self._read(Use.LOOP, owner)
             case ast.Call(ast.Attribute(ast.Name(variable), "sort")):
@@ -219,8 +248,11 @@ class _Search(ast.NodeVisitor):
         self._n_calls += 1
         self._depth += 1
         self._scope = scope
+        outer = self._function
+        self._function = function.name
         for statement in function.body:
             self.visit(statement)
+        self._function = outer
         self._scope = caller
         self._depth -= 1
 

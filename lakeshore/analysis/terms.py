@@ -112,7 +112,16 @@ def _attribute(owner: Any, name: str) -> Any:
     found = inspect.getattr_static(owner, name, UNKNOWN)
     if found is UNKNOWN and _is_of(owner, "pandas", "DataFrame"):
         return _item(owner, name)
-    return found
+    return _part_of_model(owner, name) if found is UNKNOWN else found
+
+
+def _part_of_model(owner: Any, name: str) -> Any:
+    """Return a parameter, a buffer or a layer of a PyTorch module."""
+    for table in ("_parameters", "_buffers", "_modules"):
+        parts = inspect.getattr_static(owner, table, None)
+        if issubclass(type(parts), dict) and name in parts:
+            return parts[name]
+    return UNKNOWN
 
 
 def _item(owner: Any, key: Any) -> Any:
@@ -123,7 +132,7 @@ def _item(owner: Any, key: Any) -> Any:
     if type(owner) in (list, tuple) or _is_of(owner, "pandas", "DataFrame"):
         with contextlib.suppress(LookupError, TypeError):
             return owner[key]
-    return UNKNOWN
+    return _part_of_model(owner, str(key))
 
 
 def _first(value: Any) -> Any:

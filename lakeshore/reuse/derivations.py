@@ -36,6 +36,8 @@ class Trace:
         The files that those statements may have read, by a key that is the same in each kernel.
     shapes : frozenset of str
         The shapes in which the first random values were drawn.
+    has_hashes : bool
+        Whether a plain statement's call of `hash` has gone into it.
     """
 
     history: bytes = b""
@@ -44,6 +46,7 @@ class Trace:
     sources: dict[str, Entry] = field(default_factory=dict)
     files: dict[str, FileSet] = field(default_factory=dict)
     shapes: frozenset[str] = frozenset()
+    has_hashes: bool = False
 
     def including(self, other: Trace) -> Trace:
         """Return this trace with the inputs of another, but with its own history."""
@@ -54,6 +57,7 @@ class Trace:
             self.sources | other.sources,
             self.files | other.files,
             self.shapes | other.shapes,
+            self.has_hashes or other.has_hashes,
         )
 
     def followed_by(self, change: Trace) -> Trace:

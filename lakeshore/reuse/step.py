@@ -18,8 +18,9 @@ from typing import Any, Final
 
 from lakeshore.analysis import clock, modules
 from lakeshore.analysis.looks import changed_by, only_looks
-from lakeshore.analysis.set_order import readings_in
+from lakeshore.analysis.set_order import Reading, Use, readings_in
 from lakeshore.cells import environment
+from lakeshore.reuse.callees import Callees
 from lakeshore.reuse.derivations import Derivations, Entry, Trace, is_plain, may_share
 from lakeshore.reuse.reach import Reach, name_of
 from lakeshore.reuse.read_files import FileSet, files_listed_in, named_files, stamps_before
@@ -69,12 +70,12 @@ class Step:
         self._histories: list[object] = []
         self._trace = Trace()
         self._has_large_own_data = False
-        self._follows_hashes = False
+        self._readings: list[Reading] = []
         if statement.stores or not self._is_look:
             for name in sorted(self._reach.variables):
                 self._inputs.append((name, self._read(name)))
             self._read_modules()
-            self._follows_hashes = self._depends_on_hashes()
+            self._readings = self._readings_of_hashes()
         self._started_ns = time.time_ns()
 
     @property
@@ -101,7 +102,8 @@ class Step:
         defined = {code.co_name for code in self._reach.codes}.union(
             name for name, found in self._reach.variables.items() if found.definitions
         )
-        return only_looks(self._statement.trees, defined)
+        trees = self._statement.trees
+        return only_looks(trees, defined) and Callees(trees, self._values, self._reach).are_known()
 
     def _read(self, name: str) -> object:
         """Return what identifies a variable as an input, and include its trace if that is necessary."""
@@ -166,7 +168,7 @@ class Step:
         texts = self._reach.texts()
         environ = environment.named_in(texts)
         texts.update(filter(None, environ.values()))
-        has_drawn = has_drawn or self._follows_hashes
+        has_drawn = has_drawn or (_HAS_RANDOM_HASHES and bool(self._readings))
         # A small result without random numbers is compared by its content, so its files need no search.
         has_large = any(self._is_large(name, content) for name, content in (assigned | changed).items())
         needs_files = has_drawn or bool(self._trace.draws) or has_large or self._has_large_own_data
@@ -187,7 +189,8 @@ class Step:
         is_opaque = has_failed or activity.has_unknown_inputs or self._is_opaque(files)
         draws = frozenset({origin} if has_drawn else ())
         history = digest_of_repr(origin, self._histories)
-        trace = Trace(history, draws, is_opaque, files=files, shapes=shapes).including(self._trace)
+        trace = Trace(history, draws, is_opaque, files=files, shapes=shapes, has_hashes=self._has_hashes())
+        trace = trace.including(self._trace)
         if self._has_large_own_data or any(map(modules.is_own, map(sys.modules.get, statement.imports))):
             trace = trace.including(self._states.own)
         self._note_modules(trace, is_alone=not changed)
@@ -236,18 +239,24 @@ class Step:
                 changed[name] = content
         return changed
 
-    def _depends_on_hashes(self) -> bool:
-        """Return whether the statement depends on the seed of string hashes, which is a random number too."""
+    def _has_hashes(self) -> bool:
+        """Return whether the statement calls `hash`, or reads a value that such a call has gone into."""
+        if any(each.use is Use.HASH for each in self._readings):
+            return True
+        return any(entry.trace.has_hashes for entry in self._entries.values())
+
+    def _readings_of_hashes(self) -> list[Reading]:
+        """Return where the statement depends on the seed of string hashes, which is a random number too."""
         trees = self._statement.trees
         may_have_set = (
             not self._reach.words.isdisjoint(("set", "frozenset", "hash"))
             or any(found.has_set for found in self._reach.surveys)
             or any(isinstance(node, (ast.Set, ast.SetComp)) for tree in trees for node in ast.walk(tree))
         )
-        if not _HAS_RANDOM_HASHES or not may_have_set:
-            return False
+        if not may_have_set:
+            return []
         readings = readings_in(ast.Module(trees, []), self._values)
-        return any(not issubclass(type(each.term.sample), numbers.Number) for each in readings)
+        return [each for each in readings if not issubclass(type(each.term.sample), numbers.Number)]
 
     def _is_opaque(self, files: dict[str, FileSet]) -> bool:
         """Return whether the statement has an input that raises no audit event, and that has no record."""

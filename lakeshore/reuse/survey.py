@@ -51,6 +51,8 @@ class Survey:
     ----------
     definitions : list
         The user's functions, classes and modules that it refers to.
+    kinds : dict
+        The classes of its objects, by their `id`.
     is_connected : bool
         Whether it has a connection to a database server, whose driver raises no audit event.
     """
@@ -58,6 +60,7 @@ class Survey:
     cost: float = 0
     definitions: list[Any] = field(default_factory=list)
     texts: list[Text] = field(default_factory=list)
+    kinds: dict[int, type] = field(default_factory=dict)
     has_set: bool = False
     is_connected: bool = False
 
@@ -105,6 +108,7 @@ def survey(value: object) -> Survey:
             found.texts.append(Text(key if type(key) is str else None, str(obj)))
         elif kind not in ATOMS and id(obj) not in seen:
             seen[id(obj)] = obj
+            found.kinds[id(kind)] = kind
             found.cost += _OBJECT_COST
             # The items of a list have the key of that list.
             waiting.extend((name or key, part) for name, part in _parts(obj, found))

@@ -14,6 +14,7 @@ def test_a_job_has_the_kernels_hashes_or_is_refused(tmp_path):
         seen = random.run(RUN + "'a' in chars, len(chars), sorted(chars)[0]")
         assert seen.value == "(True, 26, 'a')"
         assert "order" not in seen.text
+        assert random.ok("hash('a')", RUN + "len({hash(word) for word in ['cat', 'dog', 'cat']})") == "2"
 
         # The first kernel has started the worker, so the seed cannot come from the worker's environment.
         fixed = start(PYTHONHASHSEED="123")

@@ -9,19 +9,25 @@ from __future__ import annotations
 
 import ast
 import functools
+import itertools
 import numbers
 import os
 import subprocess
 import sys
 from collections import deque
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
 from IPython.core.error import UsageError
 
+from lakeshore.analysis.cell_names import CellNames
+from lakeshore.analysis.parsing import parse_source
 from lakeshore.analysis.set_order import Reading, Use, readings_in
 from lakeshore.analysis.terms import UNKNOWN, Term
 from lakeshore.patching import tolerating
+from lakeshore.reuse.derivations import Derivations
+from lakeshore.reuse.reach import Reach
 
 _SEED_AT_IMPORT: Final = os.environ.get("PYTHONHASHSEED", "")
 _MOST_CELLS: Final = 500
@@ -66,8 +72,9 @@ class HashGuard:
     A cell is analyzed only when the other side has run one, so a notebook without jobs pays nothing.
     """
 
-    def __init__(self, shell: Any) -> None:
+    def __init__(self, shell: Any, variables: Derivations) -> None:
         self._shell = shell
+        self._variables = variables
         self._in_kernel: deque[_Cell] = deque(maxlen=_MOST_CELLS)
         self._in_jobs: deque[_Cell] = deque(maxlen=_MOST_CELLS)
 
@@ -115,10 +122,26 @@ class HashGuard:
             if not any(cell.has_readings for cell in others):
                 return []
             own = self._readings(tree)
+            gets_hashes = any(each.use is Use.HASH for each in own) and self._gets_hashes(tree)
             for other in _current(others, tree) if own else ():
-                for theirs in self._readings(other):
-                    found += filter(None, (_conflict(ours, theirs) for ours in own))
-        return list(dict.fromkeys(found))
+                keeps_hashes = self._have_hashes(_assigned(other))
+                for ours, theirs in itertools.product(own, self._readings(other)):
+                    may_meet = gets_hashes or (keeps_hashes and ours.term.text == theirs.term.text)
+                    conflict = _conflict(ours, theirs, may_meet=may_meet)
+                    if conflict is not None:
+                        found.append(conflict)
+        certain_last = sorted(found, key=lambda conflict: conflict.is_certain)
+        return list({conflict.text: conflict for conflict in certain_last}.values())
+
+    def _gets_hashes(self, tree: ast.Module) -> bool:
+        """Return whether a cell reads a variable that a plain cell has computed with `hash`."""
+        reach = Reach(self._shell.user_ns)
+        reach.add(CellNames(tree, parse_source, 0).reads)
+        return self._have_hashes(reach.variables)
+
+    def _have_hashes(self, names: Iterable[str]) -> bool:
+        entries = self._variables.entries_of(names)
+        return any(self._variables.present_trace(name, entry).has_hashes for name, entry in entries.items())
 
     def _readings(self, tree: ast.Module) -> list[Reading]:
         return list(filter(_may_differ, readings_in(tree, self._shell.user_ns)))
@@ -166,14 +189,17 @@ def _is_numeric(value: object) -> bool:
     return issubclass(type(value), numbers.Number)
 
 
-def _conflict(ours: Reading, theirs: Reading) -> _Conflict | None:
+def _conflict(ours: Reading, theirs: Reading, *, may_meet: bool) -> _Conflict | None:
+    """Compare two readings. Hashes `may_meet` if the cell gets a kept one, or computes it again."""
     uses = {ours.use, theirs.use}
     if uses == {Use.HASH}:
         text = (
             "also calls `hash`, but a string has another hash in a job than in the kernel. Use `zlib.crc32` "
             "or `hashlib` in both cells, or start Jupyter with PYTHONHASHSEED=0"
         )
-        return _Conflict(text, is_certain=True)
+        shares_function = ours.function is not None and ours.function == theirs.function
+        shares_buckets = ours.buckets is not None and ours.buckets == theirs.buckets
+        return _Conflict(text, is_certain=may_meet or shares_function or shares_buckets)
     if Use.HASH in uses or not _is_same_set(ours.term, theirs.term):
         return None
     text = (

@@ -57,6 +57,7 @@ def session_of(shell: Any) -> Session:
         jobs = KernelJobs(lineage.replaced)
         unloaded = Unloaded(shell)
         hook = StatementHook(shell, unloaded)
-        shell._lakeshore_session = Session(lineage, hook, HashGuard(shell), jobs, unloaded)
+        hashes = HashGuard(shell, lineage.variables)
+        shell._lakeshore_session = Session(lineage, hook, hashes, jobs, unloaded)
     session: Session = shell._lakeshore_session
     return session

@@ -48,7 +48,12 @@ def check(nb, monkeypatch):
         ("a = index(chars)", "def invert(s):\n    return list(s)\nb = invert(chars)"),
         ("tok = Tokenizer(words)", "b = tok.items()"),
         ("a = list(chars - {'a'})", "b = list(chars - {'a'})"),
-        ("hash('cat')", "b = [hash(word) % 8 for word in words]"),
+        ("n = 8\na = [abs(hash(w)) % n for w in words]", "b = hash('dog') % 8"),
+        ("def key(w):\n    return hash(w)\na = key('cat')", "b = key('cat')"),
+        ("a = [hash(w) for w in words]", "b = [hash(word) for word in words]"),
+        ("a = {hash(w): w for w in words}", "b = a[hash('cat')]"),
+        ("a = set()\nfor w in words:\n    a.add(hash(w))", "b = hash('cat') in a"),
+        ("a = hash('cat')\nc = [a]\ndef has(w):\n    return hash(w) in c", "b = has('cat')"),
     ],
 )
 def test_a_job_that_would_disagree_is_refused(nb, check, plain, job):
@@ -65,6 +70,8 @@ def test_a_job_that_would_disagree_is_refused(nb, check, plain, job):
         ("a = list(chars)", "b = list(chars)\nb.sort()"),
         ("a = list(chars)", "b = list(frozen)"),
         ("a = sorted(chars)", "b = list(chars)"),
+        ("hash('a')", "b = len({hash(word) for word in ['cat', 'dog', 'cat']})"),
+        ("a = hash('a')", "b = a, hash('x') == hash('y')"),
         ("print(f'{len(chars)}: {list(chars)}')", "b = list(chars)"),
         ("for c in chars:\n    print(c)", "b = list(chars)"),
         ("a = list(chars)", "for c in chars:\n    counts[c] += 1"),
@@ -87,6 +94,20 @@ def test_an_order_that_may_not_matter_gets_a_warning(nb, check, job):
     nb("a = list(chars)")
     (warning,) = check(job)
     assert "`chars`" in warning
+
+
+@pytest.mark.parametrize(
+    ("plain", "job"),
+    [
+        ("hash('cat')", "b = [hash(word) % 8 for word in words]"),
+        ("names = ['x']\ntag = hash(names[0]) % 1000", "b = [hash(name) % 8 for name in names]"),
+        ("for w in 'xy':\n    a = hash(w)", "b = set()\nfor w in words:\n    b.add(hash(w))"),
+    ],
+)
+def test_unrelated_calls_of_hash_get_only_a_warning(nb, check, plain, job):
+    nb(plain)
+    (warning,) = check(job)
+    assert "`hash`" in warning
 
 
 def test_a_corrected_cell_no_longer_counts(nb, check):
