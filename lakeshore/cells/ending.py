@@ -43,7 +43,7 @@ def variables_in(namespace: Mapping[str, Any]) -> dict[str, Any]:
     """Return the user's variables in a namespace, without the names that Python and IPython add."""
     return {
         name: value
-        for name, value in namespace.copy().items()
+        for name, value in dict(namespace).items()
         if isinstance(name, str) and Kind.VARIABLE.includes(name) and not _NOT_VARIABLES.fullmatch(name)
     }
 

@@ -51,7 +51,7 @@ from lakeshore.shipping.job_imports import importing
 from lakeshore.shipping.moved_values import with_paths_of_host
 from lakeshore.tracking import accesses, network
 from lakeshore.tracking.observer import observing
-from lakeshore.tracking.patches import reporting_looks
+from lakeshore.tracking.patches import reporting_entropy, reporting_looks
 from lakeshore.tracking.reads import Reads
 from lakeshore.tracking.stamps import FileUse
 from lakeshore.wire.content import Split
@@ -83,7 +83,12 @@ def run_cell(parts: list[Any], *, cell: Cell, result: str | None = None) -> Any:
     sink.on_release(residence.current.release)
     snapshot = latest_snapshot(cell, sink)
     # The patches also cover loading and storing, since a variable may hold one of the patched functions.
-    with _surroundings(cell, sink, snapshot) as notes, _own_modules(request), reporting_looks():
+    with (
+        _surroundings(cell, sink, snapshot) as notes,
+        _own_modules(request),
+        reporting_looks(),
+        reporting_entropy(),
+    ):
         shell = job_shell()
         with shell.fresh_names() as namespace, recording(shell, is_kernel=False):
             table = Table(namespace, shares_files=_is_beside_kernel(cell))
@@ -310,6 +315,8 @@ def _execute(
     if _is_beside_kernel(cell):
         _add_paths(ending, before)
     ending["is_observed"] = True
+    ending["has_commands"] = reads.has_commands
+    ending["has_entropy"] = reads.has_entropy
     with accesses.unobserved():
         write_uses(reads.rest())
     process = Process(len(table.objects), partial(keep_unstored, residence.current, table))

@@ -50,7 +50,7 @@ class VariableIdentity(TypedDict):
     drawn : bool
         Whether it depends on unseeded random numbers, and on nothing else that was not recorded.
     held : bytes
-        If its value is that of held groups, whether fetched or not, a digest of their versions.
+        If its value is that of held groups, whether fetched or not, a digest of their contents or versions.
     """
 
     content: bytes
@@ -97,6 +97,8 @@ class CellIdentity(TypedDict):
         `Packer.references`. It tells ``rows[0]`` from ``rows[1]`` if they are equal. Old kernels omit it.
     shipment : dict
         The files that are sent to the host of an agent.
+    repeats : str
+        If the cell runs again although its inputs are unchanged, the id of the first job with these inputs.
     """
 
     variables: dict[str, VariableIdentity]
@@ -115,6 +117,7 @@ class CellIdentity(TypedDict):
     timers: NotRequired[list[str]]
     references: NotRequired[dict[str, bytes]]
     shipment: NotRequired[SentFiles]
+    repeats: NotRequired[str]
 
 
 class Snapshots(TypedDict):

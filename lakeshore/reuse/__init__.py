@@ -20,13 +20,12 @@ Cells under ``%%lakeshore run``
      network, a program, a job or an unrecorded value. It counts as the same, and the notebook gets the job's
      value back. The data and the files (`read_files`) from which it was drawn must be equal.
    - It is the same if the cell only measures durations from it. A cell that uses the date or the time in
-     any other way is unverified (`clock_use`).
+     any other way is unverified once its job has finished (`clock_use`).
    - It is the same if it was loaded from a snapshot of that job, and has not changed since.
    - Any other difference is unsure. So is a difference in which variables share objects.
 
-   A variable of a held group is the same if the group's version and its base are, whether or not a kernel
-   has fetched it. A job of another kernel that left variables only in its process runs again, unless it is
-   unfinished or ran for ten seconds.
+   A variable of a held group is the same if the group's content and its base are, whether or not a kernel
+   has fetched it. A group that changes its base, and a variable that was not stored, count by the version.
 
 4. **The surroundings** have changed if an environment variable that the notebook set or the code names
    differs, or the version of an imported package, or the source of one of the user's modules that the code
@@ -34,8 +33,10 @@ Cells under ``%%lakeshore run``
    setting is unsure, and so are the set-up code of an unused module (`analysis.module_source`) and another
    state of a seeded generator, unless the job did not use it.
 5. **Files** follow the rules below.
-6. **Under** ``%lakeshore auto``, a short job that may have set up a library runs again (`set_up`), unless a
-   new job would give later cells other inputs.
+6. **A short job of another kernel runs again** (`repeats`) if it left variables only in its process. Unless
+   a new job would give later cells other inputs, so does one that may have set up a library under
+   ``%lakeshore auto``. While its queue is idle, so does one that ran a command, or that only showed something
+   under ``auto``. If the inputs are the same, the new job has the first one's place in the record of rule 3.
 
 Tasks of a joblib study
 -----------------------

@@ -109,7 +109,7 @@ def held_digest(name: str, own: bytes | None, bases: Mapping[str, bytes | None])
     own : bytes or None
         The digest of the notebook's outdated value, if there is one.
     bases : mapping
-        The digest of the base of each group that the variable needs, by version.
+        The digest of the base of each group that the variable needs, by its content or its version.
     """
     return digest_of_repr(name, own, sorted(bases.items()))
 

@@ -10,7 +10,6 @@ from typing import Any, Final, Literal
 
 from lakeshore import wire
 from lakeshore.cells import surroundings
-from lakeshore.cells.parcel import PROGRESS_BAR
 from lakeshore.cells.request import Cell, GeneratorIdentity, cell_of
 from lakeshore.errors import UnpackError
 from lakeshore.operations.metrics import status_of
@@ -19,7 +18,7 @@ from lakeshore.operations.summary import run_time
 from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.place import machine_id
 from lakeshore.planes.space import has_lost_variables
-from lakeshore.reuse import set_up
+from lakeshore.reuse import repeats
 from lakeshore.reuse.kernel_jobs import CellKey, KernelJobs
 from lakeshore.reuse.own_modules import comparable_with, compare_modules
 from lakeshore.reuse.sent_files import HostFiles
@@ -47,8 +46,8 @@ class Earlier:
         Variables that it got in case it looked them up by name, and did not.
     unstored : list of str
         Variables that existed only in another kernel's process, if running the job again costs little.
-    is_repeatable : bool
-        Whether it was short and ran for another kernel, and a new job should have the same results.
+    is_repeated : bool
+        Whether its cell runs again whatever its inputs are; see `lakeshore.reuse.repeats`.
     """
 
     plane: Plane
@@ -59,7 +58,7 @@ class Earlier:
     redrawn: list[str] = field(default_factory=list)
     unused: set[str] = field(default_factory=set)
     unstored: list[str] = field(default_factory=list)
-    is_repeatable: bool = False
+    is_repeated: bool = False
 
     @property
     def has_failed(self) -> bool:
@@ -75,9 +74,13 @@ class Earlier:
             return "failed"
         if self.unstored:
             return "incomplete"
-        if self.differences.unsure or self.differences.unverified:
-            return "unsure"
-        return "same"
+        return "same" if self.has_same_inputs else "unsure"
+
+    @property
+    def has_same_inputs(self) -> bool:
+        """Whether its inputs are known to be the present ones, apart from unseeded random numbers."""
+        found = self.differences
+        return not (found.changed or found.unsure or found.unverified)
 
     @property
     def seconds(self) -> float:
@@ -100,24 +103,18 @@ def find(
     cell: Cell,
     jobs: KernelJobs,
     namespace: dict[str, Any],
-    *,
-    may_set_up: bool = False,
+    role: repeats.Role,
 ) -> Earlier | None:
-    """Return the earlier job that matches a cell best, or None. Ties go to the most recent job.
-
-    A cell that `may_set_up` libraries has none if it is cheap to run it again.
-    """
+    """Return the earlier job that matches a cell best, or None. Ties go to the most recent job."""
     if not jobs.may_have_candidates(key):
         return None
     best = None
     for row in plane.invocations(queue, tags=[key.tag], limit=MOST_JOBS):
         if not jobs.is_candidate(key, row) or has_lost_variables(row):
             continue
-        earlier = compare(plane, row, cell, jobs, namespace)
+        earlier = compare(plane, row, cell, jobs, namespace, role)
         if earlier is None:
             continue
-        if may_set_up and earlier.is_repeatable:
-            return None
         if earlier.verdict == "same":
             return earlier
         if best is None or _distance(earlier) < _distance(best):
@@ -126,7 +123,12 @@ def find(
 
 
 def compare(
-    plane: Plane, row: JobRow, cell: Cell, jobs: KernelJobs, namespace: dict[str, Any]
+    plane: Plane,
+    row: JobRow,
+    cell: Cell,
+    jobs: KernelJobs,
+    namespace: dict[str, Any],
+    role: repeats.Role = "work",
 ) -> Earlier | None:
     """Compare a job with the current cell. Return None if ``%%lakeshore run`` did not start the job."""
     try:
@@ -143,8 +145,10 @@ def compare(
     outputs = functools.cache(lambda: _outputs_of(earlier))
     earlier.redrawn = compare_variables(theirs, cell, loaded, earlier.unused, outputs, earlier.differences)
     _compare_surroundings(earlier, cell)
+    if cell["identity"].get("uses_date") and row["state"] in TERMINAL:  # an unfinished job is of the present
+        earlier.differences.unverified.append("the date or time")
     if not earlier.differences.changed:  # otherwise the job's journal and its files need not be read
-        _compare_journal(earlier, cell, jobs)
+        _compare_journal(earlier, cell, jobs, role)
     return earlier
 
 
@@ -155,7 +159,7 @@ def _outputs_of(earlier: Earlier) -> set[str]:
 
 
 def _distance(earlier: Earlier) -> tuple[bool, bool, bool]:
-    return bool(earlier.differences.changed), earlier.has_failed, earlier.verdict != "same"
+    return bool(earlier.differences.changed), earlier.has_failed, not earlier.has_same_inputs
 
 
 def _differing(old: Mapping[str, object], new: Mapping[str, object]) -> list[str]:
@@ -182,7 +186,7 @@ def _compare_surroundings(earlier: Earlier, cell: Cell) -> None:
             found.unsure.append(f"the {name}")
 
 
-def _compare_journal(earlier: Earlier, cell: Cell, jobs: KernelJobs) -> None:
+def _compare_journal(earlier: Earlier, cell: Cell, jobs: KernelJobs, role: repeats.Role) -> None:
     """Compare the inputs for which it matters what the job has recorded: generators and files."""
     old = earlier.cell["identity"]
     new = cell["identity"]
@@ -194,10 +198,12 @@ def _compare_journal(earlier: Earlier, cell: Cell, jobs: KernelJobs) -> None:
     if stored.ending is not None and not stored.ending.get("is_observed"):
         found.unverified.append("files that an earlier release of lakeshore did not record")
     if earlier.envelope.cfg.get("process") != jobs.process and earlier.row["state"] == State.SUCCEEDED:
-        longest = set_up.LONGEST_SECONDS if cell["own_imports"] else WORTH_ASKING_SECONDS
-        earlier.is_repeatable = earlier.seconds < longest and set_up.can_repeat(stored)
-        if not earlier.is_worth_asking:
-            earlier.unstored = _unstored(stored)
+        has_imports = role == "set-up" and cell["own_imports"]
+        longest = repeats.LONGEST_SECONDS if has_imports else WORTH_ASKING_SECONDS
+        if earlier.seconds < longest:
+            earlier.is_repeated = repeats.should_repeat(stored, earlier.row["queue"], role)
+        if stored.ending is not None and not earlier.is_worth_asking:
+            earlier.unstored = repeats.unstored_by(stored.ending)
     for name in sorted(stored.modules):
         if old.get("other_modules", {}).get(name) != new.get("other_modules", {}).get(name):
             found.changed.append(f"the module {name}")
@@ -215,19 +221,6 @@ def _compare_journal(earlier: Earlier, cell: Cell, jobs: KernelJobs) -> None:
         # A file that a running job is writing has no stamp, but a cell above may have emptied it.
         if use.kind == "changing" and jobs.replaced.get(path, 0.0) > earlier.row["submitted_at"]:
             found.unsure.append(f"{files.name_of(path)} (overwritten while that job was writing it)")
-
-
-def _unstored(stored: StoredFacts) -> list[str]:
-    """Return the variables that a job has left only in its process."""
-    if stored.ending is None or "resided" not in stored.ending:
-        return []
-    names = []
-    for group in stored.ending["resided"]["groups"]:
-        names += group["changed_names"]
-        for name, variable in group["variables"].items():
-            if variable["why_not_stored"] not in (None, PROGRESS_BAR) and not name.startswith("_"):
-                names.append(name)
-    return names
 
 
 def _differing_generators(theirs: Cell, ours: Cell, stored: StoredFacts) -> Iterator[str]:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import time
-from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
 from itertools import islice
 from types import CodeType
 from typing import Any, Final, NamedTuple
@@ -47,13 +47,25 @@ class _Running(NamedTuple):
     generators: dict[str, Any]
 
 
-class _Job(NamedTuple):
-    """The job that a statement stands for, with the variables that it assigned, got and changed."""
+class Job(NamedTuple):
+    """The job that a statement stands for, with the variables that it assigned, got and changed.
 
-    id: str
+    Attributes
+    ----------
+    origin : str
+        The id of the first job with its code, its inputs and its files.
+    may_redraw : bool
+        Whether a new kernel may run it again even if it has drawn random numbers.
+    has_entropy : bool
+        Whether it has taken random bytes from the system.
+    """
+
+    origin: str
     assigned: frozenset[str]
     given: frozenset[str]
     changes: Mapping[str, LastChange]
+    may_redraw: bool
+    has_entropy: bool
 
 
 class Lineage:
@@ -86,7 +98,7 @@ class Lineage:
         self._restore = contextlib.ExitStack()
         self._is_on = False
         self.is_in_statement = False
-        self._job: _Job | None = None
+        self._job: Job | None = None
 
     def start(self) -> None:
         """Record each statement that the shell runs from now on."""
@@ -105,11 +117,9 @@ class Lineage:
         """Return whether the generator of a loaded library was seeded."""
         return name in self.seeded or generators.shows_seed(name)
 
-    def note_job(
-        self, id: str, assigned: Iterable[str], given: Iterable[str], changes: Mapping[str, LastChange]
-    ) -> None:
-        """Record the running statement as job `id`, which read `given` and assigned `assigned`."""
-        self._job = _Job(id, frozenset(assigned), frozenset(given), changes)
+    def note_job(self, job: Job) -> None:
+        """Record the running statement as a job."""
+        self._job = job
         if not self.is_in_statement:  # a button has loaded the job
             with self._never_failing():
                 self._record_job(self._job, Statement.of(compile("", "<button>", "exec")), has_drawn=False)
@@ -174,14 +184,16 @@ class Lineage:
             change = Trace(statement.digest, is_opaque=activity.has_unknown_inputs)
             self.variables.spread(change, self.variables.entries_of(statement.reads).values())
 
-    def _record_job(self, job: _Job, statement: Statement, *, has_drawn: bool) -> None:
-        """Record a statement that ran as a job, whose id stands for its code, its inputs and its files."""
+    def _record_job(self, job: Job, statement: Statement, *, has_drawn: bool) -> None:
+        """Record a statement that ran as a job."""
         values = self._shell.user_ns
         given = self.variables.entries_of(job.given)
-        origin = job.id.encode()
+        origin = job.origin.encode()
+        # Libraries also take entropy for ids, and each draw makes later jobs store further variables.
+        has_drawn = has_drawn or (job.may_redraw and job.has_entropy)
         draws = frozenset({origin} if has_drawn else ())
         draws = draws.union(*(entry.trace.draws for entry in given.values()))
-        trace = Trace(origin, draws)
+        trace = Trace(origin, draws, has_hashes=any(entry.trace.has_hashes for entry in given.values()))
         changed = [entry for name, entry in given.items() if may_share(values[name])]
         self.variables.spread(trace, changed, is_final=True)
         reads = frozenset[str]().union(*(entry.reads for entry in given.values()))
@@ -196,6 +208,8 @@ class Lineage:
             self.variables.assign(name, entry)
         for name, entry in self.variables.entries_of(job.changes).items():
             entry.last_change = job.changes[name]
+            if job.may_redraw:  # as in `random.shuffle(rows)`
+                entry.trace = entry.trace.including(trace)
         self.variables.join([*given, *job.assigned])
 
     def _note_replaced(self, paths: Collection[str]) -> None:

@@ -61,8 +61,6 @@ def compare_variables(
         and not _share_alike(theirs, cell, unused)
     ):
         found.unsure.append("which variables share objects")
-    if new.get("uses_date"):
-        found.unverified.append("the date or time")
     return redrawn
 
 
@@ -109,6 +107,13 @@ def _edited_beside(theirs: Cell, cell: Cell, outputs: Outputs) -> list[str]:
         if is_restored and _compare_variable(old[name], now, outputs, is_firm=False) == "unsure":
             edited.append(name)
     return edited
+
+
+def equal_beside(theirs: Cell, cell: Cell) -> set[str]:
+    """Return the variables beside the inputs that need no restoring, since the draw has not affected them."""
+    old = theirs["identity"].get("related", {})
+    new = cell["identity"].get("related", {})
+    return {name for name in old.keys() & new.keys() if old[name]["content"] == new[name]["content"]}
 
 
 def may_restore_beside(theirs: Cell, cell: Cell, name: str) -> bool:

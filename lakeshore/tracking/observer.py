@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import contextlib
+import sys
 import threading
+import traceback
 from collections.abc import Iterator
 from itertools import count
 from typing import Any, Final, cast
 
 from lakeshore import settings
+from lakeshore.analysis.modules import MAIN_MODULES, is_own
 from lakeshore.ids import NEW_ID_EVENT
 from lakeshore.locks import RLock
 from lakeshore.tracking import accesses, inotify, native, network
@@ -22,6 +25,10 @@ from lakeshore.tracking.watched_folders import WatchedFolders
 _POLL_SECONDS: Final = 0.05
 _POLLS_PER_FLUSH: Final = 5
 _FOLLOWED: Final = ("read", "write", "append", "name")
+_START_PROGRAMS: Final = frozenset(
+    {"os", "subprocess", "asyncio", "threading", "concurrent", "pexpect", "IPython", "ipykernel", "lakeshore"}
+)
+"""The packages that start a program on behalf of their caller."""
 
 
 @contextlib.contextmanager
@@ -150,7 +157,10 @@ class _Observer:
 
     def on_access(self, access: Access, subject: str) -> None:
         """Record one of Python's accesses, after those that preceded it."""
-        if accesses.is_in_background() or access == "entropy":
+        if accesses.is_in_background():
+            return
+        if access == "entropy":
+            self._reads.has_entropy = self._reads.has_entropy or not accesses.is_importing()
             return
         if subject == NEW_ID_EVENT:
             self._reads.note_unverified("the results of other jobs")
@@ -182,6 +192,7 @@ class _Observer:
 
     def _before_command(self, arguments: list[str]) -> None:
         self._has_programs = True
+        self._reads.has_commands |= _is_users_command()
         self._children.prepare_environment()
         with self._lock, accesses.unobserved():
             self._poll()
@@ -189,3 +200,12 @@ class _Observer:
             self._folders.unread.update(accesses.named_in(arguments))
             for host in network.hosts_of_command(arguments):
                 self._note_host(host)
+
+
+def _is_users_command() -> bool:
+    """Return whether the user's code is starting a program, rather than a library that probes the machine."""
+    for frame, _ in traceback.walk_stack(sys._getframe()):
+        name = str(frame.f_globals.get("__name__"))
+        if name.partition(".")[0] not in _START_PROGRAMS:
+            return name in MAIN_MODULES or is_own(sys.modules.get(name))
+    return True  # IPython has a thread for the program of `%%bash`

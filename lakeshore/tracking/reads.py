@@ -92,12 +92,18 @@ class Reads:
     ----------
     refresh : callable
         Records the accesses that an observer has not passed on yet.
+    has_commands : bool
+        Whether the user's code has started a program.
+    has_entropy : bool
+        Whether the job has taken random bytes from the system.
     """
 
     def __init__(
         self, send: Callable[[dict[str, FileUse]], None], named: Iterable[str], *, uses_times: bool = False
     ) -> None:
         self.refresh: Callable[[], None] = lambda: None
+        self.has_commands = False
+        self.has_entropy = False
         self._send = send
         self._uses_times = uses_times
         self._lock = Lock()

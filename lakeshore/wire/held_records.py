@@ -75,6 +75,8 @@ class HeldGroup(TypedDict):
         Whether the group has tensors with an autograd graph, and tensors that such a graph may lead to.
     why_unkept : str
         The reason for `unkept`, if it is not ``--keep``.
+    counts_by_content : bool
+        See `identity_of`. Earlier releases omit it, because their jobs know each group by its version.
     """
 
     version: str
@@ -93,6 +95,15 @@ class HeldGroup(TypedDict):
     has_graph: bool
     has_leaves: bool
     why_unkept: NotRequired[str]
+    counts_by_content: NotRequired[bool]
+
+
+def identity_of(group: HeldGroup) -> str:
+    """Return a name that two groups share only if their stored variables are equal, given equal bases."""
+    changes_base = group["outdated"] or group["unkept"] or group["lost"]
+    if group["index"] is None or changes_base or not group.get("counts_by_content"):
+        return group["version"]
+    return group["index"]
 
 
 def gone_message(group: HeldGroup, names: list[str]) -> str:

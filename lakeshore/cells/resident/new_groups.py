@@ -104,6 +104,7 @@ class GroupMaker:
             code=_code_of(footprints),
             has_graph=any(tensor.grad_fn is not None for tensor in tensors),
             has_leaves=any(tensor.requires_grad and tensor.is_leaf for tensor in tensors),
+            counts_by_content=True,
         )
 
     def _footprint(self, piece: Piece) -> Footprint:

@@ -20,7 +20,7 @@ from lakeshore.notebook.held.placeholder import Placeholder
 from lakeshore.notebook.run.notes import Remark, listed
 from lakeshore.operations.stored import Ending, Resided
 from lakeshore.text import size
-from lakeshore.wire.held_records import HeldGroup
+from lakeshore.wire.held_records import HeldGroup, identity_of
 from lakeshore.wire.parcel_records import VALUE
 
 
@@ -61,6 +61,13 @@ class Arrival:
                 continue
             self.link.fetched.pop(description["version"], None)
             names = description["variables"].keys() & {*given["wanted"], *self.ledger.fetched}
+            for other in self.ledger.groups.values():
+                present = {name for name in self.ledger.names_in(other) if other.is_stored(name)}
+                if identity_of(other.description) == identity_of(description):
+                    other.base = base  # a repeated cell has made an equal group, whose live objects stay
+                    names -= present
+                elif not present.isdisjoint(given["wanted"]):  # a model must come with its optimizer
+                    names |= present & description["variables"].keys()
             self._hold(Group(description, base, self.link, holder=None, epoch=None), names)
 
     def record(self, ending: Ending, applied: Applied) -> list[str]:

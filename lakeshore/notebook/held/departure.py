@@ -144,7 +144,7 @@ class Departure:
         absent = {name for name, value in namespace.items() if type(value) is Placeholder}
         held = HeldDigests(unfetched={}, fetched={}, unstored=set(), absent=absent)
         for name, claim in self.claims.items():
-            bases = {group.version: digests.get(base_name(group)) for group in ledger.groups_for(claim)}
+            bases = {key: digests.get(base_name(group)) for key, group in claim.identified_groups().items()}
             held.unfetched[name] = held_digest(claim.name, digests.get(name), bases)
             if not claim.can_fetch:
                 held.unstored.add(name)

@@ -141,7 +141,7 @@ def _apply_all(ledger: Ledger, groups: list[Group], parcels: list[Parcel], claim
 def held_digest_of(ledger: Ledger, claim: Claim) -> bytes:
     """Return what identifies a value that has not been fetched. See `VariableIdentity.held`."""
     namespace = ledger.shell.user_ns
-    bases = {group.version: input_digest(group.base, namespace) for group in ledger.groups_for(claim)}
+    bases = {key: input_digest(group.base, namespace) for key, group in claim.identified_groups().items()}
     own = None if claim.group is not None else input_digest(claim.value, namespace)
     return held_digest(claim.name, own, bases)
 

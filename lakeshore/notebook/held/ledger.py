@@ -20,7 +20,7 @@ from lakeshore.planes.content.kept import KeptContent
 from lakeshore.planes.contract import Plane
 from lakeshore.reuse.derivations import Derivations
 from lakeshore.text import size
-from lakeshore.wire.held_records import HeldGroup, gone_message
+from lakeshore.wire.held_records import HeldGroup, gone_message, identity_of
 
 
 @dataclass(slots=True, eq=False)
@@ -125,6 +125,13 @@ class Claim:
     def is_named(self) -> bool:
         """Whether the user has named the value, rather than IPython."""
         return self.name.isidentifier() and not self.name.startswith("_")
+
+    def identified_groups(self) -> dict[str, Group]:
+        """Return the groups that the value needs, by the names that stand for it in a job's identity."""
+        groups = self.ledger.groups_for(self)
+        if self.can_fetch:
+            return {identity_of(group.description): group for group in groups}
+        return {group.version: group for group in groups}
 
     def resolve(self) -> Any:
         """Return the value, fetching it if necessary."""

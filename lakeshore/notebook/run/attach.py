@@ -22,6 +22,7 @@ from lakeshore.planes.space import check_variables, has_lost_variables
 from lakeshore.reuse import earlier_cells
 from lakeshore.reuse.earlier_cells import Earlier
 from lakeshore.reuse.kernel_jobs import CellKey
+from lakeshore.reuse.repeats import Role
 from lakeshore.states import TERMINAL, State
 from lakeshore.wire.origin import Origin
 
@@ -46,17 +47,21 @@ class Attachment:
         """Whether to cancel each job that the user was asked about."""
         self._previous: list[JobRow] = []
 
-    def find(self, inputs: Inputs, key: CellKey, *, may_set_up: bool) -> Earlier | None:
+    def find(self, inputs: Inputs, key: CellKey, role: Role) -> Earlier | None:
         """Return the job to attach to, or None. Add a note if an earlier job exists but is not used."""
         if self._options.attach is not None:
             return self._named(inputs)
         if self._options.fresh:
             return None
         earlier = earlier_cells.find(
-            self._plane, self._queue, key, inputs.cell, self._jobs, self._shell.user_ns, may_set_up=may_set_up
+            self._plane, self._queue, key, inputs.cell, self._jobs, self._shell.user_ns, role
         )
         if earlier is None:
             return self._unseen(inputs, key)
+        if earlier.has_same_inputs and (earlier.is_repeated or earlier.unstored):
+            inputs.cell["identity"]["repeats"] = earlier.cell["identity"].get("repeats", earlier.row["id"])
+        if earlier.is_repeated:
+            return None
         if earlier.verdict == "same":
             return earlier
         if earlier.verdict == "unsure" and earlier.is_worth_asking and self._wants(earlier):

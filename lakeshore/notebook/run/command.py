@@ -47,7 +47,7 @@ from lakeshore.planes.hosted import host_of
 from lakeshore.reuse.cell_identity import cell_tag
 from lakeshore.reuse.earlier_cells import Earlier
 from lakeshore.reuse.kernel_jobs import CellKey
-from lakeshore.reuse.set_up import may_set_up
+from lakeshore.reuse.repeats import role_of
 from lakeshore.shipping.project import Wanted
 from lakeshore.states import TERMINAL, State
 from lakeshore.text import nearest, some
@@ -192,8 +192,8 @@ class Run:
         namespace = self._shell.user_ns
         inputs = self.collect(cell)
         attachment = Attachment(self._shell, self._options, self._plane, self._queue)
-        sets_up = cell.options.is_automatic and may_set_up(cell.code.tree, namespace)
-        earlier = attachment.find(inputs, cell.key, may_set_up=sets_up)
+        role = role_of(cell.code.tree, namespace, is_automatic=cell.options.is_automatic)
+        earlier = attachment.find(inputs, cell.key, role)
         if earlier is not None and self._options.attach is None and not waits_for_all(earlier.envelope, cell):
             why = f"the earlier job {earlier.row['id']} was not submitted to run after the same jobs"
             attachment.notes.append(Remark(f"the cell runs as a new job, because {why}"))

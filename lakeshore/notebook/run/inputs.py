@@ -291,7 +291,7 @@ def _add_beside(
     identities = {}
     room = BESIDE_BYTES
     for name, entry in lineage.variables.drawn_with(names).items():
-        if type(namespace[name]) is Placeholder:  # the job that stored it is reused too
+        if type(namespace[name]) is Placeholder:  # it is too large, or cannot be pickled
             continue
         probe = packer.add(Kind.BESIDE.name_for(name), namespace[name], limit=room, loose=True)
         if probe is not None:

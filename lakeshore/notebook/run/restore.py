@@ -20,7 +20,7 @@ from lakeshore.notebook.run.inputs import Inputs
 from lakeshore.notebook.run.notes import Remark, listed
 from lakeshore.reuse.earlier_cells import Earlier
 from lakeshore.reuse.lineage import Lineage
-from lakeshore.reuse.variables import is_held_alike, may_restore_beside, same_timers
+from lakeshore.reuse.variables import equal_beside, is_held_alike, may_restore_beside, same_timers
 from lakeshore.wire.parcel_records import Kind, Record, label_of, records_from_stored
 
 
@@ -34,11 +34,12 @@ def restore_inputs(earlier: Earlier, inputs: Inputs, lineage: Lineage) -> list[s
     compared = [name for name in inputs.names if name in old and name not in timers]
     differing = [name for name in compared if old[name]["content"] != new[name]["content"]]
     entries = lineage.variables.entries_of(inputs.names)
+    equal = equal_beside(earlier.cell, inputs.cell)
     # A variable that is a part of an input is restored with that input.
     related = {
         name: entry
         for name, entry in lineage.variables.drawn_with(differing).items()
-        if name not in inputs.names and id(namespace[name]) not in table.numbers
+        if name not in inputs.names and name not in equal and id(namespace[name]) not in table.numbers
     }
 
     alike = _numbered_alike(earlier.cell, inputs.cell)
@@ -61,13 +62,23 @@ def restore_inputs(earlier: Earlier, inputs: Inputs, lineage: Lineage) -> list[s
             f"{listed([*different, *restored])}"
         )
         notes.insert(0, remark)
-    rest = [name for name in related if name not in restored]
+    held = _in_held_groups(earlier.cell)
+    rest = [name for name in related if name not in restored and name not in held]
     if rest:
         notes.append(
             f"{listed(rest)} came from the same random draw as the restored variables but could not be "
-            "restored, so the values no longer match. Set a seed, or run the cell with --fresh"
+            "restored, so the values may no longer match. Set a seed, or run the cell with --fresh"
         )
     return notes
+
+
+def _in_held_groups(cell: Cell) -> set[str]:
+    """Return the variables that are restored with the held groups of a job."""
+    names: set[str] = set()
+    for given in cell["resident"]["groups"] if "resident" in cell else ():
+        variables = given["group"]["variables"]
+        names.update(name for name, each in variables.items() if each["why_not_stored"] is None)
+    return names
 
 
 def _load(earlier: Earlier, table: Table, is_wanted: Callable[[Record], bool]) -> dict[str, Any]:
@@ -82,10 +93,17 @@ def _numbered_alike(old: Cell, new: Cell) -> dict[str, int]:
     """Return the leading records that both cells number identically, each with its number of objects."""
     alike = {}
     for was, now in zip(_with_objects(old), _with_objects(new), strict=False):
-        if was.name != now.name or was.shape != now.shape:
+        # The base of a group is named after a job, which a repeated cell replaces.
+        are_bases = Kind.HELD.includes(was.name) and Kind.HELD.includes(now.name)
+        is_same = was.name == now.name or (are_bases and _content_of(was, old) == _content_of(now, new))
+        if not is_same or was.shape != now.shape:
             break
         alike[was.name] = was.n_objects
     return alike
+
+
+def _content_of(record: Record, cell: Cell) -> bytes:
+    return cell["identity"]["variables"][record.name]["content"]
 
 
 def restore_in_place(earlier: Earlier, table: Table, alike: Collection[str], differing: list[str]) -> bool:

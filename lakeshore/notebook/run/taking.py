@@ -27,6 +27,8 @@ from lakeshore.notebook.run.restore import restore_inputs
 from lakeshore.notebook.run.session import session_of
 from lakeshore.operations.stored import Ending
 from lakeshore.reuse.earlier_cells import Earlier
+from lakeshore.reuse.lineage import Job
+from lakeshore.reuse.repeats import unstored_by
 from lakeshore.wire.last_changes import LastChange
 
 
@@ -94,7 +96,16 @@ class Taker:
         read = {*cell["firm"], *inputs.departure.claims}
         touched.update(applied.assigned, ending.get("descriptions", ()))
         changes = {name: LastChange(self._id, name in read) for name in touched}
-        lineage.note_job(self._id, applied.assigned, inputs.names, changes)
+        is_complete = result.snapshot is None and not ending["traceback"]
+        job = Job(
+            origin=cell["identity"].get("repeats", self._id) if is_complete else self._id,
+            assigned=frozenset(applied.assigned),
+            given=frozenset(inputs.names),
+            changes=changes,
+            may_redraw=bool(unstored_by(ending)),
+            has_entropy=ending.get("has_entropy", False),
+        )
+        lineage.note_job(job)
         return applied
 
 

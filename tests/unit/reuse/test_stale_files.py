@@ -88,3 +88,10 @@ def test_files_beyond_the_limit_are_never_taken_as_unchanged():
 def test_a_use_has_the_bytes_that_earlier_releases_read(use, stored):
     assert wire.pack(use.to_stored()) == wire.pack(stored)
     assert FileUse.from_stored(stored) == use
+
+
+@pytest.mark.parametrize("text", ["word " * 100, "<b>x</b>" * 1000, "a\0b"], ids=["name", "path", "null"])
+def test_a_text_that_cannot_be_a_path_is_no_input(text):
+    assert recorded(f"os.path.exists({text!r})") == {}
+    of_earlier_release = {str(Path.cwd() / text): FileUse("read")}
+    assert stale_files(of_earlier_release, LocalFiles(), is_finished=True) == Differences()

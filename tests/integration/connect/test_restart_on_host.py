@@ -1,0 +1,33 @@
+"""Restart and Run All, with every cell on the host."""
+
+import contextlib
+
+from lab_machine import SYSTEM_PYTHON
+
+from tests.notebook.conftest import Kernel
+
+CELLS = [
+    "%load_ext lakeshore",
+    f"%lakeshore connect gpubox --python {SYSTEM_PYTHON}",
+    "%lakeshore auto gpu",
+    "import os, random\nfrom IPython.display import HTML\npage = '<p>' + 'word ' * 100 + '</p>'",
+    "HTML(page)",
+    "!ls",
+    "X = bytearray(2_000_000)\nw = [random.random()]\nbatches = (n for n in range(9))",
+    "w.append(len(X))\nopen('model.txt', 'w').close()\nrun = os.urandom(8).hex()",
+    "%lakeshore auto off",
+]
+
+
+def test_training_is_reused_and_the_other_cells_show_the_present(lab, home, tmp_path, monkeypatch):
+    monkeypatch.setenv("LAKESHORE_LARGE_VARIABLE", "1M")
+    folder = tmp_path / "project"
+    folder.mkdir()
+    results = []
+    for _ in range(2):
+        with contextlib.closing(Kernel(home, folder)) as kernel:
+            replies = {cell: kernel.run(cell, 300) for cell in CELLS}
+            assert [reply.text for reply in replies.values() if reply.status != "ok"] == []
+            results.append(kernel.value("(run, w)"))
+    assert results[0] == results[1]
+    assert "model.txt" in replies["!ls"].text
