@@ -113,9 +113,12 @@ class JobMetrics:
         return is_restarted or before != self._cursors
 
     def _frames(self, suffix: str, deadline: float) -> Iterator[bytes]:
+        began = time.monotonic()
         frames = self._plane.journal_read(self._id + suffix, since=self._cursors[suffix], timeout=0)
         with contextlib.suppress(WaitTimeout):  # raised after the last frame of a running job
             for n, (seq, frame) in enumerate(frames, 1):
+                if n == 1:  # the round trip to a control plane does not count
+                    deadline += time.monotonic() - began
                 self._cursors[suffix] = seq
                 yield frame
                 if n % 1024 == 0 and time.monotonic() >= deadline:

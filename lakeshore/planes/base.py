@@ -50,7 +50,7 @@ from lakeshore.planes.contract import (
 )
 from lakeshore.planes.holders import Holder
 from lakeshore.planes.limits import Limits, NameLimits, check_changes
-from lakeshore.planes.search import Search
+from lakeshore.planes.search import Listing, Search
 from lakeshore.states import TERMINAL, State
 from lakeshore.wire.codecs import CONTENT_MARK
 
@@ -393,6 +393,13 @@ class BasePlane(Plane):
             If the plane is a control plane that is too old.
         """
         return []
+
+    def listings(self, wanted: Sequence[Listing]) -> list[list[JobRow]]:
+        """Return the jobs of each listing. They are read in order, and a control plane gets one request."""
+        return [
+            self.invocations(each.queue, state=each.state, limit=each.limit, tags=each.tags)
+            for each in wanted
+        ]
 
     def holders(self) -> list[Holder]:
         """Return the living workers that keep a notebook's process.

@@ -102,6 +102,7 @@ ENVELOPE: Final = Route("GET", f"{_NS}/invocations/{{id}}/envelope", extension=T
 INVOCATIONS: Final = Route("GET", f"{_NS}/invocations", extension=True)
 SEARCH: Final = Route("POST", f"{_NS}/search", extension=True, later=True)
 """Like `INVOCATIONS`, with filters for tag, name, argument and time."""
+SEARCH_MANY: Final = Route("POST", f"{_NS}/search-many", extension=True, later=True)
 TAG: Final = Route("POST", f"{_NS}/invocations/{{id}}/tags", extension=True, later=True)
 PAGE_CODE: Final = Route("POST", "/page/code", extension=True, later=True)
 QUEUES: Final = Route("GET", f"{_NS}/queues", extension=True)

@@ -102,3 +102,12 @@ class Search:
         return name in (None, call.name) and all(
             packed_argument(call, argument) == value for argument, value in self.args.items()
         )
+
+
+class Listing(NamedTuple):
+    """A request for the newest `limit` jobs of a queue, optionally with a state or with tags."""
+
+    queue: str
+    limit: int
+    state: str | None = None
+    tags: tuple[str, ...] = ()

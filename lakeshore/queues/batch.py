@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Set
 from dataclasses import replace
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 from weakref import WeakKeyDictionary
 
 from lakeshore import settings
@@ -21,6 +21,8 @@ from lakeshore.planes.workers import traceable_id
 from lakeshore.queues.differences import warn_of_differences
 from lakeshore.text import size
 from lakeshore.wire.content import Label, Part, Split, size_of
+
+T = TypeVar("T")
 
 _NAMED = 3
 """How many of the largest parts an error message lists."""
@@ -111,7 +113,12 @@ class Batch:
         self._upload(parts)
         _uploaded_at[self.plane] = recent | dict.fromkeys(parts, time.monotonic())
 
-    def commit(self, submit: Callable[[], str]) -> str:
+    def skip(self, stored: Set[str]) -> None:
+        """Do not offer the content just packed if all of it is known to be `stored`. Submit with `commit`."""
+        if self.split.parts.keys() <= stored:
+            self._skipped = self.split.take()
+
+    def commit(self, submit: Callable[[], T]) -> T:
         """Call `submit`. If the plane lacks content that was skipped, upload it and call `submit` again."""
         try:
             return submit()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, Literal
 
@@ -98,7 +98,7 @@ class Earlier:
 
 def find(
     plane: Plane,
-    queue: str,
+    jobs_with_tag: Callable[[str], list[JobRow]],
     key: CellKey,
     cell: Cell,
     jobs: KernelJobs,
@@ -109,7 +109,7 @@ def find(
     if not jobs.may_have_candidates(key):
         return None
     best = None
-    for row in plane.invocations(queue, tags=[key.tag], limit=MOST_JOBS):
+    for row in jobs_with_tag(key.tag):
         if not jobs.is_candidate(key, row) or has_lost_variables(row):
             continue
         earlier = compare(plane, row, cell, jobs, namespace, role)

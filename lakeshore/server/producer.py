@@ -20,6 +20,7 @@ from lakeshore.planes.contract import (
     CHECKPOINT_SUFFIX,
     MOST_TAGS,
     TAG_BYTES,
+    JobRow,
     Submission,
     check_name,
     check_tags,
@@ -57,6 +58,7 @@ from lakeshore.wire.envelope import content_in
 
 SEQ_LIMIT: Final = 2**62
 _LIST_LIMIT: Final = 10_000
+_SEARCHES_LIMIT: Final = 8
 _ITEMS_LIMIT: Final = 100_000
 _WATCH_LIMIT: Final = 1000
 """The maximum number of journals, and of rows, in one request."""
@@ -120,6 +122,9 @@ SEARCH: Final = Fields(
     ),
     since=number("Only jobs submitted at or after this time, in Unix seconds.", default=None),
     until=number("Only jobs submitted before this time, in Unix seconds.", default=None),
+)
+SEARCH_MANY: Final = Fields(
+    searches=several(nested(SEARCH), "The searches, in order.", maximum=_SEARCHES_LIMIT)
 )
 TAGS: Final = Fields(
     add=several(_TAG, "Tags to add.", maximum=MOST_TAGS, default=[]),
@@ -269,6 +274,12 @@ def producer_routes(context: ServerContext) -> list[ApiRoute]:
             body=SEARCH,
             answers=content_of(invocations=several(nested(_JOB_ROW))),
         ),
+        route(
+            protocol.SEARCH_MANY,
+            jobs.search_many,
+            body=SEARCH_MANY,
+            answers=content_of(listings=several(several(nested(_JOB_ROW)))),
+        ),
         route(protocol.TAG, jobs.tag, PRODUCERS, body=TAGS, answers=content_of(tags=several(_TAG))),
         route(protocol.QUEUES, jobs.queues, answers=content_of(queues=_ANY_ROW)),
         route(protocol.COUNT, jobs.count, query=COUNT, answers=content_of(JSON, count=whole())),
@@ -413,9 +424,17 @@ class ProducerRoutes:
 
     async def search(self, call: Call) -> dict[str, Any]:
         """List jobs by tag, name, argument and time, newest first."""
-        limit, before = min(call.body.pop("limit"), _LIST_LIMIT), call.body.pop("before")
-        search = Search(**{**call.body, "tags": check_tags(call.body["tags"])})
-        return {"invocations": await self._context.read(call.plane._invocations, search, limit, before)}
+        return {"invocations": await self._search(call, call.body)}
+
+    async def search_many(self, call: Call) -> dict[str, Any]:
+        """Run several searches, one after another."""
+        return {"listings": [await self._search(call, each) for each in call.body["searches"]]}
+
+    async def _search(self, call: Call, fields: dict[str, Any]) -> list[JobRow]:
+        limit = min(fields.pop("limit"), _LIST_LIMIT)
+        before = fields.pop("before")
+        search = Search(**{**fields, "tags": check_tags(fields["tags"])})
+        return await self._context.read(call.plane._invocations, search, limit, before)
 
     async def tag(self, call: Call) -> dict[str, Any]:
         """Change the tags of a job."""
@@ -699,7 +718,10 @@ class WatchRoutes:
             *(plane.journal_topic(journal) for journal, _, _ in cursors),
             *(plane.end_topic(id) for id, _ in marks),
         ]
-        async with context.listening(call, context.waiters.register_many(topics)) as (waiter, gone):
+        # A cell waits for the end of one job, whose worker may use the store without this server.
+        subscribed = topics[-1] if len(marks) == 1 else None
+        registration = context.waiters.register_many(topics, subscribed)
+        async with context.listening(call, registration) as (waiter, gone):
             while not (any(news.values()) or gone.done() or context.draining):
                 pause_end = loop.time() + took * _PAUSE
                 seconds = end - loop.time()

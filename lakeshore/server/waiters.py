@@ -97,9 +97,7 @@ class Waiters:
         """Register a waiter for the block."""
         waiter = Waiter(topic, peek, one=one)
         self._waiters.setdefault(topic, {})[waiter] = None
-        assert self._loop is not None
-        if topic not in self._subscriptions and topic not in self._timers:
-            self._timers[topic] = self._loop.call_later(self._subscribe_after, self._subscribe, topic)
+        self._subscribe_soon(topic)
         try:
             yield waiter
         finally:
@@ -108,11 +106,13 @@ class Waiters:
                 self.wake_next(topic)
 
     @contextlib.contextmanager
-    def register_many(self, topics: list[str]) -> Iterator[Waiter]:
-        """Register one waiter for many topics. Only commits by this process wake it."""
+    def register_many(self, topics: list[str], subscribed: str | None) -> Iterator[Waiter]:
+        """Register one waiter for many topics. Other processes wake it only for the topic `subscribed`."""
         waiter = Waiter("", lambda: False, one=False)
         for topic in topics:
             self._waiters.setdefault(topic, {})[waiter] = None
+        if subscribed is not None:
+            self._subscribe_soon(subscribed)
         try:
             yield waiter
         finally:
@@ -155,6 +155,11 @@ class Waiters:
                 elif not has_woken_one and not waiter.is_woken():
                     waiter.wake()
                     has_woken_one = True
+
+    def _subscribe_soon(self, topic: str) -> None:
+        assert self._loop is not None
+        if topic not in self._subscriptions and topic not in self._timers:
+            self._timers[topic] = self._loop.call_later(self._subscribe_after, self._subscribe, topic)
 
     def _subscribe(self, topic: str) -> None:
         """Subscribe to commits by other processes, then wake the waiters so that they query once more."""

@@ -306,6 +306,7 @@ class BatchReader:
         self._thread: threading.Thread | None = None
         self.fault: PlaneUnavailable | None = None
         self.supported = True
+        self._round_trip = 0.0
 
     @property
     def content_store(self) -> Any:
@@ -330,7 +331,9 @@ class BatchReader:
             elif self._is_repeated(inv_id):
                 self._rows[inv_id] = _Row()
                 self._start()
+        began = time.monotonic()
         row: dict[str, Any] | None = self._plane.get(inv_id)
+        self._round_trip = min(time.monotonic() - began, 1.0)
         return row
 
     def forget(self, inv_id: str) -> None:
@@ -386,7 +389,11 @@ class BatchReader:
             self._asked_at.clear()
         self._asked_at[name] = now
         fits = sum(map(len, self._journals)) + sum(map(len, self._rows)) < NAMES_BYTES
-        return self.supported and fits and before is not None and now - before < FORGET_SECONDS
+        return self.supported and fits and before is not None and now - before < self._memory_seconds()
+
+    def _memory_seconds(self) -> float:
+        """Return `FORGET_SECONDS`, extended for a slow link, on which one turn of the panels takes longer."""
+        return FORGET_SECONDS * (1 + 10 * self._round_trip)
 
     def _start(self) -> None:
         if self._thread is None or not self._thread.is_alive():  # Ctrl-C may have interrupted `start`
@@ -413,7 +420,7 @@ class BatchReader:
         began = time.monotonic()
         with self._lock:
             for entries in (self._journals, self._rows):
-                unused = [name for name, entry in entries.items() if began - entry.asked_at > FORGET_SECONDS]
+                unused = [name for name, entry in entries.items() if began - entry.asked_at > self._memory_seconds()]
                 for name in unused:
                     del entries[name]
             if not (self._journals or self._rows):

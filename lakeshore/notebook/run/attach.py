@@ -13,6 +13,7 @@ from lakeshore.notebook.panels.busy_kernel import page_id
 from lakeshore.notebook.panels.surface import WidgetSurface, can_ask, surface
 from lakeshore.notebook.run import previous
 from lakeshore.notebook.run.inputs import Inputs
+from lakeshore.notebook.run.listings import Listings
 from lakeshore.notebook.run.notes import Remark, listed
 from lakeshore.notebook.run.previous import job_text
 from lakeshore.notebook.run.session import session_of
@@ -42,7 +43,7 @@ class Attachment:
         self._jobs = session_of(shell).jobs
         self._options = options
         self._plane = plane
-        self._queue = queue
+        self._listings = Listings(plane, queue)
         self._answers: dict[str, bool] = {}
         """Whether to cancel each job that the user was asked about."""
         self._previous: list[JobRow] = []
@@ -54,7 +55,7 @@ class Attachment:
         if self._options.fresh:
             return None
         earlier = earlier_cells.find(
-            self._plane, self._queue, key, inputs.cell, self._jobs, self._shell.user_ns, role
+            self._plane, self._listings.with_tag, key, inputs.cell, self._jobs, self._shell.user_ns, role
         )
         if earlier is None:
             return self._unseen(inputs, key)
@@ -102,7 +103,7 @@ class Attachment:
         """
         origin = Origin.of_table(cell.place, self._jobs.process)
         needed = {*used, *cell.after, *cell.after_any}
-        rows = previous.unfinished_jobs(self._plane, self._queue, origin, self._jobs)
+        rows = previous.unfinished_jobs(self._plane, self._listings.unfinished(), origin, self._jobs)
         rows = [row for row in rows if row["id"] not in needed]
         own = {row["id"] for row in rows}
         self._previous = [row for row in self._previous if row["id"] not in own | needed] + rows

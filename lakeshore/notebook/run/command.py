@@ -71,6 +71,7 @@ class Run:
         self._plane = plane
         self._queue = check_name(options.queue or settings.read().queue or "default", "queue")
         self._ledger = ledger_of(shell)
+        self._submitter: Submitter | None = None
         self.notes: list[str] = []
 
     def run(self, header: str | None, body: str, number: str) -> BaseException | None:
@@ -105,6 +106,8 @@ class Run:
         if self._options.notify:
             page_notice.notify(self._plane, row)
         self._session.jobs.note_finished(cell.key, row)
+        if self._submitter is not None and row["state"] == State.SUCCEEDED:
+            self._submitter.note_success()
         self._session.unloaded.forget(id)
         environment.discard(id)
         wanted = self._session.wanted[cell.key.tag]
@@ -203,6 +206,7 @@ class Run:
             self.notes += _detached_notes(self._session.jobs.take_detached(inputs.names))
             with self.submitter() as submitter:
                 id = submitter.add(cell, inputs)
+            self._submitter = submitter
         else:
             id = earlier.row["id"]
             self._queue = earlier.row["queue"]  # `--attach` may name a job of another queue
@@ -241,7 +245,6 @@ class Run:
         """Show the job until it finishes, and read its variables. An interrupt detaches or cancels it."""
         plane = self._plane
         follower = Follower(self._shell, plane, id, self._queue, status)
-        stored = Stored(plane, id)
         try:
             try:
                 if earlier is None or earlier.row["state"] not in TERMINAL:
@@ -255,7 +258,7 @@ class Run:
                     raise
                 plane.cancel(id)
                 row = follower.follow()
-            stored.read_all(row)
+            stored = follower.read_stored(row)
             follower.note_place(stored)
             for item in stored.output:
                 follower.show(item)

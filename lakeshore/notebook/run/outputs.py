@@ -7,10 +7,12 @@ import sys
 import time
 from typing import Any, Final
 
+from lakeshore.cells.stored import Stored
 from lakeshore.errors import PlaneUnavailable, UnknownInvocation, WaitTimeout
 from lakeshore.notebook import detached_workers, job_refs
 from lakeshore.notebook.panels.reader import turn_text
 from lakeshore.notebook.planes import impatient
+from lakeshore.notebook.run.job_reader import job_reader
 from lakeshore.notebook.run.status import STARTING, Status, place_text
 from lakeshore.operations.metrics import JobMetrics
 from lakeshore.operations.rewinds import Redraws
@@ -22,7 +24,7 @@ from lakeshore.queues.stream import Stream
 from lakeshore.states import TERMINAL, State
 
 LOOK_SECONDS: Final = 0.2
-"""The timeout of one read of the log, which is also the maximum latency of an interrupt."""
+"""How long one read of the log waits for new output."""
 STATUS_SECONDS: Final = 1.0
 _STARTING_SECONDS: Final = 10.0
 """How long the status says "starting a worker" after a worker has been launched."""
@@ -32,18 +34,19 @@ class Follower:
     """Follow one job. `follow` can be called again after an interrupt."""
 
     def __init__(self, shell: Any, plane: Plane, id: str, queue: str, status: Status) -> None:
-        if agent_url(plane) is not None:  # outages are routine there, so show them early
-            plane = impatient(plane)
         self._shell = shell
-        self._plane = plane
+        self._patient = plane
+        # Outages are routine on the way to an agent, so show them early.
+        self._plane = plane if agent_url(plane) is None else impatient(plane)
+        self._reader = job_reader(plane, id, watched=self._plane)
         self._id = id
         self._queue = queue
         self._status = status
         self._log = self._open_log()
         self._redraws = Redraws()
-        self._metrics = JobMetrics(plane, id)
+        self._metrics = JobMetrics(self._reader, id)
         status.metrics = self._metrics
-        self._facts = StoredFacts(plane, id)
+        self._facts = StoredFacts(self._reader, id)
         self._created_at = time.monotonic()
         self._run: int | None = None
         self._worker_started_at = -_STARTING_SECONDS
@@ -51,7 +54,7 @@ class Follower:
     def _open_log(self) -> Stream:
         journal = f"{self._id}.log"
         return Stream(
-            self._plane, self._id, timeout=LOOK_SECONDS, journal=journal, raises=False, can_redraw=True
+            self._reader, self._id, timeout=LOOK_SECONDS, journal=journal, raises=False, can_redraw=True
         )
 
     def ensure_worker(self) -> None:
@@ -65,8 +68,10 @@ class Follower:
         while True:
             try:
                 if time.monotonic() >= status_at:
-                    status_at = time.monotonic() + STATUS_SECONDS
-                    self._update_status()
+                    try:
+                        self._update_status()
+                    finally:  # a slow update must leave time for the log
+                        status_at = time.monotonic() + STATUS_SECONDS
                 item = next(self._log, None)
                 if item is not None:
                     self._take(item)
@@ -83,6 +88,13 @@ class Follower:
                 self._status.note_outage(error)
                 time.sleep(STATUS_SECONDS)
 
+    def read_stored(self, row: JobRow) -> Stored:
+        """Return what the finished job has stored."""
+        stored = Stored(self._reader, self._id)
+        stored.read_all(row)
+        stored.plane = self._patient  # its variables and files are downloaded later
+        return stored
+
     def _take(self, item: dict[str, Any]) -> None:
         """Show an item, or start again if the job has resumed from before the output that is shown."""
         seq = self._log.cursor
@@ -98,7 +110,7 @@ class Follower:
         self._status.cleared()
 
     def _row(self) -> JobRow:
-        row = self._plane.get(self._id)
+        row = self._reader.get(self._id)
         if row is None:
             raise UnknownInvocation(
                 f"job {self._id} was deleted while the cell waited for it. Run the cell again."
@@ -120,8 +132,9 @@ class Follower:
 
     def _update_status(self) -> None:
         row = self._row()
-        # A short job is spared this request, since its journal is read when it ends.
-        if row["fence"] and time.monotonic() - self._created_at >= STATUS_SECONDS:  # it has been claimed
+        # A short job is spared this read, since its journal is read when it ends.
+        is_under_way = row["fence"] and row["state"] not in TERMINAL
+        if is_under_way and time.monotonic() - self._created_at >= STATUS_SECONDS:
             self.read_place()
         detail = ""
         if row["state"] == State.QUEUED or absence(row, time.time()):

@@ -2,29 +2,24 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any
 
 from lakeshore.errors import LakeshoreError
 from lakeshore.notebook.run.notes import Remark, listed
 from lakeshore.operations.summary import listed_envelope
 from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.reuse.kernel_jobs import KernelJobs
-from lakeshore.states import State
 from lakeshore.text import age
 from lakeshore.wire.origin import Origin
 
-_MOST_JOBS: Final = 200
-"""How many of the newest jobs are searched in each state."""
 
-
-def unfinished_jobs(plane: Plane, queue: str, cell: Origin, jobs: KernelJobs) -> list[JobRow]:
-    """Return the queued and running jobs of a cell, oldest first, whichever kernel has submitted them."""
+def unfinished_jobs(plane: Plane, rows: list[JobRow], cell: Origin, jobs: KernelJobs) -> list[JobRow]:
+    """Return a cell's jobs among the unfinished `rows`, oldest first, whichever kernel has submitted them."""
     found = {}
-    for state in (State.QUEUED, State.RUNNING):  # in this order, a job that starts meanwhile is not missed
-        for row in plane.invocations(queue, state=state, limit=_MOST_JOBS):
-            is_cell = any(tag.startswith("cell:") for tag in row.get("tags", ()))
-            if is_cell and cell.is_same_cell(_origin_of(plane, row["id"], jobs)):
-                found[row["id"]] = row
+    for row in rows:
+        is_cell = any(tag.startswith("cell:") for tag in row.get("tags", ()))
+        if is_cell and cell.is_same_cell(_origin_of(plane, row["id"], jobs)):
+            found[row["id"]] = row
     return sorted(found.values(), key=lambda row: row["submitted_at"])
 
 

@@ -9,6 +9,7 @@ import functools
 import warnings
 from collections.abc import Mapping
 from typing import Any, NamedTuple
+from weakref import WeakKeyDictionary
 
 from lakeshore import settings, wire
 from lakeshore.cells import environment
@@ -42,6 +43,11 @@ from lakeshore.wire.parcel_records import Kind
 
 _kernel_id = functools.cache(traceable_id)
 """Lets a worker on the same machine notice that this kernel was killed."""
+_proven_files: WeakKeyDictionary[Plane, set[str]] = WeakKeyDictionary()
+"""For each host, the content of the files that the last cell has used successfully.
+
+Offering them again would cost each cell two round trips. A cell that fails may have found them damaged.
+"""
 
 
 class Prepared(NamedTuple):
@@ -99,6 +105,8 @@ class Submitter:
         self.ids: list[str] = []
         self._items: list[Submission] = []
         self._stack = contextlib.ExitStack()
+        self._files: set[str] = set()
+        self._skipping: Batch | None = None
 
     def __enter__(self) -> Submitter:
         return self
@@ -119,14 +127,23 @@ class Submitter:
         if not self._items:
             return
         notify = self._options.notify
+        submit = functools.partial(
+            submit_with_notice, self._plane, self._queue, self._items, notify, has_page=notify and shows_notices()
+        )
         with warnings.catch_warnings(record=True, action="always", category=NotifyWarning) as caught:
-            self.ids = submit_with_notice(
-                self._plane, self._queue, self._items, notify, has_page=notify and shows_notices()
-            )
+            self.ids = submit() if self._skipping is None else self._skipping.commit(submit)
         say(str(warning.message) for warning in caught)
         for item in self._items:
             if item.id not in self.ids:
                 environment.discard(item.id)
+        # They refer to the cell's pickles, and the job may run for hours.
+        self._items = []
+        self._skipping = None
+
+    def note_success(self) -> None:
+        """Record that the job has succeeded, which proves that the host has its files."""
+        if self._files:
+            _proven_files[self._plane] = self._files
 
     def _discard_environments(self) -> None:
         for item in self._items:
@@ -159,6 +176,11 @@ class Submitter:
             after=cell.after,
             after_any=cell.after_any,
         )
+        self._files = {name for name, part in batch.split.parts.items() if part.origin is LABEL}
+        if self._files and plane in _proven_files:
+            batch.check_size(len(item.envelope))
+            batch.skip(_proven_files.pop(plane))
+            self._skipping = batch
         batch.store(item)
         self._items.append(item)
         is_file = capabilities(plane).path is not None  # so the worker may be an automatic one

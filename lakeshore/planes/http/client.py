@@ -21,6 +21,7 @@ from lakeshore.errors import (
 from lakeshore.planes import protocol
 from lakeshore.planes.http.access import Address, Secret
 from lakeshore.planes.http.connection import (
+    RESPONSE_SECONDS,
     BlockingTransport,
     ConnectionFailure,
     HttpxConnection,
@@ -208,10 +209,13 @@ class HttpClient:
         else:
             content = protocol.pack(body or {})
         backoff, maybe_applied, message = self.backoff(), False, ""
+        hold = (body or {}).get("timeout_s", 0.0)  # the time for which the server may wait before it responds
 
         async def send() -> Reply:
             # A server whose store is unavailable retries for a similar time before it reports the reason.
             seconds = max(backoff.seconds_left + self.timeout / 10, 1.0)
+            if hold:
+                seconds = max(seconds, hold + RESPONSE_SECONDS)
             response = await transport.send(
                 route.method, path, content=content, accept=MSGPACK, read_timeout=seconds, **options
             )

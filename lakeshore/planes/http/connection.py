@@ -39,6 +39,8 @@ _HEADERS: Final = {
     "User-Agent": f"lakeshore/{__version__}",
     "Accept-Encoding": "identity",  # a small compressed body could fill the memory
 }
+RESPONSE_SECONDS: Final = 3.0
+"""The least time that a response gets, however soon its caller gives up. A round trip may take a second."""
 _CONNECT_SECONDS: Final = 10.0
 _WRITE_SECONDS: Final = 60.0
 _CHUNK_BYTES: Final = 1024 * 1024
@@ -267,7 +269,7 @@ class HttpxConnection:
         if method != "GET":
             sent_headers["Content-Length"] = str(len(content or b""))
         sent_headers |= headers or {}
-        seconds = max(read_timeout, 0.05)
+        seconds = max(read_timeout, RESPONSE_SECONDS)
         timeouts = {
             "connect": min(_CONNECT_SECONDS, seconds),
             "read": seconds,
@@ -299,7 +301,7 @@ class HttpxConnection:
                 return self.open(
                     method, path, content=content, accept=accept, read_timeout=read_timeout, headers=headers
                 )
-            stream = HttpxStream(self, response)
+            stream = HttpxStream(self, response, self._deadline)
             refused = refuse_compressed(stream)
             if refused is not None:
                 stream.close()
@@ -341,8 +343,11 @@ class HttpxConnection:
 class HttpxStream:
     """A response whose body is read incrementally."""
 
-    def __init__(self, connection: HttpxConnection, response: httpx.Response) -> None:
+    def __init__(
+        self, connection: HttpxConnection, response: httpx.Response, deadline: HeadersDeadline
+    ) -> None:
         self._connection, self._response = connection, response
+        self._deadline = deadline
         self.status = response.status_code
         self.headers: Mapping[str, str] = _read_headers(response)
         self._parts = response.iter_bytes()
@@ -355,14 +360,17 @@ class HttpxStream:
     def __exit__(self, *exc: object) -> None:
         self.close()
 
-    def read(self) -> bytes | ConnectionFailure | None:
-        """Return the next part of the body, or None at its end."""
+    def read(self, seconds: float | None = None) -> bytes | ConnectionFailure | None:
+        """Return the next part of the body, or None at its end. `seconds` replaces the read timeout."""
         import httpx
 
+        self._deadline.body_seconds = seconds
         try:
             return next(self._parts, None)
         except (httpx.HTTPError, httpx.StreamError, OSError) as exc:
             return self._connection.failure(exc)
+        finally:
+            self._deadline.body_seconds = None
 
     def close(self) -> None:
         """Return the connection to the pool, or close it if the body was not read completely."""
@@ -390,9 +398,9 @@ class BlockingTransport:
         """Send one request and return the response as a stream."""
         return self._connection.open(method, path, **options)
 
-    async def read(self, stream: Any) -> bytes | ConnectionFailure | None:
-        """Return the next part of a body, or None at its end."""
-        part: bytes | ConnectionFailure | None = stream.read()
+    async def read(self, stream: Any, seconds: float | None = None) -> bytes | ConnectionFailure | None:
+        """Return the next part of a body, or None at its end. Wait for at most `seconds`, if given."""
+        part: bytes | ConnectionFailure | None = stream.read(seconds)
         return part
 
     async def close(self, stream: Any) -> None:
@@ -456,7 +464,7 @@ class AsyncTransport:
             return down
         client = httpx.AsyncClient(**options)
         token = options["headers"].get("Authorization")
-        seconds = max(read_timeout, 0.05)
+        seconds = max(read_timeout, RESPONSE_SECONDS)
         connect = min(_CONNECT_SECONDS, seconds)
         timeout = httpx.Timeout(connect=connect, read=seconds, write=_WRITE_SECONDS, pool=seconds)
         headers = {"Accept": accept}
@@ -483,12 +491,15 @@ class AsyncTransport:
             await self.close(stream)
         return refused or stream
 
-    async def read(self, stream: Any) -> bytes | ConnectionFailure | None:
-        """Return the next part of a body, or None at its end."""
+    async def read(self, stream: Any, seconds: float | None = None) -> bytes | ConnectionFailure | None:
+        """Return the next part of a body, or None at its end. Wait for at most `seconds`, if given."""
         import httpx
 
         try:
-            return await anext(stream.parts, None)
+            async with asyncio.timeout(seconds):
+                return await anext(stream.parts, None)
+        except TimeoutError:
+            return self._connection.failure(httpx.ReadTimeout("timed out"))
         except (httpx.HTTPError, httpx.StreamError, OSError) as exc:
             return self._connection.failure(exc)
 
@@ -559,6 +570,8 @@ class HeadersDeadline(threading.local):
         Whether this thread is waiting for headers.
     until : float or None
         The deadline as a `time.monotonic` value. The first read sets it, so a long upload does not count.
+    body_seconds : float or None
+        The timeout for the current read of a body. httpx itself has one timeout for a whole response.
     """
 
     def __init__(self) -> None:
@@ -566,6 +579,7 @@ class HeadersDeadline(threading.local):
 
     active: bool
     until: float | None
+    body_seconds: float | None = None
 
     @contextmanager
     def running(self) -> Iterator[None]:
@@ -585,7 +599,7 @@ class HeadersDeadline(threading.local):
             If the deadline has passed.
         """
         if not self.active or timeout is None:
-            return timeout
+            return self.body_seconds or timeout
         now = time.monotonic()
         if self.until is None:
             self.until = now + timeout
@@ -693,7 +707,8 @@ class BoundedBody:
         self._limit = limit if binary and not self._is_error else _ERROR_BYTES
         self._parts: list[bytes] = []
         self._failure: ConnectionFailure | None = None
-        self._size, self._deadline = 0, time.monotonic() + read_timeout
+        self._size = 0
+        self._deadline = time.monotonic() + max(read_timeout, RESPONSE_SECONDS)
         self.incomplete = True
 
     def add(self, part: bytes | ConnectionFailure | None) -> None:

@@ -61,7 +61,7 @@ from lakeshore.planes.http.rules import HttpRules
 from lakeshore.planes.http.stream import JournalStream, iterate
 from lakeshore.planes.protocol import HOLD_SECONDS, Route
 from lakeshore.planes.remote import Looked
-from lakeshore.planes.search import Search
+from lakeshore.planes.search import Listing, Search
 from lakeshore.planes.space import Removal, Space
 from lakeshore.planes.workers import DescribedWorker
 from lakeshore.states import State
@@ -109,7 +109,8 @@ class HttpDispatch(FileTransfers, HttpRules, WithoutHost):
         The namespace, default ``"default"``.
     timeout : float
         How long a call is retried while the control plane does not respond, in seconds (default 30). This is
-        in addition to the time that `result`, `claim` and `journal_read` wait.
+        in addition to the time that `result`, `claim` and `journal_read` wait. A request that has been sent
+        always gets three seconds for its response.
     insecure : bool
         Allow plain ``http://`` to another machine. The token and the jobs are then sent unencrypted.
 
@@ -153,6 +154,7 @@ class HttpDispatch(FileTransfers, HttpRules, WithoutHost):
         self._described: dict[str, tuple[Inventory, float]] = {}
         """The inventory of each worker, and the monotonic time at which to send it again."""
         self._has_end_many = True  # until the control plane turns out not to support `end_many`
+        self._has_search_many = True  # likewise
 
     @property
     def trusted(self) -> bool:
@@ -810,6 +812,18 @@ class HttpDispatch(FileTransfers, HttpRules, WithoutHost):
         route = protocol.INVOCATIONS if is_plain else protocol.SEARCH
         response = self._request("invocations", route, query).body
         return self._client.read_field("invocations", response, "invocations", list)
+
+    def listings(self, wanted: Sequence[Listing]) -> list[list[JobRow]]:
+        """Return the jobs of each listing, in one request if the server supports it."""
+        if self._has_search_many:
+            body = {"searches": [each._asdict() for each in wanted]}
+            try:
+                response = self._request("invocations", protocol.SEARCH_MANY, body).body
+            except NotSupported:
+                self._has_search_many = False
+            else:
+                return self._client.read_field("invocations", response, "listings", list)
+        return super().listings(wanted)
 
     def _workers(self, queue: str | None) -> list[WorkerRow]:
         response = self._request("workers", protocol.WORKERS, {"queue": queue}).body

@@ -2,6 +2,9 @@
 
 The end of a response is not the end of the journal. A journal is finished after a final frame, if its job had
 finished before the last request was sent, or if a response header says so.
+
+The timeout of a read limits the wait for the next frame to be written. It does not limit the time that a
+request or a frame spends on the network.
 """
 
 from __future__ import annotations
@@ -17,15 +20,32 @@ from lakeshore import settings
 from lakeshore.errors import DispatchError, WaitTimeout
 from lakeshore.planes.contract import invocation_of
 from lakeshore.planes.http.client import HttpClient, RetryableError, state_request
-from lakeshore.planes.http.connection import ConnectionFailure, Response, Transport, media_type, run
-from lakeshore.planes.protocol import AWAIT, FINISHED, FRAMES, KEEPALIVE_SECONDS, ROWS, STREAM, read_state
+from lakeshore.planes.http.connection import (
+    RESPONSE_SECONDS,
+    ConnectionFailure,
+    Response,
+    Transport,
+    media_type,
+    run,
+)
+from lakeshore.planes.protocol import (
+    AWAIT,
+    FINISHED,
+    FRAMES,
+    HEADER,
+    KEEPALIVE_SECONDS,
+    ROWS,
+    STREAM,
+    read_state,
+)
 from lakeshore.states import TERMINAL, State
 from lakeshore.wire import FrameKind
 
 _SILENT_SECONDS: Final = 3 * KEEPALIVE_SECONDS
 """The seconds without any data after which a connection is considered dead."""
 _POLL_SECONDS: Final = 2.0
-"""With ``timeout=0``, the seconds to wait for a control plane that holds the request despite ``wait=0``."""
+"""With ``timeout=0``, the seconds to wait for a legacy control plane, which ignores ``wait=0``."""
+_LEAST_WAIT: Final = 0.05
 _LONGEST_PAUSE: Final = 1.0
 _SNIPPET_BYTES: Final = 2048
 _ROW_SLACK: Final = 1024 * 1024
@@ -166,6 +186,7 @@ class JournalStream:
         self._job_ended = False  # the job had finished before the current request was sent
         self._final = False  # the last frame was END or ERROR
         self._interrupted = False  # the last response was cut off
+        self._latency = 0.0  # the seconds that the last response's headers took
         self._idle = 0  # the number of consecutive short responses without a row
 
     async def rows(self) -> AsyncGenerator[tuple[int, bytes], None]:
@@ -197,14 +218,14 @@ class JournalStream:
         """Open the stream after the cursor. Return None if the journal does not exist yet."""
         poll = self._timeout == 0
         while True:
-            left = self._deadline - time.monotonic()
-            self._read_timeout = _POLL_SECONDS if poll else max(0.05, min(left, _SILENT_SECONDS))
+            began = time.monotonic()
+            seconds = self._header_seconds()
             stream = await self._transport.open(
                 STREAM.method,
                 f"{self._path}?since={self._cursor}" + ("&wait=0" if poll else ""),
                 content=None,
                 accept=f"{ROWS}, {FRAMES}",
-                read_timeout=self._read_timeout,
+                read_timeout=seconds,
             )
             try:
                 self._client.check_answered("journal_read", STREAM, stream)
@@ -212,10 +233,11 @@ class JournalStream:
                 failure = error
             else:
                 self._backoff.reset()
+                self._latency = time.monotonic() - began
                 return await self._checked(stream)
             if not isinstance(stream, ConnectionFailure):
                 await self._transport.close(stream)
-            elif failure.timed_out and not poll and self._read_timeout < _SILENT_SECONDS:
+            elif failure.timed_out and not poll and seconds < _SILENT_SECONDS:
                 raise self._too_late()  # some servers send no header before the first frame
             until = self._deadline
             if poll and not self._backoff.failures:
@@ -226,6 +248,26 @@ class JournalStream:
                 if poll:
                     raise self._client.unavailable("journal_read", failure)
                 raise self._too_late(f" ({failure.reason})")
+
+    def _header_seconds(self) -> float:
+        """Return how long to wait for a response. The transport always allows for a slow round trip."""
+        if self._timeout != 0:
+            return max(_LEAST_WAIT, min(self._deadline - time.monotonic(), _SILENT_SECONDS))
+        if self._client.legacy is False:
+            return max(_POLL_SECONDS, self._client.timeout)
+        return _POLL_SECONDS
+
+    def _body_seconds(self, stream: Any, parser: StreamParser) -> float:
+        """Return how long to wait for the next part of a response."""
+        if parser.partial or self._ends_by_itself(stream):  # the data is already on its way
+            return max(RESPONSE_SECONDS, min(self._client.timeout, _SILENT_SECONDS), self._header_seconds())
+        left = _POLL_SECONDS if self._timeout == 0 else self._deadline - time.monotonic()
+        # Stored frames may come a round trip after the headers, while TCP waits for an acknowledgement.
+        return min(max(left, _LEAST_WAIT + 1.5 * self._latency), _SILENT_SECONDS)
+
+    def _ends_by_itself(self, stream: Any) -> bool:
+        """Return whether the server sends only what it has already stored."""
+        return FINISHED.lower() in stream.headers or (self._timeout == 0 and HEADER.lower() in stream.headers)
 
     async def _checked(self, stream: Any) -> Any:
         """Return the response if it is a stream, or None if the journal is not found. Otherwise raise."""
@@ -248,14 +290,16 @@ class JournalStream:
         before = self._cursor
         self._interrupted = False
         while True:
-            part = await self._transport.read(stream)
+            part = await self._transport.read(stream, self._body_seconds(stream, parser))
             if isinstance(part, ConnectionFailure):
                 self._finished = self._final and frames_only
                 if not self._finished:
-                    self._note_interruption(part)
+                    self._note_interruption(stream, part)
                 return
             if part is None:
-                self._finished = await self._ends_with(stream)
+                self._finished = await self._ends_with(
+                    stream, is_empty=self._cursor == before and not frames_only
+                )
                 return
             has_rows, problem = False, ""
             try:
@@ -274,25 +318,24 @@ class JournalStream:
                 return
             if has_rows or parser.partial:
                 self._restart_timeout()
-            elif self._timeout:
-                left = self._deadline - time.monotonic()
-                if left <= 0:
-                    raise self._too_late()
-                if left < self._read_timeout:
-                    return  # the next request gets a shorter read timeout
+            elif self._timeout and time.monotonic() >= self._deadline:
+                raise self._too_late()
 
-    def _note_interruption(self, failure: ConnectionFailure) -> None:
+    def _note_interruption(self, stream: Any, failure: ConnectionFailure) -> None:
         self._interrupted = not failure.timed_out
-        if self._timeout == 0 and self._interrupted and self._idle > 2:
+        is_stalled = failure.timed_out and self._ends_by_itself(stream)  # this must not pass for "no frames"
+        if self._timeout == 0 and (is_stalled or (self._interrupted and self._idle > 2)):
             error = RetryableError(failure.reason, maybe_applied=True)
             raise self._client.unavailable("journal_read", error)
         if self._timeout != 0 and time.monotonic() >= self._deadline:
             raise self._too_late("" if failure.timed_out else f" ({failure.reason})")
 
-    async def _ends_with(self, stream: Any) -> bool:
+    async def _ends_with(self, stream: Any, *, is_empty: bool) -> bool:
         """Return whether the journal is finished, given that this response ended cleanly."""
         if self._final or self._job_ended or FINISHED.lower() in stream.headers:
             return True
+        if is_empty and self._ends_by_itself(stream):  # the header would have reported the end
+            return False
         if await self._job_state() in TERMINAL:
             self._job_ended = True  # one more request reads the frames that were written on completion
         elif self._timeout != 0 and time.monotonic() >= self._deadline:

@@ -114,7 +114,7 @@ class SlowTransport:
     async def open(self, *args, **options):
         return SimpleNamespace(status=200, headers={"content-type": ROWS})
 
-    async def read(self, stream):
+    async def read(self, stream, seconds):
         self.now += 40
         return next(self.parts, KEEPALIVE)
 
