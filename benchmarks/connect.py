@@ -3,7 +3,7 @@
 python benchmarks/connect.py [--python PATH]
 
 It needs root and sshd, like the tests of `connect`. The host is another user on this machine, so the times
-include no network delay. The requests of a small cell are counted, because each adds one round trip.
+include no network delay, except where a proxy adds one.
 """
 
 from __future__ import annotations
@@ -26,11 +26,7 @@ from run_cell import CELL, ROUNDS, milliseconds
 sys.path.insert(0, str(Path(__file__).parents[1] / "tests"))
 from lab_machine import LabMachine, make_laptop, missing
 
-COUNT_REQUESTS = """
-from lakeshore.planes.http.connection import HttpxConnection
-requests, send = [], HttpxConnection.open
-HttpxConnection.open = lambda self, *args, **options: requests.append(args) or send(self, *args, **options)
-"""
+ROUND_TRIPS = (0.1, 0.3, 1.0)
 
 
 @contextlib.contextmanager
@@ -68,12 +64,7 @@ def measure(lab: LabMachine, python: Path, folder: str) -> None:
             f"{milliseconds(client, '%lakeshore connect gpubox') / 1000:.1f} s"
         )
         far = small_cell(client)
-        milliseconds(
-            client, f"{COUNT_REQUESTS}\nget_ipython().run_cell_magic('lakeshore', 'run gpu', {CELL!r})"
-        )
-        reply = client.execute_interactive("", user_expressions={"n": "len(requests)"})
-        requests = reply["content"]["user_expressions"]["n"]["data"]["text/plain"]
-        print(f"small cell: {far:.0f} ms and {requests} requests, {far / local:.1f}x a local worker")
+        print(f"small cell: {far:.0f} ms, {far / local:.1f}x a local worker")
     logins, connects = [], []
     for _ in range(5):
         lab.cut()
@@ -84,6 +75,16 @@ def measure(lab: LabMachine, python: Path, folder: str) -> None:
             connects.append(milliseconds(client, "%lakeshore connect gpubox") / 1000)
     login, later = statistics.median(logins), statistics.median(connects)
     print(f"later connect, with a new kernel and login: {later:.2f} s, {later / login:.1f}x `ssh HOST true`")
+
+
+def measure_distance(lab: LabMachine, python: Path, folder: str, round_trip: float) -> None:
+    """Print the time of a small cell that has not run before, if a round trip takes this many seconds."""
+    os.environ["LAKESHORE_SSH"] = lab.distant_ssh(round_trip)
+    with kernel(python, folder) as client:
+        milliseconds(client, "%lakeshore connect gpubox")
+        times = [milliseconds(client, f"%%lakeshore run gpu\nprint({n}, {round_trip})") for n in range(7)]
+    seconds = statistics.median(times[2:]) / 1000
+    print(f"small cell with a round trip of {round_trip} s: {seconds:.2f} s")
 
 
 def main() -> None:
@@ -98,7 +99,11 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as folder, contextlib.closing(LabMachine()) as lab:
         os.environ |= {"LAKESHORE_HOME": f"{folder}/home", "LAKESHORE_SSH": lab.ssh}
         os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
-        measure(lab, make_laptop(Path(folder, "laptop"), "scikit-learn", python=base), folder)
+        python = make_laptop(Path(folder, "laptop"), "scikit-learn", python=base)
+        project = tempfile.mkdtemp(dir=folder)
+        measure(lab, python, project)
+        for round_trip in ROUND_TRIPS:
+            measure_distance(lab, python, project, round_trip)
 
 
 if __name__ == "__main__":

@@ -130,6 +130,11 @@ class LabMachine:
         rest = self.config.read_text().replace("Host *\nProxyCommand false\n", "")
         self.config.write_text(f"{rest}Host *\nProxyCommand false\n")
 
+    def distant_ssh(self, round_trip: float) -> str:
+        """Return an ssh command with which each round trip to gpubox takes this many seconds."""
+        proxy = f"{sys.executable} {ROOT}/tests/slow_link.py {round_trip} sh {self.folder}/gpubox/login"
+        return f"{self.ssh} -o {shlex.quote(f'ProxyCommand={proxy}')}"
+
     def run(self, command: str, host: str = "gpubox") -> str:
         """Run a shell command as the far user, and return its output."""
         return subprocess.run(

@@ -37,6 +37,8 @@ RELEASE_AT_ONCE_AFTER: Final = 1.0
 """Replaces `RELEASE_AFTER` if the worker was asked to release its jobs immediately."""
 STOP_AGAIN_AFTER: Final = 5.0
 """Seconds between attempts to stop a job function that keeps running, which may be cleaning up."""
+_DISTANT_SECONDS: Final = 0.1
+"""If a request to a control plane takes this long, the requests for different jobs are sent concurrently."""
 
 SUBMIT_DUE_EVERY: Final = 5.0
 """The maximum seconds between two checks for due schedules, since another process may add a schedule."""
@@ -84,6 +86,8 @@ class RunningJob:
         Whether the job was released while its function was still running. Its result is then ignored.
     saves : Saves or None
         In a SLURM allocation, whether this attempt has saved progress.
+    is_asking : bool
+        Whether a request about the job is under way.
     is_at_time_limit : bool
         Whether the job is being stopped because it has used a whole allocation.
     """
@@ -94,6 +98,7 @@ class RunningJob:
         "claimed",
         "deadline",
         "has_checkpoint",
+        "is_asking",
         "is_at_time_limit",
         "lapse_logged",
         "lease_until",
@@ -131,6 +136,7 @@ class RunningJob:
         self.stopped_at = self.stop_sent_at = 0.0
         self.released = self.lapse_logged = self.has_checkpoint = False
         self.saves: Saves | None = None
+        self.is_asking = False
         self.is_at_time_limit = False
 
     @property
@@ -173,6 +179,7 @@ class Heartbeat(threading.Thread):
         self._lock = Lock()
         self._woken: SimpleQueue[None] = SimpleQueue()  # unlike an Event, safe in nested signal handlers
         self._closed = False
+        self._is_distant = False
 
     def watch(self, job: RunningJob) -> None:
         """Start renewing the job's lease and checking whether the job must stop, until `forget` is called."""
@@ -249,11 +256,8 @@ class Heartbeat(threading.Thread):
             job.cancel.drain()
         if now >= job.started_at + WATCH_AFTER and (on_check := job.on_check) is not None:
             on_check()
-        if now >= job.renew_at:
-            self._renew(job, now)
-        elif now >= job.check_at:
-            job.check_at = now + CHECK_EVERY
-            self._check_row(job, now)
+        if not job.is_asking and now >= min(job.renew_at, job.check_at):
+            self._start_asking(job, now)
         soon = self._tick
         if job.cancel is None:
             soon = min(soon, job.timeout)
@@ -262,6 +266,30 @@ class Heartbeat(threading.Thread):
         if left is not None and left > 0:
             soon = min(soon, left)
         return max(0.001, soon)
+
+    def _start_asking(self, job: RunningJob, now: float) -> None:
+        job.is_asking = True
+        if self._is_distant:  # one after another, the requests for many jobs would take longer than a lease
+            with contextlib.suppress(RuntimeError):  # no thread can be started
+                threading.Thread(
+                    target=self._ask, args=(job, now), name="lakeshore-lease", daemon=True
+                ).start()
+                return
+        self._ask(job, now)
+
+    def _ask(self, job: RunningJob, now: float) -> None:
+        """Renew the job's lease if that is due, or else read its row."""
+        began = time.monotonic()
+        try:
+            if now >= job.renew_at:
+                self._renew(job, now)
+            else:
+                job.check_at = now + CHECK_EVERY
+                self._check_row(job, now)
+        finally:
+            job.is_asking = False
+        is_slow = time.monotonic() - began >= _DISTANT_SECONDS
+        self._is_distant = is_slow and capabilities(self._plane).remote is not None
 
     def _renew(self, job: RunningJob, now: float) -> None:
         try:

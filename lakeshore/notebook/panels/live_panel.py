@@ -349,6 +349,7 @@ class Panel:
     def _poll(self) -> None:
         """Send the commands to the plane, then read the job."""
         now = time.monotonic()
+        used = time.thread_time()
         try:
             while self._commands:
                 if self._commands[0] == "cancel":
@@ -366,7 +367,12 @@ class Panel:
         finally:
             self._polled_at = now
         n_waiting = 0 if self._thread is None else self._thread.n_waiting
-        self._next_poll = now + self._feed.pause * (1 + n_waiting) * (time.monotonic() - now)
+        factor = self._feed.pause * (1 + n_waiting)
+        seconds = time.monotonic() - now
+        interval = factor * seconds
+        if self._thread is not None:  # most of the time may be round trips, which burden nobody
+            interval = min(interval, seconds + REDRAW_SECONDS + factor * (time.thread_time() - used))
+        self._next_poll = now + interval
 
     def _draw(self, now: float) -> int:
         if not self._feed_lock.acquire(blocking=False):

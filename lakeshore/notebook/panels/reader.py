@@ -49,6 +49,8 @@ FORGET_SECONDS: Final = 5.0
 WORKERS_SECONDS: Final = 1.9
 AWAY_SECONDS: Final = 2.0
 """How long a request tries to reach the plane before the panels report that the plane is unavailable."""
+_LEASE_SECONDS: Final = 5.0
+"""How long before its lease expires a row is requested again."""
 CACHED_BYTES = 1024 * 1024
 """Limit for each journal on the frames that were read, but are kept for a second panel."""
 UNREAD_BYTES = 4 * 1024 * 1024
@@ -286,6 +288,15 @@ class _Row:
     version: int | None = None
     row: dict[str, Any] | None = None
     asked_at: float = field(default_factory=time.monotonic)
+    read_at: float = 0.0
+
+    def known_version(self) -> int | None:
+        """Return the version, or None to get the row again, since a renewed lease changes no version."""
+        expires_at = (self.row or {}).get("lease_expires_at") or math.inf
+        is_expiring = expires_at < time.time() + _LEASE_SECONDS
+        if is_expiring and time.monotonic() > self.read_at + HOLD_SECONDS:
+            return None
+        return self.version
 
 
 class BatchReader:
@@ -420,7 +431,9 @@ class BatchReader:
         began = time.monotonic()
         with self._lock:
             for entries in (self._journals, self._rows):
-                unused = [name for name, entry in entries.items() if began - entry.asked_at > self._memory_seconds()]
+                unused = [
+                    name for name, entry in entries.items() if began - entry.asked_at > self._memory_seconds()
+                ]
                 for name in unused:
                     del entries[name]
             if not (self._journals or self._rows):
@@ -430,7 +443,7 @@ class BatchReader:
                 for name, journal in self._journals.items()
                 if journal.size < UNREAD_BYTES
             }
-            versions = {name: entry.version for name, entry in self._rows.items()}
+            versions = {name: entry.known_version() for name, entry in self._rows.items()}
         try:
             news = self._quick.look(cursors, versions, hold=HOLD_SECONDS)
         except PlaneUnavailable as error:
@@ -447,6 +460,7 @@ class BatchReader:
                 if name in self._rows:
                     self._rows[name].version = version
                     self._rows[name].row = row
+                    self._rows[name].read_at = time.monotonic()
         time.sleep(max(0.0, PAUSE_SECONDS - (time.monotonic() - began)))
         return True
 

@@ -128,7 +128,12 @@ class Submitter:
             return
         notify = self._options.notify
         submit = functools.partial(
-            submit_with_notice, self._plane, self._queue, self._items, notify, has_page=notify and shows_notices()
+            submit_with_notice,
+            self._plane,
+            self._queue,
+            self._items,
+            notify,
+            has_page=notify and shows_notices(),
         )
         with warnings.catch_warnings(record=True, action="always", category=NotifyWarning) as caught:
             self.ids = submit() if self._skipping is None else self._skipping.commit(submit)

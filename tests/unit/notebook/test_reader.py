@@ -216,3 +216,16 @@ def test_a_legacy_server_is_read_without_batching() -> None:
         wait_until(lambda: not looks.supported)
         assert looks.get("a") is None
         assert field.posts("read") == []
+
+
+@pytest.mark.slow
+def test_a_panel_sees_a_renewed_lease(ours: RealServer, plane: HttpDispatch) -> None:
+    (id,) = jobs(ours, 1)
+    ours.plane.heartbeat(id, "w", lease=0)
+    feed = JobFeed(plane, id, name="x")
+    reader = reader_of(plane)
+    assert isinstance(reader, BatchReader)
+    until(lambda: is_batched(reader, 1), feed.poll)
+    assert "lease expired" in str(feed.panel.notes)
+    ours.plane.heartbeat(id, "w", lease=600)
+    until(lambda: not feed.panel.notes, feed.poll)

@@ -19,6 +19,7 @@ from lakeshore.planes.http import client, files
 from lakeshore.planes.limits import Limits, NameLimits
 from lakeshore.planes.protocol import Route
 from lakeshore.planes.schedules import Schedule
+from lakeshore.planes.search import Listing
 from lakeshore.server import Options
 from lakeshore.wire.content import name_of
 from lakeshore.wire.large import Source
@@ -128,6 +129,8 @@ def test_every_request_takes_effect_once_though_its_response_is_lost(lossy, conn
 
     assert plane.tag("m", add=["t"]) == store.get("m")["tags"] == ["t"]
     assert [row["id"] for row in plane.invocations(tags=["t"])] == ["m"]
+    (tagged,) = plane.listings([Listing(store.get("m")["queue"], 5, tags=("t",))])
+    assert [row["id"] for row in tagged] == ["m"]
     assert plane.newest({"m": None}, {}, most=2).rows["m"][1]["tags"] == ["t"]
     assert plane.page_link().startswith(lossy.url)
 
