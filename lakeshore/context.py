@@ -456,7 +456,7 @@ def inherit_keys(keys: Iterable[WrittenKey]) -> None:
 
 
 class _Run:
-    """The type of `run`: a proxy that forwards attribute access to the current context."""
+    """A proxy that forwards attribute access to the current `RunContext`, as in ``run.log(loss=0.1)``."""
 
     __slots__ = ()
 

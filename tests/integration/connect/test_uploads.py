@@ -1,9 +1,11 @@
 """What leaves the laptop: no file for a word in data, and every file that a cell opens."""
 
 import json
+import re
 import uuid
 
 import pytest
+from lab_machine import ROOT, SYSTEM_PYTHON
 
 from tests.integration.connect.test_files import SECONDS, notebook  # noqa: F401 - a fixture
 
@@ -55,3 +57,11 @@ def test_a_cell_gets_the_outside_files_that_it_opens(study, lab):
     assert not is_on_host(lab, private)
     reply = study.kernel.run("%%lakeshore run gpu\nopen('../missing.txt')", SECONDS)
     assert reply.ename == "FileNotFoundError"
+
+
+def test_the_program_of_the_changelog_lists_what_was_sent(study):
+    study.write({"../listed.txt": "text"})
+    study.run("open('../listed.txt').close()")
+    program = re.search(r"```python\n(.*?)```", (ROOT / "CHANGELOG.md").read_text("utf-8"), re.DOTALL)[1]
+    listing = study.ok(program.replace('"gpubox"', f'"gpubox", python="{SYSTEM_PYTHON}"'))
+    assert f"{study.value('_lakeshore')} ../listed.txt" in listing
