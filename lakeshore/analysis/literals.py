@@ -11,6 +11,9 @@ from typing import Final
 
 from lakeshore.analysis.bytecode import all_codes, string_literals
 
+MOST_FIELDS: Final = 4
+"""A sequence of up to this length may be a record, such as a path and its label."""
+_ITERATIONS: Final = ("LIST_EXTEND", "GET_ITER")
 _JOINS: Final = frozenset({"join", "joinpath", "Path", "PurePath"})
 _LOOKUPS: Final = ("_SUBSCR", "COMPARE_OP", "CONTAINS_OP")
 _SEQUENCES: Final = ("BUILD_LIST", "BUILD_SET")
@@ -69,7 +72,9 @@ def _sort(steps: list[dis.Instruction], of_user: frozenset[str], found: Literals
         consumer = steps[index + 1]
         if step.opname != "LOAD_CONST" or index in listed or _is_lookup(consumer):
             continue
-        if isinstance(step.argval, (tuple, frozenset)):
+        if isinstance(step.argval, tuple) and consumer.opname not in _ITERATIONS:
+            _add_tuple(step.argval, of_user, found)
+        elif isinstance(step.argval, (tuple, frozenset)):
             _add_list(tuple(step.argval), of_user, found)
         elif step.argval in of_user and (index not in imported_from or step.argval.strip("./")):
             found.values.add(step.argval)
@@ -84,7 +89,15 @@ def _add_list(items: tuple[object, ...], of_user: frozenset[str], found: Literal
         found.lists.append(texts)
     for item in items:
         if isinstance(item, tuple):
-            _add_list(item, of_user, found)
+            _add_tuple(item, of_user, found)
+
+
+def _add_tuple(items: tuple[object, ...], of_user: frozenset[str], found: Literals) -> None:
+    """Add a tuple. Its strings are separate values if it is a record, or has a function's defaults."""
+    texts = [item for item in items if isinstance(item, str)]
+    if len(items) <= MOST_FIELDS or len(texts) < len(items):
+        found.values.update(of_user.intersection(texts))
+    _add_list(items, of_user, found)
 
 
 def _name_loaded(step: dis.Instruction) -> object:

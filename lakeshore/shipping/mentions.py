@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis import bytecode, modules, parsing
 from lakeshore.analysis.imports import likely_imports
-from lakeshore.analysis.literals import literals_of
+from lakeshore.analysis.literals import MOST_FIELDS, literals_of
 from lakeshore.analysis.modules import Location
 from lakeshore.analysis.object_graph import is_text, parts_of, reachable
 from lakeshore.shipping.written_paths import Strings
@@ -22,8 +22,6 @@ _LONGEST_TEXT: Final = 1024
 _MOST_ITEMS: Final = 10_000
 _MOST_SETTINGS: Final = 500
 """A dict with more entries is a collection, even if its keys are names."""
-_MOST_FIELDS: Final = 4
-"""A sequence of up to this length is a record, such as a path and its label."""
 
 
 class _Place(NamedTuple):
@@ -191,7 +189,7 @@ def _texts_in(value: Any) -> Iterator[tuple[_Place, Any]]:
                 yield _Place(key if is_named else id(value), is_named), part
     elif issubclass(kind, (list, tuple, set, frozenset)):
         parts = list(islice(parts_of(value), _MOST_ITEMS))
-        is_record = len(parts) <= _MOST_FIELDS or hasattr(kind, "_fields")
+        is_record = len(parts) <= MOST_FIELDS or hasattr(kind, "_fields")
         for index, part in enumerate(parts):
             if _is_short_text(part):
                 yield _Place((kind, len(parts), index) if is_record else id(value), is_named=False), part

@@ -18,6 +18,7 @@ from itertools import accumulate
 from pathlib import Path
 from typing import Final
 
+from lakeshore.analysis.literals import MOST_FIELDS
 from lakeshore.shipping.named_paths import as_pattern, as_relative_path, path_words
 from lakeshore.shipping.private_files import is_credential
 
@@ -75,7 +76,7 @@ class Strings:
     def add_column(self, texts: Sequence[str]) -> None:
         """Add the items of a collection, or the values that several records have for one key."""
         self.columns.append(texts)
-        if _is_command(texts):
+        if len(texts) <= MOST_FIELDS or _is_command(texts):
             self.unsure.update(filter(looks_like_path, texts))
 
     def __or__(self, other: Strings) -> Strings:
@@ -189,7 +190,8 @@ class WrittenPaths:
         """The paths that one string gives, alone or appended to a directory."""
         names = set(self._whole)
         bases = sorted({*self._bases, *self._parents} - {"."}, key=lambda base: base.count(".."))
-        for end in self._relative(self._strings.appended) | self._spelled_out if bases else ():
+        ends = self._relative(self._strings.appended) | self._spelled_out
+        for end in ends if bases else ():
             is_found = os.path.lexists(f"{self._folder}/{end}")
             for base in bases:
                 # What exists nearby is not also looked for in the directories above.

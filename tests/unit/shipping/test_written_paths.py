@@ -96,6 +96,7 @@ def test_words_in_data_send_nothing(folder, value, history):
         ("f'../fold{n}.csv'", {"../fold1.csv"}),
         ("run(['python', 'fit.py', '--images', 'scans'])", {"scans/1.png"}),
         ("!wc ../data/*", DATA),
+        ("def fit(root='scans', device='cpu'): pass", {"scans/1.png"}),
         ("ImageFolder('scans')", {"scans/1.png"}),
         ("def folder():\n    return 'scans'", {"scans/1.png"}),
         ("[f'{split}.parquet' for split in ('train', 'val', 'test')]", {"train.parquet"}),
@@ -127,6 +128,7 @@ def test_a_configuration_sends_its_paths(folder, name, text):
     [
         (sorted(DATA), "paths = glob('../data/*')", DATA),
         ([(name, "cat") for name in DATA], "rows = scan(Path('..') / 'data')", DATA),
+        ({"data": {"name": "../data"}, "model": {"name": "bert"}}, "configure('../data')", DATA),
         ("scans", "IMAGES = 'scans'", {"scans/1.png"}),
         ("python fit.py --data ../data", "command = f'python {script} --data ../data'", DATA),
     ],
