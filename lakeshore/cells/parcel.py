@@ -52,10 +52,16 @@ class Parcel:
     """A list of records, and their bytes as consecutive buffers.
 
     In a parcel that was read from a plane, a large buffer is a `wire.Stored` until `opened` loads it.
+
+    Attributes
+    ----------
+    renumbered : dict
+        For the index of each record that was packed with another table, the new number for each old one.
     """
 
     records: list[Record] = field(default_factory=list)
     parts: list[Any] = field(default_factory=list)
+    renumbered: dict[int, dict[int, int]] = field(default_factory=dict)
 
     @property
     def size(self) -> int:
@@ -363,8 +369,9 @@ def _reason(name: str, value: object, culprit: object, error: Exception) -> str:
 
 
 class _Loader(Unpickler):
-    def __init__(self, data: Any, buffers: list[Any], table: Table) -> None:
+    def __init__(self, data: Any, buffers: list[Any], table: Table, renumbered: Mapping[int, int]) -> None:
         super().__init__(io.BytesIO(data), buffers=buffers)
+        self._renumbered = renumbered
         self._table = table
 
     def _is_by_value(self, cls: type) -> bool:
@@ -375,7 +382,7 @@ class _Loader(Unpickler):
             return number.root
         if isinstance(number, str):
             return importlib.import_module(number).nan
-        obj = self._table.objects[number]
+        obj = self._table.objects[self._renumbered.get(number, number)]
         if obj is MISSING:
             raise pickle.UnpicklingError(
                 "this variable shares an object with another variable that failed to load"
@@ -397,9 +404,9 @@ def unpack(parcel: Parcel, table: Table) -> Iterator[Unpacked]:
     The values use the parcel's memory, so a parcel can only be unpacked once.
     """
     parts = iter(parcel.parts)
-    for record in parcel.records:
+    for index, record in enumerate(parcel.records):
         data, *buffers = (next(parts) for _ in record.sizes)
-        loader = _Loader(data, buffers, table)
+        loader = _Loader(data, buffers, table, parcel.renumbered.get(index, {}))
         memo: Mapping[int, Any] = {}
         value = None
         failure = None

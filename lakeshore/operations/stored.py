@@ -24,13 +24,13 @@ import contextlib
 import os
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple, Required, TypedDict
+from typing import Any, NamedTuple, NotRequired, Required, TypedDict
 
 from lakeshore import wire
 from lakeshore.errors import WaitTimeout
 from lakeshore.planes.contract import VARIABLES_SUFFIX, Plane
 from lakeshore.tracking.stamps import FileUse
-from lakeshore.wire.held_records import HeldGroup
+from lakeshore.wire.held_records import HeldCode, HeldGroup
 from lakeshore.wire.parcel_records import Record, StoredRecords, records_from_stored
 
 
@@ -47,6 +47,9 @@ class Resided(TypedDict):
         The new groups, and the versions of the job's groups that they replace.
     gone : list of str
         The variables of the job's groups that existed only in another process.
+    code, rebuilt
+        What the kernel needs in order to hold a returned result: the code in each, by its name in the parcel,
+        and the numbers of the changed inputs whose form has changed too. Old workers omit both.
     """
 
     holder: str
@@ -54,6 +57,8 @@ class Resided(TypedDict):
     groups: list[HeldGroup]
     superseded: list[str]
     gone: list[str]
+    code: NotRequired[dict[str, HeldCode]]
+    rebuilt: NotRequired[list[int]]
 
 
 class Ending(TypedDict, total=False):

@@ -77,6 +77,9 @@ class HeldGroup(TypedDict):
         The reason for `unkept`, if it is not ``--keep``.
     counts_by_content : bool
         See `identity_of`. Earlier releases omit it, because their jobs know each group by its version.
+    why_unloadable, absorbed
+        Only in a group that the kernel has made of results which it could not load: the error, and the
+        versions of the job's groups that have joined it. See `lakeshore.notebook.held.unloadable`.
     """
 
     version: str
@@ -96,6 +99,8 @@ class HeldGroup(TypedDict):
     has_leaves: bool
     why_unkept: NotRequired[str]
     counts_by_content: NotRequired[bool]
+    why_unloadable: NotRequired[str]
+    absorbed: NotRequired[list[str]]
 
 
 def identity_of(group: HeldGroup) -> str:
@@ -104,6 +109,11 @@ def identity_of(group: HeldGroup) -> str:
     if group["index"] is None or changes_base or not group.get("counts_by_content"):
         return group["version"]
     return group["index"]
+
+
+def unloadable_version(job: str) -> str:
+    """Return the version of the group that the kernel makes. A job numbers its own groups from 1."""
+    return f"{job}.0"
 
 
 def gone_message(group: HeldGroup, names: list[str]) -> str:

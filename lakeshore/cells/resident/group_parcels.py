@@ -32,6 +32,19 @@ class _Index(TypedDict):
     small: Recipe | None
 
 
+class Member(TypedDict):
+    """One of several joined parcels. Its pickles use the `old` numbers, and the next ones for its objects."""
+
+    index: str | None
+    old: list[int]
+    new: list[int]
+
+
+class _Joined(TypedDict):
+    members: list[Member]
+    n_base: int
+
+
 class Contents(NamedTuple):
     """The name of a parcel's index, and the names of all its content."""
 
@@ -55,11 +68,39 @@ def split_off(parcel: Parcel, split: Split) -> Contents:
     return Contents(index_name, list(dict.fromkeys([index_name, *names])))
 
 
+def join(members: list[Member], n_base: int, split: Split) -> str:
+    """Add an index that makes one parcel of several, with a base of `n_base` objects. Return its name."""
+    return split.add(Source.of(wire.pack(_Joined(members=members, n_base=n_base))), members)
+
+
 def read_parcel(index_name: str | None, open_content: Opener) -> Parcel:
     """Return the parcel with this index, or an empty one for None."""
     if index_name is None:
         return Parcel()
-    index: _Index = wire.unpack(bytes(open_content(index_name)))
+    index = wire.unpack(bytes(open_content(index_name)))
+    if "members" in index:
+        return _read_joined(index, open_content)
+    return _read_single(index, open_content)
+
+
+def _read_joined(index: _Joined, open_content: Opener) -> Parcel:
+    whole = Parcel()
+    next_number = 1 + index["n_base"]
+    for member in index["members"]:
+        parcel = read_parcel(member["index"], open_content)
+        n_objects = sum(record.n_objects for record in parcel.records)
+        first_own = 1 + max(member["old"], default=0)
+        numbers = dict(zip(member["old"], member["new"], strict=True))
+        numbers.update(enumerate(range(next_number, next_number + n_objects), first_own))
+        next_number += n_objects
+        for record in parcel.records:
+            whole.renumbered[len(whole.records)] = numbers
+            whole.records.append(record)
+        whole.parts += parcel.parts
+    return whole
+
+
+def _read_single(index: _Index, open_content: Opener) -> Parcel:
     parcel = Parcel(records_from_stored(index["records"]))
     large = iter(index["large"])
     small = memoryview(b"")

@@ -101,7 +101,7 @@ class GroupMaker:
             index=None,
             contents=[],
             size_bytes=0,
-            code=_code_of(footprints),
+            code=code_of(footprints),
             has_graph=any(tensor.grad_fn is not None for tensor in tensors),
             has_leaves=any(tensor.requires_grad and tensor.is_leaf for tensor in tensors),
             counts_by_content=True,
@@ -179,7 +179,8 @@ def _add_changes(group: HeldGroup, pieces: list[Piece], base: list[Any]) -> None
             group["rebuilt"].append(index)
 
 
-def _code_of(footprints: Iterable[Footprint]) -> HeldCode:
+def code_of(footprints: Iterable[Footprint]) -> HeldCode:
+    """Return what the code in some values needs."""
     reads: set[str] = set()
     texts: set[str] = set()
     own_modules: set[str] = set()

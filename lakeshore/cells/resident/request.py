@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterable
-from typing import Final, TypedDict
+from typing import Final, NotRequired, TypedDict
 
 from lakeshore.wire.held_records import HeldGroup
 from lakeshore.wire.parcel_records import StoredRecords
@@ -72,6 +72,8 @@ class Residency(TypedDict):
         The size from which variables are held.
     keep : list of str or int or None
         The value of ``--keep``: the variables to store, or the limit for their total size.
+    unloadable : HeldGroup
+        The group of the last job's results that the kernel could not load, if there are any.
     """
 
     groups: list[GivenGroup]
@@ -88,6 +90,7 @@ class Residency(TypedDict):
     reloads: bool
     large_bytes: int
     keep: list[str] | int | None
+    unloadable: NotRequired[HeldGroup]
 
 
 def to_runs(numbers: Iterable[int]) -> Runs:

@@ -16,7 +16,7 @@ from lakeshore.cells.resident.footprints import Footprint
 from lakeshore.cells.resident.group_parcels import Opener, apply_group, read_parcel, table_of
 from lakeshore.cells.resident.live_groups import LiveGroup, layout_of
 from lakeshore.cells.resident.mirror import result_serials
-from lakeshore.cells.resident.new_groups import GroupMaker
+from lakeshore.cells.resident.new_groups import GroupMaker, code_of
 from lakeshore.cells.resident.request import (
     GivenGroup,
     Residency,
@@ -26,13 +26,14 @@ from lakeshore.cells.resident.request import (
     serials_of,
     value_name,
 )
-from lakeshore.cells.resident.residence import Residence
+from lakeshore.cells.resident.residence import Residence, Returned
 from lakeshore.cells.table import MISSING, Table
 from lakeshore.cells.trained.left_behind import left_behind_note
+from lakeshore.cells.updates import take_over
 from lakeshore.errors import TransportError, VariableGone
 from lakeshore.operations.stored import Ending, Resided
 from lakeshore.wire.content import Split
-from lakeshore.wire.held_records import HeldGroup, gone_message
+from lakeshore.wire.held_records import HeldCode, HeldGroup, gone_message
 from lakeshore.wire.parcel_records import UPDATES, VALUE, Kind
 
 _VALUE_FRACTION: Final = 32
@@ -297,6 +298,8 @@ class Stay:
             pieces = self._pieces(changes, others)
 
         division = self._divide(pieces, split)
+        code = _code_by_name(division.returned)
+        rebuilt = [self.table.numbers[id(piece.target)] for piece in division.returned if _is_rebuilt(piece)]
         ending, parcel = self._pack_returned(division, changes, others)
         ending["deleted"] += deleted
         maker = GroupMaker(self.table, self._job, count, [(each.group, each.live) for each in changed], split)
@@ -310,9 +313,11 @@ class Stay:
             groups=groups,
             superseded=[guest.group["version"] for guest in changed],
             gone=[name for guest in self._guests for name in guest.gone],
+            code=code,
+            rebuilt=rebuilt,
         )
         unchanged = [(guest.group, guest.live) for guest in self._guests if guest not in changed]
-        self._settle([*unchanged, *made], groups, changes.replaced)
+        self._settle([*unchanged, *made], groups, changes.replaced, division.returned)
         return ending, parcel
 
     def _put_back_spares(self) -> None:
@@ -404,7 +409,11 @@ class Stay:
         return pack_outcome(self.table, self._before, outcome)
 
     def _settle(
-        self, groups: list[tuple[HeldGroup, LiveGroup]], new: list[HeldGroup], replaced: Collection[int]
+        self,
+        groups: list[tuple[HeldGroup, LiveGroup]],
+        new: list[HeldGroup],
+        replaced: Collection[int],
+        returned: list[Piece],
     ) -> None:
         """Keep the job's objects for the next one."""
         residence = self._residence
@@ -418,6 +427,8 @@ class Stay:
             else:
                 residence.objects[serial] = objects[number]
         residence.groups.update((group["version"], live) for group, live in groups)
+        values = {piece.name: piece.value for piece in returned if piece.name is not None}
+        residence.returned = Returned(values, serials)
         residence.last_job = self._job
 
 
@@ -434,6 +445,18 @@ def _describe(ending: Ending, groups: list[HeldGroup], table: Table) -> None:
                 ending["descriptions"][name] = variable["description"]
             else:
                 ending["refused"][name] = variable["why_not_stored"]
+
+
+def _code_by_name(returned: list[Piece]) -> dict[str, HeldCode]:
+    """Return `Resided.code`."""
+    footprints: dict[str, list[Footprint]] = {}
+    for piece in returned:
+        footprints.setdefault(piece.name or UPDATES, []).append(piece.footprint)
+    return {name: code_of(each) for name, each in footprints.items()}
+
+
+def _is_rebuilt(piece: Piece) -> bool:
+    return piece.is_update and piece.value[0] is take_over
 
 
 def _is_lost(piece: Piece) -> bool:

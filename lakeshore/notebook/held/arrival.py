@@ -182,9 +182,8 @@ class Arrival:
         """Hide the outdated objects, or fetch their groups if that is cheap or they cannot be hidden."""
         ledger = self.ledger
         notes: list[str] = []
-        if self.link.is_local:
-            with contextlib.suppress(LakeshoreError):  # a plain cell that needs the group reports the error
-                ledger.fetch(ledger.fetchable(group for group in new if group.outdated()))
+        with contextlib.suppress(LakeshoreError):  # a plain cell that needs the group reports the error
+            ledger.fetch(ledger.fetchable(group for group in new if group.loads_cheaply and group.outdated()))
         exposed = outdated.cover(ledger)
         try:
             ledger.fetch(ledger.fetchable(exposed))
@@ -202,10 +201,13 @@ class Arrival:
 
 
 def _size_notes(ledger: Ledger, group: Group) -> Iterator[str]:
-    """Yield how much a new group has added to the store."""
+    """Yield where the variables of a new group are, and how much they have added to the store."""
     names = ledger.waiting_for(group)
     stored = size(group.description["size_bytes"])
-    if names and group.link.is_local:
+    why = group.description.get("why_unloadable")
+    if names and why is not None:
+        yield Remark(f"only jobs can use {listed(names)}, which the notebook's kernel cannot load ({why})")
+    elif names and group.link.is_local:
         yield Remark(f"stored {listed(names)} ({stored})")
     elif names:
         verb = "stays" if len(names) == 1 else "stay"

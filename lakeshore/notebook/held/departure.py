@@ -25,7 +25,7 @@ from lakeshore.notebook.held.placeholder import Placeholder, claim_of
 from lakeshore.notebook.run.notes import listed
 from lakeshore.reuse.cell_identity import HeldDigests, held_digest
 from lakeshore.wire.content import Split
-from lakeshore.wire.held_records import gone_message
+from lakeshore.wire.held_records import gone_message, unloadable_version
 from lakeshore.wire.parcel_records import Kind, records_from_stored, records_to_stored
 
 _INLINE_BYTES: Final = 256 * 1024
@@ -177,7 +177,10 @@ class Departure:
         groups = []
         for name in sent & self.claims.keys():
             groups += self._ledger.groups_for(self.claims[name])
-        return self._fetch([group for group in groups if base_name(group) not in sent])
+        try:
+            return self._fetch([group for group in groups if base_name(group) not in sent])
+        except TransportError:  # a value that the kernel cannot load is not the one that it sent
+            return False
 
     def _fetch(self, groups: list[Group]) -> bool:
         stored = [group for group in self._ledger.fetchable(groups) if group.description["index"] is not None]
@@ -238,7 +241,7 @@ class Departure:
 
         held = {version: self._ledger.names_in(group) for version, group in self._ledger.groups.items()}
         unread = {name for names in held.values() for name in names} - self.claims.keys()
-        return Residency(
+        request = Residency(
             groups=[self._given(group, table, values) for group in self._ledger.with_needed(self.groups)],
             after=after,
             numbers=to_runs(plan.serials),
@@ -254,6 +257,10 @@ class Departure:
             large_bytes=settings.large_variable_bytes(),
             keep=keep if keep is None or isinstance(keep, int) else list(keep),
         )
+        unloadable = self._ledger.groups.get(unloadable_version(after or ""))
+        if unloadable is not None and unloadable.description["index"] is not None:
+            request["unloadable"] = unloadable.description
+        return request
 
     def _plan(self, table: Table, values: Mapping[str, Any], modules: Iterable[str]) -> Plan:
         mirror = self.link.mirror

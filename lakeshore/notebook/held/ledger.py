@@ -85,6 +85,11 @@ class Group:
         """The group's unique name."""
         return self.description["version"]
 
+    @property
+    def loads_cheaply(self) -> bool:
+        """Whether it is worth loading before a plain cell needs it."""
+        return self.link.is_local and "why_unloadable" not in self.description
+
     def outdated(self) -> list[Any]:
         """Return the objects of the base that no plain cell may see."""
         return [self.base[index] for index in self.description["outdated"] + self.description["unkept"]]
@@ -381,14 +386,18 @@ class Ledger:
             self.groups = {group.version: group for group in self.with_needed(needed)}
             self._keep_content()
 
+    def kept_on(self, plane: Plane) -> KeptContent | None:
+        """Return the content that this kernel keeps on a plane, or None if the plane stores no content."""
+        store = capabilities(plane).content_store
+        if store is not None and repr(plane) not in self._kept:
+            self._kept[repr(plane)] = KeptContent(store)
+        return self._kept.get(repr(plane))
+
     def _keep_content(self) -> None:
         names: dict[str, set[str]] = {key: set() for key in self._kept}
         for group in self.groups.values():
             plane = group.link.plane
-            store = capabilities(plane).content_store
-            if group.description["contents"] and store is not None:
-                if repr(plane) not in self._kept:
-                    self._kept[repr(plane)] = KeptContent(store)
+            if group.description["contents"] and self.kept_on(plane) is not None:
                 names.setdefault(repr(plane), set()).update(group.description["contents"])
         for key, kept in self._kept.items():
             with contextlib.suppress(

@@ -45,7 +45,7 @@ def prepare(ledger: Ledger, code: CodeType, *, is_cell: bool) -> bool:
     reached, reads_any = _through_functions(ledger, names)
     for claim in claims:
         # Loading from a local file is cheap, so no statement that reads anything meets a placeholder.
-        is_local = bool(names) and all(group.link.is_local for group in ledger.groups_for(claim))
+        is_local = bool(names) and all(group.loads_cheaply for group in ledger.groups_for(claim))
         if claim.can_fetch and (reads_any or is_local or claim.name in reached):
             # The placeholder raises the error again if the statement really needs the value.
             with contextlib.suppress(LakeshoreError):

@@ -6,7 +6,7 @@ import contextlib
 import os
 import sys
 from collections.abc import Collection, Iterator
-from typing import Any
+from typing import Any, NamedTuple
 
 from lakeshore.cells import early_settings, environment, loggers, surroundings
 from lakeshore.cells.ending import Applied, apply, variables_in
@@ -15,6 +15,8 @@ from lakeshore.cells.reachable import parts_of
 from lakeshore.cells.resume.inspection import drop_live
 from lakeshore.cells.shell import apply_settings
 from lakeshore.cells.table import Table, without_collections
+from lakeshore.notebook.held import unloadable
+from lakeshore.notebook.held.arrival import Arrival
 from lakeshore.notebook.run.holders import old_holders
 from lakeshore.notebook.run.notes import listed
 from lakeshore.notebook.run.stale import stale_note
@@ -22,17 +24,27 @@ from lakeshore.operations.stored import Ending
 from lakeshore.wire.parcel_records import MODULES
 
 
+class Taken(NamedTuple):
+    """A job's ending with all held groups, what was applied, and notes for the user."""
+
+    ending: Ending
+    applied: Applied
+    notes: list[str]
+
+
 @without_collections()
-def take(
-    shell: Any, ending: Ending, parcel: Parcel, table: Table, imports: list[str]
-) -> tuple[Applied, list[str]]:
-    """Apply a job's changes to the notebook. Return what was applied, and notes for the user."""
+def take(arrival: Arrival, ending: Ending, parcel: Parcel) -> Taken:
+    """Apply a job's changes to the notebook."""
+    shell = arrival.ledger.shell
+    table = arrival.table
+    imports = arrival.cell["own_imports"]
     namespace = table.namespace
     _take_surroundings(ending, imports)  # first, because loading a variable may import a module
     early_settings.apply(parcel)
     names_before = set(namespace)
     applied = apply(ending, parcel, table, namespace)
     drop_live(applied, namespace)
+    ending = unloadable.hold(arrival, ending, parcel, applied)
     for name in _held_names(ending):  # they get placeholders, and notes of their own
         applied.missing.pop(name, None)
     notes = [*ending["notes"], *apply_settings(shell, applied.others)]
@@ -46,7 +58,7 @@ def take(
     changed = [table.objects[number] for number in ending["changed"]]
     replaced += _displaced_variables(applied, table, changed)
     notes += old_holders(replaced, namespace)
-    return applied, notes
+    return Taken(ending, applied, notes)
 
 
 def _held_names(ending: Ending) -> list[str]:

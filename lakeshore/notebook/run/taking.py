@@ -79,7 +79,7 @@ class Taker:
             ledger_of(shell), self._link, self._id, cell, inputs.table, inputs.departure.plan, is_own
         )
         arrival.restore_groups()
-        applied, notes = results.take(shell, ending, result.parcel(), inputs.table, cell["own_imports"])
+        ending, applied, notes = results.take(arrival, ending, result.parcel())
         self._notes += notes
         touched: set[str] = set()
         if result.snapshot is None:

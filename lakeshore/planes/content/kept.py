@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import threading
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from functools import partial
 from typing import Final
 
@@ -13,6 +13,7 @@ from lakeshore.locks import Lock
 from lakeshore.planes.content.store import KEPT_PREFIX, ContentStore, Use
 from lakeshore.planes.deadline import call_within
 from lakeshore.planes.workers import traceable_id
+from lakeshore.wire.large import Source
 
 RENEW_SECONDS: Final = 3600.0
 _CLOSE_SECONDS: Final = 3.0
@@ -33,6 +34,13 @@ class KeptContent:
         self._batches: list[set[str]] = []  # a control plane limits the total size that one request holds
         self._closed = threading.Event()
         self._renewer: threading.Thread | None = None
+
+    def add(self, sources: Mapping[str, Source]) -> None:
+        """Store new content, and keep it until `keep_only` omits it."""
+        with self._lock:
+            self._store.put(self._use, sources)
+            self._batches.append(set(sources))
+            self._start_renewing()
 
     def keep_only(self, names: Collection[str]) -> list[str]:
         """Keep these names, and release all others. Return the new names that the store does not have.
