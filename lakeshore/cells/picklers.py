@@ -32,6 +32,7 @@ from lakeshore.cells.module_globals import reduce_with_globals
 from lakeshore.cells.module_origins import is_as_imported, is_replacement
 from lakeshore.cells.module_state import imported_function, reduce_module
 from lakeshore.cells.opened import reducers as opened
+from lakeshore.cells.resume.frameworks import keras_objects
 from lakeshore.cells.table import LONG_TEXT, LONG_TUPLE, Table, named_nans
 from lakeshore.cells.trained import compiled, modules
 from lakeshore.cells.trained.left_behind import LeftBehind, Unsent
@@ -285,6 +286,9 @@ class VariablePickler(Pickler):
             home = sys.modules[kind.__module__]
             if name := self.table.name_in(home, obj):
                 return rebuild.module_global, (home.__name__, name, kind.__name__)
+        of_keras = keras_objects.reduce(obj, self.table.namespace, is_root=obj is self._root)
+        if of_keras is not None:
+            return of_keras
         # This also prepares the tensors of a module or an optimizer, so it comes before their reducers.
         on_device = device_reducers.reduce(obj)
         if on_device is not None:
@@ -451,6 +455,8 @@ class Probe(VariablePickler):
     numbered : set of int
         The numbers of the table's objects that it holds.
     """
+
+    has_outlines = False
 
     def __init__(
         self, table: Table, anchors: arrays.Anchors, limit: float = math.inf, hasher: Hasher | None = None

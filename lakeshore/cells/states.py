@@ -17,13 +17,16 @@ from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells import arrays, libraries, rebuild, updates
 from lakeshore.cells.opened import reducers as opened
 from lakeshore.cells.picklers import CLASS_CACHES, Copy, Probe, can_pickle, probe
+from lakeshore.cells.resume.frameworks.keras_objects import fill_container
 from lakeshore.cells.table import MISSING, Table
 from lakeshore.cells.updates import Update
+from lakeshore.functions import registries
 
 _CONTAINERS: Final = (list, dict, set, bytearray)
 """The built-in types whose items are all of their state."""
 NAMESPACES: Final = (type, ModuleType)
 _BLANK_MAKERS: Final = (copyreg.__newobj__, copyreg._reconstructor)  # type: ignore[attr-defined]
+_REPEATABLE_SETTERS: Final = (rebuild.set_dict, opened.seek, fill_container)
 _POINTER: Final = struct.calcsize("P")
 _BINDINGS: Final = ("pybind11", "nanobind")
 """Binding libraries whose classes ignore ``__setstate__`` on an object that is already initialized."""
@@ -99,7 +102,8 @@ class Differ:
                 return None
             return [kind, *attributes, *attributes.values()]
         elif issubclass(kind, type):
-            return list(chain.from_iterable(names_of(obj).items()))
+            registered = dict.fromkeys(registries.entries_of(obj))
+            return list(chain.from_iterable((names_of(obj) | registered).items()))
         else:
             return None
         return items if self._are_known(items) else None
@@ -182,7 +186,7 @@ class Differ:
             return None
         if reduced.setter is not None:
             # Any other setter may expect a blank object.
-            if kind is FunctionType or is_own(obj) or reduced.setter in (rebuild.set_dict, opened.seek):
+            if kind is FunctionType or is_own(obj) or reduced.setter in _REPEATABLE_SETTERS:
                 return reduced.setter, obj, reduced.state
             return None
         if type(kind).__module__.startswith(_BINDINGS):
@@ -208,7 +212,10 @@ class Differ:
                 continue
             if (is_rebound or may_hold_replaced) and can_pickle(value, self.table):
                 changed[name] = value
-        deleted = sorted(old.keys() - vars(owner).keys())
+        entries = registries.entries_of(owner)
+        deleted = sorted(old.keys() - vars(owner).keys() - entries.keys())
+        if entries.keys() - old.keys():
+            return updates.set_registered, owner, changed, deleted, entries
         return updates.set_names, owner, changed, deleted
 
 
@@ -230,7 +237,9 @@ def content_of(obj: Any) -> Any:
     if kind in _CONTAINERS:
         return kind(obj)
     if issubclass(kind, type):
-        return names_of(obj)
+        # Its pickle has these objects too, so a process must keep them for as long as it keeps the class.
+        annotations = {"__annotations__": vars(obj).get("__annotations__") or None}
+        return names_of(obj) | annotations | registries.entries_of(obj)
     return Copy(obj)
 
 

@@ -18,6 +18,7 @@ from lakeshore.cells.devices import records, shadows
 from lakeshore.cells.picklers import can_pickle
 from lakeshore.cells.table import Table
 from lakeshore.cells.trained.modules import sends_all_attributes
+from lakeshore.functions import registries
 
 Update = tuple[Any, ...]
 """``(function, target, *arguments)``. It is pickled, and earlier releases know no class for it."""
@@ -116,6 +117,14 @@ def set_names(target: object, changed: dict[str, Any], deleted: list[str]) -> No
     for name in deleted:
         if name in vars(target):
             delattr(target, name)
+
+
+def set_registered(
+    target: type, changed: dict[str, Any], deleted: list[str], entries: dict[str, registries.Entry]
+) -> None:
+    """Update a class that has been registered with a library."""
+    set_names(target, changed, deleted)
+    registries.register(target, entries)
 
 
 def set_state(target: Any, state: Any, items: list[Any] | None, is_blank: bool) -> None:

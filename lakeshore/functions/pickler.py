@@ -19,7 +19,7 @@ from cloudpickle import cloudpickle as engine
 from lakeshore.analysis.code_objects import constructor_arguments
 from lakeshore.analysis.modules import is_installed
 from lakeshore.errors import TransportError
-from lakeshore.functions import bundles, capture, reducers
+from lakeshore.functions import bundles, capture, outlines, reducers, registries
 from lakeshore.functions.body import BodyWrapper
 from lakeshore.functions.branches import heavy_branches
 from lakeshore.functions.columns import Columns
@@ -98,6 +98,8 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
     dispatch_table = cloudpickle.Pickler.dispatch_table.new_child(reducers.BY_TYPE)
     is_for_any_release = False
     """Whether earlier releases must be able to load the pickle."""
+    has_outlines = True
+    """Whether classes have outlines. A digest needs none, since they only repeat the attributes."""
 
     def __init__(
         self,
@@ -144,7 +146,7 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             if isinstance(reduced, tuple) and reduced[0] in _CLASS_MAKERS:
                 self.risky = True
                 self.by_name_only = False
-                return _complete_class(obj, reduced)
+                return self._with_registration(obj, _complete_class(obj, reduced))
             return reduced
         elif kind is ModuleType:
             if not is_installed(obj):
@@ -177,6 +179,15 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
                 return reduce()
             return NotImplemented
         return super().reducer_override(obj)
+
+    def _with_registration(self, cls: type, reduced: tuple[Any, ...]) -> tuple[Any, ...]:
+        """Add a class's outline and registry entries, in two places that cloudpickle itself ignores."""
+        make, args, (attributes, *_), *rest = reduced
+        if make is not engine._make_skeleton_class:
+            return reduced
+        if self.has_outlines and outlines.has_imported_hook(cls):
+            args = (*args[:-1], outlines.outline_of(cls, attributes))
+        return make, args, (attributes, registries.entries_of(cls)), *rest
 
     def apart(
         self, value: object, file: SmallFile, memo: Memo[Any] | None = None
@@ -383,6 +394,7 @@ class Unpickler(pickle.Unpickler):
         # Pass None for the tracking id, which cloudpickle would use to find an existing class.
         self._makers: dict[str, Callable[..., Any]] = {
             "_make_skeleton_class": self._make_class,
+            "_class_setstate": self._fill_class,
             "_make_skeleton_enum": lambda *args: engine._make_skeleton_enum(*args[:5], None, *args[6:]),
             "_make_typevar": lambda *args: engine._make_typevar(*args[:5], None),
         }
@@ -409,21 +421,34 @@ class Unpickler(pickle.Unpickler):
         return cls in self._classes
 
     def _make_class(
-        self, meta: Any, name: str, bases: tuple[Any, ...], kwargs: dict[str, Any], _id: object, extra: object
+        self,
+        meta: Any,
+        name: str,
+        bases: tuple[Any, ...],
+        kwargs: dict[str, Any],
+        _id: object,
+        outline: outlines.Outline | None,
     ) -> Any:
         """Create a by-value class. Its attributes are set later in the pickle.
 
-        That makes the base's `__init_subclass__` unnecessary, and it may fail because the pickle lacks the
-        class keywords. It still runs for an installed base, which may keep a registry, unless `quiet` is set.
+        That makes the hooks of a by-value base or metaclass unnecessary, and they may fail because the pickle
+        lacks the class keywords. Those of a library, which may keep a registry, run unless `quiet` is set.
         """
-        makers: list[Callable[[], Any]] = [
-            lambda: engine._make_skeleton_class(meta, name, bases, kwargs, None, extra)
-        ]
+
+        def with_hooks(body: dict[str, Any]) -> Any:
+            return engine._make_skeleton_class(meta, name, bases, body | kwargs, None, None)
+
+        makers: list[Callable[[], Any]] = [lambda: with_hooks({})]
+        if outline is not None and not self._trial:  # a trial must not replace the original in a registry
+            makers.insert(0, lambda: outlines.make_from(outline, with_hooks))
         owner = reducers.hook_owner(bases)
+        metaclasses = reducers.active_metaclasses(meta)
         if owner is not None:
-            makers.append(lambda: reducers.make_without_hook(meta, name, bases, kwargs))
-            if meta in (type, ABCMeta) and (self._quiet or self._is_by_value(owner)):
-                makers.reverse()
+            is_needless = meta in (type, ABCMeta) and (self._quiet or self._is_by_value(owner))
+            place = 0 if is_needless else len(makers)
+            makers.insert(place, lambda: reducers.make_without_hook(meta, name, bases, kwargs))
+        elif metaclasses and all(map(self._is_by_value, metaclasses)):
+            makers.insert(0, lambda: reducers.make_without_metaclass(meta, name, bases, kwargs))
         error: Exception | None = None
         for make in makers:
             try:
@@ -434,6 +459,12 @@ class Unpickler(pickle.Unpickler):
                 self._classes.add(cls)
                 return cls
         raise TransportError(f"cannot rebuild the class {name!r}: {type(error).__name__}: {error}") from error
+
+    def _fill_class(self, cls: type, state: tuple[dict[str, Any], dict[str, registries.Entry]]) -> None:
+        _, entries = state
+        engine._class_setstate(cls, state)
+        if not self._trial:
+            registries.register(cls, entries)
 
 
 def try_load(blob: bytes, buffers: Sequence[memoryview] = ()) -> None:

@@ -9,6 +9,7 @@ import sys
 import types
 import typing
 import weakref
+from abc import ABCMeta
 from collections.abc import Callable
 from typing import Any
 
@@ -123,6 +124,19 @@ def hook_owner(bases: tuple[Any, ...]) -> Any:
     """Return the class whose `__init_subclass__` a subclass of `bases` would run, or None."""
     owners = (owner for base in types.resolve_bases(bases) for owner in base.__mro__[:-1])
     return next((owner for owner in owners if "__init_subclass__" in vars(owner)), None)
+
+
+def active_metaclasses(meta: type) -> list[type]:
+    """Return a metaclass and its bases, as far as they add code of their own to the creation of a class."""
+    added = (owner for owner in meta.__mro__ if owner not in ABCMeta.__mro__)
+    return [owner for owner in added if "__new__" in vars(owner) or "__init__" in vars(owner)]
+
+
+def make_without_metaclass(meta: Any, name: str, bases: tuple[Any, ...], kwargs: dict[str, Any]) -> type:
+    """Create a class without running the code of its `active_metaclasses`."""
+    plain: Any = ABCMeta if issubclass(meta, ABCMeta) else type
+    cls: type = plain.__new__(meta, name, bases, dict(kwargs))
+    return cls
 
 
 def make_without_hook(meta: Any, name: str, bases: tuple[Any, ...], kwargs: dict[str, Any]) -> type:

@@ -20,7 +20,8 @@ from lakeshore.cells.resume.files.handles import OpenFiles
 from lakeshore.cells.resume.files.log_handlers import LogHandlers
 from lakeshore.cells.resume.files.records import FileRecords
 from lakeshore.cells.resume.flow import Flow, Point, line_in_cell, where
-from lakeshore.cells.resume.frameworks import Frameworks, KerasObjects
+from lakeshore.cells.resume.frameworks.aspect import Frameworks
+from lakeshore.cells.resume.frameworks.keras_state import KerasObjects
 from lakeshore.cells.resume.iterators import Iterators
 from lakeshore.cells.resume.lossy import LossyPickles
 from lakeshore.cells.resume.modes import Modes

@@ -1,4 +1,4 @@
-"""Pickle a model or a layer of Keras with what its saved file lacks: its seeds and its history."""
+"""Pickle a model or a layer of Keras with what its saved file lacks: its code, seeds and history."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from lakeshore.cells import libraries
+from lakeshore.cells.trained import keras_parts
 
 _HISTORY: Final = "keras.src.callbacks.history"
 
@@ -15,9 +16,15 @@ _HISTORY: Final = "keras.src.callbacks.history"
 def reduce_layer(layer: Any) -> Any:
     """Reduce a layer. Without its seeds, a loaded `Dropout` would draw other numbers in each process."""
     reduced = layer.__reduce_ex__(5)
+    if len(reduced) != 2:  # a subclass may have its own format
+        return reduced
+    custom = keras_parts.custom_code(keras_parts.parts_of([layer]).values())
+    seeds = {place: each.seed for place, each in _initializers_of(layer).items()}
+    if custom or seeds:
+        reduced = load_custom, (*reduced, custom, seeds)
     states = [generator.state.numpy().tolist() for generator in _generators_of(layer)]
     history = _history_of(layer)
-    if not (states or history) or len(reduced) != 2:  # a subclass may have its own format
+    if not (states or history):
         return reduced
     return load_layer, (*reduced, states, history)
 
@@ -48,6 +55,32 @@ def load_layer(
         layer.history.set_model(layer)
         vars(layer.history).update(history)
     return layer
+
+
+def load_custom(
+    load: Callable[..., Any], arguments: tuple[Any, ...], custom: list[Any], seeds: dict[tuple[int, str], int]
+) -> Any:
+    """Load a layer that has the user's classes or functions, or whose weights have not been drawn yet."""
+    saving = importlib.import_module("keras").saving
+    by_name = {name: code for code in custom for name in (code.__name__, saving.get_registered_name(code))}
+    with saving.custom_object_scope(by_name):
+        layer = load_layer(load, arguments, [], {})
+    for place, initializer in _initializers_of(layer).items():
+        initializer.seed = seeds.get(place, initializer.seed)
+    return layer
+
+
+def _initializers_of(layer: Any) -> dict[tuple[int, str], Any]:
+    """Return the random initializers of the layers that are not built, by layer and attribute."""
+    found = {}
+    for index, each in enumerate(layer._flatten_layers()):
+        if each.built:
+            continue
+        for name, value in vars(each).items():
+            is_initializer = libraries.is_instance(value, "keras.initializers", "Initializer")
+            if is_initializer and type(vars(value).get("seed")) is int:
+                found[index, name] = value
+    return found
 
 
 def _generators_of(layer: Any) -> list[Any]:

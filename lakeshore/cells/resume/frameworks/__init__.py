@@ -7,8 +7,3 @@ If other code makes the call, or the variables cannot be saved, only a checkpoin
 the previous snapshot. A later attempt runs the code up to the call again, and uses the checkpoint if the call
 has the same inputs.
 """
-
-from lakeshore.cells.resume.frameworks.aspect import Frameworks
-from lakeshore.cells.resume.frameworks.keras_objects import KerasObjects
-
-__all__ = ["Frameworks", "KerasObjects"]

@@ -1,8 +1,6 @@
-"""`KerasObjects`: pickle the objects of Keras 3 by their attributes, and save its global state.
+"""Pickle the objects of Keras 3 by their attributes, in snapshots and as variables.
 
-Keras pickles each model, layer or optimizer as a saved file. An optimizer or a layer that is also a variable
-would stop being shared with its model, seeds would be reset, and the notebook's own classes could not be
-loaded. Attributes only fit the same version and backend, which all attempts of a job have.
+`lakeshore.cells.trained.keras_parts` decides which variables need that. Stored pickles refer to this module.
 """
 
 from __future__ import annotations
@@ -10,20 +8,18 @@ from __future__ import annotations
 import collections
 import copyreg
 import importlib
-import sys
-from collections.abc import Iterable
+import operator
+from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
-from lakeshore.cells import libraries, rebuild, updates
-from lakeshore.cells.resume.aspects import Aspect, Session
-from lakeshore.cells.resume.obstacles import Obstacle
+from lakeshore.cells import libraries, rebuild
+from lakeshore.cells.trained import keras_parts
 from lakeshore.cells.trained.reductions import Call, Reduction
 
-_SAVEABLE: Final = "keras.src.saving.keras_saveable"
+_TENSOR: Final = "keras.src.backend.common.keras_tensor"
+_VARIABLES: Final = "keras.src.backend.common.variables"
 _TRACKING: Final = "keras.src.utils.tracking"
 _FUNCTION: Final = "keras.src.ops.function"
-_GLOBAL_STATE: Final = "keras.src.backend.common.global_state"
-_GLOBALS: Final = ("global_seed_generator", "global_random_seed", "object_name_uids", "dtype_policy")
 _CACHES: Final = ("train_function", "test_function", "predict_function", "_jax_state", "_eval_epoch_iterator")
 """The attributes of a model that Keras makes again if they are None."""
 _CONTAINERS: Final = (collections.OrderedDict, dict, list, set)
@@ -32,68 +28,69 @@ _RECONSTRUCT: Final = copyreg._reconstructor  # type: ignore[attr-defined]
 
 def uses_tensorflow() -> bool:
     """Return whether Keras's objects also have the attributes of TensorFlow, which cannot be pickled."""
-    return bool(sys.modules["keras"].config.backend() == "tensorflow")
+    return keras_parts.backend() == "tensorflow"
 
 
-class KerasObjects(Aspect):
-    """The objects of Keras. Its fact is whether the snapshot has one as a saved file."""
+def reduce(obj: Any, namespace: Mapping[str, Any], *, is_root: bool) -> Reduction | None:
+    """Return the reduction of an object of Keras whose own pickle is wrong, or None for any other object.
 
-    def __init__(self, session: Session) -> None:
-        super().__init__(session)
-        self._is_loaded = False
-        self._files: set[int] = set()
-
-    def objects(self) -> dict[str, Any]:
-        """Return the global seed, the counters of automatic names, and the default dtype policy."""
-        self._files.clear()
-        self._is_loaded = libraries.loaded("keras") is not None and _SAVEABLE in sys.modules
-        if not self._is_loaded:
-            return {}
-        attributes = vars(sys.modules[_GLOBAL_STATE].GLOBAL_STATE_TRACKER)
-        return {name: attributes[name] for name in _GLOBALS if name in attributes}
-
-    def restore(self, objects: dict[str, Any]) -> None:
-        """Set the global state."""
-        for name, value in objects.items():
-            importlib.import_module(_GLOBAL_STATE).set_global_attribute(name, value)
-
-    def reduce(self, obj: Any) -> Reduction | None:
-        """Return the reduction of an object of Keras whose own pickle is wrong."""
-        if not self._is_loaded:
-            return None
-        if libraries.is_instance(obj, _SAVEABLE, "KerasSaveable"):
-            if uses_tensorflow():
-                self._check_is_alone(obj)
-                return None
-            return _by_attributes(obj, _attributes_of(obj))
-        if type(obj).__module__ != _TRACKING:
-            return None
-        if isinstance(obj, _CONTAINERS):
-            return _reduce_container(obj)
-        if libraries.is_instance(obj, _TRACKING, "Tracker"):
-            stores = {name: Call(ids_of, (tuple(store),)) for name, (_, store) in obj.config.items()}
-            return _by_attributes(obj, vars(obj) | {"stored_ids": stores})
+    An object `is_root` if the pickle begins with it.
+    """
+    if libraries.loaded("keras") is None or not keras_parts.is_of_keras(type(obj)) or uses_tensorflow():
         return None
+    if libraries.is_instance(obj, keras_parts.SAVEABLE, "KerasSaveable"):
+        if not keras_parts.needs_attributes(obj, namespace):
+            return None
+        original = keras_parts.original_of(obj)
+        if original is not obj:
+            return operator.getitem, ((original,), 0)
+        attributes = _attributes_of(obj)
+        if is_root and "_inbound_nodes" in attributes:
+            attributes = _after_predecessors(obj, attributes, "_inbound_nodes")
+        return keras_parts.blank, (type(obj), keras_parts.backend()), attributes, None, None, rebuild.set_dict
+    if is_root and libraries.is_instance(obj, _TENSOR, "KerasTensor") and "_keras_history" in vars(obj):
+        operation = obj._keras_history.operation
+        return _by_attributes(obj, _after_predecessors(operation, vars(obj), "_keras_history"))
+    if libraries.is_instance(obj, _VARIABLES, "Variable"):
+        return _reduce_variable(obj)
+    if type(obj).__module__ == _TRACKING and isinstance(obj, _CONTAINERS):
+        return _reduce_container(obj)
+    if libraries.is_instance(obj, _TRACKING, "Tracker"):
+        stores = {name: Call(ids_of, (tuple(store),)) for name, (_, store) in obj.config.items()}
+        return _by_attributes(obj, vars(obj) | {"stored_ids": stores})
+    return None
 
-    def _check_is_alone(self, obj: object) -> None:
-        self._files.add(id(obj))
-        if len(self._files) > 1:
-            raise Obstacle(
-                "with TensorFlow, Keras saves each model, layer and optimizer as a separate file, so they "
-                "would stop sharing their weights. Keep only the model in a variable"
-            )
 
-    def facts(self) -> bool:
-        """Return whether an object was pickled as a saved file."""
-        return bool(self._files)
+def reduce_for_snapshot(obj: Any) -> Reduction:
+    """Reduce a model, a layer or an optimizer, without changing how it is pickled as a variable."""
+    return _by_attributes(obj, _attributes_of(obj))
 
-    def prepare(self, facts: bool) -> None:
-        """Say what a saved file lacks."""
-        if facts:
-            self.session.note(
-                "a Keras model was restored from a saved file, so it has lost any attribute that is "
-                "neither a weight nor in its configuration"
-            )
+
+def _reduce_variable(variable: Any) -> Reduction | None:
+    """Make a JAX array a part of its variable's state. Training deletes the array, which is no loss."""
+    value = vars(variable).get("_value")
+    if not libraries.is_instance(value, "jax._src.array", "ArrayImpl"):
+        return None
+    reduced: Any = value.__reduce__()
+    return _by_attributes(variable, vars(variable) | {"_value": Call(*reduced)})
+
+
+def _after_predecessors(operation: Any, attributes: dict[str, Any], name: str) -> dict[str, Any]:
+    """Let an attribute be pickled after the earlier operations of a graph, which limits the recursion."""
+    ordered = []
+    seen = set()
+    todo = [(operation, False)]
+    while todo:
+        each, is_ready = todo.pop()
+        if is_ready:
+            ordered.append(each)
+        elif id(each) not in seen:
+            seen.add(id(each))
+            todo.append((each, True))
+            todo += [
+                (parent.operation, False) for node in each._inbound_nodes for parent in node.parent_nodes
+            ]
+    return attributes | {name: Call(operator.getitem, ((*ordered, attributes[name]), -1))}
 
 
 def _by_attributes(obj: object, attributes: dict[str, Any]) -> Reduction:
@@ -111,7 +108,13 @@ def _reduce_container(obj: Any) -> Reduction:
 def fill_container(container: Any, state: tuple[list[Any], dict[str, Any]]) -> None:
     """Give a tracked container its items and attributes."""
     items, attributes = state
-    updates.set_items(container, items)
+    base: Any = next(kind for kind in _CONTAINERS if isinstance(container, kind))
+    base.clear(container)
+    if isinstance(container, dict):
+        for key, value in items:
+            base.__setitem__(container, key, value)
+    else:
+        base.__init__(container, items)
     rebuild.set_dict(container, attributes)
 
 
