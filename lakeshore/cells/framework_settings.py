@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from lakeshore.analysis.primitives import ATOMS
+from lakeshore.cells import unread
 
 _DENORMAL: Final = sys.float_info.min / 2
 _TORCH_FLAGS: Final = (
@@ -69,12 +70,13 @@ threads: Final = _Threads()
 
 def get_torch(torch: Any) -> dict[str, Any]:
     """Return the number of threads, and the flags of autograd and of the backends."""
-    flags: dict[str, Any] = {
-        "threads": threads.read(torch),
-        "anomalies": (torch.is_anomaly_enabled(), torch.is_anomaly_check_nan_enabled()),
-        "flushes": not _DENORMAL
-        * 1.0,  # it is a mode of the processor, which applies to Python's numbers too
+    readers = {
+        "threads": lambda: threads.read(torch),
+        "anomalies": lambda: (torch.is_anomaly_enabled(), torch.is_anomaly_check_nan_enabled()),
+        # It is a mode of the processor, which applies to Python's numbers too.
+        "flushes": lambda: not _DENORMAL * 1.0,
     }
+    flags = unread.read_each("PyTorch", readers)
     for kernel in _ATTENTION_KERNELS:
         with contextlib.suppress(AttributeError):  # an older version
             flags[kernel] = getattr(torch.backends.cuda, f"{kernel}_sdp_enabled")()
@@ -93,10 +95,11 @@ def _torch_flag(torch: Any, path: str) -> Any:
 def put_torch(torch: Any, flags: dict[str, Any]) -> None:
     """Apply the result of `get_torch`."""
     now = get_torch(torch)
-    if flags["threads"] != now["threads"]:
+    if "threads" in flags and flags["threads"] != now.get("threads"):
         torch.set_num_threads(flags["threads"] or threads.default)
         threads.is_chosen = flags["threads"] is not None
-    torch.set_anomaly_enabled(*flags["anomalies"])
+    if "anomalies" in flags:
+        torch.set_anomaly_enabled(*flags["anomalies"])
     if flags["flushes"] != now["flushes"]:
         torch.set_flush_denormal(flags["flushes"])
     for kernel in flags.keys() & now.keys() & set(_ATTENTION_KERNELS):
@@ -119,7 +122,8 @@ def get_jax(jax: Any) -> dict[str, Any]:
         if type(plain) in ATOMS:
             options[name] = plain
         elif name == "jax_default_device":
-            options[name] = (value.platform, jax.devices(value.platform).index(value))
+            with unread.reading("default device of JAX"):
+                options[name] = (value.platform, jax.devices(value.platform).index(value))
     return options
 
 
@@ -149,20 +153,24 @@ def _keras_state(keras: Any) -> Any:
 
 def get_keras(keras: Any) -> dict[str, Any]:
     """Return the configuration of Keras."""
-    state = _keras_state(keras)
-    return {
-        "backend": keras.config.backend(),
-        "options": {
-            name: getattr(keras.config, name)() for name in _KERAS_OPTIONS if name in dir(keras.config)
-        },
-        "policy": _policy_name(keras),
-        "globals": {name: state.get_global_attribute(name) for name in _KERAS_GLOBALS},
+    options: dict[str, Any] = {
+        name: getattr(keras.config, name) for name in _KERAS_OPTIONS if name in dir(keras.config)
     }
+    readers = {
+        "backend": keras.config.backend,
+        "options": lambda: unread.read_each("Keras", options),
+        "policy": lambda: _policy_name(keras),
+        "globals": lambda: {name: _keras_state(keras).get_global_attribute(name) for name in _KERAS_GLOBALS},
+    }
+    return unread.read_each("Keras", readers)
 
 
 def _policy_name(keras: Any) -> str:
-    # The public function would create the policy, which then no longer follows `set_floatx`.
-    policy = _keras_state(keras).get_global_attribute("dtype_policy")
+    try:
+        policy = _keras_state(keras).get_global_attribute("dtype_policy")
+    except AttributeError:
+        # This is the second choice, as it creates the policy, which then no longer follows `set_floatx`.
+        policy = keras.config.dtype_policy()
     return str(keras.config.floatx() if policy is None else policy.name)
 
 
@@ -172,9 +180,9 @@ def put_keras(keras: Any, value: dict[str, Any]) -> None:
     for name, option in value["options"].items():
         if option != now["options"].get(name, option):
             getattr(keras.config, f"set_{name}")(option)
-    if value["policy"] != _policy_name(keras):
+    if "policy" in value and value["policy"] != _policy_name(keras):
         keras.config.set_dtype_policy(value["policy"])
-    for name, option in value["globals"].items():
+    for name, option in value.get("globals", {}).items():
         _keras_state(keras).set_global_attribute(name, option)
     if value["backend"] != now["backend"]:
         raise ValueError(

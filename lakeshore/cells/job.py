@@ -15,7 +15,7 @@ from itertools import chain
 from pathlib import Path
 from typing import Any
 
-from lakeshore.cells import early_settings, environment, surroundings
+from lakeshore.cells import early_settings, environment, surroundings, unread
 from lakeshore.cells.clues import clues_of
 from lakeshore.cells.devices import idle_gpu
 from lakeshore.cells.frames import frames_of
@@ -279,6 +279,7 @@ def _execute(
         if found != given:
             sink.variables(hardware_frames(found))
     others = _changed_settings(shell, before, table.namespace)
+    notes += unread.take_notes("job", "notebook")
     modules.remember_reads()
     returned_modules = modules.to_return()
     if returned_modules:

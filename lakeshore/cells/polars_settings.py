@@ -19,8 +19,9 @@ _SAMPLE: Final = 20
 def get_config(polars: Any) -> tuple[str, bool]:
     """Return the options of `polars.Config`, and whether the global string cache is on."""
     # Since polars 1.41 there is no string cache, and its functions only give a warning.
-    is_obsolete = hasattr(polars.using_string_cache, "__deprecated__")
-    return polars.Config.save(), not is_obsolete and polars.using_string_cache()
+    is_on = getattr(polars, "using_string_cache", None)
+    has_cache = is_on is not None and not hasattr(is_on, "__deprecated__") and is_on()
+    return polars.Config.save(), has_cache
 
 
 def put_config(polars: Any, value: tuple[str, bool]) -> None:

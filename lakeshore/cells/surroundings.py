@@ -14,10 +14,10 @@ import warnings
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
-from lakeshore.cells import framework_settings, libraries, loggers, polars_settings
+from lakeshore.cells import framework_settings, libraries, loggers, polars_settings, unread
 from lakeshore.cells.devices import default_device
 from lakeshore.cells.generators import GENERATORS
-from lakeshore.patching import ImportHook, Patches, tolerating
+from lakeshore.patching import ImportHook, Patches
 
 INLINE_BACKEND: Final = "module://matplotlib_inline.backend_inline"
 SET_UP: Final = "set-up of libraries"
@@ -85,6 +85,22 @@ def _put_rc(matplotlib: Any, changed: dict[str, Any]) -> None:
 
 
 def _get_pandas(pandas: Any) -> dict[str, Any]:
+    with contextlib.suppress(AttributeError):  # only private names tell the defaults
+        return _changed_options(pandas)
+    with warnings.catch_warnings(action="ignore"):  # some options are deprecated
+        return dict(_all_options(pandas.options, ""))
+
+
+def _all_options(group: Any, prefix: str) -> Iterator[tuple[str, Any]]:
+    for name in dir(group):
+        value = getattr(group, name)
+        if type(value) is type(group):
+            yield from _all_options(value, f"{prefix}{name}.")
+        else:
+            yield prefix + name, value
+
+
+def _changed_options(pandas: Any) -> dict[str, Any]:
     options = {}
     config = pandas._config.config
     for key, option in config._registered_options.items():
@@ -101,7 +117,8 @@ def _put_pandas(pandas: Any, options: dict[str, Any]) -> None:
     for key in _get_pandas(pandas).keys() - options.keys():
         pandas.reset_option(key)
     for key, value in options.items():
-        pandas.set_option(key, value)
+        if not is_equal(value, pandas.get_option(key)):
+            pandas.set_option(key, value)
 
 
 def _get_numpy(numpy: Any) -> tuple[dict[str, Any], dict[str, str]]:
@@ -115,16 +132,17 @@ def _put_numpy(numpy: Any, value: tuple[dict[str, Any], dict[str, str]]) -> None
 
 
 def _get_torch(torch: Any) -> dict[str, Any]:
-    return {
-        "dtype": torch.get_default_dtype(),
-        "device": default_device.read(torch),
-        "grad": torch.is_grad_enabled(),
-        "deterministic": torch.are_deterministic_algorithms_enabled(),
-        "warn_only": torch.is_deterministic_algorithms_warn_only_enabled(),
-        "cudnn": (torch.backends.cudnn.deterministic, torch.backends.cudnn.benchmark),
-        "matmul": _matmul_precision(torch),
-        "print": dict(vars(torch._tensor_str.PRINT_OPTS)),
+    readers = {
+        "dtype": torch.get_default_dtype,
+        "device": lambda: default_device.read(torch),
+        "grad": torch.is_grad_enabled,
+        "deterministic": lambda: torch.are_deterministic_algorithms_enabled(),
+        "warn_only": lambda: torch.is_deterministic_algorithms_warn_only_enabled(),
+        "cudnn": lambda: (torch.backends.cudnn.deterministic, torch.backends.cudnn.benchmark),
+        "matmul": lambda: _matmul_precision(torch),
+        "print": lambda: dict(vars(torch._tensor_str.PRINT_OPTS)),
     }
+    return unread.read_each("PyTorch", readers)
 
 
 def _matmul_precision(torch: Any) -> str | None:
@@ -135,16 +153,21 @@ def _matmul_precision(torch: Any) -> str | None:
 
 def _put_torch(torch: Any, value: dict[str, Any]) -> None:
     now = _get_torch(torch)
+    # Some setters have side effects even if the value does not change.
+    changed = {name for name in value if value[name] != now.get(name)}
+    value = now | value
     torch.set_default_dtype(value["dtype"])
     torch.set_grad_enabled(value["grad"])
-    default_device.write(torch, value["device"])
-    # These setters have side effects even if the value does not change.
-    if (value["deterministic"], value["warn_only"]) != (now["deterministic"], now["warn_only"]):
-        torch.use_deterministic_algorithms(value["deterministic"], warn_only=value["warn_only"])
-    if value["matmul"] not in (now["matmul"], None):
+    if "device" in value:
+        default_device.write(torch, value["device"])
+    if changed & {"deterministic", "warn_only"}:
+        torch.use_deterministic_algorithms(value["deterministic"], warn_only=value.get("warn_only", False))
+    if "matmul" in changed and value["matmul"] is not None:
         torch.set_float32_matmul_precision(value["matmul"])
-    torch.backends.cudnn.deterministic, torch.backends.cudnn.benchmark = value["cudnn"]
-    vars(torch._tensor_str.PRINT_OPTS).update(value["print"])
+    if "cudnn" in changed:
+        torch.backends.cudnn.deterministic, torch.backends.cudnn.benchmark = value["cudnn"]
+    if "print" in changed:
+        torch.set_printoptions(**value["print"])
 
 
 def _get_filters(module: Any) -> list[tuple[Any, ...]]:
@@ -288,14 +311,14 @@ def watching() -> Iterator[None]:
 
 
 def read() -> dict[str, Any]:
-    """Return the settings of the libraries that are loaded."""
+    """Return the settings of the libraries that are loaded. `unread` names those that are left out."""
     values = {}
     for name, setting in SETTINGS.items():
         module = libraries.loaded(setting.module)
         if module is None:
             continue
-        # It may be unset, or another version may store it elsewhere. The other process keeps its default.
-        with tolerating(f"read the {name}"), contextlib.suppress(AttributeError, KeyError, RuntimeError):
+        absent = [KeyError] if setting.module == _RECORD else []
+        with unread.reading(name), contextlib.suppress(*absent):
             values[name] = setting.get(module)
     return values
 

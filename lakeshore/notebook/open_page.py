@@ -45,7 +45,7 @@ def open_page(plane: Plane) -> None:
         return
     words = "Opened in your browser. Open the web page again" if is_open else "Open the web page"
     if is_local and is_colab():
-        from google.colab import output  # type: ignore[import-not-found]
+        from google.colab import output  # type: ignore[import-not-found, import-untyped, unused-ignore]
 
         address = urlsplit(link)
         output.serve_kernel_port_as_window(address.port, path=f"/#{address.fragment}", anchor_text=words)

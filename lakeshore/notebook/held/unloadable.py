@@ -35,7 +35,7 @@ def hold(arrival: Arrival, ending: Ending, parcel: Parcel, applied: Applied) -> 
     if kept is None:
         return ending
     failed = parcel.only(lambda record: record.name in names)
-    failed.parts = list(map(memoryview, failed.parts))
+    failed.parts = [memoryview(part) for part in failed.parts]
     table = arrival.table
     own = _numbers_of(failed, parcel, table)
     split = Split(lambda: True)

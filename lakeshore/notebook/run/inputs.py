@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple
 from lakeshore.analysis.bytecode import string_constants
 from lakeshore.analysis.modules import namespace_of
 from lakeshore.analysis.parsing import compile_tree, parse_source
-from lakeshore.cells import environment
+from lakeshore.cells import environment, unread
 from lakeshore.cells.ending import variables_in
 from lakeshore.cells.parcel import Packer, Parcel, references_digest
 from lakeshore.cells.request import FORMAT, HELD_FORMAT, Cell, CellSource, VariableIdentity
@@ -259,6 +259,7 @@ def collect(
         lookups=lookups,
     )
     notes = [left_behind_note(label, "notebook") for label in packer.left_behind]
+    notes += unread.take_notes("notebook", "job")
     notes += own.notes(collector.modules, table, packer)
     sent = list(dict.fromkeys(name for name in (*names, *departure.claims) if name not in left))
     return Inputs(

@@ -13,10 +13,9 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from lakeshore.analysis.primitives import ATOMS
-from lakeshore.cells import libraries
+from lakeshore.cells import libraries, unread
 from lakeshore.cells.resume.aspects import Aspect
 from lakeshore.cells.resume.obstacles import CannotResume
-from lakeshore.cells.resume.process.user_code import ignoring_errors
 from lakeshore.cells.surroundings import Setting, not_applied
 
 _DENORMAL: Final = sys.float_info.min / 2
@@ -104,7 +103,7 @@ class LibrarySettings(Aspect):
         for name, setting in _SETTINGS.items():
             module = libraries.loaded(setting.module)
             if module is not None:
-                with ignoring_errors():  # another version of the library may lack the setting
+                with unread.reading(name):
                     values[name] = setting.get(module)
         return values
 
