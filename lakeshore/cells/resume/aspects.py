@@ -114,6 +114,9 @@ class Aspect:
         """Return a context for the restoration and the cell. Every cell enters it, so it must be cheap."""
         return contextlib.nullcontext()
 
+    def start(self) -> None:
+        """Learn that the cell is about to run its first line, and that no attempt has saved anything."""
+
     def objects(self) -> Any:
         """Return a value to pickle with the variables. It shares their objects."""
         return None

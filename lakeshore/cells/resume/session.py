@@ -141,6 +141,9 @@ class Session:
                 self.sink.start_over()
             elif self.checkpoint is not None:
                 self.sink.rewind()
+            else:
+                for aspect in self._aspects:
+                    aspect.start()
             self._set_flags()
             self._report.send()
             stack.callback(self._report.send)
@@ -181,9 +184,8 @@ class Session:
 
     def start_again(self, reason: str) -> NoReturn:
         """End this process, and let the next attempt start at the first line."""
-        self._report.notes = [
-            f"the cell started again from its first line, because {reason}. This job takes no more snapshots"
-        ]
+        outlook = "This job takes no more snapshots, and keeps the files that it had written"
+        self._report.notes = [f"the cell started again from its first line, because {reason}. {outlook}"]
         self.checkpoint = None
         with contextlib.suppress(Obstacle):  # the next attempt then gets here too
             self._writer.commit(self._snapshot(None))

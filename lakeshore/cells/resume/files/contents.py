@@ -9,13 +9,17 @@ import os
 import pkgutil
 import time
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Any, Final, TypedDict
 
 from lakeshore.cells.resume.aspects import Aspect, Rebuild, Session
 from lakeshore.cells.resume.files import backups, paths
 from lakeshore.cells.resume.files.events import Observer
+from lakeshore.cells.resume.files.first_log import FirstLog, LostAttempt
+from lakeshore.cells.resume.files.log_handlers import file_handlers
 from lakeshore.cells.resume.files.memory_maps import MemoryMaps
 from lakeshore.cells.resume.files.remains import Remains, StoredRemains
+from lakeshore.cells.resume.files.restart import Restart
 from lakeshore.cells.resume.files.rollback import Output, Rollback
 from lakeshore.cells.resume.files.undo_log import Change, UndoLog
 from lakeshore.cells.resume.obstacles import CannotResume
@@ -25,6 +29,7 @@ from lakeshore.shipping import traces
 from lakeshore.tracking import accesses
 from lakeshore.worker.os_process import process_token
 
+_FIRST_LOG: Final = "first log of files"
 _MOST_SYNCED: Final = 100
 """The number of files for which a snapshot waits until they are on the disk."""
 
@@ -69,6 +74,7 @@ class FileContents(Aspect):
         self._synced: dict[str, Output] = {}
         self._maps = MemoryMaps(self._started_ns)
         self._mapped: list[str] = []
+        self._undecided: set[str] = set()
 
     @contextlib.contextmanager
     def watching(self) -> Iterator[None]:
@@ -78,10 +84,57 @@ class FileContents(Aspect):
             try:
                 yield
             finally:
-                if observer.log is not None and self.session.sink.process == process_token():
+                may_be_undone = bool(self._tag) or self.session.cell["may_retry"]
+                if may_be_undone and self.session.sink.process == process_token():
                     observer.writers.flush()  # if the cell has failed, a retry has to undo this data too
                     self._remains.explain()
                 observer.writers.release()
+
+    def start(self) -> None:
+        """Undo the earlier attempts, and record what a later one has to undo."""
+        observer = self._observer
+        with accesses.unobserved():
+            if run.fence > 1 and not self.session.sink.has_own_checkpoints:
+                self._undo_lost_attempts()
+            folder = backups.folder_of(self.session.job) / f"{run.fence}-first"
+            observer.writers.adopt_open(each.stream for found in file_handlers().values() for each in found)
+        observer.log = FirstLog(folder, functools.partial(self._announce, folder))
+        self._exits.enter_context(accesses.watching(self._on_early_access))
+        self._allow_leftovers()
+
+    def _announce(self, folder: Path) -> None:
+        backups.discard_abandoned(self.session.job)
+        self.session.sink.remember({_FIRST_LOG: os.fsencode(folder), "started_ns": self._started_ns})
+
+    def _undo_lost_attempts(self) -> None:
+        logs = [each for each in self.session.sink.remembered() if type(each) is dict and _FIRST_LOG in each]
+        if not logs:
+            return
+        restart = Restart(
+            [LostAttempt(Path(os.fsdecode(log[_FIRST_LOG])), log["started_ns"]) for log in logs]
+        )
+        restart.run()
+        self._undecided = restart.undecided
+        self._remains.leftovers |= restart.leftovers()
+        for note in restart.notes:
+            self.session.note(note)
+        for remark in restart.remarks:
+            self.session.remark(remark)
+
+    def _on_early_access(self, access: accesses.Access, path: str) -> None:
+        log = self._observer.log
+        if not isinstance(log, FirstLog) or accesses.is_in_background():
+            return
+        with self._observer.handling():
+            if access in ("read", "look", "database"):
+                log.note_access(access, path)
+            if not self._undecided or paths.target_of(path) not in self._undecided:
+                return
+            if access == "read":
+                self._undecided.clear()
+            elif access == "append":  # it is no checkpoint, so the next attempt undoes this one too
+                log.add_use("ignored", path)
+                self.session.sink.leave()
 
     def reduce(self, obj: Any) -> Rebuild | None:
         """Rebuild a writable memory map."""
@@ -136,7 +189,7 @@ class FileContents(Aspect):
         job = self.session.job
         remember = functools.partial(self._remember_change, self._tag)
         with self._observer.lock, accesses.unobserved():
-            if self._observer.log is None:
+            if self._n_tags <= 1:
                 backups.discard_abandoned(job)
             backups.discard(job)
             # The backups of an attempt that has lost its claim must not mix with those of the next.
@@ -191,10 +244,13 @@ class FileContents(Aspect):
         observer.writers.search()
         if self._remains:
             self._exits.enter_context(accesses.watching(observer.on_access))
+        self._allow_leftovers()
+
+    def _allow_leftovers(self) -> None:
         if self._remains.leftovers:
             patches = Patches()
             self._exits.callback(patches.restore)
-            patches.add(lambda: os, "mkdir", functools.partial(_MakeFolder, observer))
+            patches.add(lambda: os, "mkdir", functools.partial(_MakeFolder, self._observer))
 
 
 class _MakeFolder:

@@ -33,13 +33,13 @@ class Observer:
     written : dict
         For each file and directory that the job has written, whether it was appended to.
     log : UndoLog or None
-        None until the cell has a snapshot.
+        None while a snapshot is being restored, and if no later attempt could undo the changes.
     """
 
     def __init__(self, remains: Remains) -> None:
         self.written: dict[str, bool] = {}
         self.log: UndoLog | None = None
-        self.writers = Writers(self._before_write, self._before_escape)
+        self.writers = Writers(self._before_write, self._before_escape, self._after_write)
         self.lock = RLock()
         self._remains = remains
         self._redirected: set[str] = set()  # the files to which a running command appends
@@ -65,7 +65,7 @@ class Observer:
             return
         if event == "open" and arguments[1] is not None and self.log is not None:  # `os.open` has no mode
             self.writers.adopt_opening()  # first, while the object is young
-        with self._handling():
+        with self.handling():
             if event in accesses.COMMANDS:
                 self._command(arguments[accesses.COMMANDS[event]])
             elif event in self._handlers:
@@ -75,7 +75,7 @@ class Observer:
         """Handle a use of a file. This is the listener for `accesses.watching`."""
         if access not in ("read", "argument", "look") or not self._remains or not _is_observed():
             return
-        with self._handling():
+        with self.handling():
             if access != "look":
                 self._remains.before_read(paths.target_of(path))
             else:
@@ -84,7 +84,7 @@ class Observer:
     def has_made_folder(self, given: Any, folder_descriptor: int | None) -> bool:
         """Return whether `os.mkdir` has nothing to do, because the lost part has created the directory."""
         if self._remains.leftovers and _is_observed():
-            with self._handling():
+            with self.handling():
                 path = paths.entry_of(given, folder_descriptor)
                 if paths.is_folder(path) and self._remains.may_create(path):
                     self._create(path)
@@ -93,12 +93,13 @@ class Observer:
 
     def before_mapping(self, path: str) -> None:
         """Keep a file that can be changed through memory at any time."""
-        with self._handling():
+        with self.handling():
             self._modify(path)
             self._stop_counting(path)
 
     @contextlib.contextmanager
-    def _handling(self) -> Iterator[None]:
+    def handling(self) -> Iterator[None]:
+        """Let the block handle an event, without being observed itself."""
         # An error would be raised by the user's call. A resuming job notices a change that has no record.
         with self.lock, accesses.unobserved(), contextlib.suppress(Exception):
             outer = self._handler
@@ -208,6 +209,8 @@ class Observer:
             self._create(target)
         self._unlink(target)
         self._stop_counting(target)
+        if self.log is not None:
+            self.log.note_written(target, source)
         for path in moved:
             renamed = target + path.removeprefix(source)
             self._remains.forget(renamed)
@@ -269,12 +272,13 @@ class Observer:
             path = self._redirected.pop()
             if self.log is not None:
                 self.log.resume_counting(path)
+                self.log.note_written(path, path)
 
     def _before_write(self, file: io.FileIO, data: Any) -> None:
         # A snapshot is not observed, but the data that it flushes is the cell's.
         if self._is_handling_here() or os.getpid() != self._process or accesses.is_in_background():
             return
-        with self._handling():
+        with self.handling():
             path = _followed_path(file)
             if path is None:
                 return
@@ -293,11 +297,17 @@ class Observer:
             if header:
                 io.FileIO.write(file, header)
 
+    def _after_write(self, file: io.FileIO) -> None:
+        if self.log is not None and not self._is_handling_here() and os.getpid() == self._process:
+            with self.handling():
+                path = paths.path_of(descriptor_of(file))
+                self.log.note_written(path, path)
+
     def _before_escape(self, file: io.FileIO) -> None:
         """Handle a request for a descriptor, through which NumPy, `shutil` and other programs write."""
         if self.log is None or not _is_observed():
             return
-        with self._handling():
+        with self.handling():
             path = _followed_path(file)
             if path is not None and "a" not in file.mode:
                 self.log.before_write(path, file.tell(), 0)

@@ -21,11 +21,11 @@ class LogHandlers(Aspect):
 
     def objects(self) -> _Handlers:
         """Return the handlers by the name of their logger."""
-        return _file_handlers()
+        return file_handlers()
 
     def restore(self, objects: _Handlers) -> None:
         """Replace the handlers that the notebook's settings have created."""
-        for name, handlers in _file_handlers().items():
+        for name, handlers in file_handlers().items():
             for handler in handlers:
                 logging.getLogger(name).removeHandler(handler)
         for name, handlers in objects.items():
@@ -33,7 +33,8 @@ class LogHandlers(Aspect):
                 logging.getLogger(name).addHandler(handler)
 
 
-def _file_handlers() -> _Handlers:
+def file_handlers() -> _Handlers:
+    """Return the user's handlers that write to files, by the name of their logger."""
     found = {}
     for name, logger in {"": logging.root, **logging.root.manager.loggerDict}.items():
         if isinstance(logger, logging.Logger):

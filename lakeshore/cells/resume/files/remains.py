@@ -91,7 +91,7 @@ class Remains:
         elif not is_folder(path):
             if path in self.leftovers:
                 self._warn_of(path)
-        elif _is_called_by_user():
+        elif is_called_by_user():
             inside = [each for each in self.leftovers if os.path.dirname(each) == path]  # noqa: PTH120 - fast
             for each in filter(_has_content, inside):
                 self._warn_of(each)
@@ -102,7 +102,7 @@ class Remains:
             self._need(path)
         elif path in self.first_lines:
             self._noticed.add(path)
-        elif path in self.leftovers and _has_content(path) and _is_called_by_user():
+        elif path in self.leftovers and _has_content(path) and is_called_by_user():
             self._warn_of(path)
 
     def before_append(self, path: str) -> None:
@@ -198,7 +198,7 @@ def _is_of_library(frame: FrameType) -> bool:
     return is_fixed_path(frame.f_code.co_filename)
 
 
-def _is_called_by_user() -> bool:
+def is_called_by_user() -> bool:
     """Return whether the user's code is asking. Libraries check many paths before they write them."""
     caller = next(_callers(), None)
     return caller is not None and not _is_of_library(caller)

@@ -65,7 +65,7 @@ class Rollback:
         if is_only_ours:  # this attempt may be killed too, after it has restored a larger version
             write_limit(first.folder, first.number, ANY_SIZE)
         for change in reversed(changes):
-            is_unchanged = version_of(path) == _version_before(change)
+            is_unchanged = version_of(path) == version_before(change)
             if change.kind == "removed folder":
                 Path(path).mkdir(parents=True, exist_ok=True)
             elif change.kind == "exposed" and not is_unchanged:
@@ -73,9 +73,9 @@ class Rollback:
             elif change.kind == "extended" and not is_unchanged:
                 self._shorten(change, is_only_ours=is_only_ours, is_new=first.kind == "created")
             elif change.kind == "replaced":
-                has_backup = version_of(change.backup) == _version_before(change)
+                has_backup = version_of(change.backup) == version_before(change)
                 if has_backup and is_only_ours:
-                    _put_back(change)
+                    put_back(change)
                 elif has_backup and not is_unchanged:
                     self._shared.add(path)
                     return
@@ -145,7 +145,8 @@ class Rollback:
         return notes
 
 
-def _version_before(change: Change) -> Version:
+def version_before(change: Change) -> Version:
+    """Return the version that a file had before a change."""
     return Version(change.size_bytes, change.modified_ns)
 
 
@@ -163,7 +164,7 @@ def _is_scratch(path: str) -> bool:
     return any(Path(path).is_relative_to(os.path.realpath(folder)) for folder in folders)
 
 
-def _put_back(change: Change) -> None:
+def put_back(change: Change) -> None:
     """Copy a backup to its place. A hard link would not do, as a renamed file has its new name too."""
     path = Path(change.path)
     backup = change.backup

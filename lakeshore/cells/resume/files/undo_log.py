@@ -25,7 +25,7 @@ ANY_SIZE: Final = -1
 """The limit of a file that the job writes in a way that cannot be counted."""
 SHARED: Final = -2
 """The limit of a file to which another process has written."""
-_LIMIT_BYTES: Final = 8
+_NUMBER_BYTES: Final = 8
 
 Kind = Literal["created", "extended", "replaced", "removed folder", "exposed", "overflow"]
 """``exposed`` is a file that was given to a program or a database. ``overflow`` ends a log that is full."""
@@ -65,22 +65,32 @@ def write_limit(folder: str, number: int, limit: int) -> None:
     This happens for each write, so it does not wait for the disk. If the machine crashes, the limit may be
     too low, and the file then counts as shared.
     """
-    with contextlib.suppress(OSError):  # a file without a limit counts as shared too
-        descriptor = os.open(f"{folder}/limits", os.O_WRONLY | os.O_CREAT, 0o600)
-        try:
-            os.pwrite(descriptor, limit.to_bytes(_LIMIT_BYTES, signed=True), number * _LIMIT_BYTES)
-        finally:
-            os.close(descriptor)
+    write_number(f"{folder}/limits", number, limit)
 
 
 def read_limit(change: Change) -> int | None:
     """Return the limit of a changed file, or None if this machine does not have it."""
+    return read_number(Path(change.folder, "limits"), change.number)
+
+
+def write_number(table: str | Path, index: int, value: int) -> None:
+    """Write one entry of a table that has a number for each changed file."""
+    with contextlib.suppress(OSError):  # a file without its entry counts as shared
+        descriptor = os.open(table, os.O_WRONLY | os.O_CREAT, 0o600)
+        try:
+            os.pwrite(descriptor, value.to_bytes(_NUMBER_BYTES, signed=True), index * _NUMBER_BYTES)
+        finally:
+            os.close(descriptor)
+
+
+def read_number(table: Path, index: int) -> int | None:
+    """Return an entry that `write_number` has written, or None if the table is missing."""
     try:
-        limits = Path(change.folder, "limits").read_bytes()
+        numbers = table.read_bytes()
     except OSError:
         return None
-    start = change.number * _LIMIT_BYTES
-    return int.from_bytes(limits[start : start + _LIMIT_BYTES], signed=True)
+    start = index * _NUMBER_BYTES
+    return int.from_bytes(numbers[start : start + _NUMBER_BYTES], signed=True)
 
 
 @dataclass(slots=True)
@@ -103,11 +113,13 @@ class UndoLog:
         Stores a record durably.
     """
 
-    def __init__(self, folder: Path, remember: Callable[[Change], None]) -> None:
+    def __init__(
+        self, folder: Path, remember: Callable[[Change], None], copied_bytes: int = COPIED_BYTES
+    ) -> None:
         self.folder = folder
         self._remember = remember
         self._files: dict[str, _File] = {}
-        self._room_bytes = COPIED_BYTES
+        self._room_bytes = copied_bytes
         self.is_full = False
 
     def before_create(self, path: str) -> None:
@@ -163,6 +175,9 @@ class UndoLog:
         file = self._file(path)
         if file is not None and not file.recorded:
             self._record("exposed", path, file)
+
+    def note_written(self, path: str, source: str) -> None:
+        """Learn that the job has written a file, or is about to rename `source` to it."""
 
     def stop_counting(self, path: str) -> None:
         """Attribute all further growth of a file to the job."""

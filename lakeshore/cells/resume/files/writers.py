@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from lakeshore.cells.resume.files import text_files
 
-_HOOKS: Final = ("write", "fileno")
+_HOOKS: Final = ("write", "fileno", "close")
 _BUFFERS: Final = (io.BufferedWriter, io.BufferedRandom)
 _LAST_STANDARD_STREAM: Final = 2
 _GENERATIONS: Final = 3
@@ -31,11 +31,17 @@ class Writers:
         Receives a file and the data that is about to be written to it.
     before_escape : callable
         Receives a file whose descriptor is asked for. Writes through the descriptor are not observed.
+    after_write : callable
+        Receives a file that has been written, or is about to be closed.
     """
 
     def __init__(
-        self, before_write: Callable[[io.FileIO, Any], None], before_escape: Callable[[io.FileIO], None]
+        self,
+        before_write: Callable[[io.FileIO, Any], None],
+        before_escape: Callable[[io.FileIO], None],
+        after_write: Callable[[io.FileIO], None],
     ) -> None:
+        self._after_write = after_write
         self._before_write = before_write
         self._before_escape = before_escape
         self._files: weakref.WeakSet[io.FileIO] = weakref.WeakSet()
@@ -56,6 +62,11 @@ class Writers:
                 self._adopt(file)
             if opening:
                 return
+
+    def adopt_open(self, streams: Iterable[object]) -> None:
+        """Observe those of some streams that write to files."""
+        for raw in filter(None, map(_raw_of, streams)):
+            self._adopt(raw)
 
     def search(self) -> None:
         """Observe all files that are open for writing, and find their buffers. This reads the whole heap."""
@@ -94,14 +105,20 @@ class Writers:
     def _adopt(self, file: io.FileIO) -> None:
         def write(data: Any, /) -> int | None:
             self._before_write(file, data)
-            return io.FileIO.write(file, data)
+            n_bytes = io.FileIO.write(file, data)
+            self._after_write(file)
+            return n_bytes
+
+        def close() -> None:
+            self._after_write(file)
+            io.FileIO.close(file)
 
         def fileno() -> int:
             self._before_escape(file)
             return descriptor_of(file)
 
         self._files.add(file)
-        vars(file).update(write=write, fileno=fileno)
+        vars(file).update(write=write, fileno=fileno, close=close)
 
 
 def descriptor_of(file: io.FileIO) -> int:

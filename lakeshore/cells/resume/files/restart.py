@@ -1,0 +1,199 @@
+"""Undo the attempts that ended before the first snapshot, unless the cell resumes from its own files.
+
+It is all or nothing. A cell that skipped the work in its checkpoint would not write that work's lines again.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+import psutil
+
+from lakeshore.cells.resume.files.first_log import STAMPS, LostAttempt
+from lakeshore.cells.resume.files.paths import entries_under, is_folder, shown, version_of
+from lakeshore.cells.resume.files.rollback import put_back, version_before
+from lakeshore.cells.resume.files.undo_log import ANY_SIZE, MOST_FILES, Change, read_limit, read_number
+
+_LONG_NS: Final = 60 * 10**9
+"""After this much work, any file that the cell has used before changing it counts as its checkpoint."""
+_CLOCK_NS: Final = 10**7
+"""How far the time of a file may lag behind the clock."""
+
+
+class Restart:
+    """The lost attempts of a job without a snapshot, from the first to the last.
+
+    Attributes
+    ----------
+    undecided : set of str
+        The files that the cell has checked for and appended to. It either resumes from them or only decides
+        whether to write a header, and this attempt shows which.
+    notes, remarks : list of str
+        What the user must know, and what needs no attention.
+    """
+
+    def __init__(self, attempts: list[LostAttempt]) -> None:
+        self.undecided: set[str] = set()
+        self.notes: list[str] = []
+        self.remarks: list[str] = []
+        self._attempts = attempts
+        self._undone: set[str] = set()
+        self._kept: set[str] = set()
+        self._markers: set[str] = set()
+
+    def run(self) -> None:
+        """Undo the changes, or say why they are kept."""
+        why = self._reason_to_keep()
+        if why is not None:
+            appended = {path for attempt in self._attempts for path in attempt.paths_of("extended")}
+            note = f"the files of its earlier attempt were kept, because {why}"
+            if appended:
+                note += f". If the cell repeats work, lines appear twice in {shown(appended)}"
+            self.notes.append(note)
+            return
+        in_use = _open_files()
+        for attempt in reversed(self._attempts):
+            self._undo(attempt, in_use)
+            attempt.forget()
+        if self._undone:
+            self.remarks.append(f"the changes of its earlier attempt to {shown(self._undone)} were undone")
+        if self._undone and self._markers:
+            self.notes.append(
+                f"the cell checks for {shown(self._markers)}, which its earlier attempt has created. If it "
+                "skips work for that reason, the files of that work are missing"
+            )
+        if self._kept:
+            self.notes.append(
+                f"the changes of its earlier attempt to {shown(self._kept)} were kept, because another "
+                "process may have written there too, or there is no backup. Appended lines may appear twice"
+            )
+
+    def leftovers(self) -> set[str]:
+        """Return the new directories and links that still exist, which the cell may create again."""
+        created = (path for attempt in self._attempts for path in attempt.paths_of("created"))
+        return {path for path in created if is_folder(path) or Path(path).is_symlink()}
+
+    def _reason_to_keep(self) -> str | None:
+        try:
+            for attempt in self._attempts:
+                attempt.read()
+        except (OSError, ValueError):
+            return "this machine has no record of its changes"
+        if any(attempt.paths_of("overflow") for attempt in self._attempts):
+            return f"it had changed more than {MOST_FILES} files"
+        checkpoints = {path for attempt in self._attempts for path in _checkpoints_of(attempt)}
+        if not checkpoints and not any(attempt.uses["ignored"] for attempt in self._attempts):
+            for attempt in self._attempts:
+                self.undecided |= attempt.uses["missed"] & attempt.paths_of("extended")
+        found = checkpoints or self.undecided
+        return f"the cell may resume from {shown(found)} by itself" if found else None
+
+    def _undo(self, attempt: LostAttempt, in_use: set[str]) -> None:
+        folders = _folders_to_remove(attempt)
+        for path, changes in sorted(attempt.changes.items()):  # a directory before its files
+            if _is_as_before(changes[0]) or is_folder(path):
+                continue
+            if not _can_undo(changes):
+                self._kept.add(path)
+                continue
+            try:
+                _undo_file(changes, is_in_use=path in in_use)
+            except OSError:
+                self._kept.add(path)
+            else:
+                self._undone.add(path)
+        for path in sorted(folders, reverse=True):
+            with contextlib.suppress(OSError):  # it still has something
+                Path(path).rmdir()
+        self._markers.update(filter(is_folder, attempt.uses["missed"] & attempt.paths_of("created")))
+
+
+def _folders_to_remove(attempt: LostAttempt) -> set[str]:
+    """Return the new directories. An empty one may be a marker, unless the cell checks for one above it."""
+    created = set(filter(is_folder, attempt.paths_of("created")))
+    return {path for path in created if _entries(path) or _is_within(path, attempt.uses["missed"])}
+
+
+def _is_within(path: str, folders: set[str]) -> bool:
+    return not folders.isdisjoint(map(str, Path(path).parents))
+
+
+def _checkpoints_of(attempt: LostAttempt) -> Iterator[str]:
+    """Yield what an attempt has left in the places where the cell looks for earlier work."""
+    uses = attempt.uses
+    listed = {entry for folder in uses["listed"] for entry in _entries(folder)}
+    in_new_folders = {entry for folder in listed & attempt.paths_of("created") for entry in _entries(folder)}
+    sought = (uses["missed"] | listed | in_new_folders) - attempt.paths_of("extended")
+    for path in sought | uses["loaded"]:
+        if not is_folder(path) and _modified_ns(path) > attempt.started_ns - _CLOCK_NS:
+            yield path
+    is_long = any(_modified_ns(path) > attempt.started_ns + _LONG_NS for path in attempt.changes)
+    for path, changes in attempt.changes.items():
+        if _is_as_before(changes[0]) or is_folder(path):
+            continue
+        is_seen = path in uses["seen"] or _is_within(path, uses["missed"])
+        if is_seen and (is_long or not _can_undo(changes)):
+            yield path
+    for folder in uses["missed"]:  # other programs and native libraries leave no record of their files
+        if any(entry not in attempt.changes for entry in entries_under(folder)):
+            yield folder
+
+
+def _entries(folder: str) -> list[str]:
+    try:
+        return list(map(str, Path(folder).iterdir()))
+    except OSError:
+        return []
+
+
+def _modified_ns(path: str) -> int:
+    version = version_of(path)
+    return 0 if version is None else version.modified_ns
+
+
+def _is_as_before(first: Change) -> bool:
+    return version_of(first.path) == (None if first.kind == "created" else version_before(first))
+
+
+def _can_undo(changes: list[Change]) -> bool:
+    """Return whether a changed file is as the job has left it, and its old content is available."""
+    first = changes[0]
+    replaced = [change for change in changes if change.kind == "replaced"]
+    if any(version_of(change.backup) != version_before(change) for change in replaced):
+        return False
+    now = version_of(first.path)
+    if now is None:
+        return bool(replaced) or first.kind == "removed folder"
+    if now.size_bytes == 0 and (replaced or first.kind == "created"):  # the data was still in a buffer
+        return True
+    limit = read_limit(first) or 0
+    stamp = read_number(Path(first.folder, STAMPS), first.number)
+    return now.modified_ns == stamp and (limit == ANY_SIZE or now.size_bytes <= limit)
+
+
+def _undo_file(changes: list[Change], *, is_in_use: bool) -> None:
+    path = Path(changes[0].path)
+    if changes[0].kind == "created":
+        if is_in_use:  # another job is about to write to it
+            os.truncate(path, 0)
+        else:
+            path.unlink()
+        return
+    for change in reversed(changes):
+        if change.kind == "removed folder":
+            path.mkdir(parents=True, exist_ok=True)
+        elif change.kind == "replaced":
+            put_back(change)
+        elif change.kind == "extended":
+            os.truncate(path, change.size_bytes)
+            os.utime(path, ns=(change.modified_ns, change.modified_ns))
+
+
+def _open_files() -> set[str]:
+    """Return the files that the user's processes on this machine have open."""
+    processes = psutil.process_iter(["open_files"])
+    return {file.path for process in processes for file in process.info["open_files"] or ()}
