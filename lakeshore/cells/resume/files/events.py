@@ -286,6 +286,7 @@ class Observer:
             self._add_written(path, is_appended=is_appended)
             if self.log is None:
                 return
+            self.log.note_writing(path)
             n_bytes = memoryview(data).nbytes
             if not is_appended:
                 self.log.before_write(path, file.tell(), n_bytes)

@@ -17,11 +17,13 @@ from typing import Final, Literal, TypedDict
 
 from lakeshore.cells.resume.files import paths
 from lakeshore.cells.resume.files.remains import is_called_by_user
-from lakeshore.cells.resume.files.undo_log import Change, UndoLog, write_number
+from lakeshore.cells.resume.files.undo_log import Change, Kind, UndoLog, write_number
 from lakeshore.tracking.accesses import Access
 
 STAMPS: Final = "stamps"
 """The table with the modification time of each file after the job's last write to it."""
+WRITING: Final = -1
+"""The stamp of a file during a write."""
 _RECORDS: Final = "records"
 _COPIED_BYTES: Final = 32 * 1024 * 1024
 _MOST_PATHS: Final = 20_000
@@ -45,6 +47,7 @@ class FirstLog(UndoLog):
     def __init__(self, folder: Path, announce: Callable[[], None]) -> None:
         super().__init__(folder, self._add_change, _COPIED_BYTES)
         self._announce = announce
+        self._stamps = str(folder / STAMPS)
         self._unwritten: list[_Line] = []
         self._has_begun = False
         self._uses: set[tuple[Use, str]] = set()
@@ -54,12 +57,17 @@ class FirstLog(UndoLog):
         self._appended: set[str] = set()
         self._real_folder = functools.lru_cache(os.path.realpath)
 
+    def note_writing(self, path: str) -> None:
+        """Record that the file's next version is the job's, in case the job is killed during the write."""
+        if path in self._files:
+            write_number(self._stamps, self._files[path].number, WRITING)
+
     def note_written(self, path: str, source: str) -> None:
         """Record the version of a file, by which a later attempt tells that nobody else has changed it."""
         file = self._files.get(path)
         version = None if file is None else paths.version_of(source)
         if file is not None and version is not None:
-            write_number(self.folder / STAMPS, file.number, version.modified_ns)
+            write_number(self._stamps, file.number, version.modified_ns)
 
     def note_access(self, access: Access, given: str) -> None:
         """Record a look at a path, or a read of it."""
@@ -136,7 +144,7 @@ class LostAttempt:
                 use, path = line["use"]
                 self.uses[use].add(path)
 
-    def paths_of(self, kind: str) -> set[str]:
+    def paths_of(self, kind: Kind) -> set[str]:
         """Return the paths that have a change of one kind."""
         return {path for path, changes in self.changes.items() if any(each.kind == kind for each in changes)}
 

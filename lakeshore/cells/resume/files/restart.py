@@ -13,7 +13,7 @@ from typing import Final
 
 import psutil
 
-from lakeshore.cells.resume.files.first_log import STAMPS, LostAttempt
+from lakeshore.cells.resume.files.first_log import STAMPS, WRITING, LostAttempt
 from lakeshore.cells.resume.files.paths import entries_under, is_folder, shown, version_of
 from lakeshore.cells.resume.files.rollback import put_back, version_before
 from lakeshore.cells.resume.files.undo_log import ANY_SIZE, MOST_FILES, Change, read_limit, read_number
@@ -172,7 +172,7 @@ def _can_undo(changes: list[Change]) -> bool:
         return True
     limit = read_limit(first) or 0
     stamp = read_number(Path(first.folder, STAMPS), first.number)
-    return now.modified_ns == stamp and (limit == ANY_SIZE or now.size_bytes <= limit)
+    return stamp in (now.modified_ns, WRITING) and (limit == ANY_SIZE or now.size_bytes <= limit)
 
 
 def _undo_file(changes: list[Change], *, is_in_use: bool) -> None:

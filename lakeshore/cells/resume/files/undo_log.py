@@ -73,7 +73,7 @@ def read_limit(change: Change) -> int | None:
     return read_number(Path(change.folder, "limits"), change.number)
 
 
-def write_number(table: str | Path, index: int, value: int) -> None:
+def write_number(table: str, index: int, value: int) -> None:
     """Write one entry of a table that has a number for each changed file."""
     with contextlib.suppress(OSError):  # a file without its entry counts as shared
         descriptor = os.open(table, os.O_WRONLY | os.O_CREAT, 0o600)
@@ -175,6 +175,9 @@ class UndoLog:
         file = self._file(path)
         if file is not None and not file.recorded:
             self._record("exposed", path, file)
+
+    def note_writing(self, path: str) -> None:
+        """Learn that a write is about to begin, which `note_written` follows."""
 
     def note_written(self, path: str, source: str) -> None:
         """Learn that the job has written a file, or is about to rename `source` to it."""

@@ -40,15 +40,17 @@ class Job:
 
     def __init__(self):
         self.job = "job"
-        self.cell = {"texts": []}
+        self.cell = {"texts": [], "may_retry": False}
         self.inputs = []
         self.notes = []
         self.note = self.notes.append
+        self.remark = [].append
         self.values = []
         self.sink = SimpleNamespace(
             remember=lambda value: self.values.append(wire.pack(value)),
             remembered=lambda: list(map(wire.unpack, self.values)),
             process=process_token(),
+            has_own_checkpoints=False,
         )
         self._fence = 0
         self._saved = None
@@ -68,6 +70,8 @@ class Job:
                         for aspect, (objects, facts) in zip(self._aspects, self._saved):
                             aspect.prepare(facts)
                             aspect.restore(objects)
+                else:
+                    self._aspects[0].start()
                 yield
 
     def save(self):
@@ -100,12 +104,29 @@ def files():
     return {str(path): path.read_bytes() for path in Path().rglob("*") if path.is_file()}
 
 
-def test_a_cell_that_was_never_saved_records_nothing(job):
+def test_a_cell_that_only_reads_records_nothing(job):
+    with job.attempt():
+        assert not Path("log").exists()
+    assert job.values == []
+    assert not backups.folder_of("job").exists()
+
+
+def test_the_changes_before_the_first_snapshot_cost_one_commit(job):
     with job.attempt():
         append("log", "a")
         Path("log").rename("moved")
-    assert job.values == []
-    assert not backups.folder_of("job").exists()
+    assert len(job.values) == 1
+    with job.attempt():
+        assert files() == {}
+
+
+def test_a_restart_without_the_records_keeps_the_files_and_says_so(job):
+    with job.attempt():
+        append("log", "a")
+    backups.discard("job")
+    with job.attempt():
+        assert files() == {"log": b"a"}
+    assert len(job.notes) == 1
 
 
 @pytest.mark.parametrize("moment", ["between its lines", "after its last line", "after a command"])
