@@ -70,6 +70,29 @@ def direct_imports(code: CodeType) -> list[Import]:
     return found
 
 
+@functools.lru_cache(maxsize=4096)
+def imported_variables(code: CodeType) -> dict[str, tuple[str, ...]]:
+    """Return the module and the attributes that each absolute import of `code` assigns to a variable."""
+    steps = instructions(code)
+    found = {}
+    module = ""
+    attributes: list[str] = []
+    for index, step in enumerate(steps):
+        if step.name == "IMPORT_NAME" and not steps[index - 2].argument:
+            has_members = bool(steps[index - 1].argument)
+            module = step.argument if has_members else step.argument.partition(".")[0]
+        elif module and step.name == "IMPORT_FROM":
+            attributes.append(step.argument)
+        elif module and step.name.startswith("STORE_"):
+            # Since Python 3.13, one instruction may store a variable and load another.
+            variable = step.argument[0] if type(step.argument) is tuple else step.argument
+            found[variable] = (module, *attributes)
+            attributes = []
+            if steps[index + 1].name != "IMPORT_FROM":
+                module = ""
+    return found
+
+
 def likely_imports(code: CodeType) -> list[Import]:
     """Return `all_imports`, and the literals that code passes to `importlib.import_module`.
 

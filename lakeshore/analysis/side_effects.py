@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from types import CodeType
 from typing import Final, NamedTuple
 
-from lakeshore.analysis.bytecode import GLOBAL_LOADS
+from lakeshore.analysis.bytecode import GLOBAL_LOADS, is_function
 
 _ATTRIBUTE_LOADS: Final = frozenset({"LOAD_ATTR", "LOAD_METHOD"})
 _ATTRIBUTE_CHANGES: Final = frozenset({"STORE_ATTR", "DELETE_ATTR"})
@@ -83,8 +83,11 @@ def side_effects_of(code: CodeType) -> SideEffects:
     """Return the side effects of `code` itself."""
     steps = [step for step in dis.get_instructions(code) if step.opname != "EXTENDED_ARG"]
     reads = list(_reads(steps))
+    assigned = list(_assigned(steps, reads))
+    if is_function(code):  # at the top level of a cell, such a call is repeated instead
+        assigned += _set_by_name(steps, reads)
     return SideEffects(
-        assigned=tuple(_assigned(steps, reads)),
+        assigned=tuple(assigned),
         with_new_items=tuple(_with_new_items(steps, reads)),
         attribute_names=_attribute_names(code, steps),
         calls=tuple(_bare_calls(steps, reads)),
@@ -117,6 +120,14 @@ def _assigned(steps: Sequence[dis.Instruction], reads: Sequence[_Read]) -> Itera
         elif following.opname not in _ATTRIBUTE_CHANGES:
             continue
         yield name._replace(attributes=(*name.attributes, following.argval))
+
+
+def _set_by_name(steps: Sequence[dis.Instruction], reads: Sequence[_Read]) -> Iterator[Dotted]:
+    """Yield the attributes in calls such as ``setattr(Image, "MAX_IMAGE_PIXELS", None)``."""
+    for function, owner in itertools.pairwise(reads):
+        key = steps[owner.end]
+        if str(function.name) == "setattr" and key.opname == "LOAD_CONST" and type(key.argval) is str:
+            yield owner.name._replace(attributes=(*owner.name.attributes, key.argval))
 
 
 def _with_new_items(steps: Sequence[dis.Instruction], reads: Sequence[_Read]) -> Iterator[Dotted]:

@@ -14,7 +14,7 @@ from itertools import islice
 from types import CodeType, FrameType, FunctionType, MethodType, ModuleType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from lakeshore.analysis import bytecode, dynamic, parsing
+from lakeshore.analysis import bytecode, dynamic, imports, parsing
 from lakeshore.analysis.modules import MAIN_MODULES, is_own, namespace_of
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.analysis.side_effects import Dotted, SideEffects, side_effects_of
@@ -49,11 +49,13 @@ class Code(NamedTuple):
 
     def variable(self, name: Dotted) -> Any:
         """Return the value with which a dotted name starts, or None if it is not known."""
-        if name.is_local:  # the function may have imported it
-            imported = bytecode.arguments_of([self.code], {"IMPORT_NAME"})
-            packages = {module.partition(".")[0] for module in imported}
-            return sys.modules.get(name.variable) if name.variable in packages else None
-        return self.names.get(name.variable, vars(builtins).get(name.variable))
+        if not name.is_local:
+            return self.names.get(name.variable, vars(builtins).get(name.variable))
+        module, *attributes = imports.imported_variables(self.code).get(name.variable, ("",))
+        value = sys.modules.get(module)
+        for attribute in attributes:
+            value = namespace_of(value).get(attribute)
+        return value
 
 
 class UserCode:
