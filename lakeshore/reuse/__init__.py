@@ -36,7 +36,8 @@ Cells under ``%%lakeshore run``
 6. **A short job of another kernel runs again** (`repeats`) if it left variables only in its process. Unless
    a new job would give later cells other inputs, so does one that may have set up a library under
    ``%lakeshore auto``. While its queue is idle, so does one that ran a command, or that only showed something
-   under ``auto``. If the inputs are the same, the new job has the first one's place in the record of rule 3.
+   under ``auto``. So does the first job that would restore only a part of such a cell's random draw. If the
+   inputs are the same, the new job has the first one's place in the record of rule 3.
 
 Tasks of a joblib study
 -----------------------

@@ -39,6 +39,8 @@ class KernelJobs:
         For each job that the user has loaded without running its cell, the digest of each loaded variable.
     origins : dict
         The cells of the unfinished jobs that this kernel has examined, by job id.
+    has_restored : bool
+        Whether the notebook has got the unseeded random values of an earlier kernel.
     """
 
     def __init__(self, replaced: Mapping[str, float]) -> None:
@@ -46,6 +48,7 @@ class KernelJobs:
         self.process = os.urandom(8).hex()
         self.inspected: dict[str, dict[str, bytes | None]] = {}
         self.origins: dict[str, Origin] = {}
+        self.has_restored = False
         self._finished_cells: dict[CellKey, str] = {}  # the last job of each, oldest first
         self._pages: dict[str, str] = {}
         self._finished: set[str] = set()

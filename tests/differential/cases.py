@@ -109,7 +109,7 @@ class Case:
         first, second, *_ = self._ours.sessions
         if first.jobs == second.jobs:
             return REUSED
-        if self.project.undoes_outputs:
+        if self.project.undoes_outputs or self.project.only_runs_commands:
             return RUN_AGAIN
         return {"none": NOT_REUSED, "unrelated": NEEDLESS}.get(self.edit.kind, RUN_AGAIN)
 

@@ -47,6 +47,18 @@ def test_training_runs_again_if_the_repeated_cell_has_other_data(start):
         k.close()
 
 
+def test_a_short_job_does_not_restore_the_labels_without_the_samples(start):
+    data = "X = np.random.rand(500_000)\ny = X[:3].copy()" + GENERATOR
+    runs = set()
+    for _ in range(2):
+        k = start()
+        k.ok("import os, numpy as np", RUN + data, RUN + "top = y.max()")
+        assert k.ok("bool(X[0] == y[0])") == "True"
+        runs.add(k.ok(RUN + "run = os.urandom(8), X[0], y[0], top", "run"))
+        k.close()
+    assert len(runs) == 1
+
+
 def test_commands_show_the_present_state(start):
     cells = [
         RUN + "!ls",

@@ -16,6 +16,7 @@ from lakeshore.notebook.run.inputs import Inputs
 from lakeshore.notebook.run.listings import Listings
 from lakeshore.notebook.run.notes import Remark, listed
 from lakeshore.notebook.run.previous import job_text
+from lakeshore.notebook.run.restore import would_mix_draws
 from lakeshore.notebook.run.session import session_of
 from lakeshore.notebook.run.submission import Prepared
 from lakeshore.planes.contract import JobRow, Plane
@@ -59,6 +60,9 @@ class Attachment:
         )
         if earlier is None:
             return self._unseen(inputs, key)
+        if earlier.verdict == "same" and not earlier.is_worth_asking and not self._jobs.has_restored:
+            # Old labels beside new samples would be a high price for saving a few seconds.
+            earlier.is_repeated |= would_mix_draws(earlier, inputs, session_of(self._shell).lineage)
         if earlier.has_same_inputs and (earlier.is_repeated or earlier.unstored):
             inputs.cell["identity"]["repeats"] = earlier.cell["identity"].get("repeats", earlier.row["id"])
         if earlier.is_repeated:

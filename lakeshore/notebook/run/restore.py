@@ -15,6 +15,7 @@ from lakeshore.cells.load import inputs_of, is_input
 from lakeshore.cells.parcel import Parcel
 from lakeshore.cells.request import Cell
 from lakeshore.cells.table import MISSING, Table
+from lakeshore.notebook.held.placeholder import Placeholder, claim_of
 from lakeshore.notebook.run.holders import old_holders
 from lakeshore.notebook.run.inputs import Inputs
 from lakeshore.notebook.run.notes import Remark, listed
@@ -70,6 +71,17 @@ def restore_inputs(earlier: Earlier, inputs: Inputs, lineage: Lineage) -> list[s
             "restored, so the values may no longer match. Set a seed, or run the cell with --fresh"
         )
     return notes
+
+
+def would_mix_draws(earlier: Earlier, inputs: Inputs, lineage: Lineage) -> bool:
+    """Return whether restoring a job's random inputs would leave out a large result of the same draw."""
+    restored = {*inputs.names, *earlier.cell["identity"]["beside"], *_in_held_groups(earlier.cell)}
+    for name, entry in lineage.variables.drawn_with(earlier.redrawn).items():
+        value = inputs.table.namespace[name]
+        is_stored = type(value) is not Placeholder or claim_of(value).can_fetch
+        if entry.is_from_job and is_stored and name not in restored:
+            return True
+    return False
 
 
 def _in_held_groups(cell: Cell) -> set[str]:

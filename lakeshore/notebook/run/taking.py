@@ -65,6 +65,7 @@ class Taker:
             if earlier is not None:
                 register_sources(self._shell, sources_of(earlier.cell))
                 self._notes += restore_inputs(earlier, inputs, self._session.lineage)
+                self._session.jobs.has_restored |= bool(earlier.redrawn)
             return self.apply(result, inputs, earlier)
 
     def apply(self, result: Result, inputs: Inputs, earlier: Earlier | None) -> Applied:

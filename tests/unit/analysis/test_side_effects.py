@@ -19,9 +19,10 @@ def effects(request):
     return read
 
 
-def test_assigned_attributes_are_found_with_their_owners(effects):
+def test_assigned_attributes_are_found_with_their_owners(effects, request):
     found = effects("a.b.c = f(x.y)\nd.e += 1\ndel g.h\nf().i = 2\nself.j = 3\nsetattr(k, 'l', 4)")
-    assert list(map(str, found.assigned)) == ["a.b.c", "d.e", "g.h", "self.j"]
+    by_name = ["k.l"] if request.node.callspec.id == "function" else []
+    assert list(map(str, found.assigned)) == ["a.b.c", "d.e", "g.h", "self.j", *by_name]
     assert found.attribute_names == {"c", "e", "h", "i", "l"}
 
 

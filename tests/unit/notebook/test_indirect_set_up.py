@@ -37,7 +37,10 @@ class Pipeline:
         ("steps = collections.deque([lambda: allow()])", "steps.pop()()"),
         ("steps = [lambda: setattr(calendar, 'EPOCH', 7)]", "steps[0]()"),
         ("def run():\n    import os.path as p, calendar as c\n    c.EPOCH = 7", "run()"),
-        ("import own_steps\ndef run():\n    from own_steps import Step, calendar as c\n    c.EPOCH = 7", "run()"),
+        (
+            "import own_steps\ndef run():\n    from own_steps import Step, calendar as c\n    c.EPOCH = 7",
+            "run()",
+        ),
         ("steps = iter([allow])", "next(steps)()"),
         ("steps = [Step()]", "steps[0].run()"),
         ("config = types.SimpleNamespace(hook=allow)", "config.hook()"),
