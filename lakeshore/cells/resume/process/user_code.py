@@ -118,7 +118,7 @@ class UserCode:
             self._waiting += (value for value in values if id(value) not in self._seen)
 
     def _search(self, variable: object) -> None:
-        """Add a value and the objects within it. Those with few siblings come first, and rows of data last."""
+        """Add a value and the objects within it. Those with few siblings come before rows of data."""
         waiting = [(1, 0, variable)]
         n_found = 0
         while waiting:
