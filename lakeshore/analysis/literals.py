@@ -15,6 +15,10 @@ MOST_FIELDS: Final = 4
 """A sequence of up to this length may be a record, such as a path and its label."""
 _ITERATIONS: Final = ("LIST_EXTEND", "GET_ITER")
 _JOINS: Final = frozenset({"join", "joinpath", "Path", "PurePath"})
+_TAKE_WORDS: Final = frozenset(
+    {"print", "drop", "groupby", "pop", "set_index", "sort_values", "title", "xlabel", "ylabel"}
+)
+"""Common functions whose arguments are never paths."""
 _LOOKUPS: Final = ("_SUBSCR", "COMPARE_OP", "CONTAINS_OP")
 _SEQUENCES: Final = ("BUILD_LIST", "BUILD_SET")
 _NULL_FOLLOWS_FUNCTION: Final = sys.version_info >= (3, 13)
@@ -55,11 +59,16 @@ def _sort(steps: list[dis.Instruction], of_user: frozenset[str], found: Literals
     joined: set[int] = set()
     imported_from: set[int] = set()
     listed: set[int] = set()
+    components: set[int] = set()
+    words: set[int] = set()
     for index, step in enumerate(steps):
         name = _name_loaded(step)
         if name in _JOINS:
             arguments = _arguments(steps, index)
             joined.update(arguments if name == "joinpath" else arguments[1:])
+            components.update(_direct(steps, arguments))
+        elif name in _TAKE_WORDS:
+            words.update(_direct(steps, _arguments(steps, index)))
         elif name in ("append", "insert") and _name_loaded(steps[index - 1]) == "path":
             imported_from.update(_arguments(steps, index))
         elif step.opname in _SEQUENCES:  # a list of one or two items is not stored as one constant
@@ -68,19 +77,43 @@ def _sort(steps: list[dis.Instruction], of_user: frozenset[str], found: Literals
                 listed.update(items)
                 _add_list(tuple(steps[item].argval for item in items), of_user, found)
 
+    skipped = listed | words
     for index, step in enumerate(steps[:-1]):
         consumer = steps[index + 1]
-        if step.opname != "LOAD_CONST" or index in listed or _is_lookup(consumer):
+        if step.opname != "LOAD_CONST" or index in skipped or _is_lookup(consumer):
             continue
         if isinstance(step.argval, tuple) and consumer.opname not in _ITERATIONS:
             _add_tuple(step.argval, of_user, found)
         elif isinstance(step.argval, (tuple, frozenset)):
             _add_list(tuple(step.argval), of_user, found)
         elif step.argval in of_user and (index not in imported_from or step.argval.strip("./")):
-            found.values.add(step.argval)
+            parts = _parts_of_path(steps, index, components)
+            skipped.update(parts)
+            text = "/".join(steps[part].argval for part in parts)
+            found.values.add(text)
             if index in joined or _operator(consumer) in ("/", "+", "/=", "+="):
-                found.appended.add(step.argval)
+                found.appended.add(text)
     found.values.update(of_user.intersection(step.argval for step in steps if step.opname == "RETURN_CONST"))
+
+
+def _parts_of_path(steps: list[dis.Instruction], first: int, components: set[int]) -> list[int]:
+    """Return the indexes of the strings that form one path, as in ``Path("..", "data") / "a.csv"``."""
+    parts = [first]
+    is_path = "Path" in map(_name_loaded, steps[max(0, first - 2) : first])
+    is_operand = False
+    for index in range(first + 1, len(steps) - 1):
+        step = steps[index]
+        if _operator(step) == "/" or (is_path and step.opname in ("PRECALL", "CALL")):
+            is_operand = True
+            is_path = is_path and step.opname == "PRECALL"
+            continue
+        if step.opname != "LOAD_CONST" or type(step.argval) is not str:
+            break
+        continues = _operator(steps[index + 1]) == "/" if is_operand else {first, index} <= components
+        if not continues:
+            break
+        parts.append(index)
+    return parts
 
 
 def _add_list(items: tuple[object, ...], of_user: frozenset[str], found: Literals) -> None:
@@ -126,3 +159,16 @@ def _arguments(steps: list[dis.Instruction], function: int) -> list[int]:
             break
         indexes.append(index)
     return indexes
+
+
+def _direct(steps: list[dis.Instruction], arguments: list[int]) -> list[int]:
+    """Return those of a call's `_arguments` whose values reach the call, and not an inner expression."""
+    stack: list[int] = []
+    for index in arguments:
+        step = steps[index]
+        effect = dis.stack_effect(step.opcode, step.arg, jump=False)
+        if effect > 0:
+            stack += [index] * effect
+        elif step.opname != "KW_NAMES":  # its result replaces its operands
+            stack[effect - 1 :] = [index]
+    return stack

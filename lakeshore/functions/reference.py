@@ -27,7 +27,7 @@ from lakeshore.analysis.modules import (
 from lakeshore.analysis.udf_names import udf_names
 from lakeshore.errors import DispatchError, NotImportable, NotSupported, StaleSource
 from lakeshore.functions.body import BodyWrapper
-from lakeshore.functions.source import SourceHash, label_of, source_hash
+from lakeshore.functions.source import SourceHash, is_edited, label_of, source_hash
 
 if TYPE_CHECKING:
     from lakeshore.planes.remote import RemotePlane
@@ -284,7 +284,7 @@ def with_code(
             stacklevel=2,
         )
         return None
-    if (source_hash(fn).edited and not force) or time.monotonic() < _paused_until.get(plane, 0.0):
+    if (is_edited(fn) and not force) or time.monotonic() < _paused_until.get(plane, 0.0):
         return None
     try:
         pushed = plane.push_tree(Path(file).resolve().parent) if plane.keeps_files else None

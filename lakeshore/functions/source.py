@@ -104,6 +104,12 @@ def source_hash(fn: object) -> SourceHash:
     return known[1]
 
 
+def is_edited(fn: object) -> bool:
+    """Return whether `fn` differs from its file now. `source_hash` keeps its first answer."""
+    function = inner_function(fn)
+    return function is not None and (source_hash(fn).edited or _hash(function).edited)
+
+
 def _hash(function: FunctionType) -> SourceHash:
     file = function.__code__.co_filename
     module = sys.modules.get(function.__module__)

@@ -145,6 +145,7 @@ class WorkspaceReport(TypedDict, total=False):
 
     folder: bytes
     found: list[str]
+    sought: dict[str, int]
     missing: list[str]
     written: list[list[Any]]
     removed: list[str]
@@ -286,6 +287,8 @@ class StoredFacts:
         The content name of the version that was sent, for each sent file that the job wrote or removed.
     found : list of str
         The files that it used there although they were not sent, because earlier jobs wrote them.
+    sought : dict
+        The patterns that it looked for outside the project there, each with its number of matches.
     missing : list of str
         The paths of the project that it used there and did not have.
     has_lacked_files : bool
@@ -315,6 +318,7 @@ class StoredFacts:
     created: list[str] = field(default_factory=list)
     has_listed_files: bool = False
     found: list[str] = field(default_factory=list)
+    sought: dict[str, int] = field(default_factory=dict)
     missing: list[str] = field(default_factory=list)
     has_lacked_files: bool = False
     sent: dict[str, str] = field(default_factory=dict)
@@ -353,6 +357,7 @@ class StoredFacts:
         self.removed = []
         self.created = []
         self.has_listed_files = False
+        self.sought = {}
         self.missing = []
         self.has_lacked_files = False
         self.keys = {}
@@ -396,6 +401,7 @@ class StoredFacts:
             self.has_lacked_files = True
         elif "found" in report:
             self.found = report["found"]
+            self.sought = report.get("sought", {})
         else:
             self.written = [Written(*fields) for fields in report["written"]]
             self.removed = report.get("removed", [])  # old workers omit these two

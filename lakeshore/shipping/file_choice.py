@@ -15,11 +15,11 @@ from typing import Final, Self
 
 from lakeshore.shipping import configurations
 from lakeshore.shipping.absolute_paths import AbsolutePaths
+from lakeshore.shipping.credentials import is_credential, may_be_credential
 from lakeshore.shipping.hidden import HiddenFiles
 from lakeshore.shipping.manifest import MODEST_FILES, modules_in
 from lakeshore.shipping.mentions import Mentions
 from lakeshore.shipping.named_paths import PathSearch
-from lakeshore.shipping.private_files import is_credential, may_be_credential
 from lakeshore.shipping.project import Wanted
 from lakeshore.shipping.written_paths import Strings, WrittenPaths, looks_like_path
 
@@ -122,7 +122,8 @@ class FileChooser:
         for group, expand in found.groups.items():
             is_written = written.covers(group)
             if not is_written and group not in self.wanted.paths:
-                choice.in_data.update({group} & found.folders)
+                if group in found.folders and not written.leads_through(group):
+                    choice.in_data.add(group)
                 continue
             files, hidden = expand()
             if not is_written:

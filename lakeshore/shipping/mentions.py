@@ -129,6 +129,7 @@ class Mentions:
             self.strings.literals.add(text)
         literals = literals_of(code)
         for text in filter(_is_short_text, literals.values):
+            self._add_text(text)  # it may be joined from several
             self.strings.add_written(text)
         self.strings.appended |= literals.appended
         self.strings.literal_lists += literals.lists
@@ -182,11 +183,14 @@ def _texts_in(value: Any) -> Iterator[tuple[_Place, Any]]:
     """Yield the strings that are directly within a value, each with its place."""
     kind = type(value)
     if issubclass(kind, dict):
-        is_record = dict.__len__(value) <= _MOST_SETTINGS
-        for key, part in list(islice(dict.items(value), _MOST_ITEMS)):
+        entries = list(islice(dict.items(value), _MOST_ITEMS))
+        is_record = len(entries) <= _MOST_SETTINGS
+        # The rows of a table have the same keys, whereas the sections of a configuration do not.
+        keys = frozenset(key for key, _ in entries if type(key) is str)
+        for key, part in entries:
             if _is_short_text(part):
                 is_named = is_record and type(key) is str and not key.isdigit()
-                yield _Place(key if is_named else id(value), is_named), part
+                yield _Place((keys, key) if is_named else id(value), is_named), part
     elif issubclass(kind, (list, tuple, set, frozenset)):
         parts = list(islice(parts_of(value), _MOST_ITEMS))
         is_record = len(parts) <= MOST_FIELDS or hasattr(kind, "_fields")

@@ -212,7 +212,8 @@ class PathSearch:
 
     def _match(self, base: str, pattern: str) -> None:
         # A pattern such as "*.csv" must not collect the files of the parent directory.
-        if posixpath.basename(base) == ".." or (base != "." and pattern.startswith("..")):
+        is_broad = posixpath.basename(base) == ".." and _WILDCARD.search(pattern.partition("/")[0])
+        if is_broad or (base != "." and pattern.startswith("..")):
             return
         key = _join(base, pattern)
         if not os.path.isdir(self._folder / key):  # otherwise its wildcards are a part of its name

@@ -1,4 +1,4 @@
-"""Tell the user about the files from outside the project, before they are uploaded."""
+"""Name the files from outside the project and those that git ignores, before they are uploaded."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
+from lakeshore.shipping.git_trees.git import ignored_among
 from lakeshore.text import size, some, visible
 from lakeshore.wire.content import size_of
 
@@ -20,7 +21,7 @@ _MOST_MESSAGES: Final = 10
 """The limit for the messages about function calls and one directory, since calls come by the thousand."""
 
 _named: set[tuple[str, str, str]] = set()
-"""The host, path and content of each file that was named. The same content is not uploaded again."""
+"""The host, path and content of each file that was sent. The same content is not uploaded again."""
 _messages: Counter[tuple[str, str]] = Counter()
 
 
@@ -43,16 +44,18 @@ class Boundary:
 
 
 def announce(folder: Path, contents: Mapping[str, str], host: str, *, is_call: bool) -> None:
-    """Print the names and sizes of the new outside files among `contents`, which has their content names."""
-    boundary = Boundary(folder)
-    by_top = defaultdict[str, dict[str, int]](dict)
-    for name in filter(boundary.is_outside, sorted(contents)):
-        key = (host, f"{folder}/{name}", contents[name])
-        if key not in _named:
-            _named.add(key)
-            by_top[_top_of(name)][name] = size_of(contents[name])
-    for top, sizes in by_top.items():
-        text = f"sending {_described(sizes)} to {host}, from outside {folder}"
+    """Print the names and sizes of such files among `contents`, which has their content names."""
+    keys = {name: (host, f"{folder}/{name}", content) for name, content in contents.items()}
+    new = {name for name, key in keys.items() if key not in _named}
+    _named.update(keys.values())
+    outside = set(filter(Boundary(folder).is_outside, new))
+    ignored = set() if is_call else ignored_among(folder, list(new - outside))  # git is too slow for calls
+    groups = defaultdict[tuple[str, str], dict[str, int]](dict)
+    for name in sorted(outside | ignored):
+        origin = f"from outside {folder}" if name in outside else "from the files that git ignores"
+        groups[_top_of(name), origin][name] = size_of(contents[name])
+    for (top, origin), sizes in groups.items():
+        text = f"sending {_described(sizes)} to {host}, {origin}"
         if is_call:
             place = (host, f"{folder}/{top}")
             _messages[place] += 1

@@ -16,9 +16,9 @@ from itertools import islice
 from pathlib import Path
 from typing import Final
 
+from lakeshore.shipping.credentials import may_be_credential
 from lakeshore.shipping.hidden import CLUTTER, HiddenFiles, is_hidden
 from lakeshore.shipping.manifest import MOST_FILES, ListedFile
-from lakeshore.shipping.private_files import may_be_credential
 
 _MOST_ENTRIES: Final = 2000
 """The limit for the listing. Each entry costs every job some time on the host."""
@@ -124,8 +124,16 @@ class Rest:
         waiting = deque(name for name in tops if not self._hidden.withholds(name))
         while waiting:
             name = waiting.popleft()
-            if name not in self.folders:
-                waiting += self._list(name)
+            if name in self.folders:
+                continue
+            inner = self._list(name)
+            if posixpath.basename(name) != "..":
+                waiting += inner
+                continue
+            # A directory above the project may hold everything that the user has.
+            for each in set(inner).difference(waiting):
+                if not self._folder.is_relative_to(os.path.normpath(self._folder / each)):
+                    self.add_name(each)
 
     def add_name(self, name: str) -> None:
         """Add one file, or one directory without its entries."""

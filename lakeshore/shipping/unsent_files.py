@@ -16,7 +16,7 @@ from lakeshore.errors import TransportError
 from lakeshore.shipping.configurations import paths_among_words
 from lakeshore.shipping.hidden import how_to_send
 from lakeshore.shipping.host_copies import Copies
-from lakeshore.shipping.manifest import HIDDEN, Manifest
+from lakeshore.shipping.manifest import Manifest
 from lakeshore.shipping.moved_paths import Move
 from lakeshore.shipping.placed_files import is_placeholder
 from lakeshore.text import some
@@ -128,7 +128,8 @@ class UnsentFiles:
         hidden = sorted(name for name in self._hidden_used if not os.path.lexists(f"{folder}/{name}"))
         if hidden:
             fix = how_to_send("the directory that you submit from")
-            yield f"the job looked for {some(hidden)}, which was not sent, because {HIDDEN}. {fix}"
+            why = "it is hidden or excluded"
+            yield f"the job looked for {some(hidden)}, which was not sent, because {why}. {fix}"
         scanned = (path for path in self._copies.placeholders if path.rpartition(os.sep)[0] in self._scanned)
         skipped = [os.path.relpath(path, folder) for path in filter(is_placeholder, scanned)]
         skipped = sorted(name for name in skipped if not name.endswith(".ipynb"))

@@ -35,6 +35,7 @@ from lakeshore.shipping.manifest import (
 )
 from lakeshore.shipping.moved_paths import Move, moved
 from lakeshore.shipping.moved_values import MoveCall, move_call
+from lakeshore.shipping.outside_lookups import OutsideLookups
 from lakeshore.shipping.traces import JobPaths, Tracer
 from lakeshore.shipping.unsent_files import Stopped, UnsentFiles
 from lakeshore.text import some
@@ -112,6 +113,7 @@ def workspace(job: HostedJob) -> Iterator[MoveCall]:
         unsent = UnsentFiles(copies, manifest, move)
         _fail_if_lacking(job, unsent)
         accesses = _Accesses(copies, folder, manifest)
+        outside = OutsideLookups(folder, job.notebook_folders)
         tracer = None
         # Many calls run in one directory at once, and each would store the files of all the others.
         if not job.options.get("is_call"):
@@ -126,8 +128,16 @@ def workspace(job: HostedJob) -> Iterator[MoveCall]:
                 watching(accesses.note),
                 watching(unsent.note),
                 watching_events(unsent.note_event),
+                watching(outside.note),
+                watching_events(outside.note_event),
             ):
                 yield functools.partial(move_call, modules=manifest.modules, move=move)
+            absent = outside.absent()
+            if absent and not job.is_forked():
+                job.note(
+                    f"the job looked for {some(absent)}, which the host does not have. If it is on your own "
+                    f"machine, {_NAME_IT}"
+                )
         except Stopped:
             pass  # it becomes an ordinary error below
         except Exception as error:
@@ -146,7 +156,7 @@ def workspace(job: HostedJob) -> Iterator[MoveCall]:
                 for text in unsent.notes():
                     job.note(text)
                 if tracer is not None:
-                    _report_found(job, folder, copies, tracer)
+                    _report_found(job, folder, copies, tracer, outside.sought)
                     _store_written(job, copies, tracer)
         _fail_if_lacking(job, unsent)
 
@@ -176,12 +186,14 @@ def _read(job: HostedJob, folder: Path) -> tuple[Manifest, Hashable]:
     return manifest, tuple(owner)
 
 
-def _report_found(job: HostedJob, folder: Path, copies: Copies, tracer: Tracer) -> None:
-    """Report the files that the job used, and that an earlier job has left on the host."""
+def _report_found(
+    job: HostedJob, folder: Path, copies: Copies, tracer: Tracer, sought: dict[str, int]
+) -> None:
+    """Report the files that the job used and that an earlier job has left, and what it `sought`."""
     found = sorted(tracer.found())
-    if found and not copies.is_users:
+    if (found or sought) and not copies.is_users:
         names = [os.path.relpath(path, folder) for path in found]
-        job.report(WorkspaceReport(found=[name for name in names if name.isprintable()]))
+        job.report(WorkspaceReport(found=[name for name in names if name.isprintable()], sought=sought))
 
 
 def _store_written(job: HostedJob, copies: Copies, tracer: Tracer) -> None:

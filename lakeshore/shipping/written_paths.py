@@ -18,9 +18,8 @@ from itertools import accumulate
 from pathlib import Path
 from typing import Final
 
-from lakeshore.analysis.literals import MOST_FIELDS
+from lakeshore.shipping.credentials import is_credential
 from lakeshore.shipping.named_paths import as_pattern, as_relative_path, path_words
-from lakeshore.shipping.private_files import is_credential
 
 _LIKE_PATH: Final = re.compile(r"[\w*}]/|/[\w*{]|\.[^\W\d]\w*$")
 _QUOTED: Final = re.compile(r"""(["'])([^"'\n]{1,1000})\1""")
@@ -76,7 +75,7 @@ class Strings:
     def add_column(self, texts: Sequence[str]) -> None:
         """Add the items of a collection, or the values that several records have for one key."""
         self.columns.append(texts)
-        if len(texts) <= MOST_FIELDS or _is_command(texts):
+        if _is_command(texts):
             self.unsure.update(filter(looks_like_path, texts))
 
     def __or__(self, other: Strings) -> Strings:
@@ -143,6 +142,10 @@ class WrittenPaths:
         starts = accumulate(name.split("/"), posixpath.join)
         return any(start in self._names for start in starts) or self._is_assembled(name)
 
+    def leads_through(self, folder: str) -> bool:
+        """Return whether a path within a directory was written."""
+        return any(name.startswith(f"{folder}/") for name in self._names)
+
     def is_spelled_out(self, name: str) -> bool:
         """Return whether a path or pattern was written itself, and not only as a word."""
         return name in self._spelled_out
@@ -180,10 +183,7 @@ class WrittenPaths:
     @functools.cached_property
     def _parents(self) -> set[str]:
         """The directories above that were written, such as ``..``. They only serve as the start of a path."""
-        parents = {name for name in self._whole if not _has_name(name)} - {"."}
-        if ".." in self._strings.appended:
-            parents |= {f"{name}/.." for name in parents}
-        return parents
+        return {name for name in self._whole if not _has_name(name)} - {"."}
 
     @functools.cached_property
     def _names(self) -> set[str]:
@@ -240,6 +240,8 @@ class WrittenPaths:
     @functools.cached_property
     def _typed(self) -> WrittenPaths:
         texts = {text for cell in self._history or () for text in _quoted_in(cell)}
+        if ".." in texts:  # it may be joined with itself
+            texts.add("../..")
         strings = Strings(appended=texts, literals=texts)
         for text in texts:
             strings.add_written(text)

@@ -12,7 +12,7 @@ import pytest
 
 ROOT = Path(__file__).parents[2]
 LAYERS = {
-    -1: "text shipping.exclusions",
+    -1: "text shipping.credentials shipping.exclusions",
     0: "errors states settings hooks locks version install posix gpus patching retry warning shipping.hidden",
     1: "analysis ids inventory wire context keys metrics",
     2: "tracking charts shipping.git_trees",

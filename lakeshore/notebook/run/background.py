@@ -10,6 +10,7 @@ from lakeshore.cells.ending import variables_in
 from lakeshore.notebook import detached_workers
 from lakeshore.notebook.run.code import Code
 from lakeshore.notebook.run.inputs import Inputs
+from lakeshore.notebook.run.resend import lacked_paths
 from lakeshore.notebook.tables import say
 from lakeshore.operations.stored import StoredFacts
 from lakeshore.operations.summary import name_of
@@ -36,7 +37,7 @@ def lacked_files(plane: Plane, id: str) -> list[str]:
     """Return the files that a job has lacked on a host."""
     facts = StoredFacts(plane, id)
     facts.read()
-    return facts.missing
+    return lacked_paths(facts)
 
 
 def attached_note(row: JobRow) -> str:

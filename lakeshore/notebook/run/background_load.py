@@ -18,6 +18,7 @@ from lakeshore.notebook.run.in_place import InPlace
 from lakeshore.notebook.run.marks import edited_among, has_mark, mark_of
 from lakeshore.notebook.run.notes import listed
 from lakeshore.notebook.run.numbering import digests_of
+from lakeshore.notebook.run.resend import lacked_paths
 from lakeshore.notebook.run.session import session_of
 from lakeshore.notebook.run.taking import ledger_of
 from lakeshore.notebook.run.unloaded import LoadedMark, changed_by
@@ -90,10 +91,9 @@ class BackgroundLoad:
             return None
         for name in ending.get("missed", ()):
             notes.append(f"the cell looked for a variable, but {lookups.not_sent(name, {})}")
-        if stored.missing:
-            notes.append(
-                f"the job lacked {some(stored.missing)} on the host. Run the cell again to send more files"
-            )
+        lacked = lacked_paths(stored)
+        if lacked:
+            notes.append(f"the job lacked {some(lacked)} on the host. Run the cell again to send more files")
         loaded = sorted(names & self._shell.user_ns.keys())
         line = f"loaded {listed(loaded) or 'no variables'} from job {self._id}"
         return [line, *self.finish(names, is_whole=True), *notes]

@@ -111,7 +111,7 @@ class Run:
         self._session.unloaded.forget(id)
         environment.discard(id)
         wanted = self._session.wanted[cell.key.tag]
-        lacked = resend.lacked_paths(row, stored, inputs)
+        lacked = resend.lacked_paths(stored)
         if wanted.add(lacked):
             if resend.is_repeatable(row, stored, inputs):
                 status.notes = [f"the job needs {some(lacked)}, so the cell runs again"]
@@ -119,6 +119,8 @@ class Run:
                 return Run(self._shell, self._options, self._plane).run(header, body, number)
             wanted.can_ask = False
             self.notes.append(f"if you run the cell again, it gets {some(lacked)}")
+        if lacked and row["state"] == State.SUCCEEDED:
+            self.notes.append(f"the job did not find your {some(lacked)}, so its result may be incomplete")
         try:
             applied = self._take(row, stored, inputs, earlier)
         finally:

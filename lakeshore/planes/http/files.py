@@ -8,6 +8,7 @@ from __future__ import annotations
 import hashlib
 import json
 import os
+import sys
 import time
 import warnings
 from collections.abc import Mapping
@@ -16,6 +17,7 @@ from pathlib import Path
 from typing import IO, Any, Final, cast
 from urllib.parse import urlencode, urlsplit
 
+from lakeshore import text
 from lakeshore.errors import DispatchError, NotSupported, PlaneUnavailable
 from lakeshore.locks import Lock
 from lakeshore.planes.contract import Plane
@@ -123,6 +125,8 @@ class FileTransfers:
             with shipped(repository) as shipment:
                 stored = before is not None and before[1].stamp["digest"] == shipment.stamp["digest"]
                 if not stored:
+                    if repository.is_for_host:
+                        _announce(repository.top, shipment)
                     self._store(shipment)
                 pushed = Pushed(repository.top, shipment.stamp, shipment.paths, shipment.notes)
             pushed_trees.trees[repository.top] = (state, pushed)
@@ -445,3 +449,13 @@ def _json(answer: Response) -> dict[str, Any]:
     except (ValueError, RecursionError):
         return {}
     return body if isinstance(body, dict) else {}
+
+
+def _announce(top: Path, tree: PackedTree) -> None:
+    """Name a work tree that reaches beyond the directory from which a job is submitted."""
+    if sys.stderr is not None and not top.is_relative_to(Path.cwd()):
+        n_files = len(tree.paths)
+        amount = (
+            f"{n_files:,} {text.plural(n_files, 'file')}, {text.size(tree.stamp['sizeBytes'])} compressed"
+        )
+        sys.stderr.write(f"lakeshore: sending the git tree {text.visible(str(top))} ({amount})\n")

@@ -20,6 +20,7 @@ from urllib.parse import urlsplit, urlunsplit
 
 from lakeshore.analysis.modules import PACKAGE_FOLDERS
 from lakeshore.errors import TransportError
+from lakeshore.shipping.credentials import is_credential
 from lakeshore.shipping.git_trees.archive import BOUNDS, Entry, Names, pack
 from lakeshore.shipping.hidden import CLUTTER, INCLUDE_FILE, HiddenFiles, how_to_send
 
@@ -68,6 +69,11 @@ class Repository:
     def apply_exclusions(self, folder: Path) -> None:
         """Leave out what `INCLUDE_FILE` excludes, at the top or in the directory that a job is from."""
         self._excluding = sorted({self.top, folder})
+
+    @property
+    def is_for_host(self) -> bool:
+        """Whether exclusions apply. The files that a job on a host names are sent separately."""
+        return bool(self._excluding)
 
     def excluded_among(self, names: list[bytes]) -> set[bytes]:
         """Return those of the work tree's paths that are excluded."""
@@ -205,6 +211,10 @@ class _StagedTree:
         new = self._without_hidden([name for name in new if not name.endswith(b"/")])
         modified = _split(self._git("ls-files", "-z", "-m").stdout)
         excluded = self._repository.excluded_among([*new, *(row[2:] for row in indexed)])
+        if self._repository.is_for_host:
+            credentials = [name for name in new if is_credential(os.fsdecode(name))]
+            self._note(credentials, "named like a credential, and not tracked by git")
+            excluded.update(credentials)
         if excluded:
             self._git("update-index", "-z", "--force-remove", "--stdin", input=b"\0".join([*excluded, b""]))
         names = [name for name in dict.fromkeys((*new, *modified)) if name not in excluded]

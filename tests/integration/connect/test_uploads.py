@@ -65,3 +65,24 @@ def test_the_program_of_the_changelog_lists_what_was_sent(study):
     program = re.search(r"```python\n(.*?)```", (ROOT / "CHANGELOG.md").read_text("utf-8"), re.DOTALL)[1]
     listing = study.ok(program.replace('"gpubox"', f'"gpubox", python="{SYSTEM_PYTHON}"'))
     assert f"{study.value('_lakeshore')} ../listed.txt" in listing
+
+
+def test_a_cell_does_not_miss_an_outside_file_that_it_only_looks_for(study, lab):
+    private = uuid.uuid4().hex
+    study.write({f"../scans/{n}.png": "pixels" for n in range(5)} | {"../scans/names.txt": private})
+    study.ok("import glob, os, pathlib\nlabels = {f'../scans/{n}.png': n for n in range(6)}\nfound = []")
+    expressions = [
+        "sum(map(os.path.exists, labels))",
+        "len(list(pathlib.Path('../scans/0.png').parent.glob('*.png')))",
+        "len(glob.glob(os.path.join(os.path.dirname(os.getcwd()), 'scans', '*')))",
+        "len(list(pathlib.Path('..').rglob('*.png')))",
+        "sorted(os.listdir('..'))",
+    ]
+    for expression in expressions:
+        study.run(f"found.append({expression})")
+    assert study.value("found") == [study.value(expression) for expression in expressions]
+    assert "runs again" not in study.run("glob.glob('../scans/*.png'), os.path.exists('../scans/9.png')")
+    writing = f"open('log', 'w').close()\nfound = {expressions[0]}"
+    assert "may be incomplete" in study.run(writing)
+    study.run(writing)
+    assert study.value("found") == 5 and not is_on_host(lab, private)

@@ -35,7 +35,7 @@ def sent_and_left(folder, source):
     ("source", "sent", "left"),
     [
         ("open('.env'), open('./.aws/key'), open('../.ssh/id')", [], ["../.ssh/id", ".aws/key", ".env"]),
-        ("Path('.aws') / 'key'", [], [".aws", ".aws/key"]),
+        ("Path('.aws') / 'key'", [], [".aws/key"]),
         ("glob('.env*'), glob('.aws/*')", [], [".aws/key", ".env", ".env.prod"]),
         ("'.env{}'.format(stage)", [], [".env", ".env.prod"]),
         ("system('cat .env')", [], [".env"]),

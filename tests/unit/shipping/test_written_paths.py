@@ -68,6 +68,7 @@ def sent(folder, source="", *values, **options):
         ["my files are in ../data and ../shared.csv", "cd ../../photos"],
         "my files are in ../data and ../shared.csv",
         "secrets",
+        [{"text": "hello"}, {"text": "../data"}],
     ],
 )
 def test_words_in_data_send_nothing(folder, value, history):
@@ -97,6 +98,13 @@ def test_words_in_data_send_nothing(folder, value, history):
         ("run(['python', 'fit.py', '--images', 'scans'])", {"scans/1.png"}),
         ("!wc ../data/*", DATA),
         ("def fit(root='scans', device='cpu'): pass", {"scans/1.png"}),
+        ("open(Path('..') / 'data' / 'a.csv', 'r')", {"../data/a.csv"}),
+        ("open(os.path.join('..', 'data', 'a.csv'), 'r')", {"../data/a.csv"}),
+        ("os.path.join(os.getenv('ROOT', '../data'), 'fold' + n)", DATA),
+        ("copy(Path('../data'), 'backup')", DATA),
+        ("ROOT = '..'; glob(f'{ROOT}/data/*.csv')", {"../data/a.csv"}),
+        ("print('scans', len(frame.groupby('scans').drop(columns='scans')))", set()),
+        ("print(os.listdir('scans'))", {"scans/1.png"}),
         ("ImageFolder('scans')", {"scans/1.png"}),
         ("def folder():\n    return 'scans'", {"scans/1.png"}),
         ("[f'{split}.parquet' for split in ('train', 'val', 'test')]", {"train.parquet"}),
@@ -111,7 +119,12 @@ def test_code_sends_the_paths_that_it_writes(folder, source, expected):
 @each_job
 @pytest.mark.parametrize(
     "value",
-    ["../data", [Path("../data")], {"data": {"root": "../data"}}, argparse.Namespace(root="../data")],
+    [
+        "../data",
+        [Path("../data")],
+        {"data": {"name": "../data", "size": 1}, "model": {"name": "bert"}},
+        argparse.Namespace(root="../data"),
+    ],
 )
 def test_a_setting_sends_its_path(folder, value, history):
     assert sent(folder, "", value, history=history) == DATA
@@ -128,7 +141,6 @@ def test_a_configuration_sends_its_paths(folder, name, text):
     [
         (sorted(DATA), "paths = glob('../data/*')", DATA),
         ([(name, "cat") for name in DATA], "rows = scan(Path('..') / 'data')", DATA),
-        ({"data": {"name": "../data"}, "model": {"name": "bert"}}, "configure('../data')", DATA),
         ("scans", "IMAGES = 'scans'", {"scans/1.png"}),
         ("python fit.py --data ../data", "command = f'python {script} --data ../data'", DATA),
     ],
@@ -141,6 +153,11 @@ def test_an_unsure_value_counts_if_it_was_typed_or_if_the_job_cannot_ask(folder,
 def test_no_name_inside_a_directory_is_sent_for_a_word(folder):
     packed = Shipment(folder, [ODD_WORDS], kind="notebook").manifest.packed()
     assert b"../../photos" in packed and b"1.jpg" not in packed
+
+
+def test_a_job_may_check_for_a_written_path_that_does_not_exist(folder):
+    manifest = Shipment(folder, [], ["(Path('..') / 'data' / 'new.pt').exists()"], kind="function").manifest
+    assert "../data" in manifest.folders and not manifest.unlisted
 
 
 def test_opened_files_do_not_bring_their_neighbors(folder):
@@ -165,6 +182,8 @@ def test_an_outside_file_is_named_with_its_size_whenever_it_is_new(folder, capsy
 
     (folder / "album").symlink_to("../../photos")
     write(folder, {f"../many/{n}.txt": "x" * 1024 for n in range(5)})
+    subprocess.run("git init -q && echo scans >.gitignore", shell=True, cwd=folder, check=True)
+    assert "scans/1.png (7 B)" in printed("listdir('scans')")
     assert printed("open('train.parquet')") == ""
     assert "album/1.jpg (7 B)" in printed("listdir('album')")
     assert "5 files in ../many (5.0 KiB)" in printed("listdir('../many')")
@@ -201,7 +220,7 @@ def test_exclusions_agree_with_git(tmp_path):
 def test_exclusions_apply_to_the_git_tree_for_a_host(tmp_path):
     write(tmp_path, dict.fromkeys(["fit.py", "ward/old.csv", "notebooks/own.txt"], ""))
     subprocess.run("git init -q && git add .", shell=True, cwd=tmp_path, check=True)
-    write(tmp_path, {"ward/new.csv": "", ".lakeshoreinclude": "!*.csv"})
+    write(tmp_path, {"ward/new.csv": "", "credentials.json": "", ".lakeshoreinclude": "!*.csv"})
     write(tmp_path, {"notebooks/.lakeshoreinclude": "!/own.txt"})
     repository = Repository(tmp_path)
     repository.apply_exclusions(tmp_path / "notebooks")
