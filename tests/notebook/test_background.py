@@ -145,16 +145,18 @@ def test_the_results_of_another_cell_are_not_lost_silently(k):
 @pytest.mark.parametrize("has_panel", [True, False])
 def test_a_killed_worker_is_replaced(start, k, has_panel):
     first = k if has_panel else start()
-    cell = BACKGROUND + "import os\nopen('pids', 'w').write(f'{os.getppid()} {os.getpid()}')\n" + HOLD
+    # Each attempt makes a directory, because the next one undoes changes to files.
+    cell = BACKGROUND + f"import os\nos.mkdir(f'pids-{has_panel} {{os.getppid()}} {{os.getpid()}}')\n" + HOLD
     id = first.ok(cell + f"x = {has_panel}", "_lakeshore").strip("'")
     k.wait_for("runs")
     if not has_panel:
         first.close()
-    for pid in (k.folder / "pids").read_text().split():
+    (marker,) = k.folder.glob(f"pids-{has_panel} *")
+    for pid in marker.name.split()[1:]:
         with contextlib.suppress(ProcessLookupError):
             os.kill(int(pid), signal.SIGKILL)
     if has_panel:
-        wait_until(lambda: runs(k) == 2)
+        wait_until(lambda: len(list(k.folder.glob(f"pids-{has_panel} *"))) == 2)
     go(k)
     assert k.ok(f"%lakeshore load {id}", "x") == str(has_panel)
 
