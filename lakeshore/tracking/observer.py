@@ -80,6 +80,19 @@ class _Observer:
         else:
             self._folders = WatchedFolders(source, places, reads)
         reads.refresh = self._poll
+        reads.copying = self._copying
+
+    @contextlib.contextmanager
+    def _copying(self, path: str) -> Iterator[None]:
+        with self._lock:
+            self._poll()
+            added = {path} - self._folders.unread
+            self._folders.unread |= added
+            try:
+                yield
+            finally:
+                self._poll()
+                self._folders.unread -= added
 
     @contextlib.contextmanager
     def running(self) -> Iterator[None]:
@@ -196,7 +209,7 @@ class _Observer:
         self._children.prepare_environment()
         with self._lock, accesses.unobserved():
             self._poll()
-            # lakeshore reads these before the command starts: scripts here, and backups for a snapshot.
+            # lakeshore reads the scripts among these before the command starts.
             self._folders.unread.update(accesses.named_in(arguments))
             for host in network.hosts_of_command(arguments):
                 self._note_host(host)

@@ -90,6 +90,8 @@ class Reads:
 
     Attributes
     ----------
+    copying : callable
+        Returns a context in which lakeshore can read a file without making it an input.
     refresh : callable
         Records the accesses that an observer has not passed on yet.
     has_commands : bool
@@ -101,6 +103,7 @@ class Reads:
     def __init__(
         self, send: Callable[[dict[str, FileUse]], None], named: Iterable[str], *, uses_times: bool = False
     ) -> None:
+        self.copying: Callable[[str], contextlib.AbstractContextManager[object]] = contextlib.nullcontext
         self.refresh: Callable[[], None] = lambda: None
         self.has_commands = False
         self.has_entropy = False

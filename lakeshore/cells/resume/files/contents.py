@@ -98,7 +98,7 @@ class FileContents(Aspect):
                 self._undo_lost_attempts()
             folder = backups.folder_of(self.session.job) / f"{run.fence}-first"
             observer.writers.adopt_open(each.stream for found in file_handlers().values() for each in found)
-        observer.log = FirstLog(folder, functools.partial(self._announce, folder))
+        observer.log = FirstLog(folder, functools.partial(self._announce, folder), self.session.reads)
         self._exits.enter_context(accesses.watching(self._on_early_access))
         self._allow_leftovers()
 
@@ -193,7 +193,8 @@ class FileContents(Aspect):
                 backups.discard_abandoned(job)
             backups.discard(job)
             # The backups of an attempt that has lost its claim must not mix with those of the next.
-            self._observer.log = UndoLog(backups.folder_of(job) / f"{run.fence}-{self._tag}", remember)
+            folder = backups.folder_of(job) / f"{run.fence}-{self._tag}"
+            self._observer.log = UndoLog(folder, remember, self.session.reads)
         for path in self._mapped:
             self._observer.before_mapping(path)
 

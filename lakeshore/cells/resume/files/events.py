@@ -300,7 +300,8 @@ class Observer:
 
     def _after_write(self, file: io.FileIO) -> None:
         if self.log is not None and not self._is_handling_here() and os.getpid() == self._process:
-            with self.handling():
+            # This takes no lock, because the garbage collector may close a file at any time.
+            with accesses.unobserved(), contextlib.suppress(OSError, ValueError):
                 path = paths.path_of(descriptor_of(file))
                 self.log.note_written(path, path)
 

@@ -13,6 +13,7 @@ from typing import Final, Literal, NamedTuple
 
 from lakeshore import posix
 from lakeshore.cells.resume.files.paths import is_folder, version_of
+from lakeshore.tracking.reads import Reads
 
 MOST_FILES: Final = 500
 """The number of files that are recorded after one snapshot. Each record costs a commit."""
@@ -111,13 +112,16 @@ class UndoLog:
         Where to keep backups. It is created when it is first needed.
     remember : callable
         Stores a record durably.
+    reads : Reads
+        The job's inputs, to which a backup must not add its file.
     """
 
     def __init__(
-        self, folder: Path, remember: Callable[[Change], None], copied_bytes: int = COPIED_BYTES
+        self, folder: Path, remember: Callable[[Change], None], reads: Reads, copied_bytes: int = COPIED_BYTES
     ) -> None:
         self.folder = folder
         self._remember = remember
+        self._reads = reads
         self._files: dict[str, _File] = {}
         self._room_bytes = copied_bytes
         self.is_full = False
@@ -235,7 +239,8 @@ class UndoLog:
                 return will_detach
         if found.st_size <= self._room_bytes:
             self._room_bytes -= found.st_size
-            with contextlib.suppress(OSError):  # a partial copy does not have the recorded version
+            # A partial copy does not have the recorded version.
+            with self._reads.copying(path), contextlib.suppress(OSError):
                 shutil.copy2(path, backup, follow_symlinks=False)
         return False
 
