@@ -11,7 +11,6 @@ import functools
 import os
 import posixpath
 import re
-import shutil
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from itertools import accumulate
@@ -23,6 +22,7 @@ from lakeshore.shipping.named_paths import as_pattern, as_relative_path, path_wo
 
 _LIKE_PATH: Final = re.compile(r"[\w*}]/|/[\w*{]|\.[^\W\d]\w*$")
 _QUOTED: Final = re.compile(r"""(["'])([^"'\n]{1,1000})\1""")
+_OF_COMMAND: Final = re.compile(r"-[a-zA-Z]|--[a-z]\S+|\S+\.(py|sh)")
 _MOST_ARGUMENTS: Final = 100
 
 
@@ -90,14 +90,8 @@ class Strings:
 
 
 def _is_command(words: Sequence[str]) -> bool:
-    if not 1 < len(words) <= _MOST_ARGUMENTS or not any(map(looks_like_path, words[1:])):
-        return False
-    return words[0].startswith("--") or (words[0].isprintable() and _is_program(words[0]))
-
-
-@functools.lru_cache(maxsize=256)
-def _is_program(name: str) -> bool:
-    return name.startswith("python") or shutil.which(name) is not None
+    """Return whether a few words have an option or a script. Names of programs are also words: ``cat``."""
+    return 1 < len(words) <= _MOST_ARGUMENTS and any(map(_OF_COMMAND.fullmatch, words))
 
 
 @functools.lru_cache(maxsize=4096)

@@ -57,6 +57,7 @@ def sent(folder, source="", *values, **options):
     "value",
     [
         ODD_WORDS,
+        ["cat", *ODD_WORDS],
         tuple(ODD_WORDS),
         set(ODD_WORDS),
         dict(enumerate(ODD_WORDS)),
