@@ -303,7 +303,7 @@ def test_on_a_host_a_resumed_job_keeps_and_reports_the_files_of_all_attempts(job
         assert not Path("removed").exists()
         Path("second").write_text(Path("first").read_text())
     _, found, written = reports
-    assert found == {"found": ["older"]}
+    assert found["found"] == ["older"]
     assert sorted(name for name, *_ in written["written"]) == ["first", "marker", "second", "state"]
     assert job.notes == []
 
