@@ -7,13 +7,13 @@ from __future__ import annotations
 
 import contextlib
 import importlib
-import inspect
 import operator
 import sys
 from collections.abc import Callable, Mapping
 from types import FunctionType
 from typing import Any, Final, NamedTuple
 
+from lakeshore.analysis.bytecode import closure_variables
 from lakeshore.functions.outlines import has_imported_hook
 from lakeshore.functions.reference import is_installed_global
 from lakeshore.patching import tolerating
@@ -35,7 +35,10 @@ def _read_jax(trees: Any, cls: Any) -> Entry | None:
     flatten, unflatten = trees._registry[cls]
     # JAX keeps the other arguments only in the closures that it has made of them.
     is_of_jax = type(flatten) is FunctionType and flatten.__globals__ is vars(trees)
-    given = inspect.getclosurevars(flatten).nonlocals if is_of_jax else {}
+    given = {}
+    if is_of_jax:
+        values = (cell.cell_contents for cell in flatten.__closure__ or ())
+        given = dict(zip(closure_variables(flatten.__code__), values, strict=True))
     if "data_fields" in given:
         fields = {name: list(given[name]) for name in ("data_fields", "meta_fields")}
         kept = {*fields["data_fields"], *fields["meta_fields"]}

@@ -73,9 +73,7 @@ class UserCode:
         self._seen: dict[int, object] = {}
         self._waiting: list[object] = []
         self._words: set[str] = set()
-        self._namespaces: dict[
-            int, Mapping[str, Any]
-        ] = {}  # those in which code may look up any of the words
+        self._namespaces: dict[int, Mapping[str, Any]] = {}  # where code may look up any of the words
         for each in codes:
             self._add_code(each.code, each.names)
         while self._waiting:
