@@ -46,15 +46,15 @@ def test_connect_picks_up_a_changed_login_and_keeps_the_workers_otherwise(lab, c
 
     running = q.submit(thunk(wait, str(lab.home / "login")))
     next(q.stream(running, timeout=120))
-    at_login("export CHANGED=new HUB_TOKEN=$(echo terces | rev) ODD=$'\\xff'")
+    at_login("export CHANGED=new HUB_TOKEN=$(echo 7e5a1c-nigol | rev) ODD=$'\\xff'")
     q = queue()
     assert "new workers" in capsys.readouterr().err
-    command = '[ "$HUB_TOKEN" = "$(echo terces | rev)" ] && echo $CHANGED ${REMOVED-gone}'
+    command = '[ "$HUB_TOKEN" = "$(echo 7e5a1c-nigol | rev)" ] && echo $CHANGED ${REMOVED-gone}'
     assert run(q, subprocess.getoutput, command) == "new gone"
     (lab.home / "login").touch()
     assert q.result(running, timeout=120) == "old" and q.plane.get(running)["fence"] == 1
     files = [*lab.agent.glob("*.json"), *lab.agent.glob("logs/*"), *lab.agent.glob("stores/**/*")]
-    assert not [path for path in files if path.is_file() and b"secret" in path.read_bytes()]
+    assert not [path for path in files if path.is_file() and b"login-c1a5e7" in path.read_bytes()]
 
 
 def test_setup_prepares_the_workers_without_slurm(lab, connect):
