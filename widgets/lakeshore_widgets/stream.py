@@ -29,7 +29,7 @@ _CSS = (
     "min-width:34%;margin:0;overflow-anchor:none}"
     ".lakeshore-scroll>*{flex:0 0 auto;margin:0 0 auto!important}"
     # A table and the log share the height below the status, so that the names of the columns stay in view.
-    ".lakeshore-view:not(.lakeshore-ended) .lakeshore-scroll{container-type:size}"
+    ".lakeshore-view:not(.lakeshore-ended)>.lakeshore-content>.lakeshore-scroll{container-type:size}"
     f"{_WITH_TABLE}{{display:flex;flex-flow:column;max-height:100cqh;overflow-y:auto}}"
     f"{_WITH_TABLE} .lk-body{{min-height:90px;grid-auto-rows:minmax(0,auto);align-items:stretch;"
     "padding-top:0}"
