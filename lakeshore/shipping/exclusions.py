@@ -3,7 +3,21 @@
 from __future__ import annotations
 
 import contextlib
+import re
 from collections.abc import Iterable
+from typing import Final
+
+_CLASSES: Final = {
+    "[:alnum:]": "a-zA-Z0-9",
+    "[:alpha:]": "a-zA-Z",
+    "[:blank:]": " \t",
+    "[:digit:]": "0-9",
+    "[:lower:]": "a-z",
+    "[:space:]": " \t-\r",
+    "[:upper:]": "A-Z",
+    "[:xdigit:]": "0-9a-fA-F",
+}
+"""Character classes that git knows. With pathspec, they would silently exclude nothing."""
 
 
 class Exclusions:
@@ -18,7 +32,9 @@ class Exclusions:
         self._folders: dict[str, bool] = {}
         for line in lines:
             pattern = line[1:] if line.startswith("./") else line
-            with contextlib.suppress(ValueError):  # as in git, an invalid pattern matches nothing
+            for name, characters in _CLASSES.items():
+                pattern = pattern.replace(name, characters)
+            with contextlib.suppress(ValueError, re.error):  # as in git, an invalid pattern matches nothing
                 if pattern.rstrip().endswith("/"):
                     pattern = pattern.rstrip().removesuffix("/")
                 else:

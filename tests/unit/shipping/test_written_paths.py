@@ -208,6 +208,7 @@ def test_exclusions_agree_with_git(tmp_path):
     write(tmp_path, dict.fromkeys(names, ""))
     subprocess.run(["git", "init", "-q", tmp_path], check=True)
     patterns = "*.csv /x.csv a a/ /b a/b **/b a/** a/**/y.txt a/* */x.csv ?.txt [x-y].* x.csv/ * */".split()
+    patterns += ["[[:alpha:]].csv", "[![:digit:]].txt", "[z-w]"]
     chance = random.Random(0)
     for _ in range(150):
         lines = [chance.choice(["", "", "!"]) + each for each in chance.sample(patterns, 3)]
