@@ -15,10 +15,8 @@ MOST_FIELDS: Final = 4
 """A sequence of up to this length may be a record, such as a path and its label."""
 _ITERATIONS: Final = ("LIST_EXTEND", "GET_ITER")
 _JOINS: Final = frozenset({"join", "joinpath", "Path", "PurePath"})
-_TAKE_WORDS: Final = frozenset(
-    {"print", "drop", "groupby", "pop", "set_index", "sort_values", "title", "xlabel", "ylabel"}
-)
-"""Common functions whose arguments are never paths."""
+_TAKE_LABELS: Final = frozenset({"drop", "groupby", "set_index", "sort_values", "title", "xlabel", "ylabel"})
+"""Common methods to which a word is a label, and not the name of a directory."""
 _LOOKUPS: Final = ("_SUBSCR", "COMPARE_OP", "CONTAINS_OP")
 _SEQUENCES: Final = ("BUILD_LIST", "BUILD_SET")
 _NULL_FOLLOWS_FUNCTION: Final = sys.version_info >= (3, 13)
@@ -56,19 +54,24 @@ def literals_of(code: CodeType) -> Literals:
 
 
 def _sort(steps: list[dis.Instruction], of_user: frozenset[str], found: Literals) -> None:
-    joined: set[int] = set()
-    imported_from: set[int] = set()
-    listed: set[int] = set()
-    components: set[int] = set()
-    words: set[int] = set()
+    """Find the role of each instruction by its index, and then add the strings to `found`."""
+    joined: set[int] = set()  # within a join, after its start
+    components: set[int] = set()  # whole arguments of a join
+    imported_from: set[int] = set()  # added to `sys.path`
+    listed: set[int] = set()  # items of a short list
+    words: set[int] = set()  # printed, or used as labels
     for index, step in enumerate(steps):
         name = _name_loaded(step)
         if name in _JOINS:
             arguments = _arguments(steps, index)
             joined.update(arguments if name == "joinpath" else arguments[1:])
             components.update(_direct(steps, arguments))
-        elif name in _TAKE_WORDS:
+        elif name == "print":
             words.update(_direct(steps, _arguments(steps, index)))
+        elif name in _TAKE_LABELS and step.opname in ("LOAD_ATTR", "LOAD_METHOD"):
+            # It may be a plain attribute before a path, as in `plot(config.title, "data/a.csv")`.
+            arguments = _direct(steps, _arguments(steps, index))
+            words.update(each for each in arguments if str(steps[each].argval).isidentifier())
         elif name in ("append", "insert") and _name_loaded(steps[index - 1]) == "path":
             imported_from.update(_arguments(steps, index))
         elif step.opname in _SEQUENCES:  # a list of one or two items is not stored as one constant

@@ -106,6 +106,8 @@ def test_words_in_data_send_nothing(folder, value, history):
         ("ROOT = '..'; glob(f'{ROOT}/data/*.csv')", {"../data/a.csv"}),
         ("print('scans', len(frame.groupby('scans').drop(columns='scans')))", set()),
         ("print(os.listdir('scans'))", {"scans/1.png"}),
+        ("plot(title, 'scans'), plot(config.title, '../shared.csv')", {"scans/1.png", "../shared.csv"}),
+        ("options.pop('root', '../data')", DATA),
         ("ImageFolder('scans')", {"scans/1.png"}),
         ("def folder():\n    return 'scans'", {"scans/1.png"}),
         ("[f'{split}.parquet' for split in ('train', 'val', 'test')]", {"train.parquet"}),
