@@ -7,6 +7,7 @@ others. If it uses one of those, `lakeshore.shipping.unsent_files` stops it, and
 from __future__ import annotations
 
 import contextlib
+import glob
 import os
 import posixpath
 from collections import deque
@@ -19,6 +20,7 @@ from typing import Final
 from lakeshore.shipping.credentials import may_be_credential
 from lakeshore.shipping.hidden import CLUTTER, HiddenFiles, is_hidden
 from lakeshore.shipping.manifest import MOST_FILES, ListedFile
+from lakeshore.shipping.named_paths import as_pattern
 
 _MOST_ENTRIES: Final = 2000
 """The limit for the listing. Each entry costs every job some time on the host."""
@@ -70,7 +72,7 @@ class Wanted:
         return is_listed or folder in self.paths or sum(name.startswith(inside) for name in self.paths) > 1
 
     def _with_others(self, name: str) -> list[str]:
-        """Return a pattern for the files like this one, if the jobs have lacked several of them before."""
+        """Return a pattern or directory for the files like this one, if jobs have lacked several."""
         extension = posixpath.splitext(name)[1]
         folder = posixpath.dirname(name)
         others = (other for other in self.uploads - {name} if posixpath.splitext(other)[1] == extension)
@@ -80,7 +82,11 @@ class Wanted:
         common = sorted((posixpath.commonpath([folder, other]) for other in alike), key=len)[-_MOST_SINGLE]
         if common.strip("./"):
             listed = (each for each in self.folders if f"{common}/".startswith(f"{each}/"))
-            return [f"{min(listed, key=len, default=common)}/**/*{extension}"]
+            top = min(listed, key=len, default=common)
+            pattern = f"{top}/**/*{extension}"
+            # The search takes a string with spaces for a sentence, and each file would then cost a job.
+            is_usable = as_pattern(pattern) == pattern and glob.escape(top) == top
+            return [pattern if is_usable else top]
         if extension and not folder and alike.count(folder) >= _MOST_SINGLE:
             return [f"*{extension}"]
         return []

@@ -172,6 +172,15 @@ def test_opened_files_do_not_bring_their_neighbors(folder):
     assert sent(folder, wanted=wanted) == {f"../data/{name}.csv" for name in "012a"}
 
 
+@pytest.mark.parametrize("directory", ["My Scans", "scans[2]"])
+def test_a_directory_with_an_odd_name_does_not_cost_a_job_for_each_file(folder, directory):
+    names = [f"{directory}/{n}.png" for n in range(6)]
+    write(folder, dict.fromkeys(names, "content"))
+    wanted = Wanted()
+    wanted.add(names[:3])
+    assert sent(folder, wanted=wanted) == set(names)
+
+
 def test_a_link_does_not_make_outside_files_a_part_of_the_project(folder, monkeypatch):
     monkeypatch.setattr(project, "_FILE_BYTES", 100)
     (folder / "album").symlink_to("../../photos")
