@@ -7,6 +7,9 @@ import re
 from collections.abc import Iterable
 from typing import Final
 
+_END: Final = "\0"
+"""Ends each pattern and path. Otherwise, pathspec would also match everything below a matching directory."""
+_TRAILING_SPACE: Final = re.compile(r"(?<!\\)\s+$")
 _CLASSES: Final = {
     "[:alnum:]": "a-zA-Z0-9",
     "[:alpha:]": "a-zA-Z",
@@ -31,15 +34,11 @@ class Exclusions:
         self._for_folders = GitIgnoreSpec([])
         self._folders: dict[str, bool] = {}
         for line in lines:
-            pattern = line[1:] if line.startswith("./") else line
-            for name, characters in _CLASSES.items():
-                pattern = pattern.replace(name, characters)
             with contextlib.suppress(ValueError, re.error):  # as in git, an invalid pattern matches nothing
-                if pattern.rstrip().endswith("/"):
-                    pattern = pattern.rstrip().removesuffix("/")
-                else:
-                    self._for_files += GitIgnoreSpec.from_lines([pattern])
-                self._for_folders += GitIgnoreSpec.from_lines([pattern])
+                spec = GitIgnoreSpec.from_lines([_pattern_of(line)])
+                self._for_folders += spec
+                if not line.rstrip().endswith("/"):
+                    self._for_files += spec
 
     def match(self, name: str, *, is_folder: bool) -> bool:
         """Return whether a normalized relative path is excluded."""
@@ -50,4 +49,16 @@ class Exclusions:
         if parent not in self._folders:
             self._folders[parent] = self.match(parent, is_folder=True)
         spec = self._for_folders if is_folder else self._for_files
-        return self._folders[parent] or spec.match_file(name)
+        return self._folders[parent] or spec.match_file(name + _END)
+
+
+def _pattern_of(line: str) -> str:
+    """Return the pattern with which pathspec matches exactly the paths that a line names."""
+    pattern = _TRAILING_SPACE.sub("", line).removesuffix("/")
+    if pattern.startswith("./"):
+        pattern = pattern[1:]
+    if pattern.endswith("/**"):
+        pattern += "/*"
+    for name, characters in _CLASSES.items():
+        pattern = pattern.replace(name, characters)
+    return pattern + _END
