@@ -42,12 +42,14 @@ _UNIT_TESTS = ("tests/unit/", "tests/conformance/", "tests/released/", "tests/re
 _QUICK_TUTORIAL = "notebooks/00_start.ipynb"
 _TOGETHER = {
     "JupyterLab and Chromium": ("tests/browser/",),
+    "a lab machine with kernels": ("tests/kernel/test_far",),
     "a lab machine": tuple(f"tests/integration/connect/test_{name}" for name in ("agent", "files", "recent")),
 }
 """The files that run in the same process, by the expensive fixture that they share."""
 _LONGEST = (
     "tests/browser/",
     "tests/integration/connect/",
+    "tests/kernel/",
     "tests/libraries/",
     "tests/notebook/test_connect.py",
     "tests/notebook/test_run",

@@ -42,9 +42,15 @@ def open_gate(layout: Layout, owner: Owner, signals: Mapping[str, int]) -> None:
     DispatchError
         If the port is unavailable.
     """
+    address = serve_gate(layout.socket, port=settings.agent_port(), signals=signals)
+    save_json(owner.folder / GateAddress.FILE, asdict(address))
+
+
+def serve_gate(target: Path, *, port: int, signals: Mapping[str, int]) -> GateAddress:
+    """Admit other machines to a socket in a private directory, and return the address that they need."""
     token = secrets.token_urlsafe(32)
-    context, certificate = _identity(layout.local / "gate.pem")
-    listener = _listen(settings.agent_port())
+    context, certificate = _identity(target.with_name("gate.pem"))
+    listener = _listen(port)
 
     async def admit(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.closing(writer), contextlib.suppress(OSError, ValueError):
@@ -53,7 +59,7 @@ def open_gate(layout: Layout, owner: Owner, signals: Mapping[str, int]) -> None:
             if not hmac.compare_digest(given, token.encode()):
                 return
             if action.decode() == CONNECT:
-                inner = await asyncio.open_unix_connection(layout.socket)
+                inner = await asyncio.open_unix_connection(target)
                 writer.write(ACCEPTED)
                 await splice((reader, writer), inner)
             elif (number := signals.get(action.decode())) is not None:
@@ -72,8 +78,7 @@ def open_gate(layout: Layout, owner: Owner, signals: Mapping[str, int]) -> None:
         await server.serve_forever()
 
     threading.Thread(target=asyncio.run, args=(serve(),), name="lakeshore-gate", daemon=True).start()
-    address = GateAddress(_own_addresses(listener.family), listener.getsockname()[1], certificate, token)
-    save_json(owner.folder / GateAddress.FILE, asdict(address))
+    return GateAddress(_own_addresses(listener.family), listener.getsockname()[1], certificate, token)
 
 
 def _listen(port: int) -> socket.socket:

@@ -134,7 +134,15 @@ def block_local_plane() -> None:
     )
 
 
-def open_connection(
+def open_connection(host: str | None, **options: Any) -> Connection:
+    """Connect as `connect` does, and also describe the connection. The options are those of `set_up_host`."""
+    block_local_plane()
+    connection = set_up_host(host, **options)
+    default.set_default_plane(connection.plane)
+    return connection
+
+
+def set_up_host(
     host: str | None,
     *,
     queue: str,
@@ -149,12 +157,11 @@ def open_connection(
     setup: str | None,
     take_over: bool,
 ) -> Connection:
-    """Connect as `connect` does, and also describe the connection."""
+    """Make a host ready for jobs, without changing the default plane."""
     from lakeshore.planes.ssh.address import LOCAL, SshAddress
     from lakeshore.planes.ssh.plane import SshDispatch
     from lakeshore.planes.ssh.protocol import GPUS_WITH_SLURM, Choices, options_of
 
-    block_local_plane()
     with contextlib.ExitStack() as stack:
         _check_commands(slurm=slurm, setup=setup)
         options = _slurm_options(slurm, allocations, idle, setup)
@@ -186,7 +193,6 @@ def open_connection(
             choices, check_name(queue, "queue"), options, take_over=take_over
         )
         stack.pop_all()
-    default.set_default_plane(plane)
     if queues:
         options = options_of(queue, queues)
         n_gpus = options.n_gpus

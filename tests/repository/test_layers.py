@@ -24,15 +24,17 @@ LAYERS = {
     8: "notebook_jobs cells",
     9: "reuse",
     10: "pools notebook",
-    11: "executor joblib agent cli daemon",
-    12: "__init__ hook_targets",
+    11: "executor joblib agent daemon",
+    12: "kernel",
+    13: "cli",
+    14: "__init__ hook_targets",
 }
 """The packages and modules of each level. A dotted name differs from the rest of its package."""
 LEVELS = {package: level for level, packages in LAYERS.items() for package in packages.split()}
-# The command line checks a worker's flags with the daemon's own parser. `context` uses the rules of `keys`.
-SAME_LEVEL = {("cli", "daemon"), ("context", "keys"), ("posix", "errors")}
+# `context` uses the rules of `keys`.
+SAME_LEVEL = {("context", "keys"), ("posix", "errors")}
 IMPORTED_IN = {
-    "IPython": ("lakeshore/notebook/", "lakeshore/cells/shell.py"),
+    "IPython": ("lakeshore/notebook/", "lakeshore/kernel/", "lakeshore/cells/shell.py"),
     "ipywidgets": ("lakeshore/notebook/", "widgets/"),
     "traitlets": ("lakeshore/notebook/", "lakeshore/cells/shell.py", "widgets/"),
     "httpx": ("lakeshore/planes/http/connection.py", "lakeshore/worker/webhook.py"),

@@ -14,6 +14,8 @@ import socket
 import sys
 import tempfile
 import threading
+from collections.abc import Callable
+from contextvars import ContextVar
 from pathlib import Path
 from typing import Final
 
@@ -30,9 +32,14 @@ sys.stdout.buffer.write(answer)
 sys.exit(not answer)
 """
 
+asker: ContextVar[Callable[[str, bool], str] | None] = ContextVar("lakeshore_asker", default=None)
+"""Asks the user on behalf of a process without a shell. Its second argument says whether to hide the answer."""
+
 
 def can_ask() -> bool:
     """Return whether this thread can prompt the user: in a running cell, or in a program on a terminal."""
+    if asker.get() is not None:
+        return True
     if threading.current_thread() is not threading.main_thread():
         return False
     kind = getattr(sys.modules.get("IPython.core.interactiveshell"), "InteractiveShell", None)
@@ -82,6 +89,11 @@ class Prompts:
             if kind == "none":  # a notification, such as a request to touch a security key
                 sys.stderr.write(f"{prompt}\n")
                 return
-            ask = input if kind == "confirm" or "(yes/no" in prompt else getpass.getpass
+            is_secret = kind != "confirm" and "(yes/no" not in prompt
+            ask = asker.get() or _ask_here
             with contextlib.suppress(EOFError, BrokenPipeError):  # ssh reports the failed login
-                helper.sendall(os.fsencode(f"{ask(prompt)}\n"))
+                helper.sendall(os.fsencode(f"{ask(prompt, is_secret)}\n"))
+
+
+def _ask_here(prompt: str, is_secret: bool) -> str:
+    return getpass.getpass(prompt) if is_secret else input(prompt)

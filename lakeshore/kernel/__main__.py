@@ -1,0 +1,11 @@
+"""``python -m lakeshore.kernel ROLE``: the processes of a kernel. Each imports only what it needs."""
+
+from __future__ import annotations
+
+import sys
+from importlib import import_module
+
+_ROLES = {"relay": "client.main", "dock": "host.dock", "visit": "host.visits", "process": "process.main"}
+
+if __name__ == "__main__":
+    import_module(f"lakeshore.kernel.{_ROLES[sys.argv[1]]}").main(*sys.argv[2:])

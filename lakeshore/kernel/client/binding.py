@@ -1,0 +1,76 @@
+"""`Binding`: a relay's hold on one kernel."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable
+from typing import BinaryIO, Final
+
+from lakeshore.kernel.client.front_end import FrontEnd
+from lakeshore.kernel.client.line import Line
+from lakeshore.kernel.client.records import KernelRecord
+from lakeshore.kernel.client.sites import Site
+from lakeshore.kernel.client.waker import Waker
+from lakeshore.kernel.packets import Request
+
+_PARTING_SECONDS: Final = 2.0
+"""jupyter_client terminates a kernel that takes 2.5 seconds to shut down."""
+
+
+class Binding:
+    """The tasks that connect a front end to a kernel. `lock` is the result of `KernelRecord.lock`."""
+
+    def __init__(
+        self,
+        front: FrontEnd,
+        site: Site,
+        record: KernelRecord,
+        lock: BinaryIO,
+        count: Callable[[], int],
+        tasks: asyncio.TaskGroup,
+    ) -> None:
+        self.record = record
+        self.line = Line(front, site, record, count)
+        self._lock = lock
+        self._waker = Waker(front, site, record, self.line, count)
+        self._tasks = [tasks.create_task(self.line.run()), tasks.create_task(self._waker.run())]
+        if record.job is not None:
+            self.line.order("attach")
+
+    async def send_cell(self, request: Request) -> None:
+        """Send a cell. Later requests of the shell channel wait until this returns."""
+        self.line.send(request)
+
+    def restart(self) -> None:
+        """Make the kernel empty."""
+        self.record.generation = max(self.record.generation + 1, time.time_ns())
+        self.record.is_restarted = True
+        self.record.save()
+        self.line.order("attach")
+
+    async def release(self, *, closes: bool) -> None:
+        """Let go of the kernel. If it `closes`, it ends after its cells. A useless one is deleted."""
+        record = self.record
+        is_useless = record.notebook is None or (closes and not record.sources)
+        if is_useless:
+            record.delete()
+        if record.job is not None and (is_useless or closes):
+            self.line.order("discard" if is_useless else "close")
+        try:
+            async with asyncio.timeout(_PARTING_SECONDS):
+                await self._part(is_useless=is_useless)
+        except TimeoutError:  # the kernel then ends when it has been idle for long enough
+            pass
+        for task in self._tasks:
+            task.cancel()
+        self._lock.close()
+
+    async def _part(self, *, is_useless: bool) -> None:
+        if self.record.job is None and is_useless:
+            return
+        await self.line.flush(_PARTING_SECONDS)
+        if is_useless and self.record.host is not None:
+            await self._waker.withdraw()
+        while is_useless and self.line.has_keeper:  # noqa: ASYNC110 - so that its files are closed by then
+            await asyncio.sleep(0.02)

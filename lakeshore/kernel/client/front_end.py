@@ -1,0 +1,184 @@
+"""`FrontEnd`: the relay's sockets, and the requests for which the front end is waiting."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import math
+import os
+import threading
+import time
+from collections import OrderedDict
+from collections.abc import AsyncIterator, Iterable
+from pathlib import Path
+from typing import Final
+
+import zmq
+import zmq.asyncio
+
+from lakeshore.kernel.messages import Exchange, Message, Signer
+
+_MOST_SIGNATURES: Final = 1 << 16
+
+
+class Waiting(Exchange):
+    """An exchange with its sender. `number`, `is_cell` and `serial` are those of its `Request`.
+
+    Attributes
+    ----------
+    has_left : bool
+        Whether it may have reached the host. Otherwise it is certain not to run.
+    """
+
+    def __init__(self, request: Message, route: list[bytes]) -> None:
+        super().__init__(request)
+        self.route = route
+        self.arrived_at = time.monotonic()
+        self.number = 0
+        self.is_cell = False
+        self.serial: float = math.inf
+        self.has_left = False
+
+
+class FrontEnd:
+    """Receives the messages of all clients of a connection file, and routes the answers back."""
+
+    def __init__(self, connection_file: Path) -> None:
+        info = json.loads(connection_file.read_bytes())
+        self._signer = Signer(info["key"], info.get("signature_scheme", "hmac-sha256"))
+        self._context = zmq.asyncio.Context()
+        self._sockets: dict[str, zmq.asyncio.Socket] = {}
+        separator = ":" if info["transport"] == "tcp" else "-"
+        prefix = f"{info['transport']}://{info['ip']}{separator}"
+        for channel in ("iopub", "shell", "stdin", "control"):
+            socket = self._sockets[channel] = self._context.socket(
+                zmq.PUB if channel == "iopub" else zmq.ROUTER
+            )
+            socket.hwm = 0
+            if channel != "iopub":
+                socket.router_handover = 1  # a page that reconnects has the same identity
+            socket.bind(f"{prefix}{info[f'{channel}_port']}")
+        heart: zmq.Socket[bytes] = zmq.Context.instance().socket(zmq.ROUTER)
+        heart.bind(f"{prefix}{info['hb_port']}")
+        threading.Thread(target=_echo, args=(heart,), daemon=True).start()
+
+        self.waiting: dict[str, Waiting] = {}
+        self._seen: OrderedDict[int, None] = OrderedDict()
+        self._progress: Message | None = None
+        self._answer: asyncio.Future[str] | None = None
+        self._earlier_prompt: Message | None = None
+
+    async def messages(self, channel: str) -> AsyncIterator[Waiting]:
+        """Yield the messages of a channel, except forged and replayed ones, and the answers to `ask`."""
+        while True:
+            frames = await self._sockets[channel].recv_multipart()
+            try:
+                route, message = self._signer.parse(channel, frames)
+                exchange = Waiting(message, route)
+            except (ValueError, KeyError):
+                continue
+            mark = hash(tuple(message.parts[:4]))
+            if mark in self._seen:
+                continue
+            self._seen[mark] = None
+            if len(self._seen) > _MOST_SIGNATURES:
+                self._seen.popitem(last=False)
+            if channel == "stdin" and self._answer is not None and not self._answer.done():
+                self._answer.set_result(message.content["value"])
+                continue
+            if not exchange.is_complete:
+                self.waiting[message.id] = exchange
+            yield exchange
+
+    def send(self, *messages: Message) -> None:
+        """Send messages of the kernel. Replies are dropped unless somebody waits for them."""
+        for message in messages:
+            exchange = self.waiting.get(message.parent_id)
+            if message.channel == "iopub":
+                self._transmit([f"kernel.{message.kind}".encode()], message)
+            elif exchange is not None:
+                self._transmit(exchange.route, message)
+            elif message.kind in ("input_request", "execute_reply"):
+                self._earlier_prompt = None if message.is_reply else message
+                self.repeat_prompt()
+            if exchange is not None and (message.is_reply or message.kind == "status"):
+                exchange.note(message)
+                if exchange.is_complete:
+                    del self.waiting[message.parent_id]
+
+    def _transmit(self, route: list[bytes], message: Message) -> None:
+        self._sockets[message.channel].send_multipart([*route, *self._signer.frames(message)])
+
+    def repeat_prompt(self) -> None:
+        """Show the prompt of a cell from before the notebook was reopened, in a cell that waits behind it."""
+        cell = self.first_cell()
+        if cell is not None and self._earlier_prompt is not None:
+            self._transmit(cell.route, self._earlier_prompt.replacing("parent", cell.request.read("header")))
+            self._earlier_prompt = None
+
+    def first_cell(self) -> Waiting | None:
+        """Return the oldest cell whose end the front end cannot know of."""
+        cells = (each for each in self.waiting.values() if each.is_cell)
+        return next((cell for cell in cells if cell.needs_reply and cell.needs_idle), None)
+
+    def fail(self, exchanges: Iterable[Waiting], name: str, text: str) -> None:
+        """Answer requests with an error. As in a kernel, the cells after the first are aborted."""
+        self.show_progress(None)
+        has_failed = False
+        for each in list(exchanges):
+            is_aborted = each.is_cell and has_failed
+            has_failed = has_failed or each.is_cell
+            self.send(*(each.ending(status="aborted") if is_aborted else each.failure(name, text)))
+        if has_failed and self._answer is not None and not self._answer.done():
+            self._answer.set_exception(EOFError())
+
+    def say(self, text: str, cell: Waiting | None = None) -> bool:
+        """Show a text in a cell, by default the first. Return False if there is none."""
+        cell = cell or self.first_cell()
+        if cell is not None:
+            self.send(cell.request.display(text))
+        return cell is not None
+
+    def show_progress(self, text: str | None) -> None:
+        """Show a line in the first cell that replaces the previous one. None removes it."""
+        shown = self._progress
+        cell = self.first_cell() if text else None
+        data = {"text/plain": f"lakeshore: {text}"}
+        if shown is not None:
+            stays = cell is not None and cell.request.id == shown.parent_id
+            update = Message.new(
+                "iopub", "update_display_data", **shown.content | {"data": data if stays else {}}
+            )
+            self.send(update.replacing("parent", shown.read("parent")))
+            self._progress = shown if stays else None
+        if cell is not None and self._progress is None:
+            transient = {"display_id": os.urandom(8).hex()}
+            self._progress = Message.new(
+                "iopub", "display_data", cell.request, data=data, metadata={}, transient=transient
+            )
+            self.send(self._progress)
+
+    def prompting_cell(self) -> Waiting | None:
+        """Return the first cell, if it can show a prompt."""
+        cell = self.first_cell()
+        return cell if cell is not None and cell.request.content.get("allow_stdin") else None
+
+    async def ask(self, prompt: str, is_secret: bool) -> str:
+        """Return the user's answer to a prompt of the relay itself. Raise `EOFError` if there is none."""
+        cell = self.prompting_cell()
+        if cell is None:
+            raise EOFError
+        self._answer = asyncio.get_running_loop().create_future()
+        self.send(Message.new("stdin", "input_request", cell.request, prompt=prompt, password=is_secret))
+        return await self._answer
+
+    def close(self) -> None:
+        """Send what is still queued, and close the sockets."""
+        self._context.destroy(linger=200)
+
+
+def _echo(heart: zmq.Socket[bytes]) -> None:
+    while True:
+        with contextlib.suppress(zmq.ZMQError):  # a signal has arrived
+            zmq.proxy(heart, heart)

@@ -1,0 +1,116 @@
+"""Find the kernel of a notebook.
+
+A path is no identity: ``Untitled.ipynb`` is used again and again, and notebooks are renamed and copied. A
+kernel belongs to a notebook that is the same file, and that also has cells which the kernel has run.
+"""
+
+from __future__ import annotations
+
+import ast
+import contextlib
+import json
+import os
+import re
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import psutil
+
+from lakeshore.kernel.client.records import KernelRecord
+from lakeshore.kernel.messages import Message
+from lakeshore.planes.place import short_id
+
+_RANDOM_ID: Final = re.compile(r"(?!cell)[\w-]{8,64}")
+"""Tools such as nbstripout number the cells, and VS Code sends a URI."""
+_VS_CODE: Final = re.compile(r"""^\s*__vsc_ipynb_file__\s*=\s*(r?["'].*["'])\s*$""", re.MULTILINE)
+_MOST_CELLS: Final = 2000
+
+
+class Notebook(NamedTuple):
+    """What a notebook's file says about its identity. See `KernelRecord`."""
+
+    path: str
+    inode: int | None
+    cell_ids: set[str]
+    sources: set[str]
+
+    @classmethod
+    def read(cls, path: str) -> Notebook:
+        """Read a file. One that is missing or is no notebook has no cells."""
+        try:
+            cells = [
+                each for each in json.loads(Path(path).read_bytes())["cells"] if each["cell_type"] == "code"
+            ]
+            ids = {cell["id"] for cell in cells if _RANDOM_ID.fullmatch(cell.get("id", ""))}
+            codes = ("".join(cell["source"]) for cell in cells)
+            return cls(path, Path(path).stat().st_ino, ids, {_digest(code) for code in codes if code.strip()})
+        except (OSError, ValueError, LookupError, TypeError):
+            return cls(path, None, set(), set())
+
+    def owns(self, record: KernelRecord) -> bool:
+        """Return whether a kernel is this notebook's."""
+        if record.notebook is None:
+            return False
+        is_renamed = self.inode == record.inode and not Path(record.notebook).exists()
+        return (record.notebook == self.path or is_renamed) and self._has_cells_of(record)
+
+    def may_own(self, record: KernelRecord) -> bool:
+        """Return whether a kernel is worth offering, although it is not known to be this notebook's."""
+        if record.notebook is None or not record.sources:
+            return False
+        is_moved = not Path(record.notebook).exists() and self._has_cells_of(record)
+        return record.notebook == self.path or is_moved
+
+    def _has_cells_of(self, record: KernelRecord) -> bool:
+        if self.cell_ids and record.cell_ids:
+            return not self.cell_ids.isdisjoint(record.cell_ids)
+        # Many notebooks share a cell of imports, so one common cell proves little.
+        common = self.sources.intersection(record.sources)
+        is_most = 2 * len(common) > min(len(self.sources), len(record.sources))
+        return is_most and (len(common) > 1 or self.sources == set(record.sources))
+
+
+def _digest(code: str) -> str:
+    return short_id(ascii(code.strip()))
+
+
+def cell_id_of(request: Message) -> str | None:
+    """Return the id of a request's cell, if no other notebook is likely to have it."""
+    id = request.read("metadata").get("cellId")
+    return id if isinstance(id, str) and _RANDOM_ID.fullmatch(id) else None
+
+
+def note_cell(record: KernelRecord, request: Message) -> bool:
+    """Add a cell to the record of a kernel, and return whether that has changed it."""
+    has_changed = False
+    for known, new in (
+        (record.cell_ids, cell_id_of(request)),
+        (record.sources, _digest(request.content["code"])),
+    ):
+        if new is not None and new not in known:
+            known[:] = [*known[-_MOST_CELLS:], new]
+            has_changed = True
+    return has_changed
+
+
+def path_from_server() -> str | None:
+    """Return the notebook for which Jupyter Server has started this process."""
+    name = os.environ.get("JPY_SESSION_NAME")
+    with contextlib.suppress(psutil.Error):
+        if psutil.Process(os.getppid()).environ().get("JPY_SESSION_NAME") == name:
+            return None  # a program that runs within that notebook has passed the variable on
+    # The kernel starts in the notebook's directory. Some servers give a path relative to their own.
+    return os.path.realpath(name if Path(name).is_absolute() else Path(name).name) if name else None
+
+
+def path_from_vs_code(request: Message) -> str | None:
+    """Return the notebook that the start-up code of VS Code names."""
+    found = _VS_CODE.search(request.content["code"])
+    with contextlib.suppress(ValueError, SyntaxError, TypeError):
+        return os.path.realpath(ast.literal_eval(found[1])) if found else None
+    return None
+
+
+def is_of_program(request: Message) -> bool:
+    """Return whether a cell comes from a program such as nbclient, nbval or papermill."""
+    return "cellId" not in request.read("metadata") and not request.content.get("allow_stdin")

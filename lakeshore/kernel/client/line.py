@@ -1,0 +1,250 @@
+"""`Line`: the relay's connection to one kernel. It delivers each request and each output once, in order."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+import time
+from collections.abc import AsyncIterator, Callable
+from typing import Final
+
+from lakeshore.errors import LakeshoreError
+from lakeshore.kernel.client.errands import errand
+from lakeshore.kernel.client.front_end import FrontEnd
+from lakeshore.kernel.client.records import KernelRecord, kernels_folder
+from lakeshore.kernel.client.sites import Host, Site
+from lakeshore.kernel.host.address import Streams
+from lakeshore.kernel.host.dock import Dock, pipe_streams
+from lakeshore.kernel.messages import Message
+from lakeshore.kernel.options import KernelFolder
+from lakeshore.kernel.packets import (
+    ORDERS,
+    PING_SECONDS,
+    Answer,
+    Hello,
+    Output,
+    Packet,
+    Ping,
+    Question,
+    Refusal,
+    Request,
+    Reset,
+    Status,
+    receive,
+    send,
+)
+
+UNREACHABLE: Final = "KernelUnreachable"
+_PATIENCE_SECONDS: Final = 30.0
+"""How long a new cell waits for a link that has worked before."""
+_MOST_SILENT_PINGS: Final = 30
+_LONGEST_PAUSE: Final = 10.0
+_LATE_MESSAGES_A_SECOND: Final = 500
+_LATE_BYTES_A_SECOND: Final = 700_000
+"""Jupyter Server discards output above its ``iopub_msg_rate_limit`` and ``iopub_data_rate_limit``."""
+
+
+class Line:
+    """Keeps a dock connected, and repeats what a broken link may have lost.
+
+    Attributes
+    ----------
+    status : Status or None
+        The host's state, or None while that is unknown.
+    folder : str
+        The kernel's directory on its machine, once there is a status.
+    number_when_running : int
+        A number from the last time that the kernel's job was known to be alive.
+    changed : Event
+        Set when there is a new request or status.
+    answer : callable
+        Answers a `Question` of the kernel's process. It is called in another thread.
+    """
+
+    def __init__(self, front: FrontEnd, site: Site, record: KernelRecord, count: Callable[[], int]) -> None:
+        self._front = front
+        self._site = site
+        self._record = record
+        self._count = count
+        self._writer: asyncio.StreamWriter | None = None
+        self._unconfirmed: dict[int, Request] = {}
+        self._cursor: int | None = None if record.job else 0
+        self._n_silent_pings = 0
+        self._has_new_cell = asyncio.Event()
+        self._answering: set[asyncio.Task[None]] = set()
+        self.status: Status | None = None
+        self.folder = ""
+        self.number_when_running = count()
+        self.changed = asyncio.Event()
+        self.answer: Callable[[bytes], bytes | None] = lambda question: None
+
+    @property
+    def has_keeper(self) -> bool:
+        """Whether the line leads to a running kernel."""
+        return self.status is not None and self.status.open is not None
+
+    def send(self, request: Request) -> None:
+        """Send a request now, or as soon as the host can be reached."""
+        request = request._replace(serial=self._count(), generation=self._record.generation)
+        self._unconfirmed[request.serial] = request
+        self._transmit(request)
+        if request.is_cell:
+            self._has_new_cell.set()
+        self.changed.set()
+
+    def order(self, kind: str, number: int = 0) -> None:
+        """Send an order to the keeper."""
+        self.send(Request(Message.new(ORDERS, kind), number))
+
+    async def flush(self, seconds: float) -> bool:
+        """Wait for a limited time until the host has all requests, and return whether it has."""
+        deadline = time.monotonic() + seconds
+        while self._unconfirmed and time.monotonic() < deadline:
+            self._put(Ping())
+            await asyncio.sleep(0.05)
+        return not self._unconfirmed
+
+    def _put(self, packet: Packet) -> None:
+        if self._writer is not None:
+            send(self._writer, packet)
+
+    def _transmit(self, request: Request) -> None:
+        exchange = self._front.waiting.get(request.message.id)
+        if exchange is None and request.message.kind.endswith("_request"):  # it has been answered
+            del self._unconfirmed[request.serial]
+        elif self._writer is not None:
+            self._put(request)
+            if exchange is not None:
+                exchange.serial = request.serial
+                exchange.has_left = True
+
+    async def run(self) -> None:
+        """Connect again and again, until cancelled."""
+        pause = 0.0
+        while True:
+            self._has_new_cell.clear()
+            is_attended = self._front.first_cell() is not None
+            is_refused = False
+            try:
+                async with self._connected() as (reader, writer):
+                    pause = 0.0
+                    await self._converse(reader, writer)
+            except (LakeshoreError, OSError, ValueError) as error:
+                is_refused = getattr(error, "is_refused", False)
+                if is_attended:
+                    self._report(str(error), is_final=is_refused or not self.folder)
+            pause = min(_LONGEST_PAUSE, 0.1 + 1.5 * pause)
+            with contextlib.suppress(TimeoutError):  # many hosts block a client whose logins keep failing
+                await asyncio.wait_for(self._has_new_cell.wait(), None if is_refused else pause)
+
+    def _report(self, problem: str, *, is_final: bool) -> None:
+        """Fail the requests that are certain not to run. The others wait for the link."""
+        unsent = [each for each in self._front.waiting.values() if not each.has_left]
+        first = self._front.first_cell()
+        is_overdue = first is not None and time.monotonic() > first.arrived_at + _PATIENCE_SECONDS
+        if first in unsent and (is_final or is_overdue):
+            self._front.fail(unsent, UNREACHABLE, f"the cell did not run: {problem}")
+        outlook = "Run any cell to log in again" if is_final else "Trying again"
+        self._front.show_progress(f"{problem} Cells that the host already has keep running. {outlook}.")
+
+    @contextlib.asynccontextmanager
+    async def _connected(self) -> AsyncIterator[Streams]:
+        with contextlib.ExitStack() as stack:
+            if isinstance(self._site, Host):
+                if self._record.job is None:
+                    await errand(self._front, self._site.prepare)
+                session = await errand(self._front, self._site.dock, self._record.id)
+                stack.callback(session.close)
+                streams = await pipe_streams(session.output.fileno(), session.input.fileno())
+            else:
+                near, far = socket.socketpair()
+                streams = await asyncio.open_connection(sock=near)
+                dock = Dock(
+                    KernelFolder(kernels_folder() / self._record.id), await asyncio.open_connection(sock=far)
+                )
+                stack.callback(asyncio.create_task(dock.serve()).cancel)
+            stack.callback(streams[1].close)
+            yield streams
+
+    async def _converse(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self._hear()
+        pinging = asyncio.create_task(self._ping(writer))
+        try:
+            async for packet in receive(reader, self._hear):
+                if isinstance(packet, Output):
+                    await self._deliver(packet)
+                elif isinstance(packet, Status):
+                    self._take_status(packet)
+                elif isinstance(packet, Reset):
+                    self._greet(writer, packet)
+                elif isinstance(packet, Question):
+                    task = asyncio.create_task(self._answer(packet))
+                    self._answering.add(task)
+                    task.add_done_callback(self._answering.discard)
+                elif isinstance(packet, Refusal):
+                    refused = [each for each in self._front.waiting.values() if each.serial == packet.serial]
+                    self._front.fail(
+                        refused, UNREACHABLE, f"the kernel cannot start, because {packet.reason}."
+                    )
+        finally:
+            pinging.cancel()
+            self._writer = None
+            self._forget_status()
+
+    def _forget_status(self) -> None:
+        if self.has_keeper:
+            self.number_when_running = self._count()
+        self.status = None
+
+    def _hear(self) -> None:
+        self._n_silent_pings = 0
+
+    async def _ping(self, writer: asyncio.StreamWriter) -> None:
+        while self._n_silent_pings < _MOST_SILENT_PINGS or self._record.host is None:
+            await asyncio.sleep(PING_SECONDS)
+            self._n_silent_pings += not writer.transport.get_write_buffer_size()
+            self._put(Ping())
+        writer.transport.abort()  # the kernel's node may have vanished without closing its connection
+
+    def _greet(self, writer: asyncio.StreamWriter, reset: Reset) -> None:
+        self._forget_status()
+        self._writer = writer
+        self.folder = reset.folder
+        self._front.show_progress(None)
+        self._put(Hello(reset.round, self._cursor))
+        for request in list(self._unconfirmed.values()):
+            self._transmit(request)
+
+    async def _deliver(self, output: Output) -> None:
+        message = output.message
+        self._cursor = output.seq
+        self._front.send(message)
+        if message.kind == "execute_input" and not self._record.has_run:
+            self._record.has_run = True
+            self._record.save()
+        if output.is_late:
+            n_bytes = message.size_bytes if message.kind == "stream" else 0
+            await asyncio.sleep(max(1 / _LATE_MESSAGES_A_SECOND, n_bytes / _LATE_BYTES_A_SECOND))
+
+    def _take_status(self, status: Status) -> None:
+        self.status = status
+        self._cursor = max(self._cursor or 0, status.cursor)
+        self._unconfirmed = {
+            serial: each for serial, each in self._unconfirmed.items() if serial > status.received
+        }
+        self.changed.set()
+        if status.open is not None:
+            known = set(status.open)
+            for id, exchange in list(self._front.waiting.items()):
+                if exchange.serial <= status.received and id not in known:
+                    self._front.fail(
+                        [exchange], "OutputLost", "the kernel no longer knows how this cell ended."
+                    )
+
+    async def _answer(self, question: Question) -> None:
+        data = None
+        try:
+            data = await errand(self._front, self.answer, question.data)
+        finally:
+            self._put(Answer(question.id, data))

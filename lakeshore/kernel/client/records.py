@@ -1,0 +1,114 @@
+"""This machine's record of each kernel that it has started, wherever that kernel runs."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import time
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import BinaryIO
+
+from lakeshore import settings
+from lakeshore.kernel.host.record_file import read_records, write_records
+from lakeshore.locks import Lock
+
+_saving = Lock()
+
+
+def kernels_folder() -> Path:
+    """Return the directory of the records, and of the kernels that run on this machine."""
+    return settings.read().home / "kernels"
+
+
+@dataclass
+class KernelRecord:
+    """What a later relay needs to recognize a kernel and to continue with it.
+
+    Attributes
+    ----------
+    notebook, inode
+        The notebook's file. A kernel without one ends with its front end.
+    cell_ids, sources : list of str
+        The ids of the cells that it has run, and digests of their code.
+    connection : str
+        The last connection file, which a front end uses again when it restarts the relay.
+    parent : int
+        The process that has started the last relay.
+    generation, first_number : int
+        See `Request`.
+    job : str or None
+        The id of the latest job.
+    """
+
+    spec: str
+    host: str | None
+    id: str = field(default_factory=lambda: os.urandom(4).hex())
+    notebook: str | None = None
+    inode: int | None = None
+    cell_ids: list[str] = field(default_factory=list)
+    sources: list[str] = field(default_factory=list)
+    connection: str = ""
+    parent: int = 0
+    generation: int = 0
+    first_number: int = 0
+    job: str | None = None
+    has_run: bool = False
+    is_restarted: bool = False
+
+    @property
+    def _path(self) -> Path:
+        return kernels_folder() / f"{self.id}.record"
+
+    @property
+    def seen_at(self) -> float:
+        """When a relay last had the kernel."""
+        try:
+            return self._path.stat().st_mtime
+        except OSError:
+            return time.time()
+
+    def touch(self) -> None:
+        """Set `seen_at` to now."""
+        with contextlib.suppress(OSError):
+            os.utime(self._path)
+
+    def save(self) -> None:
+        """Store the record. On a full disk, the kernel works without that."""
+        with _saving, contextlib.suppress(OSError):
+            write_records(self._path, [[vars(self)]])
+
+    def delete(self) -> None:
+        """Forget the kernel."""
+        with _saving:
+            self._path.unlink(missing_ok=True)
+            self._path.with_suffix(".lock").unlink(missing_ok=True)
+
+    def lock(self) -> BinaryIO | None:
+        """Reserve the kernel until the returned file is closed. Return None if a relay has it."""
+        import fcntl
+
+        for folder in (settings.read().home, kernels_folder()):
+            folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        file = self._path.with_suffix(".lock").open("ab")
+        try:
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            file.close()
+            return None
+        except OSError:  # a network file system without locks
+            pass
+        return file
+
+    @property
+    def is_attached(self) -> bool:
+        """Whether a relay has the kernel."""
+        with self.lock() or contextlib.nullcontext() as file:
+            return file is None
+
+
+def all_records() -> list[KernelRecord]:
+    """Return the records, with the most recently used first."""
+    paths = kernels_folder().glob("[!.]*.record")
+    records = [KernelRecord(**fields) for path in paths for (fields,) in read_records(path)]
+    return sorted(records, key=lambda record: -record.seen_at)

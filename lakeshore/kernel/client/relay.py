@@ -1,0 +1,250 @@
+"""`Relay`: choose the notebook's kernel, and pass the front end's messages on to it."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+from lakeshore.errors import LakeshoreError
+from lakeshore.kernel.client import identity
+from lakeshore.kernel.client.binding import Binding
+from lakeshore.kernel.client.front_end import FrontEnd, Waiting
+from lakeshore.kernel.client.identity import Notebook
+from lakeshore.kernel.client.kernel_info import kernel_info
+from lakeshore.kernel.client.own_cells import OwnCells, command_in
+from lakeshore.kernel.client.records import KernelRecord, all_records
+from lakeshore.kernel.client.sites import Site
+from lakeshore.kernel.messages import Message
+from lakeshore.kernel.packets import Request
+from lakeshore.text import plural
+
+_INTERRUPT_DELAY: Final = 0.3
+"""jupyter_client interrupts a kernel just before each shutdown, which must not stop the training."""
+_RESTART_SECONDS: Final = 10.0
+"""VS Code restarts a kernel by ending its process. The same parent then starts another within this time."""
+_WATCH_SECONDS: Final = 1.0
+_REATTACHED: Final = (
+    "lakeshore: this notebook was reattached to its earlier kernel{busy}. To see the output that you have "
+    "missed, run `%lakeshore kernel output`. To start empty, restart the kernel."
+)
+
+
+class Relay:
+    """The process that a front end takes for the kernel."""
+
+    binding: Binding
+
+    def __init__(self, front: FrontEnd, site: Site, connection: str, tasks: asyncio.TaskGroup) -> None:
+        self._front = front
+        self._site = site
+        self._connection = connection
+        self._tasks = tasks
+        self._number = int(time.time() * 10) << 24  # above those of all earlier relays
+        self._shell: asyncio.Queue[tuple[Waiting, int]] = asyncio.Queue()
+        self._own_cells = OwnCells(front, site, lambda: self.binding, self.switch_to)
+        self._has_had_cell = False
+        self._is_vs_code = False
+        self._is_leaving = False
+        self._has_left = asyncio.Event()
+        path = identity.path_from_server()
+        self._notebook = None if path is None else Notebook.read(path)
+        self._bind(self._earlier(lambda record: record.connection == connection) or self._own_kernel())
+
+    def _count(self) -> int:
+        self._number += 1
+        return self._number
+
+    async def serve(self) -> None:
+        """Run until the front end shuts the kernel down, or has gone."""
+        loop = asyncio.get_running_loop()
+        loop.add_signal_handler(signal.SIGINT, self._plan_interrupt)
+        loop.add_signal_handler(signal.SIGTERM, lambda: self._tasks.create_task(self._leave(closes=False)))
+        for work in (*map(self._listen, ("shell", "stdin", "control")), self._forward_shell(), self._watch()):
+            self._tasks.create_task(work)
+        await self._has_left.wait()
+
+    # Which kernel
+
+    def _earlier(self, is_meant: Callable[[KernelRecord], bool]) -> KernelRecord | None:
+        spec = self._site.spec
+        records = (each for each in all_records() if (each.spec, each.host) == (spec.name, spec.host))
+        return next(
+            (each for each in records if each.notebook and is_meant(each) and not each.is_attached), None
+        )
+
+    def _own_kernel(self) -> KernelRecord | None:
+        return None if self._notebook is None else self._earlier(self._notebook.owns)
+
+    def _bind(self, record: KernelRecord | None) -> None:
+        """Use an earlier kernel, or a new one."""
+        lock = None if record is None else record.lock()
+        while record is None or lock is None:
+            record = KernelRecord(self._site.spec.name, self._site.spec.host)
+            lock = record.lock()
+        if self._notebook is not None and (self._notebook.inode is not None or record.notebook is None):
+            record.notebook = self._notebook.path
+            record.inode = self._notebook.inode
+        self._number = max(self._number, record.first_number + (1 << 24))  # the clock may have been set back
+        record.first_number = self._number
+        record.connection = self._connection
+        record.parent = os.getppid()
+        record.save()
+        self.binding = Binding(self._front, self._site, record, lock, self._count, self._tasks)
+
+    async def switch_to(self, record: KernelRecord | None) -> None:
+        """Leave the present kernel for another one, or for a new one."""
+        left = self.binding
+        left.record.connection = ""
+        left.record.save()
+        await left.release(closes=not left.record.sources)
+        unanswered = [each for each in self._front.waiting.values() if each.has_left]
+        self._front.fail(unanswered, "KernelChanged", "the notebook now uses another kernel.")
+        self._bind(record)
+
+    async def _reconsider(self, request: Message) -> None:
+        """Correct the choice of the kernel by what the first requests reveal."""
+        path = identity.path_from_vs_code(request)
+        cell_id = identity.cell_id_of(request)
+        if path is not None and self._notebook is None:
+            self._is_vs_code = True
+            self._notebook = Notebook.read(path)
+            record = self._own_kernel()
+            is_recent = record is not None and time.time() < record.seen_at + _RESTART_SECONDS
+            is_restart = is_recent and record is not None and record.parent == os.getppid()
+            await self.switch_to(record)
+            if is_restart:
+                self.binding.restart()
+        elif self._notebook is None or self._is_vs_code or request.content.get("silent"):
+            return
+        elif identity.is_of_program(request):
+            self._notebook = None
+            await self.switch_to(None)
+        elif cell_id is not None and not self.binding.record.sources:  # the file may not have been saved
+            self._notebook.cell_ids.add(cell_id)
+            if (record := self._own_kernel()) is not None:
+                await self.switch_to(record)
+
+    def _introduce(self, cell: Waiting) -> None:
+        """Say in the first cell if the kernel is not new, or if there is one that the user may want."""
+        record = self.binding.record
+        status = self.binding.line.status
+        if record.sources and not record.is_restarted:
+            n_cells = 0 if status is None else status.n_cells
+            busy = f", which has {n_cells} {plural(n_cells, 'cell')} to finish first" if n_cells else ""
+            self._front.say(_REATTACHED.format(busy=busy), cell)
+            self.binding.line.order("greet")
+        elif not record.sources and self._notebook and (other := self._earlier(self._notebook.may_own)):
+            self._front.say(
+                f"lakeshore: this kernel is empty. To use the earlier kernel of a notebook named "
+                f"{Path(other.notebook or '').name} instead, run `%lakeshore kernel restore {other.id}`.",
+                cell,
+            )
+
+    # Messages
+
+    async def _listen(self, channel: str) -> None:
+        async for exchange in self._front.messages(channel):
+            message = exchange.request
+            exchange.number = self._count()
+            if message.kind == "kernel_info_request":
+                self._front.send(*exchange.ending(**kernel_info()))
+            elif message.kind == "interrupt_request":
+                self._plan_interrupt()
+                self._front.send(*exchange.ending(status="ok"))
+            elif message.kind == "shutdown_request":
+                await self._shut_down(exchange)
+            elif message.kind == "usage_request" and not self.binding.line.has_keeper:
+                self._front.send(*exchange.ending(status="aborted"))
+            elif channel == "shell":
+                exchange.is_cell = self._is_cell(message)
+                self._shell.put_nowait((exchange, (self._front.first_cell() or exchange).number))
+            else:
+                self.binding.line.send(Request(message, exchange.number))
+
+    def _is_cell(self, message: Message) -> bool:
+        """Return whether a message has the user's code. Variable viewers keep theirs out of the history."""
+        if message.kind != "execute_request" or message.read("header").get("subshell_id"):
+            return False
+        content = message.content
+        if content.get("silent") or identity.path_from_vs_code(message):
+            return False
+        return bool(content.get("store_history", True)) or self._notebook is None
+
+    async def _forward_shell(self) -> None:
+        while True:
+            exchange, behind = await self._shell.get()
+            message = exchange.request
+            if message.kind == "execute_request" and not self._has_had_cell:
+                await self._reconsider(message)
+            request = Request(message, exchange.number, exchange.is_cell, behind)
+            if not exchange.is_cell:
+                self.binding.line.send(request)
+            elif not exchange.is_complete:
+                try:
+                    await self._run_cell(exchange, request)
+                except (LakeshoreError, OSError, ValueError) as error:
+                    unsent = [each for each in self._unsent_cells() if each.number >= exchange.number]
+                    name = "UsageError" if type(error) is ValueError else type(error).__name__
+                    self._front.fail(unsent, name, str(error))
+
+    async def _run_cell(self, cell: Waiting, request: Request) -> None:
+        content = cell.request.content
+        command = command_in(content["code"])
+        if command is not None:
+            await self._own_cells.run(command, cell)
+            return
+        if not self._has_had_cell:
+            self._introduce(cell)
+        # VS Code may run other code before it names the notebook.
+        self._has_had_cell = self._has_had_cell or content.get("store_history", True)
+        record = self.binding.record
+        is_changed = identity.note_cell(record, cell.request) or record.is_restarted
+        record.is_restarted = False
+        if is_changed and record.notebook is not None:
+            self._tasks.create_task(asyncio.to_thread(record.save))
+        await self.binding.send_cell(request)
+        self._front.repeat_prompt()
+
+    def _unsent_cells(self) -> list[Waiting]:
+        return [each for each in self._front.waiting.values() if each.is_cell and not each.has_left]
+
+    def _plan_interrupt(self) -> None:
+        asyncio.get_running_loop().call_later(_INTERRUPT_DELAY, self._interrupt, self._count())
+
+    def _interrupt(self, number: int) -> None:
+        if self._is_leaving:
+            return
+        line = self.binding.line
+        line.order("interrupt", number)
+        cells = self._unsent_cells()
+        if line.status is not None and not line.has_keeper:  # the next keeper reads the order first
+            cells = [each for each in self._front.waiting.values() if each.is_cell]
+        waiting = [cell for cell in cells if cell.number < number]
+        self._front.fail(waiting, "KeyboardInterrupt", "the cell was interrupted while it was waiting.")
+
+    # The end
+
+    async def _shut_down(self, exchange: Waiting) -> None:
+        restarts = bool(exchange.request.content.get("restart"))
+        if restarts:
+            self.binding.restart()
+        self._front.send(*exchange.ending(status="ok", restart=restarts))
+        await self._leave(closes=not restarts)
+
+    async def _watch(self) -> None:
+        parent = os.getppid()
+        while os.getppid() == parent or "JPY_PARENT_PID" not in os.environ:
+            self.binding.record.touch()
+            await asyncio.sleep(_WATCH_SECONDS)
+        await self._leave(closes=False)
+
+    async def _leave(self, *, closes: bool) -> None:
+        if not self._is_leaving:
+            self._is_leaving = True
+            await self.binding.release(closes=closes)
+            self._has_left.set()

@@ -1,0 +1,188 @@
+"""The machines on which kernels run: this one, or a host with an agent. All methods block."""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import io
+import os
+import shlex
+import time
+from abc import ABC, abstractmethod
+from dataclasses import asdict, replace
+from functools import cached_property
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+from lakeshore import settings
+from lakeshore.errors import DispatchError
+from lakeshore.functions.thunk import thunk
+from lakeshore.kernel.client.records import kernels_folder
+from lakeshore.kernel.client.specs import Spec
+from lakeshore.kernel.host.dock import READY
+from lakeshore.kernel.host.job import keep_kernel
+from lakeshore.kernel.host.visits import VISITS
+from lakeshore.kernel.options import KernelFolder, KernelOptions
+from lakeshore.kernel.packets import unpacker
+from lakeshore.planes.base import capabilities
+from lakeshore.planes.contract import Plane
+from lakeshore.planes.default import open_plane
+from lakeshore.planes.hosted import host_of
+from lakeshore.planes.place import environment_id, machine_id
+from lakeshore.worker import launch, record
+
+if TYPE_CHECKING:
+    from lakeshore.planes.ssh.command import Session, Ssh
+    from lakeshore.planes.ssh.plane import SshDispatch
+
+_SAVE_GRACE: Final = "10m"
+"""The time that a kernel gets to save itself when its worker is stopped."""
+
+
+class Site(ABC):
+    """The machine of one kernelspec."""
+
+    def __init__(self, spec: Spec) -> None:
+        self.spec = spec
+
+    @property
+    @abstractmethod
+    def plane(self) -> Plane:
+        """The plane that has the kernels' jobs."""
+
+    @abstractmethod
+    def visit(self, verb: str, *ids: str) -> list[Any]:
+        """Return the result of one of the `VISITS` for each kernel."""
+
+    @abstractmethod
+    def provide_worker(self, queue: str) -> str | None:
+        """See to it that a job gets a worker, and return what it waits for. Raise an error if it is stuck."""
+
+    def queue_of(self, id: str) -> str:
+        """Return the queue of a kernel. It has its own, so that it never blocks other kernels or jobs."""
+        return f"kernel:{self.spec.name}:{id}"
+
+    def submit(self, job: str, options: KernelOptions) -> None:
+        """Submit the job of a kernel."""
+        origin = {
+            "notebook": options.notebook,
+            "folder": options.started_in,
+            "machine": machine_id(),
+            "environment": environment_id(),
+        }
+        call = thunk(keep_kernel, **asdict(options)).with_options(
+            name=f"kernel {Path(options.notebook or options.id).name}"[:60], retries=3, transport="pickle"
+        )
+        envelope = call.with_cfg(logging=None).__envelope__(id=job, plane=None)
+        envelope.cfg["origin"] = origin | (host_of(self.plane).placement() or {})
+        self.plane.submit(self.queue_of(options.id), envelope.to_bytes(), id=job)
+
+
+class ThisMachine(Site):
+    """Runs each kernel in a detached worker of the local store, with the relay's environment variables."""
+
+    @cached_property
+    def plane(self) -> Plane:
+        """The local store, even if LAKESHORE_URL sends the notebook's own jobs elsewhere."""
+        return open_plane(replace(settings.read(), url=None))
+
+    def visit(self, verb: str, *ids: str) -> list[Any]:
+        """Visit the directories."""
+        return [VISITS[verb](KernelFolder(kernels_folder() / id)) for id in ids]
+
+    def provide_worker(self, queue: str) -> None:
+        """Start the kernel's worker, unless it is running."""
+        path = record.path_of(self.plane, queue, environment_id())
+        path.parent.mkdir(mode=0o700, exist_ok=True)
+        attempt = launch.Launch(
+            path=path,
+            log=path.with_suffix(".log"),
+            wanted=record.Record(queue=queue, started_at=time.time(), environment=environment_id(), idle=1.0),
+            daemon=launch.Daemon(file=capabilities(self.plane).path, grace=_SAVE_GRACE),
+            variables=os.environ,
+            folder=None,
+        )
+        try:
+            attempt.start_orphan()
+        except launch.StartsFailed:
+            last = record.last_output(attempt.log)[-1]
+            raise DispatchError(f"the kernel's worker cannot start: {last} (see {attempt.log}).") from None
+
+
+class Host(Site):
+    """A machine or a cluster that is reached with ssh."""
+
+    _is_prepared = False
+
+    @cached_property
+    def plane(self) -> SshDispatch:
+        """The plane of the host's agent."""
+        from lakeshore.planes.ssh.plane import SshDispatch
+
+        return SshDispatch(self.spec.host or "", namespace=settings.read().namespace)
+
+    @property
+    def _ssh(self) -> Ssh:
+        return self.plane._ssh
+
+    def prepare(self, *, take_over: bool = False) -> None:
+        """Bring the host's copy of this environment up to date, and start its agent."""
+        from lakeshore.operations.connect import set_up_host
+
+        if self._is_prepared:
+            self.plane.prepare()
+            return
+        spec = self.spec
+        options = asdict(replace(spec, idle=None if spec.slurm is None else spec.idle))
+        del options["name"]
+        options["queue"] = f"kernel:{spec.name}"
+        self.plane = set_up_host(**options, take_over=take_over).plane
+        self._is_prepared = True
+
+    def submit(self, job: str, options: KernelOptions) -> None:
+        """Prepare the host, and submit the job of a kernel."""
+        self.prepare()
+        super().submit(job, replace(options, directory=self.plane.placement()["directory"]))
+
+    def provide_worker(self, queue: str) -> str:
+        """Return what the agent is doing about a kernel's job."""
+        note = self.plane.worker_note(queue)
+        if note.is_stuck:
+            self._is_prepared = False  # connecting again gives SLURM another try
+            raise DispatchError(f"{note.text}.")
+        return note.text if note.is_delayed else f"the kernel is starting on {self.plane.host}"
+
+    def _start(self, arguments: str) -> Session:
+        python = '"$(cd "$home/current" && pwd -P)/bin/python"'
+        return self._ssh.start(f"exec {python} -P -m lakeshore.kernel {arguments}")
+
+    def dock(self, id: str) -> Session:
+        """Start a dock. If the host lacks this version of lakeshore, install it first."""
+        with contextlib.ExitStack() as stack:
+            session = stack.enter_context(
+                contextlib.closing(self._start(f'dock "$home"/kernels/{shlex.quote(id)}'))
+            )
+            session.begin(None)
+            while (line := session.read_line(None)) is not None:
+                if line == READY:
+                    stack.pop_all()
+                    return session
+            error = session.failure()
+        if self._is_prepared or not error.is_of_script:
+            raise error
+        self.prepare()
+        return self.dock(id)
+
+    def visit(self, verb: str, *ids: str) -> list[Any]:
+        """Visit the directories through ssh."""
+        with contextlib.closing(self._start(f'visit "$home/kernels" {shlex.join([verb, *ids])}')) as session:
+            session.begin(None)
+            printed = session.output.read()
+            if session.wait() != 0:
+                raise session.failure()
+        return list(next(unpacker(io.BytesIO(base64.b64decode(printed.rpartition(b"\n")[2])))))
+
+
+def site_of(spec: Spec) -> Site:
+    """Return the machine of a kernelspec."""
+    return ThisMachine(spec) if spec.host is None else Host(spec)

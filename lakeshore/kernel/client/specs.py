@@ -1,0 +1,70 @@
+"""The kernelspecs of hosts: https://jupyter-client.readthedocs.io/en/stable/kernels.html#kernel-specs."""
+
+from __future__ import annotations
+
+import json
+import re
+import sys
+from dataclasses import asdict, dataclass, field
+from pathlib import Path
+from typing import Final
+
+from jupyter_core.paths import jupyter_data_dir
+
+LOCAL: Final = "lakeshore"
+_OPTIONS: Final = "lakeshore.json"
+"""Jupyter Server sends ``kernel.json`` to browsers, and ``--setup`` may export a token."""
+
+
+@dataclass(frozen=True, slots=True)
+class Spec:
+    """The name of a kernelspec, and its options of `lakeshore.connect`. Without a host, it is local."""
+
+    name: str = LOCAL
+    host: str | None = None
+    queue: str = "gpu"
+    python: str | None = None
+    cd: str | None = None
+    gpus: str | None = None
+    workers: int = 1
+    gpus_per_worker: int = 1
+    slurm: str | None = None
+    allocations: int | None = None
+    idle: float | None = None
+    setup: str | None = field(default=None, repr=False)
+
+    @classmethod
+    def read(cls, folder: Path) -> Spec:
+        """Return the kernelspec in a directory."""
+        return cls(**json.loads((folder / _OPTIONS).read_bytes()))
+
+    @property
+    def folder(self) -> Path:
+        """The directory in which Jupyter finds it."""
+        return Path(jupyter_data_dir(), "kernels", self.name)
+
+    @property
+    def display_name(self) -> str:
+        """The name in a front end's list of kernels."""
+        return f"Python ({self.name.removeprefix(f'{LOCAL}-')}, lakeshore)"
+
+    def install(self) -> None:
+        """Write the kernelspec for this user and this Python environment."""
+        from lakeshore.agent.layout import save_json
+
+        document = json.loads((Path(__file__).parents[1] / "spec" / "kernel.json").read_bytes())
+        document["argv"] = [sys.executable, *document["argv"][1:], f"--spec={self.folder}"]
+        document["display_name"] = self.display_name
+        self.folder.mkdir(parents=True, exist_ok=True)
+        save_json(self.folder / _OPTIONS, asdict(self))
+        save_json(self.folder / "kernel.json", document)
+
+
+def name_for(label: str) -> str:
+    """Return the name of the kernelspec for a host, in the characters that Jupyter allows."""
+    return f"{LOCAL}-{re.sub(r'[^a-z0-9._-]', '-', label.lower().removeprefix(f'{LOCAL}-'))}"
+
+
+def installed() -> list[Spec]:
+    """Return the kernelspecs of all hosts."""
+    return [Spec.read(file.parent) for file in sorted(Path(jupyter_data_dir()).glob(f"kernels/*/{_OPTIONS}"))]

@@ -1,0 +1,131 @@
+"""`Waker`: give a kernel a job whenever it is needed and has none."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+from lakeshore.errors import LakeshoreError, PlaneUnavailable
+from lakeshore.ids import new_id
+from lakeshore.kernel.client.errands import errand
+from lakeshore.kernel.client.front_end import FrontEnd, Waiting
+from lakeshore.kernel.client.line import UNREACHABLE, Line
+from lakeshore.kernel.client.records import KernelRecord
+from lakeshore.kernel.client.sites import Site
+from lakeshore.kernel.options import KernelOptions
+from lakeshore.planes.contract import JobRow
+from lakeshore.states import TERMINAL, State
+
+_LOOK_SECONDS: Final = 0.5
+_QUIET_SECONDS: Final = 3.0
+"""A shorter wait is not explained."""
+
+
+class Waker:
+    """Watches one line. Opening a notebook starts a local kernel, but takes no GPU on a host."""
+
+    def __init__(
+        self, front: FrontEnd, site: Site, record: KernelRecord, line: Line, count: Callable[[], int]
+    ) -> None:
+        self._front = front
+        self._site = site
+        self._record = record
+        self._line = line
+        self._count = count
+        self._is_eager = record.host is None
+        self._mourned: str | None = None
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        line = self._line
+        while True:
+            await line.changed.wait()
+            line.changed.clear()
+            if line.has_keeper:
+                self._is_eager = False
+            elif line.status is not None and (self._is_eager or line.status.n_cells or self._needs()):
+                try:
+                    await self._wake()
+                except (LakeshoreError, OSError, ValueError) as error:
+                    self._give_up(error)
+                await asyncio.sleep(_LOOK_SECONDS)
+                if self._needs():
+                    line.changed.set()
+
+    def _needs(self) -> list[Waiting]:
+        """Return the requests of a user. Those that a page sends when it opens wait for the first of them."""
+        shell = (each for each in self._front.waiting.values() if each.request.channel == "shell")
+        return [each for each in shell if each.has_left and each.request.kind != "comm_info_request"]
+
+    async def _wake(self) -> None:
+        record = self._record
+        number = self._count()
+        row = await errand(self._front, self._row)
+        if row and row["state"] in (State.FAILED, State.CANCELLED) and self._mourned != record.job:
+            self._mourned = record.job
+            how = "was cancelled" if row["state"] == State.CANCELLED else f"has failed: {row['error']}"
+            self._abandon(
+                self._line.number_when_running, "KernelDied", f"the kernel's job {record.job} {how}"
+            )
+            await self._line.flush(_QUIET_SECONDS)
+        if not row or row["state"] in TERMINAL:
+            is_wanted = self._is_eager or self._needs() or not row or row["state"] == State.SUCCEEDED
+            if self._line.has_keeper or not is_wanted:
+                return
+            self._is_eager = False
+            record.job = new_id()
+            record.save()
+            await errand(self._front, self._site.submit, record.job, self._options())
+        self._line.number_when_running = number
+        delay = await errand(self._front, self._site.provide_worker, self._site.queue_of(record.id))
+        cell = self._front.first_cell()
+        if (
+            cell
+            and delay
+            and not self._line.has_keeper
+            and time.monotonic() > cell.arrived_at + _QUIET_SECONDS
+        ):
+            self._front.show_progress(f"{delay}. The queued cells run even if you close this notebook.")
+
+    def _row(self) -> JobRow | None:
+        return None if self._record.job is None else self._site.plane.get(self._record.job)
+
+    def _options(self) -> KernelOptions:
+        record = self._record
+        return KernelOptions(
+            id=record.id,
+            folder=self._line.folder,
+            started_in=str(Path.cwd()),
+            host=record.host,
+            notebook=record.notebook,
+            idle=self._site.spec.idle,
+            has_run=record.has_run,
+        )
+
+    def _give_up(self, error: Exception) -> None:
+        self._is_eager = False
+        if isinstance(error, PlaneUnavailable) and self._line.status is None:
+            return  # the line reports the outage, and the cells are stored
+        if self._needs() and not self._line.has_keeper:
+            self._abandon(self._count(), UNREACHABLE, f"the kernel could not be started: {error}")
+
+    def _abandon(self, before: int, name: str, text: str) -> None:
+        """Fail requests, and see to it that no later job runs them."""
+        self._line.order("abandon", before)
+        self._front.fail([each for each in self._needs() if each.number < before], name, text)
+
+    async def withdraw(self) -> None:
+        """Cancel a job that has not started."""
+
+        def cancel(job: str) -> None:
+            row = self._site.plane.get(job)
+            if row is not None and row["state"] == State.QUEUED:
+                self._site.plane.cancel(job)
+
+        if self._record.job is not None and not self._line.has_keeper:
+            with contextlib.suppress(LakeshoreError):
+                await errand(self._front, cancel, self._record.job)

@@ -1,0 +1,55 @@
+"""How a dock reaches a keeper: through a private socket or, on a compute node, through a TLS gate."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import asdict
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from lakeshore import settings
+from lakeshore.kernel.host.record_file import read_records, write_records
+from lakeshore.kernel.options import KernelFolder
+from lakeshore.planes.place import machine_id
+from lakeshore.posix import is_private
+
+Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+
+
+class Address(NamedTuple):
+    """The address of one keeper. `gate` has the fields of a `GateAddress`."""
+
+    machine: str
+    socket: str
+    gate: dict[str, Any] | None
+
+    def __repr__(self) -> str:
+        return f"<keeper at {self.socket}>"  # without the gate's token
+
+    @classmethod
+    def of(cls, folder: KernelFolder) -> Address | None:
+        """Return the address of the latest keeper, unless that has ended in order."""
+        return next((cls(*record) for record in read_records(folder.address)), None)
+
+    @classmethod
+    def publish(cls, folder: KernelFolder, socket: Path) -> Address:
+        """Make a listening socket the kernel's address."""
+        gate = None
+        if settings.allocation():
+            from lakeshore.agent.gate import serve_gate  # only a cluster has its dependencies
+
+            gate = asdict(serve_gate(socket, port=0, signals={}))
+        address = cls(machine_id(), str(socket), gate)
+        write_records(folder.address, [address])
+        return address
+
+    async def dial(self) -> Streams:
+        """Connect to the keeper, or raise `OSError`."""
+        if self.gate is not None:
+            from lakeshore.agent.bridge import CONNECT, GateAddress
+
+            return await GateAddress(**self.gate).dial(CONNECT)
+        # After a reboot, another user could create the same path.
+        if self.machine != machine_id() or not is_private(Path(self.socket).parents[1].lstat()):
+            raise ConnectionRefusedError
+        return await asyncio.open_unix_connection(self.socket)

@@ -1,0 +1,58 @@
+"""The job function of a kernel. Stored jobs refer to it by name."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import shutil
+import tempfile
+import time
+from concurrent.futures import ThreadPoolExecutor, wait
+from pathlib import Path
+from typing import Any, Final
+
+from lakeshore import posix
+from lakeshore.context import run
+from lakeshore.kernel.host.keeper import Keeper
+from lakeshore.kernel.options import KEPT_SECONDS, KernelFolder, KernelOptions
+
+_POLL_SECONDS: Final = 0.1
+_TOUCH_SECONDS: Final = 3600.0
+
+
+def keep_kernel(**fields: Any) -> None:
+    """Run a kernel until it has no work. The arguments are those of `KernelOptions`."""
+    options = KernelOptions(**fields)
+    folder = KernelFolder(Path(options.folder))
+    folder.create()
+    with (
+        tempfile.TemporaryDirectory(prefix="", dir=posix.private_folder("kernels")) as private,
+        ThreadPoolExecutor(1) as thread,  # the worker stops a job by raising an exception in this thread
+    ):
+        keeper = Keeper(options, Path(private))
+        serving = thread.submit(asyncio.run, keeper.run())
+        tidy_at = 0.0
+        try:
+            while not wait([serving], _POLL_SECONDS).done:
+                if run.stopping:
+                    keeper.is_draining.set()
+                elif keeper.has_started.is_set() and time.monotonic() >= tidy_at:
+                    tidy_at = time.monotonic() + _TOUCH_SECONDS
+                    # The worker gives up on a job without progress. Here the keeper does, cell by cell.
+                    run.checkpoint(time.time())
+                    _tidy(folder, Path(private))
+        finally:
+            keeper.is_cancelled.set()
+    if serving.result():
+        run.checkpoint(time.time())  # on a stopping worker, this returns the job to its queue
+
+
+def _tidy(folder: KernelFolder, private: Path) -> None:
+    """Delete the kernels that have long been unused, and keep the same from happening to our own files."""
+    with contextlib.suppress(OSError):
+        for path in (folder.path, private, *private.rglob("*")):
+            os.utime(path)
+        for other in folder.path.parent.glob("*/inbox"):
+            if max(other.stat().st_mtime, other.parent.stat().st_mtime) < time.time() - KEPT_SECONDS:
+                shutil.rmtree(other.parent, ignore_errors=True)

@@ -1,0 +1,369 @@
+"""`Keeper`: run one ipykernel after another, until the kernel is idle or its job must leave the worker."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import inspect
+import math
+import shutil
+import signal
+import threading
+import time
+from collections.abc import Callable
+from dataclasses import asdict
+from pathlib import Path
+from typing import Any, Final
+
+from lakeshore.errors import DispatchError
+from lakeshore.kernel.host import inbox, recovery
+from lakeshore.kernel.host.address import Address
+from lakeshore.kernel.host.attachment import Attachment
+from lakeshore.kernel.host.idleness import Idleness
+from lakeshore.kernel.host.journal import Journal
+from lakeshore.kernel.host.kernel_process import KernelProcess
+from lakeshore.kernel.host.ledger import Ledger
+from lakeshore.kernel.host.life import Life
+from lakeshore.kernel.host.recovery import Death
+from lakeshore.kernel.host.traffic import LOSS, Traffic
+from lakeshore.kernel.options import KernelFolder, KernelOptions
+from lakeshore.kernel.packets import ORDERS, Request, Start, Status, packed, values
+from lakeshore.kernel.saving.head import Save, latest
+
+_TICK_SECONDS: Final = 0.2
+_LAST_SECONDS: Final = 2.0
+"""The time that a process gets to save itself if the user is waiting for its end."""
+_INTERRUPT_SECONDS: Final = 20.0
+"""The time that ``kernel stop`` gives a cell to react to its interrupt."""
+_PROGRESS_SECONDS: Final = 10.0
+"""An earlier first snapshot of a process may only repeat the one from which the cell has resumed."""
+_WORKER_LOST: Final = "the kernel lost its worker, its allocation or its machine"
+_NO_RECORDS: Final = (
+    "the kernel has ended, and its list of cells is gone, because its disk was full or its files were "
+    "deleted. The effects of all cells since its last save are lost"
+)
+
+
+class Keeper:
+    """The state of one attempt at a kernel's job. Another thread may use its three events.
+
+    Attributes
+    ----------
+    has_started : Event
+        Set when the first process is ready.
+    is_draining, is_cancelled : Event
+        Set these to end the attempt after the next save, or within a few seconds.
+    """
+
+    def __init__(self, options: KernelOptions, private: Path) -> None:
+        self.has_started = threading.Event()
+        self.is_draining = threading.Event()
+        self.is_cancelled = threading.Event()
+        self._options = options
+        self._private = private
+        self._folder = KernelFolder(Path(options.folder))
+        self._ledger = Ledger(self._folder.ledger)
+        self._facts = self._ledger.facts
+        self._journal = Journal(self._folder.journal)
+        self._relay = Attachment(self._journal, self._read_inbox, self._on_request, self._status)
+        self._traffic = Traffic(self._ledger, self._journal, self._relay.publish)
+        self._idleness = Idleness(options)
+        self._life: Life | None = None
+        self._address: Address | None = None
+        self._is_discarded = False
+        self._is_deposed = False
+        self._has_failed_to_save = False
+
+    async def run(self) -> bool:
+        """Serve the kernel. Return whether it has cells left for another attempt."""
+        await asyncio.start_unix_server(self._relay.serve, self._private / "relay")
+        await asyncio.start_unix_server(self._serve_call, self._private / "calls")
+        self._address = Address.publish(self._folder, self._private / "relay")
+        if self._ledger.is_new and (self._options.has_run or self._folder.generations()):
+            self._recover_without_records()
+        self._traffic.disconnect()
+        self._read_inbox()
+        async with asyncio.TaskGroup() as tasks:
+            watchers = [tasks.create_task(self._watch()), tasks.create_task(self._maintain_files())]
+            await self._run_processes()
+            for watcher in watchers:
+                watcher.cancel()
+        self._close()
+        return bool(self._ledger.unfinished()) and not (self._is_discarded or self._is_deposed)
+
+    @property
+    def _saves(self) -> Path:
+        return self._folder.saves(self._facts.variables)
+
+    def _recover_without_records(self) -> None:
+        self._facts.variables = max(self._folder.generations(), default=0)
+        self._facts.generation = self._facts.variables
+        self._facts.loss = f"{_NO_RECORDS}."
+
+    def _close(self) -> None:
+        for file in (self._ledger.file, self._journal.file):
+            file.sync()
+            file.close()
+        if self._is_discarded:
+            shutil.rmtree(self._folder.path, ignore_errors=True)
+        elif not self._is_deposed:
+            self._folder.address.unlink(missing_ok=True)
+
+    # The processes
+
+    async def _run_processes(self) -> None:
+        death = Death(self._facts.cause)
+        n_failed_starts = 0
+        while not (self._is_discarded or self._is_deposed):
+            life = self._life = self._start_process(death)
+            code = await life.process.wait()
+            self._life = None
+            self._traffic.disconnect()
+            death = life.death(code)
+            n_failed_starts = 0 if life.was_ready or life.is_replaced else n_failed_starts + 1
+            if n_failed_starts > 2:
+                raise DispatchError(f"the kernel cannot start: {death.cause}. The job's log has its output.")
+            if n_failed_starts == 2:
+                self._facts.loss = (
+                    f"{death.cause} while it was loading its variables, so it is now empty. To try again, run "
+                    "%lakeshore kernel restore."
+                )
+                self._use_variables(time.time_ns())
+            elif code == 0 and life.was_ready and not life.is_replaced:
+                self._restart(time.time_ns())  # the user has called exit()
+                death = Death(None)
+            self._facts.cause = death.cause
+            self._ledger.commit()
+            self._read_inbox()
+            is_leaving = self.is_draining.is_set() or self.is_cancelled.is_set()
+            if is_leaving or (life.is_retiring and not self._ledger.unfinished()):
+                return
+
+    def _start_process(self, death: Death) -> Life:
+        for generation in set(self._folder.generations()) - {
+            self._facts.variables,
+            self._facts.earlier_variables,
+        }:
+            shutil.rmtree(self._folder.saves(generation), ignore_errors=True)
+        cell = self._ledger.running()
+        continues = cell is not None and recovery.may_continue(cell, death)
+        resumes = continues and recovery.is_within(latest(self._saves), cell)
+        self._traffic.resumed = cell if resumes else None
+        self._facts.cause = _WORKER_LOST
+        self._ledger.commit(*filter(None, [cell]))
+        start = Start(
+            saves=str(self._saves),
+            restores=not resumes,
+            execution_count=self._facts.execution_count - continues,
+        )
+        process = KernelProcess(self._options, self._private / "calls", self._traffic.on_message)
+        return Life(process, start, death, continues=continues)
+
+    async def _on_ready(self, life: Life, restored: list[Any] | None) -> None:
+        """Report what the new process has got, and let it run the cells."""
+        await life.process.greet()
+        if not life.process.is_ready or life.is_replaced:
+            return
+        life.was_ready = True
+        cell = self._ledger.running()
+        if self._traffic.resumed not in (None, cell):  # it was interrupted, and nothing has been restored
+            life.replace(0.0, after=life.earlier)
+            return
+        save = latest(self._saves) if self._traffic.resumed else restored and Save(*restored)
+        self._report_recovery(life, save or None)
+        self._traffic.connect(life.process)
+        self._idleness.note_work()
+        self.has_started.set()
+
+    def _report_recovery(self, life: Life, save: Save | None) -> None:
+        cell = self._ledger.running()
+        lost = recovery.unsaved(self._ledger, save)
+        text = recovery.account(self._ledger, life.earlier.cause, save)
+        if cell is not None and (lost or not life.continues):
+            self._traffic.fail_cells(LOSS, text)
+            lost.append(cell)
+        elif lost:
+            self._facts.loss = "\n".join(filter(None, [self._facts.loss, text]))
+        elif cell is not None:
+            how = "resumes there" if self._traffic.resumed else "starts again from its first line"
+            self._traffic.warn(f"{text}\nThis cell {how}.")
+        elif save is not None:
+            self._traffic.warn(text)
+        if lost or (save is not None and save.missing):
+            self._facts.unseen = text if self._ledger.unfinished() or cell else None
+        self._ledger.remove(*lost)
+
+    async def _serve_call(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        """Answer one call of a `KeeperLink`."""
+        life = self._life
+        with contextlib.closing(writer):
+            async for verb, *arguments in values(reader):
+                if life is None:
+                    return
+                result = self._verbs(life)[verb](*arguments)
+                writer.write(packed(await result if inspect.iscoroutine(result) else result))
+
+    def _verbs(self, life: Life) -> dict[str, Callable[..., Any]]:
+        return {
+            "start": lambda: [asdict(self._options), life.start],
+            "ready": lambda restored: life.tasks.append(asyncio.create_task(self._on_ready(life, restored))),
+            "begin": self._traffic.begin,
+            "end": self._traffic.end,
+            "saved": lambda *fields: self._on_saved(life, Save(*fields)),
+            "not_saved": self._on_not_saved,
+            "note": self._traffic.warn,
+            "ask_relay": self._relay.ask,
+            "leaving": life.on_leaving,
+        }
+
+    def _on_saved(self, life: Life, save: Save) -> None:
+        self._has_failed_to_save = False
+        cell = self._ledger.running()
+        if cell is not None and cell.stalls and recovery.is_within(save, cell):
+            life.n_snapshots += 1
+            if life.n_snapshots > 1 or time.monotonic() > life.started_at + _PROGRESS_SECONDS:
+                cell.stalls = 0
+                self._ledger.commit(cell)
+
+    def _on_not_saved(self, reason: str) -> None:
+        if not self._has_failed_to_save:
+            self._traffic.warn(
+                f"the kernel keeps running, but its variables are not being saved: {reason.removesuffix('.')}."
+            )
+        self._has_failed_to_save = True
+
+    # The relay
+
+    def _status(self) -> Status:
+        n_cells = len(self._ledger.unfinished())
+        return Status(self._facts.received, self._journal.cursor, list(self._traffic.open), n_cells)
+
+    def _read_inbox(self) -> None:
+        for request in inbox.read(self._folder, removes=True):
+            self._on_request(request)
+
+    def _on_request(self, request: Request) -> None:
+        facts = self._facts
+        message = request.message
+        if 0 < request.serial <= facts.received:
+            return
+        facts.received = max(facts.received, request.serial)
+        if request.generation > facts.generation:
+            facts.generation = request.generation
+            self._restart(request.generation)
+        if message.channel == ORDERS:
+            self._obey(message.kind, request.number)
+            self._ledger.commit()
+            return
+        if request.is_cell:
+            facts.is_closing = False
+        if request.is_cell or message.kind in ("comm_msg", "complete_request"):
+            self._idleness.note_work()
+        self._traffic.accept(request)
+
+    def _obey(self, order: str, number: int) -> None:
+        facts = self._facts
+        life = self._life
+        if order == "attach":
+            facts.is_closing = False
+            if self._traffic.prompt is not None:
+                self._relay.publish(self._traffic.prompt)
+        elif order == "greet":
+            # A cell that this page does not know has shown the report.
+            if facts.unseen is not None:
+                facts.notes.append(f"before this notebook was opened again, {facts.unseen}")
+            facts.unseen = None
+        elif order == "interrupt":
+            self._traffic.interrupt(before=number)
+        elif order == "abandon":
+            self._traffic.fail_cells(LOSS, "the kernel's job was cancelled or has failed.", before=number)
+        elif order == "close":
+            facts.is_closing = True
+        elif order == "stop" and life is not None:
+            facts.is_closing = True
+            self._traffic.abort_queued()
+            self._traffic.interrupt(before=math.inf)
+            life.stopped_cell_ends_at = time.monotonic() + _INTERRUPT_SECONDS
+        elif order == "restore" and facts.earlier_variables is not None:
+            self._restart(facts.earlier_variables)
+        elif order == "discard":
+            self._discard()
+
+    def _restart(self, variables: int) -> None:
+        """Continue in a new process with other saves. Unless they exist already, the kernel is empty."""
+        self._traffic.hold()
+        if self._life is not None:
+            self._life.replace(0.0 if self._ledger.running() else _LAST_SECONDS, after=Death(None))
+        self._traffic.fail_cells("KernelRestarted", "the kernel was restarted.")
+        self._use_variables(variables)
+        self._facts.loss = self._facts.unseen = None
+        self._facts.notes = []
+        self._ledger.commit()
+
+    def _use_variables(self, variables: int) -> None:
+        facts = self._facts
+        if self._ledger.finished() or latest(self._saves):  # a second restart must not drop the earlier ones
+            facts.earlier_variables = facts.variables
+        elif variables == facts.earlier_variables:
+            facts.earlier_variables = None
+        facts.variables = variables
+        facts.execution_count = 1 + max((cell.count or 0 for cell in self._ledger.finished()), default=0)
+
+    def _discard(self) -> None:
+        if self._life is not None and not self._is_discarded:
+            self._traffic.interrupt(before=math.inf)
+            self._life.process.shut_down()
+            self._life.ends_at = time.monotonic() + _LAST_SECONDS
+        self._is_discarded = True
+
+    # The clock
+
+    async def _watch(self) -> None:
+        while True:
+            await asyncio.sleep(_TICK_SECONDS)
+            self._read_inbox()
+            if self._life is not None:
+                self._look_after(self._life)
+
+    def _look_after(self, life: Life) -> None:
+        life.process.memory_kills.watch()
+        cells = self._ledger.unfinished()
+        if cells and self._traffic.prompt is None:
+            self._idleness.note_work()
+        if self.is_cancelled.is_set() or self._is_deposed:
+            life.end(0.0 if self._is_deposed else _LAST_SECONDS, Death(_WORKER_LOST))
+        elif self.is_draining.is_set():
+            life.process.ask_to_leave()
+        elif self._options.notebook is None and self._options.host is None and self._relay.has_left:
+            self._discard()  # no notebook could ever find it again
+        elif cells and cells[0].is_interrupted and time.monotonic() > life.stopped_cell_ends_at:
+            life.end(0.0, Death("the kernel was stopped, and the cell ignored its interrupt", is_fatal=True))
+        elif life.was_ready and not life.is_retiring and self._is_unwanted(life, is_busy=bool(cells)):
+            if cells:  # nobody answers its prompt
+                self._obey("stop", 0)
+            else:
+                life.is_retiring = True
+                self._traffic.hold()
+                life.process.ask_to_leave()
+        if time.monotonic() >= life.ends_at:
+            life.process.signal(signal.SIGKILL)
+
+    def _is_unwanted(self, life: Life, *, is_busy: bool) -> bool:
+        if self._facts.is_closing and not is_busy:
+            return True
+        is_attached = self._relay.is_attached
+        if not self._idleness.is_over(life.process, is_attached=is_attached):
+            return False
+        if not is_attached:
+            return True
+        save = latest(self._saves)
+        return not (is_busy or recovery.unsaved(self._ledger, save) or (save and save.missing))
+
+    async def _maintain_files(self) -> None:
+        while True:
+            await asyncio.sleep(_TICK_SECONDS)
+            with contextlib.suppress(OSError):  # an unavailable file system proves nothing
+                self._is_deposed = Address.of(self._folder) != self._address
+            for file in () if self._is_deposed else (self._ledger.file, self._journal.file):
+                file.repair()
+            await asyncio.to_thread(self._ledger.file.sync)

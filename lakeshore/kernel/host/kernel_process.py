@@ -1,0 +1,178 @@
+"""`KernelProcess`: one ipykernel, as its keeper sees it."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import os
+import secrets
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+import zlib
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+import psutil
+import zmq
+import zmq.asyncio
+
+from lakeshore.kernel.messages import Message, Signer
+from lakeshore.kernel.options import KernelOptions
+from lakeshore.metrics.memory import MemoryKills
+
+_CHANNELS: Final = ("iopub", "shell", "stdin", "control")
+_POLL_SECONDS: Final = 0.05
+
+
+class KernelProcess:
+    """Starts an ipykernel whose sockets are in a private directory, and exchanges messages with it.
+
+    Attributes
+    ----------
+    is_ready : bool
+        Whether the kernel handles requests, and its output arrives.
+    """
+
+    def __init__(self, options: KernelOptions, calls: Path, on_message: Callable[[Message], object]) -> None:
+        self._on_message = on_message
+        self._files = contextlib.ExitStack()
+        folder = Path(self._files.enter_context(tempfile.TemporaryDirectory(prefix="", dir=calls.parent)))
+        key = secrets.token_hex(32)
+        self._signer = Signer(key)
+        ports = {f"{channel}_port": number for number, channel in enumerate((*_CHANNELS, "hb"), 1)}
+        connection_file = folder / f"kernel-{options.id}.json"
+        connection_file.write_text(json.dumps({"transport": "ipc", "ip": f"{folder}/s", "key": key, **ports}))
+        self._sockets = {
+            each: self._connect(each, f"{folder}/s-{ports[f'{each}_port']}") for each in _CHANNELS
+        }
+
+        bell, self._bell = self._pipe()
+        stop, self._stop = self._pipe()
+        arguments = [str(each) for each in (connection_file, calls, bell, stop)]
+        self._process = subprocess.Popen(  # noqa: S603 - our own module
+            [sys.executable, "-Xfrozen_modules=off", "-P", "-m", "lakeshore.kernel", "process", *arguments],
+            stdin=subprocess.DEVNULL,
+            pass_fds=(bell, stop),
+            env=_variables(options),
+            start_new_session=True,
+        )
+        self.memory_kills = MemoryKills()
+        self.is_ready = False
+        self._greetings: set[str] = set()
+        self._subshells: set[str | None] = {None}
+        self._heard_at = time.monotonic()
+        self._listeners = [asyncio.create_task(self._listen(channel)) for channel in _CHANNELS]
+
+    def _pipe(self) -> tuple[int, int]:
+        ends = os.pipe()
+        for end in ends:
+            self._files.callback(os.close, end)
+        os.set_blocking(ends[1], False)
+        return ends
+
+    def _connect(self, channel: str, path: str) -> zmq.asyncio.Socket:
+        socket = zmq.asyncio.Context.instance().socket(zmq.SUB if channel == "iopub" else zmq.DEALER)
+        self._files.callback(socket.close, 0)
+        socket.hwm = 0
+        socket.reconnect_ivl = 10
+        if channel == "iopub":
+            socket.subscribe(b"")
+        else:
+            socket.identity = b"keeper"  # the kernel sends a prompt to the identity that has sent the cell
+        socket.connect(f"ipc://{path}")
+        return socket
+
+    async def _listen(self, channel: str) -> None:
+        while True:
+            frames = await self._sockets[channel].recv_multipart()
+            self._heard_at = time.monotonic()
+            try:
+                _, message = self._signer.parse(channel, frames)
+            except ValueError:  # an interrupt has cut a message short
+                continue
+            if message.kind == "create_subshell_reply":
+                self._subshells.add(message.content.get("subshell_id"))
+            if message.parent_id in self._greetings:
+                self.is_ready = self.is_ready or channel == "iopub"
+            elif message.parent_id or message.kind not in ("status", "iopub_welcome"):
+                self._on_message(message)
+            await asyncio.sleep(0)  # a flood of output must not delay an interrupt
+
+    async def greet(self) -> None:
+        """Wait until the kernel `is_ready`, or has exited. A subscription takes a moment to have an effect."""
+        while not self.is_ready and self._process.poll() is None:
+            self._send_own(Message.new("shell", "kernel_info_request"))
+            await asyncio.sleep(_POLL_SECONDS / 2)
+
+    def _send_own(self, message: Message) -> None:
+        self._greetings.add(message.id)
+        self.send(message)
+
+    def send(self, message: Message) -> None:
+        """Send a message, and make a save in progress give way."""
+        header = message.read("header")
+        if header.get("subshell_id") not in self._subshells:  # the front end has it from an earlier process
+            message = message.replacing("header", header | {"subshell_id": None})
+        if message.channel == "shell":
+            with contextlib.suppress(BlockingIOError):
+                os.write(self._bell, b".")
+        self._sockets[message.channel].send_multipart(self._signer.frames(message))
+
+    def ask_to_leave(self) -> None:
+        """Make the kernel save itself and exit, as soon as it is idle or its cell can be saved."""
+        with contextlib.suppress(BlockingIOError):
+            os.write(self._stop, b".")
+
+    def shut_down(self) -> None:
+        """Make the kernel exit as usual, without a save."""
+        self._send_own(Message.new("control", "shutdown_request", restart=False))
+
+    def signal(self, number: int) -> None:
+        """Signal the kernel and the programs that it has started."""
+        with contextlib.suppress(ProcessLookupError, PermissionError):  # macOS refuses to signal a zombie
+            os.killpg(self._process.pid, number)
+
+    def cpu_seconds(self) -> float:
+        """Return the processor time of the kernel and of its descendants."""
+        total = 0.0
+        with contextlib.suppress(psutil.Error):
+            kernel = psutil.Process(self._process.pid)
+            for process in (kernel, *kernel.children(recursive=True)):
+                total += sum(process.cpu_times()[:4])
+        return total
+
+    async def settle(self) -> None:
+        """Wait for the messages that are on their way, unless they keep coming."""
+        for _ in range(100):
+            await asyncio.sleep(_POLL_SECONDS)
+            if time.monotonic() > self._heard_at + _POLL_SECONDS:
+                return
+
+    async def wait(self) -> int:
+        """Wait until the process has exited and its last messages are handled. Return its exit code."""
+        try:
+            code = await asyncio.to_thread(self._process.wait)
+            self.is_ready = False
+            await self.settle()
+            return code
+        finally:
+            self.signal(signal.SIGKILL)
+            for listener in self._listeners:
+                listener.cancel()
+            self._files.close()
+
+
+def _variables(options: KernelOptions) -> dict[str, str]:
+    """Return the environment with which the worker was started, without what it sets for ordinary jobs."""
+    variables: dict[str, str] = psutil.Process(os.getppid()).environ()
+    variables["JPY_PARENT_PID"] = str(os.getpid())
+    if options.notebook is not None:
+        variables["JPY_SESSION_NAME"] = options.notebook
+    # Sets of strings then have the same order in all processes of the kernel.
+    variables.setdefault("PYTHONHASHSEED", str(zlib.crc32(options.id.encode())))
+    return variables

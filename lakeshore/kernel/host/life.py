@@ -1,0 +1,71 @@
+"""`Life`: one process of a kernel, with the reasons for its start and its end."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import signal
+import time
+
+from lakeshore.kernel.host.kernel_process import KernelProcess
+from lakeshore.kernel.host.recovery import Death
+from lakeshore.kernel.packets import Start
+from lakeshore.worker.outcome import how_ended
+
+
+class Life:
+    """What the keeper knows about the current process.
+
+    Attributes
+    ----------
+    earlier : Death
+        How the previous process has ended.
+    continues : bool
+        Whether the cell that was running then gets another try.
+    is_replaced, is_retiring : bool
+        Whether it was asked to end for the sake of other variables, or because it has no work.
+    ends_at, stopped_cell_ends_at : float
+        The monotonic times at which it is killed in any case, and if its interrupted cell still runs.
+    """
+
+    def __init__(self, process: KernelProcess, start: Start, earlier: Death, *, continues: bool) -> None:
+        self.process = process
+        self.start = start
+        self.earlier = earlier
+        self.continues = continues
+        self.started_at = time.monotonic()
+        self.tasks: list[asyncio.Task[None]] = []
+        self.n_snapshots = 0
+        self.was_ready = False
+        self.is_replaced = False
+        self.is_retiring = False
+        self.ends_at = math.inf
+        self.stopped_cell_ends_at = math.inf
+        self._expected: Death | None = None
+
+    def end(self, seconds: float, death: Death) -> None:
+        """Ask the process to save itself and leave, and have it killed after some seconds."""
+        self._expected = self._expected or death
+        self.ends_at = min(self.ends_at, time.monotonic() + (seconds if self.was_ready else 0.0))
+        self.process.ask_to_leave()
+
+    def replace(self, seconds: float, *, after: Death) -> None:
+        """End the process, so that another one starts."""
+        self.is_replaced = True
+        self.is_retiring = False
+        self.end(seconds, after)
+
+    async def on_leaving(self, cannot_resume: str | None) -> None:
+        """Note that the process is about to kill itself, and wait for its last output."""
+        if cannot_resume is not None:
+            cause = self.earlier.cause or "the kernel was stopped"
+            self._expected = Death(f"{cause}. The cell cannot resume, because {cannot_resume}", is_fatal=True)
+        elif not self.is_replaced:
+            self._expected = Death(None)
+        await self.process.settle()
+
+    def death(self, code: int) -> Death:
+        """Describe the end of the process."""
+        kills = self.process.memory_kills
+        is_fatal = code >= 0 or (code == -signal.SIGKILL and kills.has_risen())
+        return self._expected or Death(f"the kernel {how_ended(code, kills)}", is_fatal, is_crash=True)

@@ -1,0 +1,106 @@
+"""`RecordFile`: the copy on disk of records that a keeper has in memory."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import time
+from collections.abc import Callable, Iterable, Iterator
+from pathlib import Path
+from typing import Any, BinaryIO, Final
+
+from lakeshore.kernel.packets import packed, unpacker
+
+_RETRY_SECONDS: Final = 5.0
+
+
+def read_records(path: Path) -> Iterator[list[Any]]:
+    """Yield the records of a file, up to the first that a crash has damaged."""
+    with contextlib.suppress(FileNotFoundError, ValueError), path.open("rb") as file:
+        for record in unpacker(file):
+            if not isinstance(record, list):  # a power failure can leave zeros
+                return
+            yield record
+
+
+def write_records(path: Path, records: Iterable[object]) -> None:
+    """Replace a file atomically, or raise `OSError`."""
+    draft = path.with_name(f".{path.name}")
+    try:
+        with draft.open("wb") as file:
+            file.writelines(map(packed, records))
+            file.flush()
+            os.fsync(file)
+        draft.replace(path)
+    finally:
+        draft.unlink(missing_ok=True)
+
+
+class RecordFile:
+    """A file to which records are appended. No method raises an error if the disk is full.
+
+    Parameters
+    ----------
+    everything : callable
+        Returns the records with which the file is rewritten.
+    must_be_current : bool
+        Whether to delete the file if a write fails, because an outdated one would mislead its next reader.
+    """
+
+    def __init__(
+        self, path: Path, everything: Callable[[], Iterable[object]], *, must_be_current: bool
+    ) -> None:
+        self._path = path
+        self._everything = everything
+        self._must_be_current = must_be_current
+        self._file: BinaryIO | None = None
+        self._retry_at = 0.0
+        self._is_synced = True
+
+    def append(self, record: object) -> None:
+        """Add a record that `everything` already includes. It survives this process at once."""
+        if self._file is None:
+            self.repair()
+            return
+        with self._writing():
+            self._file.write(packed(record))
+            self._file.flush()
+            self._is_synced = False
+
+    def rewrite(self) -> None:
+        """Replace the file. An earlier keeper that still has it open then writes in vain."""
+        self.close()
+        with self._writing():
+            write_records(self._path, self._everything())
+            self._file = self._path.open("ab")
+
+    def repair(self) -> None:
+        """Write the file again if a write has failed a while ago."""
+        if self._file is None and time.monotonic() >= self._retry_at:
+            self.rewrite()
+
+    def sync(self) -> None:
+        """Make the records survive a power failure. Any thread may call this."""
+        file = self._file
+        if file is not None and not self._is_synced:
+            self._is_synced = True
+            with contextlib.suppress(OSError, ValueError):  # it has just been replaced
+                os.fsync(file)
+
+    def close(self) -> None:
+        """Close the file."""
+        if self._file is not None:
+            with contextlib.suppress(OSError):
+                self._file.close()
+            self._file = None
+
+    @contextlib.contextmanager
+    def _writing(self) -> Iterator[None]:
+        try:
+            yield
+        except OSError:
+            self.close()
+            self._retry_at = time.monotonic() + _RETRY_SECONDS
+            if self._must_be_current:
+                with contextlib.suppress(OSError):
+                    self._path.unlink()

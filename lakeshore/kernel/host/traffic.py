@@ -1,0 +1,219 @@
+"""`Traffic`: the requests that a keeper has accepted, each of which gets exactly one reply."""
+
+from __future__ import annotations
+
+import signal
+import time
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from lakeshore.kernel.host.journal import Journal
+from lakeshore.kernel.host.kernel_process import KernelProcess
+from lakeshore.kernel.host.ledger import Cell, Ledger
+from lakeshore.kernel.messages import Exchange, Message
+from lakeshore.kernel.packets import Plan, Request
+
+LOSS: Final = "KernelDied"
+"""The name of the error with which a cell fails if work was lost."""
+_WAITED_SECONDS: Final = 0.1
+
+
+class _Open(Exchange):
+    """An exchange with its cell, if it has one. It `is_sent` if the current process has it."""
+
+    def __init__(self, request: Message, cell: Cell | None) -> None:
+        super().__init__(request)
+        self.cell = cell
+        self.is_sent = False
+        self.accepted_at = time.monotonic()
+
+
+class Traffic:
+    """Forwards requests to the current process in their order, and records what becomes of the cells.
+
+    Attributes
+    ----------
+    resumed : Cell or None
+        The cell that continues from its snapshot in the current process.
+    prompt : Message or None
+        The input request that waits for an answer.
+    """
+
+    def __init__(self, ledger: Ledger, journal: Journal, publish: Callable[[Message], object]) -> None:
+        self._ledger = ledger
+        self._publish = publish
+        self._process: KernelProcess | None = None
+        self._running: _Open | None = None
+        self.resumed: Cell | None = None
+        self.prompt: Message | None = None
+        self.open: dict[str, _Open] = {}
+        for cell in ledger.cells.values():
+            if cell.request is not None:
+                self.open[cell.request.message.id] = _Open(cell.request.message, cell)
+        for output in journal.outputs if self.open else ():
+            self._note(output.message)
+
+    def accept(self, request: Request) -> None:
+        """Take a new message for the kernel."""
+        message = request.message
+        if request.is_cell:
+            self._ledger.add(request)
+        if message.kind == "input_reply":
+            if self.prompt is not None and self._process is not None:
+                self._process.send(message)
+            self.prompt = None
+            return
+        exchange = self.open[message.id] = _Open(message, self._ledger.cells.get(request.number))
+        self._forward(exchange)
+
+    def _forward(self, exchange: _Open) -> None:
+        facts = self._ledger.facts
+        if self._process is None or not self._process.is_ready or exchange.request.id not in self.open:
+            return
+        if exchange.cell is not None and facts.loss is not None:
+            loss, facts.loss = facts.loss, None
+            self.fail_cells(LOSS, f"{loss}\nThis cell did not run.")
+            return
+        exchange.is_sent = True
+        self._process.send(exchange.request)
+        if exchange.is_complete:
+            del self.open[exchange.request.id]
+
+    def connect(self, process: KernelProcess) -> None:
+        """Send all open requests to a new process."""
+        self._process = process
+        for exchange in list(self.open.values()):
+            self._forward(exchange)
+
+    def hold(self) -> None:
+        """Keep new requests for the next process."""
+        self._process = None
+
+    def disconnect(self) -> None:
+        """Complete the requests that a dead process had and that must not be repeated."""
+        self._process = self._running = self.resumed = self.prompt = None
+        for exchange in list(self.open.values()):
+            cell = exchange.cell
+            if cell is not None and cell.state == "ok":
+                self._emit(exchange.success(count=cell.count))
+            elif cell is not None and cell.state == "error":
+                self._emit(exchange.failure(LOSS, "the cell failed, and then the kernel ended.", cell.count))
+            elif not exchange.needs_reply and exchange.needs_idle:
+                self._emit(exchange.ending())
+            elif cell is None and exchange.is_sent:
+                self._emit(exchange.failure(LOSS, "the kernel ended before it answered."))
+            exchange.is_sent = False
+
+    def on_message(self, message: Message) -> None:
+        """Pass on a message of the kernel."""
+        exchange = self.open.get(message.parent_id)
+        if message.kind == "input_request":
+            self.prompt = message
+        elif message.kind == "execute_input" and exchange is not None and exchange.cell is not None:
+            # A transcript finds the cell in the notebook by this.
+            message = message.replacing(
+                "metadata", {"cellId": exchange.request.read("metadata").get("cellId")}
+            )
+        self._emit([message])
+        if message.kind == "execute_input" and exchange is not None and exchange.cell is not None:
+            self._show_notes(exchange)
+
+    def _emit(self, messages: Iterable[Message]) -> None:
+        for message in messages:
+            self._publish(message)
+            self._note(message)
+
+    def _note(self, message: Message) -> None:
+        exchange = self.open.get(message.parent_id)
+        if exchange is None:
+            return
+        exchange.note(message)
+        if not exchange.is_complete:
+            return
+        del self.open[message.parent_id]
+        cell = exchange.cell
+        if cell is not None and cell.state == "queued":  # it was aborted
+            self._ledger.remove(cell)
+        elif cell is not None:
+            cell.request = None
+            cell.state = cell.state if cell.is_finished else "error"
+            self._ledger.commit(cell)
+
+    def warn(self, text: str) -> None:
+        """Show a warning in the running cell, or else in the next one."""
+        if text not in self._ledger.facts.notes:
+            self._ledger.facts.notes.append(text)
+            self._ledger.commit()
+        if self._running is not None:
+            self._show_notes(self._running)
+
+    def _show_notes(self, exchange: _Open) -> None:
+        facts = self._ledger.facts
+        if facts.notes:
+            self._emit(map(exchange.request.warning, facts.notes))
+            facts.notes = []
+            self._ledger.commit()
+
+    def begin(self, id: str, count: int) -> Plan | None:
+        """Record that the kernel is about to run a request. Return None if that is not a cell."""
+        exchange = self.open.get(id)
+        if exchange is None:  # it has been failed in the meantime
+            return Plan(0, is_aborted=True, resumes=False)
+        cell = exchange.cell
+        if cell is None or cell.request is None:
+            return None
+        facts = self._ledger.facts
+        if cell.is_interrupted or cell.request.behind <= facts.failed:
+            return Plan(cell.number, is_aborted=True, resumes=False)
+        cell.state = "running"
+        cell.count = count
+        cell.generation = facts.variables
+        facts.execution_count = count + 1
+        self._running = exchange
+        self._ledger.commit(cell)
+        if time.monotonic() > exchange.accepted_at + _WAITED_SECONDS:
+            self._ledger.file.sync()  # after a power failure, it must not pass for a cell that is still queued
+        return Plan(cell.number, is_aborted=False, resumes=cell is self.resumed)
+
+    def end(self, number: int, status: str) -> None:
+        """Record that a cell has finished. Its reply follows."""
+        self._running = self.prompt = None
+        cell = self._ledger.cells.get(number)
+        if cell is not None and cell.request is not None:
+            cell.state = "ok" if status == "ok" else "error"
+            if status != "ok" and cell.request.message.content.get("stop_on_error", True):
+                self._ledger.facts.failed = number
+            self._ledger.commit(cell)
+
+    def interrupt(self, before: float) -> None:
+        """Interrupt the kernel, unless it has moved on to a cell that was sent after the interrupt."""
+        first = next(iter(self._ledger.unfinished()), None)
+        if first is not None and first.number > before:
+            return
+        if self._process is None:
+            self.fail_cells("KeyboardInterrupt", "the cell was interrupted while it was waiting.", before)
+            return
+        if first is not None and first.state == "queued":
+            first.is_interrupted = True
+            self._ledger.facts.failed = first.number
+        else:
+            self._process.signal(signal.SIGINT)
+
+    def abort_queued(self) -> None:
+        """Let no cell start or resume that has been sent so far."""
+        cells = self._ledger.unfinished()
+        for cell in cells:
+            cell.is_interrupted = True
+        self._ledger.commit(*cells)
+
+    def fail_cells(self, name: str, text: str, before: float = float("inf")) -> None:
+        """Fail the first unfinished cell, and abort the others. No process may be about to run them."""
+        cells = [cell for cell in self._ledger.unfinished() if cell.number < before]
+        for cell in cells:
+            assert cell.request is not None
+            exchange = self.open[cell.request.message.id]
+            self._ledger.facts.failed = cell.number
+            is_first = cell is cells[0]
+            self._emit(
+                exchange.failure(name, text, cell.count) if is_first else exchange.ending(status="aborted")
+            )

@@ -1,0 +1,81 @@
+"""What a kernel's job is started with, and where the kernel keeps its files."""
+
+from __future__ import annotations
+
+import os
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+KEPT_SECONDS: Final = 30 * 86400.0
+"""A kernel that has not run for this long is deleted."""
+
+
+@dataclass(frozen=True, slots=True)
+class KernelOptions:
+    """The arguments of a kernel's job. They are stored, so a new field needs a default.
+
+    Attributes
+    ----------
+    folder : str
+        The `KernelFolder` on the machine that runs the kernel.
+    started_in : str
+        The directory in which the front end has started the kernel, on the front end's machine.
+    host : str or None
+        The name of the host, or None if the kernel runs on the front end's machine without an agent.
+    directory : str or None
+        The directory of ``--cd``.
+    notebook : str or None
+        The notebook's path on the front end's machine.
+    idle : float or None
+        The seconds without work after which the kernel is saved and ended. None means the default.
+    has_run : bool
+        Whether an earlier job of the kernel has run a cell, so that an empty directory means a loss.
+    """
+
+    id: str
+    folder: str
+    started_in: str
+    host: str | None = None
+    directory: str | None = None
+    notebook: str | None = None
+    idle: float | None = None
+    has_run: bool = False
+
+
+class KernelFolder:
+    """The private directory of one kernel. On a cluster, all nodes share it.
+
+    It is not part of the plane's database, so that a kernel keeps working while that is full or unreachable.
+    """
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self.address = path / "address"
+        self.inbox = path / "inbox"
+        self.journal = path / "journal"
+        self.ledger = path / "ledger"
+
+    def saves(self, generation: int) -> Path:
+        """Return the directory of the variables that the kernel has had between two restarts."""
+        return self.path / f"saves-{generation}"
+
+    def generations(self) -> list[int]:
+        """Return the generations that have a directory."""
+        return [int(path.name.removeprefix("saves-")) for path in self.path.glob("saves-*")]
+
+    def create(self) -> None:
+        """Create the directory if it is missing."""
+        for each in (self.path.parent, self.path, self.inbox):
+            each.mkdir(mode=0o700, parents=True, exist_ok=True)
+
+    def size_bytes(self) -> int:
+        """Return the size of all files."""
+        total = 0
+        for parent, _, names in os.walk(self.path):
+            for name in names:
+                try:
+                    total += Path(parent, name).lstat().st_size
+                except OSError:  # a newer save has replaced it
+                    continue
+        return total

@@ -1,0 +1,178 @@
+"""What the processes of a kernel send to each other and store. A new field needs a default."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from typing import Any, Final, NamedTuple
+
+import msgpack
+
+from lakeshore.kernel.messages import Message
+
+ORDERS: Final = "orders"
+"""The channel of the messages that are meant for the keeper itself."""
+PING_SECONDS: Final = 2.0
+
+
+class Reset(NamedTuple):
+    """The dock has found or lost a keeper. It ignores the relay until that sends a `Hello` for this round."""
+
+    round: int
+    folder: str
+
+
+class Hello(NamedTuple):
+    """The relay wants the output after `cursor`, or only new output if that is None."""
+
+    round: int
+    cursor: int | None
+
+
+class Ping(NamedTuple):
+    """The relay is awake, and wants a `Status`."""
+
+
+class Request(NamedTuple):
+    """A message from the front end.
+
+    Attributes
+    ----------
+    number : int
+        Increases in the order in which messages reach any relay of the kernel.
+    is_cell : bool
+        Whether it runs the user's code, in which case it outlives the kernel's process.
+    behind : int
+        The number of the oldest cell that had no reply when the message arrived. If a cell from there on
+        fails, this one is aborted, however long it took to reach the host.
+    serial : int
+        Increases in the order of sending, so that a repeated request is recognized.
+    generation : int
+        Increases when the user restarts the kernel, which thus works while the host is unreachable.
+    """
+
+    message: Message
+    number: int = 0
+    is_cell: bool = False
+    behind: int = 0
+    serial: int = 0
+    generation: int = 0
+
+
+class Output(NamedTuple):
+    """A message from the kernel. It `is_late` if it comes from the journal."""
+
+    message: Message
+    seq: int
+    is_late: bool = False
+
+
+class Status(NamedTuple):
+    """The state of the host's side, after all output so far.
+
+    Attributes
+    ----------
+    received : int
+        The serial of the last request that need not be sent again.
+    cursor : int
+        The seq of the last output.
+    open : list of str or None
+        The ids of the requests that will still be answered, or None if no keeper is running.
+    n_cells : int
+        The number of cells that are running or queued.
+    """
+
+    received: int
+    cursor: int
+    open: list[str] | None
+    n_cells: int
+
+
+class Refusal(NamedTuple):
+    """The dock could not store a request."""
+
+    serial: int
+    reason: str
+
+
+class Question(NamedTuple):
+    """The kernel's process needs something from the relay's machine."""
+
+    id: int
+    data: bytes
+
+
+class Answer(NamedTuple):
+    """The answer to a `Question`."""
+
+    id: int
+    data: bytes | None
+
+
+class Start(NamedTuple):
+    """How the kernel's process should start. `saves` is a directory, which may not exist yet."""
+
+    saves: str
+    restores: bool
+    execution_count: int
+
+
+class Plan(NamedTuple):
+    """What the kernel's process should do with a cell."""
+
+    number: int
+    is_aborted: bool
+    resumes: bool
+
+
+Packet = Reset | Hello | Ping | Request | Output | Status | Refusal | Question | Answer
+_KINDS: Final = {kind.__name__: kind for kind in Packet.__args__}
+_TEXT: Final = {"unicode_errors": "surrogatepass"}
+
+
+def packed(value: object) -> bytes:
+    """Serialize plain data and messages. A named tuple becomes a list."""
+    return bytes(msgpack.packb(value, default=_pack_message, **_TEXT))
+
+
+def _pack_message(message: Message) -> Any:
+    return msgpack.ExtType(1, msgpack.packb([message.channel, message.parts]))
+
+
+def unpacker(file: Any = None) -> Any:
+    """Return an unpacker for a sequence of the results of `packed`."""
+    return msgpack.Unpacker(
+        file, max_buffer_size=0, ext_hook=lambda _, data: Message(*msgpack.unpackb(data)), **_TEXT
+    )
+
+
+def send(writer: asyncio.StreamWriter, packet: Packet) -> None:
+    """Queue a packet, unless the connection is closed."""
+    if not writer.is_closing():
+        writer.write(packed([type(packet).__name__, *packet]))
+
+
+async def values(reader: asyncio.StreamReader, on_data: Callable[[], object] = bool) -> AsyncIterator[Any]:
+    """Yield the values of a connection until it ends or breaks. `on_data` is also called within large ones."""
+    pending = unpacker()
+    while True:
+        try:
+            data = await reader.read(1 << 20)
+        except OSError:
+            return
+        if not data:
+            return
+        on_data()
+        pending.feed(data)
+        for value in pending:
+            yield value
+
+
+async def receive(
+    reader: asyncio.StreamReader, on_data: Callable[[], object] = bool
+) -> AsyncIterator[Packet]:
+    """Yield the packets of a connection, without the kinds and fields that a later release has added."""
+    async for name, *fields in values(reader, on_data):
+        if name in _KINDS:
+            kind = _KINDS[name]
+            yield kind(*fields[: len(kind._fields)])

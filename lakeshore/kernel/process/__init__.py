@@ -1,0 +1,1 @@
+"""The code that runs within the ipykernel's process."""

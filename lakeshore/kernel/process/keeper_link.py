@@ -1,0 +1,102 @@
+"""The connection from the ipykernel's process to its keeper."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import select
+import signal
+import socket
+import sys
+import threading
+from typing import Any, NoReturn
+
+from lakeshore.kernel.packets import packed, unpacker
+from lakeshore.kernel.saving.head import Save
+
+
+class KeeperLink:
+    """Calls the keeper, from any thread or forked child, and receives its two signals.
+
+    Parameters
+    ----------
+    path : str
+        The keeper's socket. Each call has its own connection, so an interrupted call disturbs no other.
+    bell, stop : int
+        Pipes from the keeper. It writes to `bell` for each request, and to `stop` when the kernel must end.
+    """
+
+    def __init__(self, path: str, bell: int, stop: int) -> None:
+        self._path = path
+        self._bell = bell
+        self.stop_descriptor = stop
+        os.set_blocking(bell, False)
+
+    def call(self, verb: str, *arguments: Any) -> Any:
+        """Return the result of one of the keeper's verbs."""
+        replies = unpacker()
+        with socket.socket(socket.AF_UNIX) as keeper:
+            keeper.settimeout(None)  # a cell may have set a default
+            keeper.connect(self._path)
+            keeper.sendall(packed([verb, *arguments]))
+            while data := keeper.recv(1 << 20):
+                replies.feed(data)
+                for reply in replies:
+                    return reply
+        raise ConnectionResetError("the kernel's job has ended")
+
+    def is_wanted(self) -> bool:
+        """Return whether a request has arrived since `clear_wanted`. This takes about a microsecond."""
+        return _is_readable(self._bell)
+
+    def clear_wanted(self) -> None:
+        """Forget the requests that have arrived so far."""
+        with contextlib.suppress(BlockingIOError):
+            os.read(self._bell, 1 << 16)
+
+    def is_stopping(self) -> bool:
+        """Return whether the kernel should be saved as soon as possible, and then `leave`."""
+        return _is_readable(self.stop_descriptor)
+
+    def report_save(self, save: Save) -> None:
+        """Report that a save is on the disk."""
+        self.call("saved", *save)
+
+    def report_failed_save(self, reason: str) -> None:
+        """Report that nothing could be saved. The user is warned once, until a save succeeds."""
+        self.call("not_saved", reason)
+
+    def note(self, text: str) -> None:
+        """Show a sentence in the running cell, or else in the next one."""
+        self.call("note", text)
+
+    def ask_relay(self, question: bytes) -> bytes | None:
+        """Return the answer of the relay's side of `lakeshore.kernel.files`, or None if it is detached."""
+        answer: bytes | None = self.call("ask_relay", question)
+        return answer
+
+    def leave(self, *, cannot_resume: str | None = None) -> NoReturn:
+        """End this process at once. With `cannot_resume`, the running cell fails for that reason."""
+        try:
+            sys.stdout.flush()
+            sys.stderr.flush()
+        finally:
+            with contextlib.suppress(OSError):
+                self.call("leaving", cannot_resume)
+            os.killpg(0, signal.SIGKILL)
+            os._exit(1)
+
+    def end_with_keeper(self) -> None:
+        """Kill this process and its children as soon as the keeper has died."""
+        hang_up = select.poll()
+        hang_up.register(self.stop_descriptor, select.POLLHUP)
+
+        def watch() -> None:
+            hang_up.poll()
+            os.killpg(0, signal.SIGKILL)
+
+        threading.Thread(target=watch, name="lakeshore-life", daemon=True).start()
+
+
+def _is_readable(descriptor: int) -> bool:
+    return bool(select.select([descriptor], [], [], 0)[0])

@@ -1,0 +1,79 @@
+"""The ipykernel, with the few additions that make it durable."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from pathlib import Path
+from typing import Any
+
+from ipykernel.ipkernel import IPythonKernel
+
+from lakeshore.kernel.options import KernelOptions
+from lakeshore.kernel.packets import Plan, Start
+from lakeshore.kernel.process.keeper_link import KeeperLink
+from lakeshore.kernel.saving.saver import Saver
+
+
+class DurableKernel(IPythonKernel):  # type: ignore[misc]
+    """Tells the keeper when a cell begins and ends, and lets a `Saver` work around the cells."""
+
+    def prepare(self, options: KernelOptions, keeper: KeeperLink, start: Start) -> None:
+        """Restore the variables. This is called before the first request is handled."""
+        self._keeper = keeper
+        self._is_in_cell = False
+        self.shell.magics_manager.register_lazy("lakeshore", "lakeshore")
+        self._saver = Saver(self.shell, Path(start.saves), keeper)
+        restored = self._saver.restore() if start.restores else None
+        self.shell.execution_count = start.execution_count
+        asyncio.get_event_loop().add_reader(keeper.stop_descriptor, self._on_stop)
+        keeper.call("ready", restored)
+
+    async def execute_request(self, stream: Any, ident: Any, parent: Any) -> None:
+        """Run a cell. Code that a front end runs for its own purposes is not recorded."""
+        execute = super().execute_request
+        if parent["header"].get("subshell_id") is not None:
+            await execute(stream, ident, parent)
+            return
+        self._leave_if_stopping()
+        planned = self._keeper.call("begin", parent["header"]["msg_id"], self.shell.execution_count)
+        if planned is None:
+            await execute(stream, ident, parent)
+            return
+        plan = Plan(*planned)
+        if plan.is_aborted:
+            self._send_abort_reply(stream, parent, ident)
+            return
+        self._plan: Plan | None = plan
+        self._is_in_cell = True
+        try:
+            await execute(stream, ident, parent)
+        finally:
+            self._is_in_cell = False
+
+    async def do_execute(self, code: str, *args: Any, **kwargs: Any) -> Any:
+        """Run the code of a request. Its reply is sent when this returns."""
+        plan = self.__dict__.pop("_plan", None)
+        if plan is None:
+            return await super().do_execute(code, *args, **kwargs)
+        with contextlib.ExitStack() as stack:
+            stack.enter_context(self._saver.cell(plan.number, resumes=plan.resumes))
+            reply = await super().do_execute(code, *args, **kwargs)
+            self._keeper.call("end", plan.number, reply["status"])
+        return reply
+
+    def post_handler_hook(self) -> None:
+        """Note that a request has been handled. Even a widget's callback can change variables."""
+        super().post_handler_hook()
+        self._saver.after_request()
+        if self._keeper.is_stopping():
+            self.io_loop.add_callback(self._leave_if_stopping)
+
+    def _on_stop(self) -> None:
+        asyncio.get_running_loop().remove_reader(self._keeper.stop_descriptor)
+        self._leave_if_stopping()
+
+    def _leave_if_stopping(self) -> None:
+        if self._keeper.is_stopping() and not self._is_in_cell:
+            self._saver.save_now()
+            self._keeper.leave()

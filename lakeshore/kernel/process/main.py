@@ -1,0 +1,30 @@
+"""The entry point of the ipykernel's process."""
+
+from __future__ import annotations
+
+import os
+import sys
+
+from lakeshore.kernel.options import KernelOptions
+from lakeshore.kernel.packets import Start
+from lakeshore.kernel.process.keeper_link import KeeperLink
+
+
+def main(connection_file: str, socket_path: str, bell: str, stop: str) -> None:
+    """Run an ipykernel for a keeper."""
+    for descriptor in (bell, stop):
+        os.set_inheritable(int(descriptor), False)
+    keeper = KeeperLink(socket_path, int(bell), int(stop))
+    keeper.end_with_keeper()
+    options, start = keeper.call("start")
+
+    import ipykernel_launcher
+    from ipykernel.kernelapp import IPKernelApp
+
+    from lakeshore.kernel.process.kernel import DurableKernel
+
+    sys.argv = [ipykernel_launcher.__file__, "-f", connection_file]  # libraries recognize a notebook by these
+    app = IPKernelApp.instance(kernel_class=DurableKernel)
+    app.initialize()
+    app.kernel.prepare(KernelOptions(**options), keeper, Start(*start))
+    app.start()

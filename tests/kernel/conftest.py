@@ -1,0 +1,58 @@
+"""`notebook()` opens a notebook on the local kernel, and `far_notebook()` on a lab machine."""
+
+import subprocess
+import sys
+
+import pytest
+from kernel_front import notebooks
+from lab_machine import SYSTEM_PYTHON, LabMachine, missing
+
+from lakeshore.kernel.client.specs import Spec
+
+
+@pytest.fixture
+def folder(tmp_path, home, monkeypatch):
+    monkeypatch.setenv("IPYTHONDIR", str(tmp_path / "ipython"))
+    monkeypatch.setenv("JUPYTER_DATA_DIR", str(tmp_path / "jupyter"))
+    (tmp_path / "project").mkdir()
+    return tmp_path / "project"
+
+
+@pytest.fixture
+def notebook(folder, home):
+    with notebooks(folder, home) as open_notebook:
+        yield open_notebook
+
+
+@pytest.fixture(scope="session")
+def lab_machine():
+    if missing():
+        pytest.skip(missing())
+    version = [SYSTEM_PYTHON, "-c", "import sys; print(sys.version_info[:2])"]
+    if subprocess.check_output(version, text=True).strip() != str(sys.version_info[:2]):
+        pytest.skip(f"{SYSTEM_PYTHON} is another version of Python")
+    machine = LabMachine()
+    machine.add_gpus(1)
+    yield machine
+    machine.close()
+
+
+@pytest.fixture
+def lab(lab_machine, folder, monkeypatch):
+    monkeypatch.setenv("LAKESHORE_SSH", lab_machine.ssh)
+    yield lab_machine
+    for address in lab_machine.agent.glob("kernels/*/address"):
+        address.unlink(missing_ok=True)  # its keeper then exits
+
+
+@pytest.fixture
+def far_folder(lab, folder):
+    """The kernel's working directory on the lab machine."""
+    return lab.agent.joinpath("work", "notebooks", *folder.parts[1:])
+
+
+@pytest.fixture
+def far_notebook(lab, folder, home):
+    Spec("lakeshore-gpubox", "gpubox", python=SYSTEM_PYTHON).install()
+    with notebooks(folder, home, "lakeshore-gpubox") as open_notebook:
+        yield open_notebook
