@@ -8,6 +8,7 @@ if TYPE_CHECKING:
     from lakeshore.cells.load import variables
     from lakeshore.functions.pickler import loads
     from lakeshore.joblib import Backend
+    from lakeshore.kernel.client.magic import run_in_shell
     from lakeshore.notebook.kernel_workers import show_worker
     from lakeshore.notebook.panels.live_panel import show_queue, show_stream
     from lakeshore.notebook_jobs.saved import save_notebook
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
     hooks.inherit_public_methods = inherit_public_methods
     hooks.joblib_backend = Backend
     hooks.keep_variables = keeping
+    hooks.kernel_command = run_in_shell
     hooks.load_pickled = loads
     hooks.load_variables = variables
     hooks.save_notebook = save_notebook

@@ -47,6 +47,7 @@ inherit_public_methods: Callable[[type], None] = _lazy("planes.base", "inherit_p
 joblib_backend: Callable[..., Any] = _lazy("joblib", "Backend")
 keep_variables: Callable[[dict[str, Any], Any, Any], AbstractContextManager[object]]
 keep_variables = _lazy("cells.ending", "keeping")
+kernel_command: Callable[[Any], None] = _lazy("kernel.client.magic", "run_in_shell")
 load_pickled: Callable[[Any, Any], Any] = _lazy("functions.pickler", "loads")
 load_variables: _LoadVariables = _lazy("cells.load", "variables")
 save_notebook: _SaveNotebook = _lazy("notebook_jobs.saved", "save_notebook")

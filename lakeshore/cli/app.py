@@ -13,6 +13,7 @@ from typer.core import TyperGroup
 
 from lakeshore.cli import connect, jobs, notebook, queues, space, store, submit
 from lakeshore.cli.demo import demo
+from lakeshore.cli.kernel import kernel_app
 from lakeshore.cli.open import open_page
 from lakeshore.cli.output import FAILED, INTERRUPTED, UNREACHABLE, USAGE, explain, to_json
 from lakeshore.cli.server import serve, token_app
@@ -32,7 +33,13 @@ from lakeshore.text import nearest_command, visible
 from lakeshore.version import __version__
 
 _SECTIONS: Final[dict[str, dict[str, Callable[..., object]]]] = {
-    "Run jobs": {"submit": submit.submit, "run": notebook.run, "put": submit.put, "demo": demo},
+    "Run jobs": {
+        "submit": submit.submit,
+        "run": notebook.run,
+        "kernel": kernel_app,
+        "put": submit.put,
+        "demo": demo,
+    },
     "Inspect jobs": {
         "ls": jobs.list_jobs,
         "status": space.status,

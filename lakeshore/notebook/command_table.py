@@ -14,6 +14,7 @@ from lakeshore.notebook.arguments import (
 )
 from lakeshore.notebook.run.flags import add_auto, add_load, add_run
 from lakeshore.notebook.submit.flags import add_submit
+from lakeshore.operations import kernel_help
 from lakeshore.operations.connect import HELP
 from lakeshore.states import TERMINAL, State, parse_states
 from lakeshore.text import (
@@ -271,26 +272,42 @@ def _plane(p: Parser) -> None:
     )
 
 
-def _connect(p: Parser) -> None:
+def _connect(p: Parser, texts: Mapping[str, str] = HELP) -> None:
     add = p.add_argument
-    add("host", nargs="?", metavar="HOST", help=HELP["host"])
-    add("--queue", metavar="NAME", default="gpu", help=f"{HELP['queue']} (default: gpu)")
-    add("--python", metavar="PATH", help=HELP["python"])
-    add("--cd", metavar="DIR", help=HELP["cd"])
-    add("--gpus", metavar="N,…", help=HELP["gpus"])
-    add("--workers", type=positive_integer, default=1, metavar="N", help=f"{HELP['workers']} (default: 1)")
+    add("host", nargs="?", metavar="HOST", help=texts["host"])
+    add("--queue", metavar="NAME", default="gpu", help=f"{texts['queue']} (default: gpu)")
+    add("--python", metavar="PATH", help=texts["python"])
+    add("--cd", metavar="DIR", help=texts["cd"])
+    add("--gpus", metavar="N,…", help=texts["gpus"])
+    add("--workers", type=positive_integer, default=1, metavar="N", help=f"{texts['workers']} (default: 1)")
     add(
         "--gpus-per-worker",
         type=positive_integer,
         default=1,
         metavar="N",
-        help=f"{HELP['gpus_per_worker']} (default: 1)",
+        help=f"{texts['gpus_per_worker']} (default: 1)",
     )
-    add("--slurm", metavar="OPTIONS", help=HELP["slurm"])
-    add("--allocations", type=positive_integer, metavar="N", help=HELP["allocations"])
-    add("--idle", type=duration, metavar="DURATION", help=HELP["idle"])
-    add("--setup", metavar="COMMANDS", help=HELP["setup"])
-    add("--take-over", action="store_true", help=HELP["take_over"])
+    add("--slurm", metavar="OPTIONS", help=texts["slurm"])
+    add("--allocations", type=positive_integer, metavar="N", help=texts["allocations"])
+    add("--idle", type=duration, metavar="DURATION", help=texts["idle"])
+    add("--setup", metavar="COMMANDS", help=texts["setup"])
+    add("--take-over", action="store_true", help=texts["take_over"])
+
+
+def _kernel(p: Parser) -> None:
+    texts = kernel_help.OPTIONS
+    actions = p.add_subparsers(dest="action", metavar="|".join(kernel_help.ACTIONS), parser_class=Parser)
+    parsers = {name: actions.add_parser(name, help=what) for name, what in kernel_help.ACTIONS.items()}
+    _connect(parsers["add"], texts)
+    parsers["add"].add_argument("--name", metavar="NAME", help=texts["name"])
+    parsers["remove"].add_argument("target", metavar="KERNEL|HOST", help=texts["target"])
+    for name in ("stop", "output", "export", "restore"):
+        own = "this notebook's, when its cells have finished" if name == "stop" else "this notebook's"
+        parsers[name].add_argument(
+            "kernel", nargs="?", metavar="KERNEL", help=f"{texts['kernel']} (default: {own})"
+        )
+    parsers["output"].add_argument("--last", type=positive_integer, metavar="N", help=texts["last"])
+    parsers["export"].add_argument("--to", metavar="FILE", help=texts["to"])
 
 
 def _disconnect(p: Parser) -> None:
@@ -384,6 +401,7 @@ COMMANDS: Mapping[str, tuple[Callable[[Parser], None], str]] = {
     "schedules": (_schedules, "list and manage recurring jobs"),
     "connect": (_connect, "run jobs on another machine or a SLURM cluster, using ssh"),
     "disconnect": (_disconnect, "use this machine again; jobs on the other machine keep running"),
+    "kernel": (_kernel, "add, list and stop durable kernels, and show the output that you have missed"),
     "worker": (_worker, "start, stop or show this kernel's workers"),
     "workers": (_workers, "list the active workers on all machines"),
     "open": (_no_arguments, "open the web page that shows queues, jobs and workers"),

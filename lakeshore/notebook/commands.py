@@ -178,7 +178,7 @@ def _bind_values(command: str, words: list[str]) -> list[str]:
     rest = list(words)
     while rest:
         word = rest.pop(0)
-        if command not in ("cancel", "requeue", "connect"):  # these have their own --queue flag
+        if command not in ("cancel", "requeue", "connect", "kernel"):  # these have their own --queue flag
             word = word.removeprefix("--queue=")
             if word == "--queue":
                 continue
@@ -189,7 +189,7 @@ def _bind_values(command: str, words: list[str]) -> list[str]:
         if command == "submit" and word in ("-w", "--wait"):
             seconds = rest.pop(0) if rest and _fits(parse_duration, rest[0]) else "inf"
             out.append(f"--wait={seconds}")
-        elif command == "connect" and word == "--slurm" and rest:  # its value looks like a flag
+        elif command in ("connect", "kernel") and word == "--slurm" and rest:  # its value looks like a flag
             out.append(f"--slurm={rest.pop(0)}")
         elif word.startswith("-") and _NUMBER.fullmatch(word) and out and out[-1].startswith("-"):
             out[-1] += ("=" if out[-1].startswith("--") else "") + word

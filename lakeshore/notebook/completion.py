@@ -11,6 +11,7 @@ from IPython.core import completer as ipython_completer
 from lakeshore.errors import LakeshoreError
 from lakeshore.notebook.command_table import COMMANDS, SCHEDULE_ACTIONS
 from lakeshore.notebook.commands import CELL_COMMANDS, flags
+from lakeshore.operations import kernel_help
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 
@@ -119,6 +120,8 @@ def _candidates(words: list[str], word: str, plane: Callable[[], Plane], *, cell
         return list(COMMANDS)
     if command == "worker" and len(words) == 1:
         return ["start", "stop", "status"]
+    if command == "kernel" and len(words) == 1:
+        return list(kernel_help.ACTIONS)
     if command == "schedules" and len(words) == 1:
         return list(SCHEDULE_ACTIONS)
     last = words[1] if command == "worker" else command

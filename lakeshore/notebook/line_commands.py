@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 from IPython.core.error import UsageError
 
-from lakeshore import settings
+from lakeshore import hooks, settings
 from lakeshore.errors import DispatchError, UnknownInvocation
 from lakeshore.notebook import commands, job_refs
 from lakeshore.notebook.auto.mode import auto_of
@@ -399,6 +399,9 @@ class LineCommands:
         say(disconnect_lines(self.shell))
         text = connect.close_connection(options.host, stop=options.stop, remove=options.remove)
         sys.stdout.write(f"lakeshore: {text}\n")
+
+    def _kernel(self, options: argparse.Namespace, names: dict[str, Any]) -> None:
+        hooks.kernel_command(options)
 
     def _doctor(self, options: argparse.Namespace, names: dict[str, Any]) -> Table:
         from lakeshore.operations.doctor import examine

@@ -20,6 +20,9 @@ import zmq.asyncio
 from lakeshore.kernel.messages import Exchange, Message, Signer
 
 _MOST_SIGNATURES: Final = 1 << 16
+_MESSAGES_A_SECOND: Final = 500
+_BYTES_A_SECOND: Final = 700_000
+"""Jupyter Server discards output above its ``iopub_msg_rate_limit`` and ``iopub_data_rate_limit``."""
 
 
 class Waiting(Exchange):
@@ -53,10 +56,12 @@ class FrontEnd:
         prefix = f"{info['transport']}://{info['ip']}{separator}"
         for channel in ("iopub", "shell", "stdin", "control"):
             socket = self._sockets[channel] = self._context.socket(
-                zmq.PUB if channel == "iopub" else zmq.ROUTER
+                zmq.XPUB if channel == "iopub" else zmq.ROUTER
             )
             socket.hwm = 0
-            if channel != "iopub":
+            if channel == "iopub":
+                socket.xpub_verbose = 1
+            else:
                 socket.router_handover = 1  # a page that reconnects has the same identity
             socket.bind(f"{prefix}{info[f'{channel}_port']}")
         heart: zmq.Socket[bytes] = zmq.Context.instance().socket(zmq.ROUTER)
@@ -106,6 +111,20 @@ class FrontEnd:
                 exchange.note(message)
                 if exchange.is_complete:
                     del self.waiting[message.parent_id]
+
+    async def send_slowly(self, message: Message) -> None:
+        """Send one of many stored messages."""
+        self.send(message)
+        n_bytes = message.size_bytes if message.kind == "stream" else 0
+        await asyncio.sleep(max(1 / _MESSAGES_A_SECOND, n_bytes / _BYTES_A_SECOND))
+
+    async def welcome(self) -> None:
+        """Confirm each subscription: https://jupyter.org/enhancement-proposals/65-jupyter-xpub."""
+        while True:
+            event = await self._sockets["iopub"].recv()
+            if event.startswith(b"\x01"):
+                topic = event[1:].decode("utf-8", "replace")
+                self._transmit([event[1:]], Message.new("iopub", "iopub_welcome", subscription=topic))
 
     def _transmit(self, route: list[bytes], message: Message) -> None:
         self._sockets[message.channel].send_multipart([*route, *self._signer.frames(message)])

@@ -51,7 +51,7 @@ class Notebook(NamedTuple):
         """Return whether a kernel is this notebook's."""
         if record.notebook is None:
             return False
-        is_renamed = self.inode == record.inode and not Path(record.notebook).exists()
+        is_renamed = self.inode is not None and self.inode == record.inode
         return (record.notebook == self.path or is_renamed) and self._has_cells_of(record)
 
     def may_own(self, record: KernelRecord) -> bool:

@@ -11,7 +11,7 @@ from typing import Final
 
 from lakeshore.errors import LakeshoreError
 from lakeshore.kernel.client.errands import errand
-from lakeshore.kernel.client.front_end import FrontEnd
+from lakeshore.kernel.client.front_end import FrontEnd, Waiting
 from lakeshore.kernel.client.records import KernelRecord, kernels_folder
 from lakeshore.kernel.client.sites import Host, Site
 from lakeshore.kernel.host.address import Streams
@@ -40,9 +40,6 @@ _PATIENCE_SECONDS: Final = 30.0
 """How long a new cell waits for a link that has worked before."""
 _MOST_SILENT_PINGS: Final = 30
 _LONGEST_PAUSE: Final = 10.0
-_LATE_MESSAGES_A_SECOND: Final = 500
-_LATE_BYTES_A_SECOND: Final = 700_000
-"""Jupyter Server discards output above its ``iopub_msg_rate_limit`` and ``iopub_data_rate_limit``."""
 
 
 class Line:
@@ -89,7 +86,7 @@ class Line:
         request = request._replace(serial=self._count(), generation=self._record.generation)
         self._unconfirmed[request.serial] = request
         self._transmit(request)
-        if request.is_cell:
+        if request.message.kind == "execute_request":
             self._has_new_cell.set()
         self.changed.set()
 
@@ -111,7 +108,8 @@ class Line:
 
     def _transmit(self, request: Request) -> None:
         exchange = self._front.waiting.get(request.message.id)
-        if exchange is None and request.message.kind.endswith("_request"):  # it has been answered
+        is_awaited = request.number and request.message.kind.endswith("_request")
+        if is_awaited and exchange is None:  # it has been answered
             del self._unconfirmed[request.serial]
         elif self._writer is not None:
             self._put(request)
@@ -124,7 +122,7 @@ class Line:
         pause = 0.0
         while True:
             self._has_new_cell.clear()
-            is_attended = self._front.first_cell() is not None
+            is_attended = self._first_execution() is not None
             is_refused = False
             try:
                 async with self._connected() as (reader, writer):
@@ -138,10 +136,15 @@ class Line:
             with contextlib.suppress(TimeoutError):  # many hosts block a client whose logins keep failing
                 await asyncio.wait_for(self._has_new_cell.wait(), None if is_refused else pause)
 
+    def _first_execution(self) -> Waiting | None:
+        """Return the first cell or else, since VS Code sends none before that has run, other code."""
+        code = (each for each in self._front.waiting.values() if each.request.kind == "execute_request")
+        return self._front.first_cell() or next(code, None)
+
     def _report(self, problem: str, *, is_final: bool) -> None:
         """Fail the requests that are certain not to run. The others wait for the link."""
         unsent = [each for each in self._front.waiting.values() if not each.has_left]
-        first = self._front.first_cell()
+        first = self._first_execution()
         is_overdue = first is not None and time.monotonic() > first.arrived_at + _PATIENCE_SECONDS
         if first in unsent and (is_final or is_overdue):
             self._front.fail(unsent, UNREACHABLE, f"the cell did not run: {problem}")
@@ -219,13 +222,13 @@ class Line:
     async def _deliver(self, output: Output) -> None:
         message = output.message
         self._cursor = output.seq
-        self._front.send(message)
         if message.kind == "execute_input" and not self._record.has_run:
             self._record.has_run = True
             self._record.save()
         if output.is_late:
-            n_bytes = message.size_bytes if message.kind == "stream" else 0
-            await asyncio.sleep(max(1 / _LATE_MESSAGES_A_SECOND, n_bytes / _LATE_BYTES_A_SECOND))
+            await self._front.send_slowly(message)
+        else:
+            self._front.send(message)
 
     def _take_status(self, status: Status) -> None:
         self.status = status

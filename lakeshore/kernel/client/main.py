@@ -21,7 +21,8 @@ def main(*arguments: str) -> None:
     """Serve a front end. nbclient adds options for ipykernel, which are ignored."""
     posix.require("the lakeshore kernel")
     parser = argparse.ArgumentParser()
-    parser.add_argument("connection_file", type=Path)
+    # VS Code replaces ``-f FILE`` with ``--f=FILE``, and puts quotes around a path with spaces.
+    parser.add_argument("-f", "--f", dest="connection_file", type=lambda text: Path(text.strip('"')))
     parser.add_argument("--spec", type=Path)
     options, _ = parser.parse_known_args(arguments)
     asyncio.run(_serve(options.connection_file, Spec.read(options.spec) if options.spec else Spec()))

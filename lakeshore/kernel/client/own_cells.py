@@ -1,12 +1,118 @@
-"""The cells that the relay runs itself."""
+"""Cells that only have ``%lakeshore kernel``. The relay runs them, so they work while the kernel is busy."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import re
+from collections.abc import Awaitable, Callable
+from typing import Any, Final, NoReturn
+
+from lakeshore.kernel.client.binding import Binding
+from lakeshore.kernel.client.errands import errand
+from lakeshore.kernel.client.front_end import FrontEnd, Waiting
+from lakeshore.kernel.client.records import KernelRecord
+from lakeshore.kernel.client.sites import Site
+from lakeshore.kernel.host.visits import Survey
+from lakeshore.kernel.messages import Message
+
+_COMMAND: Final = re.compile(r"%lakeshore\s+(kernel\b.*)")
+_IGNORED: Final = re.compile(r"|#.*|%load_ext\s+lakeshore")
 
 
-def command_in(code: str) -> None:
-    """Return the command in a cell."""
+def commands_in(code: str) -> list[str]:
+    """Return the lines of the magics in a cell that has nothing else."""
+    if "%lakeshore" not in code:
+        return []
+    lines = [line.strip() for line in code.splitlines()]
+    matches = [_COMMAND.fullmatch(line) for line in lines if not _IGNORED.fullmatch(line)]
+    return [match[1] for match in matches if match] if all(matches) else []
 
 
 class OwnCells:
-    """Runs the commands."""
+    """Runs the commands for one relay."""
 
-    def __init__(self, *parts: object) -> None:
-        self._parts = parts
+    def __init__(
+        self,
+        front: FrontEnd,
+        site: Site,
+        binding: Callable[[], Binding],
+        switch_to: Callable[[KernelRecord], Awaitable[None]],
+    ) -> None:
+        self._front = front
+        self._site = site
+        self._binding = binding
+        self._switch_to = switch_to
+
+    async def run(self, lines: list[str], cell: Waiting) -> None:
+        """Run the commands of a cell, and answer it unless they raise an error."""
+        self._front.send(cell.request.status("busy"))
+        for line in lines:
+            for output in await self._outputs(line, cell):
+                content = {name: value for name, value in output.items() if name != "output_type"}
+                await self._front.send_slowly(
+                    Message.new("iopub", output["output_type"], cell.request, **content)
+                )
+        self._front.send(*cell.success())
+
+    async def _outputs(self, line: str, cell: Waiting) -> list[dict[str, Any]]:
+        options = await asyncio.to_thread(_parse, line)
+        from lakeshore.kernel.client.magic import outputs_of, printed
+
+        binding = self._binding()
+        if isinstance(options, str):
+            return [printed(options)]
+        if options.action == "restore":
+            return [printed(f"lakeshore: {await self._restore(options.kernel, cell)}")]
+        if options.action == "stop" and options.kernel is None:  # it may be the last cell of a Run All
+            binding.line.order("close")
+            return [printed("lakeshore: the kernel will be saved and stopped when its cells have finished")]
+        return await errand(self._front, lambda: list(outputs_of(options, binding.record)))
+
+    async def _restore(self, ref: str | None, cell: Waiting) -> str:
+        from lakeshore.kernel.client.commands import find
+
+        binding = self._binding()
+        own = binding.record
+        if self._front.first_cell() is not cell:
+            raise ValueError("other cells are still running. Wait for them or interrupt them, and try again.")
+        other = own if ref is None else find(ref)
+        if other.id != own.id:
+            if other.is_attached:
+                raise ValueError(f"kernel {other.id} is in use. Shut it down in its notebook, and try again.")
+            if (other.spec, other.host) != (own.spec, own.host):
+                raise ValueError(
+                    f"kernel {other.id} needs the kernelspec {other.spec}. Change to that first."
+                )
+            await self._switch_to(other)
+            return f"this notebook now uses kernel {other.id}"
+
+        survey = Survey(*(await errand(self._front, self._site.visit, "survey", own.id))[0])
+        is_restart_pending = own.generation > survey.generation and survey.saved_at is not None
+        if survey.n_cells and not is_restart_pending:
+            raise ValueError("other cells are still running. Wait for them or interrupt them, and try again.")
+        if not (survey.has_earlier or is_restart_pending):
+            raise ValueError(
+                "this kernel has no variables from before a restart. To use another kernel, pass its id from "
+                "`%lakeshore kernel list`."
+            )
+        binding.line.order("restore")
+        return "the next cell gets the variables from before the restart. To undo this, run the command again"
+
+
+def _parse(line: str) -> argparse.Namespace | str:
+    """Return the arguments of a magic, or its help. IPython takes a while to import."""
+    from IPython.core.error import UsageError
+
+    from lakeshore.notebook.arguments import HelpWanted
+    from lakeshore.notebook.commands import parse_line
+
+    def evaluate(text: str) -> NoReturn:
+        raise NameError(f"%lakeshore kernel does not run in the kernel, so it cannot use {text}")
+
+    try:
+        return parse_line(line, None, evaluate)[1]
+    except HelpWanted as text:
+        return str(text)
+    except UsageError as error:
+        raise ValueError(str(error)) from None

@@ -112,3 +112,11 @@ def all_records() -> list[KernelRecord]:
     paths = kernels_folder().glob("[!.]*.record")
     records = [KernelRecord(**fields) for path in paths for (fields,) in read_records(path)]
     return sorted(records, key=lambda record: -record.seen_at)
+
+
+def forget_unused() -> None:
+    """Delete the records that killed relays have left of kernels which no longer exist, or never did."""
+    for record in all_records():
+        is_gone = record.job is None or (record.notebook is None and record.host is None)
+        if is_gone and not record.cell_ids and not record.is_attached:
+            record.delete()

@@ -16,8 +16,8 @@ from lakeshore.kernel.client.binding import Binding
 from lakeshore.kernel.client.front_end import FrontEnd, Waiting
 from lakeshore.kernel.client.identity import Notebook
 from lakeshore.kernel.client.kernel_info import kernel_info
-from lakeshore.kernel.client.own_cells import OwnCells, command_in
-from lakeshore.kernel.client.records import KernelRecord, all_records
+from lakeshore.kernel.client.own_cells import OwnCells, commands_in
+from lakeshore.kernel.client.records import KernelRecord, all_records, forget_unused
 from lakeshore.kernel.client.sites import Site
 from lakeshore.kernel.messages import Message
 from lakeshore.kernel.packets import Request
@@ -49,8 +49,10 @@ class Relay:
         self._own_cells = OwnCells(front, site, lambda: self.binding, self.switch_to)
         self._has_had_cell = False
         self._is_vs_code = False
+        self._set_up: list[str] = []  # the code that a front end has run before it named its notebook
         self._is_leaving = False
         self._has_left = asyncio.Event()
+        forget_unused()
         path = identity.path_from_server()
         self._notebook = None if path is None else Notebook.read(path)
         self._bind(self._earlier(lambda record: record.connection == connection) or self._own_kernel())
@@ -64,7 +66,8 @@ class Relay:
         loop = asyncio.get_running_loop()
         loop.add_signal_handler(signal.SIGINT, self._plan_interrupt)
         loop.add_signal_handler(signal.SIGTERM, lambda: self._tasks.create_task(self._leave(closes=False)))
-        for work in (*map(self._listen, ("shell", "stdin", "control")), self._forward_shell(), self._watch()):
+        listeners = map(self._listen, ("shell", "stdin", "control"))
+        for work in (*listeners, self._front.welcome(), self._forward_shell(), self._watch()):
             self._tasks.create_task(work)
         await self._has_left.wait()
 
@@ -119,7 +122,13 @@ class Relay:
             await self.switch_to(record)
             if is_restart:
                 self.binding.restart()
-        elif self._notebook is None or self._is_vs_code or request.content.get("silent"):
+            for code in self._set_up:
+                self.binding.line.send(
+                    Request(Message.new("shell", "execute_request", code=code, silent=True))
+                )
+        elif self._notebook is None:
+            self._set_up.append(request.content["code"])
+        elif self._is_vs_code or request.content.get("silent"):
             return
         elif identity.is_of_program(request):
             self._notebook = None
@@ -173,7 +182,9 @@ class Relay:
         content = message.content
         if content.get("silent") or identity.path_from_vs_code(message):
             return False
-        return bool(content.get("store_history", True)) or self._notebook is None
+        return bool(content.get("store_history", True)) or (
+            self._notebook is None and identity.is_of_program(message)
+        )
 
     async def _forward_shell(self) -> None:
         while True:
@@ -194,14 +205,13 @@ class Relay:
 
     async def _run_cell(self, cell: Waiting, request: Request) -> None:
         content = cell.request.content
-        command = command_in(content["code"])
-        if command is not None:
-            await self._own_cells.run(command, cell)
+        commands = commands_in(content["code"])
+        if commands:
+            await self._own_cells.run(commands, cell)
             return
         if not self._has_had_cell:
             self._introduce(cell)
-        # VS Code may run other code before it names the notebook.
-        self._has_had_cell = self._has_had_cell or content.get("store_history", True)
+        self._has_had_cell = True
         record = self.binding.record
         is_changed = identity.note_cell(record, cell.request) or record.is_restarted
         record.is_restarted = False

@@ -12,7 +12,7 @@ from abc import ABC, abstractmethod
 from dataclasses import asdict, replace
 from functools import cached_property
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Self
 
 from lakeshore import settings
 from lakeshore.errors import DispatchError
@@ -44,6 +44,13 @@ class Site(ABC):
 
     def __init__(self, spec: Spec) -> None:
         self.spec = spec
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        if "plane" in vars(self):
+            self.plane.close()
 
     @property
     @abstractmethod

@@ -28,13 +28,7 @@ _SILENT_SECONDS: Final = 5 * PING_SECONDS
 
 
 class Attachment:
-    """Sends each output to the relay once and in order, and passes on the relay's requests.
-
-    Attributes
-    ----------
-    has_left : bool
-        Whether the last relay has closed its connection.
-    """
+    """Sends each output to the relay once and in order, and passes on the relay's requests."""
 
     def __init__(
         self,
@@ -52,7 +46,12 @@ class Attachment:
         self._heard_at = -math.inf
         self._questions: dict[int, asyncio.Future[bytes | None]] = {}
         self._ids = itertools.count(time.time_ns())
-        self.has_left = False
+        self._expected_until = time.monotonic() + 3 * _SILENT_SECONDS
+
+    @property
+    def has_left(self) -> bool:
+        """Whether the relay has closed its connection, or has not come."""
+        return self._writer is None and time.monotonic() > self._expected_until
 
     @property
     def is_attached(self) -> bool:
@@ -70,7 +69,7 @@ class Attachment:
                     if self._writer is not None:
                         self._writer.transport.abort()
                     self._writer = writer
-                    self.has_left = False
+                    self._expected_until = -math.inf
                     self._sent = self._journal.cursor if packet.cursor is None else packet.cursor
                     self._on_hello()  # stored requests were sent before the ones that follow now
                 if writer is not self._writer:
@@ -86,7 +85,6 @@ class Attachment:
             writer.close()
             if writer is self._writer:
                 self._writer = None
-                self.has_left = True
 
     def _catch_up(self, writer: asyncio.StreamWriter) -> None:
         if self._sent < self._journal.cursor and _has_room(writer):

@@ -279,7 +279,7 @@ class Keeper:
             self._traffic.fail_cells(LOSS, "the kernel's job was cancelled or has failed.", before=number)
         elif order == "close":
             facts.is_closing = True
-        elif order == "stop" and life is not None:
+        elif order == "stop" and life is not None and not self._traffic.is_stopped():
             facts.is_closing = True
             self._traffic.abort_queued()
             self._traffic.interrupt(before=math.inf)

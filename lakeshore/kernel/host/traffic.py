@@ -199,6 +199,11 @@ class Traffic:
         else:
             self._process.signal(signal.SIGINT)
 
+    def is_stopped(self) -> bool:
+        """Return whether the running cell has been stopped. A second interrupt would hit its clean-up."""
+        cell = self._ledger.running()
+        return cell is not None and cell.is_interrupted
+
     def abort_queued(self) -> None:
         """Let no cell start or resume that has been sent so far."""
         cells = self._ledger.unfinished()

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import base64
 import shutil
+import socket
 import sys
+import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from lakeshore.kernel.host import inbox, recovery
+from lakeshore.kernel.host.address import Address
 from lakeshore.kernel.host.journal import Journal
 from lakeshore.kernel.host.ledger import Ledger
 from lakeshore.kernel.messages import Message
@@ -44,11 +47,35 @@ def _survey(folder: KernelFolder) -> Survey:
     )
 
 
+def _has_keeper(folder: KernelFolder) -> bool:
+    """Return whether a keeper is running. One on a compute node may be, even if it cannot be reached."""
+    address = Address.of(folder)
+    if address is None or address.gate is not None:
+        return address is not None
+    with socket.socket(socket.AF_UNIX) as probe:
+        return probe.connect_ex(address.socket) == 0
+
+
+def _stop(folder: KernelFolder) -> bool:
+    """Ask the keeper to end, and return whether there is one."""
+    has_keeper = _has_keeper(folder)
+    if has_keeper:
+        inbox.put(folder, Request(Message.new(ORDERS, "stop")))
+    return has_keeper
+
+
+def _remove(folder: KernelFolder) -> None:
+    if _has_keeper(folder):
+        folder.address.unlink(missing_ok=True)
+        time.sleep(1.0)  # the keeper notices that, and kills its process
+    shutil.rmtree(folder.path, ignore_errors=True)
+
+
 VISITS: Final[dict[str, Callable[[KernelFolder], Any]]] = {
     "survey": _survey,
     "output": lambda folder: [output.message for output in Journal(folder.journal).after(0)],
-    "stop": lambda folder: inbox.put(folder, Request(Message.new(ORDERS, "stop"))),
-    "remove": lambda folder: shutil.rmtree(folder.path, ignore_errors=True),
+    "stop": _stop,
+    "remove": _remove,
 }
 
 

@@ -1,0 +1,129 @@
+"""``lakeshore kernel``: add, list, stop and remove durable kernels, and read their output.
+
+The commands import their implementation when they are called, because it loads ZeroMQ.
+"""
+
+from __future__ import annotations
+
+import sys
+from dataclasses import asdict
+from typing import Annotated
+
+import typer
+from typer import Argument, Option
+
+from lakeshore.cli import output
+from lakeshore.cli.options import Json, read_value
+from lakeshore.operations.kernel_help import ACTIONS, OPTIONS
+from lakeshore.text import parse_duration
+
+_HELP = {name: f"{text[0].upper()}{text[1:]}." for name, text in (OPTIONS | ACTIONS).items()}
+Kernel = Annotated[str, Argument(metavar="KERNEL", help=_HELP["kernel"])]
+
+kernel_app = typer.Typer(
+    help="Run whole notebooks in kernels that survive crashes and a closed laptop.",
+    no_args_is_help=True,
+    rich_markup_mode=None,
+)
+
+
+@kernel_app.command("add", help=_HELP["add"])
+def _add(
+    host: Annotated[str | None, Argument(metavar="HOST", help=_HELP["host"])] = None,
+    name: Annotated[str | None, Option("--name", metavar="NAME", help=_HELP["name"])] = None,
+    queue: Annotated[str, Option(metavar="NAME", help=_HELP["queue"])] = "gpu",
+    python: Annotated[str | None, Option(metavar="PATH", help=_HELP["python"])] = None,
+    cd: Annotated[str | None, Option(metavar="DIR", help=_HELP["cd"])] = None,
+    gpus: Annotated[str | None, Option(metavar="N,…", help=_HELP["gpus"])] = None,
+    workers: Annotated[int, Option(min=1, metavar="N", help=_HELP["workers"])] = 1,
+    gpus_per_worker: Annotated[int, Option(min=1, metavar="N", help=_HELP["gpus_per_worker"])] = 1,
+    slurm: Annotated[str | None, Option(metavar="OPTIONS", help=_HELP["slurm"])] = None,
+    allocations: Annotated[int | None, Option(min=1, metavar="N", help=_HELP["allocations"])] = None,
+    idle: Annotated[str | None, Option(metavar="DURATION", help=_HELP["idle"])] = None,
+    setup: Annotated[str | None, Option(metavar="COMMANDS", help=_HELP["setup"])] = None,
+    take_over: Annotated[bool, Option("--take-over", help=_HELP["take_over"])] = False,
+    json: Json = False,
+) -> None:
+    from lakeshore.kernel.client import commands
+
+    spec = commands.add(
+        host,
+        name=name,
+        queue=queue,
+        python=python,
+        cd=cd,
+        gpus=gpus,
+        workers=workers,
+        gpus_per_worker=gpus_per_worker,
+        slurm=slurm,
+        allocations=allocations,
+        idle=None if idle is None else read_value(parse_duration, idle, "--idle"),
+        setup=setup,
+        take_over=take_over,
+    )
+    output.answer(
+        {"name": spec.name, "display_name": spec.display_name}, commands.added_text(spec), json=json
+    )
+
+
+@kernel_app.command("list", help=_HELP["list"])
+def _list(json: Json = False) -> None:
+    from lakeshore.kernel.client import commands
+
+    rows = commands.summaries()
+
+    def show(_: object) -> None:
+        output.print_table([row.cells() for row in rows], if_empty=commands.NO_KERNELS)
+        typer.echo(commands.specs_text())
+
+    output.answer([asdict(row) for row in rows], show, json=json)
+
+
+@kernel_app.command("stop", help=_HELP["stop"])
+def _stop(kernel: Kernel, json: Json = False) -> None:
+    from lakeshore.kernel.client import commands
+
+    record = commands.find(kernel)
+    output.answer({"stopped": record.id}, commands.stop(record), json=json)
+
+
+@kernel_app.command("remove", help=_HELP["remove"])
+def _remove(
+    target: Annotated[str, Argument(metavar="KERNEL|HOST", help=_HELP["target"])], json: Json = False
+) -> None:
+    from lakeshore.kernel.client import commands
+
+    output.answer({"removed": target}, commands.remove(target), json=json)
+
+
+@kernel_app.command("output", help=_HELP["output"])
+def _output(
+    kernel: Kernel,
+    last: Annotated[int | None, Option(min=1, metavar="N", help=_HELP["last"])] = None,
+    json: Json = False,
+) -> None:
+    from lakeshore.kernel.client import commands, transcript
+
+    runs = commands.runs_of(commands.find(kernel), last)
+
+    def show(_: object) -> None:
+        for run in runs:
+            text = f"{commands.heading_of(run)}\n{''.join(map(transcript.text_of, run.outputs))}"
+            typer.echo(output.log_text(text.rstrip("\n"), colours=output.has_colours(sys.stdout)))
+
+    data = [
+        {"code": run.code, "count": run.count, "status": run.status, "outputs": run.outputs} for run in runs
+    ]
+    output.answer(data, show, json=json)
+
+
+@kernel_app.command("export", help=_HELP["export"])
+def _export(
+    kernel: Kernel,
+    to: Annotated[str | None, Option(metavar="FILE", help=_HELP["to"])] = None,
+    json: Json = False,
+) -> None:
+    from lakeshore.kernel.client import commands
+
+    path = commands.export(commands.find(kernel), to)
+    output.answer({"path": str(path)}, f"wrote {path}", json=json)

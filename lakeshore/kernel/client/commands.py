@@ -1,0 +1,245 @@
+"""The commands of ``lakeshore kernel``. They raise `ValueError` for an argument that names nothing."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import time
+from collections import defaultdict
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Any, Final
+
+from lakeshore import posix
+from lakeshore.errors import DispatchError, PlaneUnavailable
+from lakeshore.kernel.client import specs, transcript
+from lakeshore.kernel.client.identity import Notebook
+from lakeshore.kernel.client.records import KernelRecord, all_records, forget_unused
+from lakeshore.kernel.client.sites import Host, Site, site_of
+from lakeshore.kernel.client.specs import Spec
+from lakeshore.kernel.client.transcript import CellRun
+from lakeshore.kernel.host.visits import Survey
+from lakeshore.kernel.options import KEPT_SECONDS
+from lakeshore.planes.ssh.address import LOCAL, SshAddress
+from lakeshore.states import State
+from lakeshore.text import age, first_line, plural, size, some
+
+COLUMNS: Final = ("id", "notebook", "host", "state", "saved", "disk")
+NO_KERNELS: Final = "no notebook has a kernel yet"
+_STOP_SECONDS: Final = 600.0
+
+
+@dataclass(frozen=True, slots=True)
+class KernelSummary:
+    """A row of ``kernel list``. `missing` has the variables that cannot be saved, with the reasons."""
+
+    id: str
+    notebook: str | None
+    host: str | None
+    job: str | None
+    state: str
+    n_cells: int = 0
+    n_unsaved: int = 0
+    saved_at: float | None = None
+    missing: dict[str, str] = field(default_factory=dict)
+    size_bytes: int | None = None
+
+    def cells(self) -> dict[str, str]:
+        """Return the text of each of the `COLUMNS`."""
+        state = f"{self.state}, {self.n_cells} {plural(self.n_cells, 'cell')}" if self.n_cells else self.state
+        saved = "" if self.saved_at is None else age(self.saved_at)
+        if saved and self.n_unsaved:
+            saved += f", {self.n_unsaved} {plural(self.n_unsaved, 'cell')} behind"
+        if self.missing:
+            saved += f", without {some(list(self.missing))}"
+        notebook = "" if self.notebook is None else os.path.relpath(self.notebook)
+        disk = "" if self.size_bytes is None else size(self.size_bytes)
+        return dict(
+            zip(COLUMNS, (self.id, notebook, self.host or "this machine", state, saved, disk), strict=True)
+        )
+
+
+def add(host: str | None, *, name: str | None, take_over: bool, **options: Any) -> Spec:
+    """Set up a host and install its kernelspec. The options are those of `lakeshore.connect`."""
+    posix.require("the lakeshore kernel")
+    if host is None and options.get("slurm") is None:
+        raise ValueError(
+            "expected a host, as in `kernel add gpubox`. On a SLURM login node, pass --slurm instead. The "
+            'kernel for this machine, "Python (lakeshore)", is installed with the package.'
+        )
+    address = SshAddress.read(host or LOCAL)
+    cd = options.pop("cd", None) or address.directory
+    if address.is_local and cd is not None:
+        cd = str(Path(cd).expanduser().absolute())
+    spec = Spec(specs.name_for(name or (address.host if host else "slurm")), address.name, cd=cd, **options)
+    with Host(spec) as site:
+        site.prepare(take_over=take_over)
+    try:
+        spec.install()
+    except OSError as error:
+        raise DispatchError(
+            f"cannot write {spec.folder} ({error.strerror}). Fix that, and try again."
+        ) from None
+    return spec
+
+
+def added_text(spec: Spec) -> str:
+    """Return the sentence that confirms `add`."""
+    return f'added the kernelspec {spec.name}. Reload JupyterLab, and choose the kernel "{spec.display_name}"'
+
+
+def specs_text() -> str:
+    """Return a line that lists the kernelspecs."""
+    return f"kernelspecs: {', '.join([specs.LOCAL, *(spec.name for spec in specs.installed())])}"
+
+
+def _site_of(record: KernelRecord) -> Site:
+    return site_of(Spec(record.spec, record.host))
+
+
+def _job_state(site: Site, record: KernelRecord) -> str | None:
+    row = None if record.job is None else site.plane.get(record.job)
+    return None if row is None else row["state"]
+
+
+def summaries() -> list[KernelSummary]:
+    """Describe all kernels that this machine has started."""
+    forget_unused()
+    by_host: dict[str | None, list[KernelRecord]] = defaultdict(list)
+    for record in all_records():
+        by_host[record.host].append(record)
+    rows = []
+    for records in by_host.values():
+        try:
+            rows += _summaries_on_host(records)
+        except PlaneUnavailable:
+            rows += [
+                KernelSummary(each.id, each.notebook, each.host, each.job, "unreachable") for each in records
+            ]
+    return rows
+
+
+def _summaries_on_host(records: list[KernelRecord]) -> list[KernelSummary]:
+    rows = []
+    with _site_of(records[0]) as site:
+        for record, fields in zip(records, site.visit("survey", *(each.id for each in records)), strict=True):
+            survey = Survey(*fields)
+            if not survey.size_bytes and record.seen_at < time.time() - KEPT_SECONDS:
+                record.delete()
+                continue
+            state = _job_state(site, record)
+            word = "waiting" if state == State.QUEUED else "stopped"
+            if state == State.RUNNING:
+                word = "busy" if survey.n_cells else "idle"
+            row = KernelSummary(record.id, record.notebook, record.host, record.job, word)
+            rows.append(
+                replace(
+                    row,
+                    n_cells=survey.n_cells,
+                    n_unsaved=survey.n_unsaved,
+                    saved_at=survey.saved_at,
+                    missing=survey.missing,
+                    size_bytes=survey.size_bytes,
+                )
+            )
+    return rows
+
+
+def find(ref: str) -> KernelRecord:
+    """Return the kernel with an id, or that of a notebook."""
+    records = all_records()
+    notebook = Notebook.read(os.path.realpath(Path(ref).expanduser()))
+    found = [each for each in records if ref in (each.id, each.job) or notebook.owns(each)]
+    found = found or [each for each in records if each.notebook == notebook.path]
+    if not found:
+        raise ValueError(
+            f"no kernel has the id or the notebook {ref!r}. `lakeshore kernel list` shows the kernels."
+        )
+    if len(found) > 1:
+        raise ValueError(
+            f"{ref!r} has several kernels. Pass one of their ids: {', '.join(each.id for each in found)}."
+        )
+    return found[0]
+
+
+def stop(record: KernelRecord) -> str:
+    """Save and end a kernel, and return a sentence that says what it has kept."""
+    with _site_of(record) as site:
+        deadline = time.monotonic() + _STOP_SECONDS
+        while _job_state(site, record) == State.RUNNING and site.visit("stop", record.id)[0]:
+            if time.monotonic() > deadline:
+                raise DispatchError(
+                    f"kernel {record.id} is still running. To end it without a save, cancel its job {record.job}."
+                )
+            time.sleep(0.5)
+        survey = Survey(*site.visit("survey", record.id)[0])
+        if record.job is not None and (survey.n_cells or _job_state(site, record) == State.QUEUED):
+            site.plane.cancel(record.job)
+    text = f"stopped kernel {record.id}. The next cell restores its variables"
+    if survey.missing:
+        text += f", except {some(list(survey.missing))}"
+    if survey.n_unsaved:
+        text += (
+            f". The effects of the last {survey.n_unsaved} {plural(survey.n_unsaved, 'cell')} were not saved"
+        )
+    return text
+
+
+def remove(target: str) -> str:
+    """Delete a kernelspec or a kernel, and return a sentence that says so."""
+    if target == specs.LOCAL:
+        raise ValueError(
+            "the kernelspec lakeshore is a part of the package. Pass a host, or the id of a kernel."
+        )
+    known = specs.installed()
+    named = [each for each in known if each.name == specs.name_for(target)]
+    named = named or [each for each in known if each.host == target]
+    for spec in named:
+        shutil.rmtree(spec.folder)
+    if named:
+        names = ", ".join(spec.name for spec in named)
+        return f"removed the kernelspec {names}. Its kernels are kept, and `lakeshore kernel list` shows them"
+
+    record = find(target)
+    if record.is_attached:
+        raise ValueError(f"kernel {record.id} is in use. Shut it down in Jupyter, and try again.")
+    with _site_of(record) as site:
+        if record.job is not None:
+            site.plane.cancel(record.job)
+        site.visit("remove", record.id)
+    record.delete()
+    return f"removed kernel {record.id} with its variables and its output"
+
+
+def runs_of(record: KernelRecord, last: int | None = None) -> list[CellRun]:
+    """Return the stored runs of a kernel's cells."""
+    with _site_of(record) as site:
+        return transcript.runs_in(site.visit("output", record.id)[0])[-(last or 0) :]
+
+
+def heading_of(run: CellRun) -> str:
+    """Return the line above the output of a cell."""
+    state = {None: " (running)", "ok": ""}.get(run.status, " (failed)")
+    return f"── [{run.count}] {first_line(run.code.strip())}{state}"
+
+
+def export(record: KernelRecord, to: str | None) -> Path:
+    """Write a copy of a kernel's notebook with the stored output, and return its path."""
+    source = Path(record.notebook or f"{record.id}.ipynb")
+    target = Path(to).expanduser() if to else source.with_name(f"{source.stem}-output.ipynb")
+    if target.suffix != ".ipynb":
+        raise ValueError(f"--to: expected a file name that ends in .ipynb, got {to!r}.")
+    try:
+        notebook = json.loads(source.read_bytes())
+    except (OSError, ValueError):
+        notebook = {"cells": [], "metadata": {}, "nbformat": 4, "nbformat_minor": 5}
+    transcript.fill(notebook, runs_of(record))
+    draft = target.with_name(f".{target.name}.new")  # the target may be the notebook itself
+    try:
+        draft.write_text(f"{json.dumps(notebook, indent=1)}\n")
+        draft.replace(target)
+    except OSError as error:
+        draft.unlink(missing_ok=True)
+        raise ValueError(f"cannot write {target} ({error.strerror}). Pass another path to --to.") from None
+    return target

@@ -1,0 +1,97 @@
+"""Turn a kernel's journal into the outputs of cells, as a front end that was open would have."""
+
+from __future__ import annotations
+
+import os
+from collections import defaultdict
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from lakeshore.kernel.messages import Message
+
+Json = dict[str, Any]
+_FIELDS: Final = {
+    "stream": ("name", "text"),
+    "display_data": ("data", "metadata"),
+    "execute_result": ("data", "metadata", "execution_count"),
+    "error": ("ename", "evalue", "traceback"),
+}
+"""https://nbformat.readthedocs.io/en/latest/format_description.html#code-cell-outputs"""
+
+
+@dataclass
+class CellRun:
+    """One run of a cell. `status` is that of its reply, or None while it runs."""
+
+    code: str
+    count: int
+    cell_id: str | None
+    status: str | None = None
+    outputs: list[Json] = field(default_factory=list)
+    clears_next: bool = False
+
+    def add(self, output: Json) -> None:
+        """Append an output."""
+        if self.clears_next:
+            self.outputs.clear()
+            self.clears_next = False
+        self.outputs.append(output)
+
+
+def runs_in(messages: Iterable[Message]) -> list[CellRun]:
+    """Return the runs of the user's cells, in their order."""
+    runs: dict[str, CellRun] = {}
+    displays: dict[str, list[Json]] = defaultdict(list)
+    for message in messages:
+        content = message.content
+        metadata = message.read("metadata")
+        if message.kind == "execute_input" and "cellId" in metadata:
+            started = CellRun(content["code"], content["execution_count"], metadata["cellId"])
+            runs.setdefault(message.parent_id, started)  # a cell that resumes starts twice
+        display_id = (content.get("transient") or {}).get("display_id")
+        for shown in displays[display_id] if display_id else ():
+            shown.update(data=content["data"], metadata=content["metadata"])
+        run = runs.get(message.parent_id)
+        if run is None:
+            continue
+        if message.kind in _FIELDS:
+            output = {"output_type": message.kind, **{name: content[name] for name in _FIELDS[message.kind]}}
+            run.add(output)
+            if display_id:
+                displays[display_id].append(output)
+        elif message.kind == "clear_output" and content.get("wait"):
+            run.clears_next = True
+        elif message.kind == "clear_output":
+            run.outputs.clear()
+        elif message.kind == "execute_reply":
+            run.status = content["status"]
+    return list(runs.values())
+
+
+def text_of(output: Json) -> str:
+    """Return an output as plain text that ends with a newline, unless it is a part of a stream."""
+    if output["output_type"] == "stream":
+        return str(output["text"])
+    if output["output_type"] == "error":
+        return "\n".join([*output["traceback"], ""])
+    text = output["data"].get("text/plain")
+    return f"{text}\n" if text else ""
+
+
+def fill(notebook: Json, runs: list[CellRun]) -> None:
+    """Give the cells of a notebook the output of their latest runs. Code that the file lacks is appended."""
+    latest = {run.cell_id or index: run for index, run in enumerate(runs)}
+    free = [cell for cell in notebook["cells"] if cell["cell_type"] == "code"]
+    appended = []
+    for run in reversed(latest.values()):
+        same = [cell for cell in free if "".join(cell["source"]) == run.code]
+        cell = next((each for each in same if each.get("id") == run.cell_id), same[-1] if same else None)
+        if cell is None:
+            cell = {"cell_type": "code", "metadata": {}, "source": run.code}
+            if notebook["nbformat_minor"] >= 5:
+                cell["id"] = os.urandom(8).hex()
+            appended.append(cell)
+        free = [each for each in free if each is not cell]
+        cell.update(outputs=run.outputs, execution_count=run.count)
+    notebook["cells"] += reversed(appended)

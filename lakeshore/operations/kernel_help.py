@@ -1,0 +1,25 @@
+"""The help of ``lakeshore kernel`` and ``%lakeshore kernel``. `lakeshore.kernel` has the commands."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from lakeshore.operations import connect
+
+ACTIONS: Final = {
+    "add": "set up a host, and add it to Jupyter's list of kernels",
+    "list": "list the kernels, with their state and their use of the disk",
+    "stop": "interrupt a kernel's cells, save its variables, and free its memory and its GPU",
+    "remove": "delete a kernel with its variables, or take a host off Jupyter's list",
+    "output": "show the stored output of a kernel's cells",
+    "export": "write a copy of a kernel's notebook that has the stored output",
+    "restore": "bring back the variables from before a restart, or use another notebook's kernel",
+}
+OPTIONS: Final = connect.HELP | {
+    "name": "the name in Jupyter's list, for a second set of options on one host (default: the host)",
+    "idle": "save and end a kernel that has been idle for this long (default: 1h, or 5m on SLURM)",
+    "kernel": "the id of a kernel, or the path of its notebook",
+    "target": "the id of a kernel, the path of its notebook, or a host",
+    "last": "show only this many cells",
+    "to": "the file to write (default: NOTEBOOK-output.ipynb)",
+}

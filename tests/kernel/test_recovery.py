@@ -1,0 +1,124 @@
+"""A kernel outlives its processes, and reports what it has lost."""
+
+import signal
+import time
+
+import pytest
+from kernel_front import GATE, SECONDS, notebooks
+from small_disk import small_disk
+from waiting import wait_until
+
+NEVER_SAVED = """
+import time
+class Slow:
+    def __reduce__(self):
+        while True: time.sleep(0.01)
+slow = Slow()
+open('mails', 'a').write('x')
+"""
+
+
+@pytest.mark.quick
+def test_variables_survive_the_process(notebook):
+    nb = notebook()
+    nb.ok("import numpy as np\nw = np.zeros(3)\nmodel = {'w': w}", "w += 2")
+    nb.kill()
+    seen = nb.run("model['w'] is w, w.tolist()")
+    assert seen.value == "(True, [2.0, 2.0, 2.0])"
+    assert "SIGKILL" in seen.text
+
+
+def test_a_cell_that_crashes_again_fails_and_the_earlier_work_stays(notebook):
+    nb = notebook()
+    nb.ok("import os\nscores = [0.9]")
+    nb.wait_until_saved()
+    cells = [nb.send("os.abort()"), nb.send("scores.clear()")]
+    assert nb.wait(cells[0]).error == "KernelDied"
+    assert "SIGABRT" in nb.wait(cells[0]).text
+    assert nb.wait(cells[1]).status == "aborted"
+    assert nb.ok("scores") == "[0.9]"
+
+
+def test_a_long_cell_resumes_and_the_queued_cell_follows(notebook, monkeypatch):
+    monkeypatch.setenv("LAKESHORE_SNAPSHOT_EVERY", "0")
+    nb = notebook()
+    nb.ok("import os\nunused = 'kept'")
+    nb.send(
+        "by = []\nfor n in range(6):\n    if n == 4 and not os.path.exists('crashed'):\n"
+        "        open('crashed', 'w').close(); os.abort()\n    by.append(os.getpid())"
+    )
+    assert nb.ok("len(by), len(set(by)), unused") == "(6, 2, 'kept')"
+
+
+def test_unsaved_cells_are_listed_once_and_do_not_run_again(notebook, folder):
+    nb = notebook()
+    nb.ok("kept = 1")
+    process = nb.process()
+    nb.wait_until_saved()
+    nb.ok(NEVER_SAVED)
+    process.kill()
+    wait_until(lambda: not process.is_running())
+    seen = nb.run("ran = True")
+    assert seen.error == "KernelDied"
+    assert "[2] import time" in seen.text
+    assert nb.ok("kept, 'slow' in dir(), 'ran' in dir()") == "(1, False, False)"
+    assert (folder / "mails").read_text() == "x"
+
+
+def test_queued_cells_survive_a_reboot(notebook, folder):
+    nb = notebook()
+    nb.ok("done = []")
+    process = nb.process()
+    nb.wait_until_saved()
+    nb.send(GATE)
+    nb.send("done.append(1)")
+    wait_until(lambda: (folder / "started").exists() and nb.survey().n_cells == 2)
+    nb.signal(signal.SIGKILL)
+    process.parent().parent().kill()
+    wait_until(lambda: not process.is_running() or process.status() == "zombie")
+    nb.close()
+    (folder / "go").touch()
+    assert notebook().ok("done") == "[1]"
+
+
+def test_exit_gives_an_empty_kernel(notebook):
+    nb = notebook()
+    process = nb.process()
+    nb.ok("model = 1", "exit()")
+    wait_until(lambda: not process.is_running())
+    assert nb.ok("'model' in dir()") == "False"
+
+
+def test_a_password_is_not_stored(notebook, home):
+    nb = notebook()
+    cell = nb.send("import getpass, os\nos.environ['HF_TOKEN'] = token = getpass.getpass()")
+    nb.client.get_stdin_msg(timeout=SECONDS)
+    nb.client.input("dummy-of-this-test")
+    nb.wait(cell)
+    assert nb.ok("len(os.environ['HF_TOKEN'])") == "18"
+    nb.wait_until_saved()
+    nb.process().suspend()
+    assert not [path for path in home.rglob("*") if path.is_file() and b"dummy-of" in path.read_bytes()]
+
+
+def test_a_full_disk_stops_the_saving_and_not_the_kernel(folder, tmp_path, monkeypatch):
+    with small_disk(tmp_path / "disk", 60) as disk, notebooks(folder, tmp_path / "disk") as open_notebook:
+        monkeypatch.setenv("LAKESHORE_HOME", str(tmp_path / "disk"))
+        nb = open_notebook()
+        nb.ok("import os, time\nsteps = []")
+        process = nb.process()
+        nb.wait_until_saved()
+        with pytest.raises(OSError):
+            (tmp_path / "disk" / "filler").write_bytes(bytes(60 << 20))
+        texts = []
+        for _ in range(12):  # longer than the job's lease
+            seen = nb.run("steps.append(os.urandom(99999)); print('x' * 9999)")
+            assert seen.status == "ok", seen.text
+            texts.append(seen.text)
+            time.sleep(3.5)
+        assert sum("not being saved" in text for text in texts) == 1
+        assert nb.process() == process
+        (tmp_path / "disk" / "filler").unlink()
+        wait_until((tmp_path / "disk" / "kernels" / nb.record.id / "ledger").exists)
+        nb.kill()
+        assert nb.ok("len(steps)") == "12"
