@@ -84,6 +84,15 @@ class Message:
         """Whether this is the last message that the handling of a request publishes."""
         return self.kind == "status" and self.content["execution_state"] == "idle"
 
+    def widget_update(self) -> dict[str, Any]:
+        """Return the attributes that the message sets in a widget. Those with binary values are None."""
+        data = self.content.get("data") if self.kind == "comm_msg" else None
+        if not (
+            isinstance(data, dict) and data.get("method") == "update" and isinstance(data.get("state"), dict)
+        ):
+            return {}
+        return {**dict.fromkeys(path[0] for path in data.get("buffer_paths", ())), **data["state"]}
+
     def status(self, state: str) -> Message:
         """Return the message which says that the kernel is "busy" with this request, or "idle" again."""
         return Message.new("iopub", "status", self, execution_state=state)

@@ -153,7 +153,7 @@ def send(writer: asyncio.StreamWriter, packet: Packet) -> None:
 
 
 async def values(reader: asyncio.StreamReader, on_data: Callable[[], object] = bool) -> AsyncIterator[Any]:
-    """Yield the values of a connection until it ends or breaks. `on_data` is also called within large ones."""
+    """Yield the values of a connection until it ends or breaks. `on_data` is called for each read."""
     pending = unpacker()
     while True:
         try:

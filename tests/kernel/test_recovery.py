@@ -5,7 +5,7 @@ import time
 
 import pytest
 from kernel_front import GATE, SECONDS, notebooks
-from small_disk import small_disk
+from small_disk import mounted
 from waiting import wait_until
 
 NEVER_SAVED = """
@@ -102,14 +102,13 @@ def test_a_password_is_not_stored(notebook, home):
 
 
 def test_a_full_disk_stops_the_saving_and_not_the_kernel(folder, tmp_path, monkeypatch):
-    with small_disk(tmp_path / "disk", 60) as disk, notebooks(folder, tmp_path / "disk") as open_notebook:
+    with mounted(tmp_path / "disk", 60) as disk, notebooks(folder, tmp_path / "disk") as open_notebook:
         monkeypatch.setenv("LAKESHORE_HOME", str(tmp_path / "disk"))
         nb = open_notebook()
         nb.ok("import os, time\nsteps = []")
         process = nb.process()
         nb.wait_until_saved()
-        with pytest.raises(OSError):
-            (tmp_path / "disk" / "filler").write_bytes(bytes(60 << 20))
+        disk.fill(0)
         texts = []
         for _ in range(12):  # longer than the job's lease
             seen = nb.run("steps.append(os.urandom(99999)); print('x' * 9999)")
@@ -118,7 +117,7 @@ def test_a_full_disk_stops_the_saving_and_not_the_kernel(folder, tmp_path, monke
             time.sleep(3.5)
         assert sum("not being saved" in text for text in texts) == 1
         assert nb.process() == process
-        (tmp_path / "disk" / "filler").unlink()
+        disk.free()
         wait_until((tmp_path / "disk" / "kernels" / nb.record.id / "ledger").exists)
         nb.kill()
         assert nb.ok("len(steps)") == "12"

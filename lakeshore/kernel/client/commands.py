@@ -157,9 +157,8 @@ def find(ref: str) -> KernelRecord:
             f"no kernel has the id or the notebook {ref!r}. `lakeshore kernel list` shows the kernels."
         )
     if len(found) > 1:
-        raise ValueError(
-            f"{ref!r} has several kernels. Pass one of their ids: {', '.join(each.id for each in found)}."
-        )
+        ids = ", ".join(each.id for each in found)
+        raise ValueError(f"{ref!r} has several kernels. Pass one of their ids: {ids}.")
     return found[0]
 
 
@@ -180,9 +179,7 @@ def stop(record: KernelRecord) -> str:
     if survey.missing:
         text += f", except {some(list(survey.missing))}"
     if survey.n_unsaved:
-        text += (
-            f". The effects of the last {survey.n_unsaved} {plural(survey.n_unsaved, 'cell')} were not saved"
-        )
+        text += f". The effects of {survey.n_unsaved} {plural(survey.n_unsaved, 'cell')} were not saved"
     return text
 
 

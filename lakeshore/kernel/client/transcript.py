@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 from collections import defaultdict
 from collections.abc import Iterable
-from dataclasses import dataclass, field
 from typing import Any, Final
 
 from lakeshore.kernel.messages import Message
@@ -20,23 +19,46 @@ _FIELDS: Final = {
 """https://nbformat.readthedocs.io/en/latest/format_description.html#code-cell-outputs"""
 
 
-@dataclass
 class CellRun:
-    """One run of a cell. `status` is that of its reply, or None while it runs."""
+    """One run of a cell. `status` is that of its reply, or None while it runs.
 
-    code: str
-    count: int
-    cell_id: str | None
-    status: str | None = None
-    outputs: list[Json] = field(default_factory=list)
-    clears_next: bool = False
+    What an Output widget captures is kept among the cell's outputs, but is cleared separately.
+    """
+
+    def __init__(self, code: str, count: int, cell_id: str | None) -> None:
+        self.code = code
+        self.count = count
+        self.cell_id = cell_id
+        self.status: str | None = None
+        self._shown: list[tuple[str, Json]] = []
+        self._areas = ["cell"]  # followed by the ids of the widgets that are capturing
+        self._to_clear: set[str] = set()
+
+    @property
+    def outputs(self) -> list[Json]:
+        """The outputs, in the format of a notebook's file."""
+        return [output for _, output in self._shown]
 
     def add(self, output: Json) -> None:
         """Append an output."""
-        if self.clears_next:
-            self.outputs.clear()
-            self.clears_next = False
-        self.outputs.append(output)
+        if self._areas[-1] in self._to_clear:
+            self.clear(waits=False)
+        self._shown.append((self._areas[-1], output))
+
+    def clear(self, *, waits: bool) -> None:
+        """Remove the outputs, at once or when the next one arrives."""
+        current = self._areas[-1]
+        if waits:
+            self._to_clear.add(current)
+        else:
+            self._to_clear.discard(current)
+            self._shown = [(area, output) for area, output in self._shown if area != current]
+
+    def capture(self, widget: str, *, is_on: bool) -> None:
+        """Note that an Output widget starts or stops to capture."""
+        self._areas = [area for area in self._areas if area != widget]
+        if is_on:
+            self._areas.append(widget)
 
 
 def runs_in(messages: Iterable[Message]) -> list[CellRun]:
@@ -60,10 +82,10 @@ def runs_in(messages: Iterable[Message]) -> list[CellRun]:
             run.add(output)
             if display_id:
                 displays[display_id].append(output)
-        elif message.kind == "clear_output" and content.get("wait"):
-            run.clears_next = True
         elif message.kind == "clear_output":
-            run.outputs.clear()
+            run.clear(waits=bool(content.get("wait")))
+        elif "msg_id" in (state := message.widget_update()):
+            run.capture(content["comm_id"], is_on=bool(state["msg_id"]))
         elif message.kind == "execute_reply":
             run.status = content["status"]
     return list(runs.values())

@@ -26,7 +26,7 @@ _QUIET_SECONDS: Final = 3.0
 
 
 class Waker:
-    """Watches one line. Opening a notebook starts a local kernel, but takes no GPU on a host."""
+    """Watches one line. Opening a notebook starts an empty local kernel, but takes no GPU on a host."""
 
     def __init__(
         self, front: FrontEnd, site: Site, record: KernelRecord, line: Line, count: Callable[[], int]
@@ -36,7 +36,7 @@ class Waker:
         self._record = record
         self._line = line
         self._count = count
-        self._is_eager = record.host is None
+        self._is_eager = record.host is None and (record.is_restarted or not record.has_run)
         self._mourned: str | None = None
 
     async def run(self) -> None:

@@ -101,6 +101,8 @@ class Keeper:
         self._facts.loss = f"{_NO_RECORDS}."
 
     def _close(self) -> None:
+        if not (self._is_deposed or self._is_discarded):
+            self._ledger.file.rewrite()  # a dock reads it regularly
         for file in (self._ledger.file, self._journal.file):
             file.sync()
             file.close()
@@ -125,8 +127,8 @@ class Keeper:
                 raise DispatchError(f"the kernel cannot start: {death.cause}. The job's log has its output.")
             if n_failed_starts == 2:
                 self._facts.loss = (
-                    f"{death.cause} while it was loading its variables, so it is now empty. To try again, run "
-                    "%lakeshore kernel restore."
+                    f"{death.cause} while it was loading its variables, so it is now empty. To try again, "
+                    "run %lakeshore kernel restore."
                 )
                 self._use_variables(time.time_ns())
             elif code == 0 and life.was_ready and not life.is_replaced:
@@ -177,11 +179,11 @@ class Keeper:
 
     def _report_recovery(self, life: Life, save: Save | None) -> None:
         cell = self._ledger.running()
+        has_cells = bool(self._ledger.unfinished())
         lost = recovery.unsaved(self._ledger, save)
         text = recovery.account(self._ledger, life.earlier.cause, save)
         if cell is not None and (lost or not life.continues):
             self._traffic.fail_cells(LOSS, text)
-            lost.append(cell)
         elif lost:
             self._facts.loss = "\n".join(filter(None, [self._facts.loss, text]))
         elif cell is not None:
@@ -189,8 +191,8 @@ class Keeper:
             self._traffic.warn(f"{text}\nThis cell {how}.")
         elif save is not None:
             self._traffic.warn(text)
-        if lost or (save is not None and save.missing):
-            self._facts.unseen = text if self._ledger.unfinished() or cell else None
+        if has_cells and (lost or cell is not None or (save is not None and save.missing)):
+            self._facts.unseen = text
         self._ledger.remove(*lost)
 
     async def _serve_call(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -228,7 +230,7 @@ class Keeper:
     def _on_not_saved(self, reason: str) -> None:
         if not self._has_failed_to_save:
             self._traffic.warn(
-                f"the kernel keeps running, but its variables are not being saved: {reason.removesuffix('.')}."
+                f"the kernel keeps running, but it is not being saved: {reason.removesuffix('.')}."
             )
         self._has_failed_to_save = True
 
@@ -257,6 +259,7 @@ class Keeper:
             return
         if request.is_cell:
             facts.is_closing = False
+            facts.unseen = None
         if request.is_cell or message.kind in ("comm_msg", "complete_request"):
             self._idleness.note_work()
         self._traffic.accept(request)

@@ -104,7 +104,7 @@ class KernelProcess:
             await asyncio.sleep(0)  # a flood of output must not delay an interrupt
 
     async def greet(self) -> None:
-        """Wait until the kernel `is_ready`, or has exited. A subscription takes a moment to have an effect."""
+        """Wait until the kernel `is_ready`, or has exited. A subscription takes a moment to work."""
         while not self.is_ready and self._process.poll() is None:
             self._send_own(Message.new("shell", "kernel_info_request"))
             await asyncio.sleep(_POLL_SECONDS / 2)

@@ -12,15 +12,22 @@ from typing import Any, BinaryIO, Final
 from lakeshore.kernel.packets import packed, unpacker
 
 _RETRY_SECONDS: Final = 5.0
+_END: Final = "end"
+"""Follows each record, since a power failure can replace the end of a file with zeros."""
 
 
 def read_records(path: Path) -> Iterator[list[Any]]:
     """Yield the records of a file, up to the first that a crash has damaged."""
-    with contextlib.suppress(FileNotFoundError, ValueError), path.open("rb") as file:
-        for record in unpacker(file):
-            if not isinstance(record, list):  # a power failure can leave zeros
+    with contextlib.suppress(FileNotFoundError, ValueError, TypeError), path.open("rb") as file:
+        records = unpacker(file)
+        for record in records:
+            if next(records, None) != _END:
                 return
             yield record
+
+
+def _framed(record: object) -> bytes:
+    return packed(record) + packed(_END)
 
 
 def write_records(path: Path, records: Iterable[object]) -> None:
@@ -28,7 +35,7 @@ def write_records(path: Path, records: Iterable[object]) -> None:
     draft = path.with_name(f".{path.name}")
     try:
         with draft.open("wb") as file:
-            file.writelines(map(packed, records))
+            file.writelines(map(_framed, records))
             file.flush()
             os.fsync(file)
         draft.replace(path)
@@ -63,7 +70,7 @@ class RecordFile:
             self.repair()
             return
         with self._writing():
-            self._file.write(packed(record))
+            self._file.write(_framed(record))
             self._file.flush()
             self._is_synced = False
 

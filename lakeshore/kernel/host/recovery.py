@@ -50,6 +50,8 @@ def account(ledger: Ledger, cause: str | None, save: Save | None) -> str:
         moment = timestamp(save.saved_at)
         if cell is not None:
             moment += f", {'after' if save.line is None else f'at line {save.line} of'} cell [{cell.count}]"
+        elif save.line is not None:
+            moment += f", at line {save.line} of a cell that did not finish"
         text += f"The variables are back as they were at {moment}."
         text += _listed(
             "These could not be restored", [f"{name}: {why}" for name, why in save.missing.items()]

@@ -40,13 +40,10 @@ def _is_replaced(message: Message, replaced: set[Hashable]) -> bool:
             targets = {line}
         else:
             replaced.discard(line)
-    elif message.kind == "comm_msg" and isinstance(data := content.get("data"), dict):
-        state = data.get("state") if data.get("method") == "update" else None
-        if isinstance(state, dict) and "msg_id" in state:  # an Output widget starts or stops to capture
-            replaced.discard(area)
-        elif isinstance(state, dict):
-            names = [*state, *(path[0] for path in data.get("buffer_paths", ()))]
-            targets = {("widget", content["comm_id"], name) for name in names}
+    elif "msg_id" in (state := message.widget_update()):  # an Output widget starts or stops to capture
+        replaced.discard(area)
+    else:
+        targets = {("widget", content["comm_id"], name) for name in state}
     is_replaced = bool(targets) and targets <= replaced
     replaced |= targets
     return is_replaced

@@ -131,6 +131,8 @@ class Traffic:
         if not exchange.is_complete:
             return
         del self.open[message.parent_id]
+        if exchange is self._running:
+            self._running = None
         cell = exchange.cell
         if cell is not None and cell.state == "queued":  # it was aborted
             self._ledger.remove(cell)
@@ -172,7 +174,7 @@ class Traffic:
         self._running = exchange
         self._ledger.commit(cell)
         if time.monotonic() > exchange.accepted_at + _WAITED_SECONDS:
-            self._ledger.file.sync()  # after a power failure, it must not pass for a cell that is still queued
+            self._ledger.file.sync()  # after a power failure, it must not pass for a queued cell
         return Plan(cell.number, is_aborted=False, resumes=cell is self.resumed)
 
     def end(self, number: int, status: str) -> None:
@@ -196,8 +198,7 @@ class Traffic:
         if first is not None and first.state == "queued":
             first.is_interrupted = True
             self._ledger.facts.failed = first.number
-        else:
-            self._process.signal(signal.SIGINT)
+        self._process.signal(signal.SIGINT)
 
     def is_stopped(self) -> bool:
         """Return whether the running cell has been stopped. A second interrupt would hit its clean-up."""
@@ -222,3 +223,4 @@ class Traffic:
             self._emit(
                 exchange.failure(name, text, cell.count) if is_first else exchange.ending(status="aborted")
             )
+        self._ledger.remove(*cells)  # no later report needs to list them

@@ -31,6 +31,14 @@ class DurableKernel(IPythonKernel):  # type: ignore[misc]
 
     async def execute_request(self, stream: Any, ident: Any, parent: Any) -> None:
         """Run a cell. Code that a front end runs for its own purposes is not recorded."""
+        try:
+            await self._execute_request(stream, ident, parent)
+        except KeyboardInterrupt:  # it came just before or after the cell's code, and the reply is still due
+            self.__dict__.pop("_plan", None)
+            self._send_abort_reply(stream, parent, ident)
+            self._abort_queues()
+
+    async def _execute_request(self, stream: Any, ident: Any, parent: Any) -> None:
         execute = super().execute_request
         if parent["header"].get("subshell_id") is not None:
             await execute(stream, ident, parent)

@@ -33,7 +33,7 @@ sys.exit(not answer)
 """
 
 asker: ContextVar[Callable[[str, bool], str] | None] = ContextVar("lakeshore_asker", default=None)
-"""Asks the user on behalf of a process without a shell. Its second argument says whether to hide the answer."""
+"""Asks the user for a process without a shell. Its second argument says whether to hide the answer."""
 
 
 def can_ask() -> bool:
