@@ -35,6 +35,8 @@ ALLOCATION: Final = "LAKESHORE_ALLOCATION"
 """The variable in which an agent tells a worker the id of its SLURM allocation."""
 SLOTS: Final = "LAKESHORE_SLOTS"
 """The variable in which an agent tells a worker how many workers its queue may have on this machine."""
+KERNEL_HOST: Final = "LAKESHORE_KERNEL_HOST"
+"""The variable that holds the name of the host, in a durable kernel that runs there."""
 HOLD: Final = "LAKESHORE_HOLD"
 
 DESCRIPTIONS: Final = {
@@ -219,6 +221,11 @@ def running_notebook() -> str | None:
 def client_environment() -> str | None:
     """Return the id of the environment that this one is a copy of, or None outside an agent's worker."""
     return _text(CLIENT_ENVIRONMENT)
+
+
+def kernel_host() -> str | None:
+    """Return the name of the host on which this durable kernel runs, or None in any other process."""
+    return _text(KERNEL_HOST)
 
 
 def allocation() -> str | None:

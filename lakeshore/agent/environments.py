@@ -41,6 +41,11 @@ class WorkerSpec:
     devices: list[dict[str, str]]
 
     @property
+    def kernel(self) -> str | None:
+        """The id of the durable kernel whose own environment this is, or None."""
+        return Path(self.digest).parent.name or None
+
+    @property
     def n_slots(self) -> int:
         """The number of workers for each queue."""
         return max(1, len(self.devices)) * self.workers
@@ -126,7 +131,8 @@ class Environments:
             for id, each in self._all.items():
                 is_same_copy = (each.client, each.choices.python) == (client, choices.python)
                 current = replace(each, digest=digest, notes=notes, inventory=inventory)
-                if id != own:
+                is_of_deleted_kernel = self.specs[id].kernel and not Path(each.digest).exists()
+                if id != own and not is_of_deleted_kernel:
                     updated[id] = current if is_same_copy else each
             if login is None:
                 login = self._all[own].login if own in self._all else ""
@@ -140,6 +146,7 @@ class Environments:
         home = self._layout.home
         used = {self._layout.environment(each.digest) for each in self._all.values()}
         used |= {home / "current", Path(sys.prefix), *(python.parents[1] for python in running)}
+        used |= {each / "base" for each in used}  # the copy below the environment of a kernel
         _remove(home / "environments", used)
         _remove(home / "packages", set((home / "environments").glob("*/packages")))
         _remove(home / "tmp", ())

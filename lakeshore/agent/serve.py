@@ -154,21 +154,28 @@ class Agent:
         slurm = known_fields(SlurmOptions, sent["slurm"]) if sent.get("slurm") else None
         login = Login.read(sent["login"]) if sent.get("login") else None
         client, digest = sent["client"], sent["digest"]
+        kernel = sent.get("kernel")
         if slurm is not None or self._allocations.options:
             if queue is not None:
-                self._configure_slurm(namespace, queue, choices, slurm, login)
+                self._configure_slurm(namespace, queue, choices, slurm, login, kernel)
             self._environments.register(client, digest, choices, None, None)
             return
         # Without a queue, a submit is updating the packages.
         login_digest = None if queue is None else self._take_login(login, choices.setup)
         variables = self._logins.variables(choices.setup)
         self._environments.register(client, digest, choices, variables, login_digest)
-        if queue is not None:
+        if queue is not None and kernel is None:
             id = choices.id_for(client)
             self._workers.start(namespace, queue, id, self._environments.specs[id])
 
     def _configure_slurm(
-        self, namespace: str, queue: str, choices: Choices, slurm: SlurmOptions | None, login: Login | None
+        self,
+        namespace: str,
+        queue: str,
+        choices: Choices,
+        slurm: SlurmOptions | None,
+        login: Login | None,
+        kernel: str | None,
     ) -> None:
         if choices.gpus is not None:
             raise ValueError(protocol.GPUS_WITH_SLURM)
@@ -179,9 +186,9 @@ class Agent:
             )
         login_digest = self._take_login(login, "")
         if slurm is not None:
-            self._allocations.check(namespace, queue, slurm)
+            self._allocations.check(namespace, kernel or queue, slurm)
         self._open_gate()
-        self._allocations.configure(queue, slurm, login_digest)
+        self._allocations.configure(queue, slurm, login_digest, kernel)
 
     def _take_login(self, login: Login | None, setup: str) -> str:
         digest = self._logins.take(login, setup)

@@ -30,6 +30,7 @@ from lakeshore.agent.placement import Crowding, Meter, Occupant
 from lakeshore.gpus import Assignment, with_assignment
 from lakeshore.gpus.load import Load
 from lakeshore.locks import Lock
+from lakeshore.planes.kernel_queues import kernel_of
 from lakeshore.planes.place import short_id
 from lakeshore.worker import launch, record, time_limit
 from lakeshore.worker.cores import thread_limits
@@ -243,6 +244,8 @@ class Workers:
 
     def _competes(self, other: Record, holder: Record) -> bool:
         """Return whether a job of another queue runs on the GPU on which a worker keeps objects."""
+        if kernel_of(other.queue) and other.started_at < (holder.held_since or 0.0):
+            return False  # the objects may be those of this very kernel's cells
         theirs = self._origin(other)
         ours = self._origin(holder)
         is_same_queue = (theirs.namespace, other.queue) == (ours.namespace, holder.queue)
@@ -261,6 +264,7 @@ class Workers:
         alive = {found.pid for found in running.values()}
         if self._alive is None or self._alive - alive:
             self._on_exit()
+            record.remove_ended_kernels(self._layout.local, self._log_of)
         self._alive = alive
         self._stopping &= alive
         self._origins = {pid: origin for pid, origin in self._origins.items() if pid in alive}
@@ -274,11 +278,11 @@ class Workers:
         """Return why the workers of a slot keep failing to start, or None."""
         if not launch.keeps_failing(record.read_at(slot.path), slot.spec.share):
             return None
-        log = self._log_of(slot)
+        log = self._log_of(slot.path)
         return f"{record.last_output(log)[-1]} (see {log})"
 
-    def _log_of(self, slot: _Slot) -> Path:
-        return self._layout.log(f"worker-{slot.path.stem}")
+    def _log_of(self, path: Path) -> Path:
+        return self._layout.log(f"worker-{path.stem}")
 
     def _launch(self, slot: _Slot) -> Record | None:
         """Start a worker in a free slot, and return its record. Return None if none was started."""
@@ -287,7 +291,7 @@ class Workers:
         python = str(self._layout.python(slot.spec.digest))
         attempt = launch.Launch(
             path=slot.path,
-            log=self._log_of(slot),
+            log=self._log_of(slot.path),
             wanted=launch.automatic_record(slot.queue, slot.spec.share),
             daemon=launch.Daemon(python=python, allow_pickled=True, grace=_GRACE),
             variables=self.variables(slot.namespace, slot.id, slot.spec, slot.device),

@@ -156,10 +156,14 @@ def set_up_host(
     idle: float | None,
     setup: str | None,
     take_over: bool,
+    kernel: str | None = None,
 ) -> Connection:
-    """Make a host ready for jobs, without changing the default plane."""
+    """Make a host ready for jobs, without changing the default plane.
+
+    With `kernel`, the options are for the kernels of that `KernelQueue.group`, and no worker is started.
+    """
     from lakeshore.planes.ssh.address import LOCAL, SshAddress
-    from lakeshore.planes.ssh.plane import SshDispatch
+    from lakeshore.planes.ssh.own_host import plane_at
     from lakeshore.planes.ssh.protocol import GPUS_WITH_SLURM, Choices, options_of
 
     with contextlib.ExitStack() as stack:
@@ -187,10 +191,10 @@ def set_up_host(
             gpus_per_worker=check_whole(gpus_per_worker, "gpus_per_worker", 1),
             setup=setup if setup and options is None else "",
         )
-        plane = SshDispatch(address.url, namespace=settings.read().namespace)
+        plane = plane_at(address.url, settings.read().namespace)
         stack.callback(plane.close)
         registration, queues = plane._set_up(
-            choices, check_name(queue, "queue"), options, take_over=take_over
+            choices, check_name(queue, "queue"), options, take_over=take_over, kernel=kernel
         )
         stack.pop_all()
     if queues:
@@ -275,6 +279,7 @@ def disconnect(host: str | None = None, *, stop: bool = False, remove: bool = Fa
 def close_connection(host: str | None, *, stop: bool, remove: bool) -> str:
     """Disconnect as `disconnect` does, and return a sentence that describes the result."""
     from lakeshore.planes.ssh.address import SshAddress
+    from lakeshore.planes.ssh.own_host import OwnHost, plane_at
     from lakeshore.planes.ssh.plane import SshDispatch
 
     chosen, url = default.chosen_plane(), settings.read().url or ""
@@ -282,7 +287,7 @@ def close_connection(host: str | None, *, stop: bool, remove: bool) -> str:
     if host is None and plane is None and default.is_ssh(url):
         host = url
     if host is not None and (plane is None or plane.host != SshAddress.read(host).name):
-        plane = SshDispatch(host)
+        plane = plane_at(host, "default")
     if plane is None and (stop or remove):
         raise DispatchError(
             "there is no current connection. To stop an agent, specify the host that it runs on."
@@ -292,6 +297,8 @@ def close_connection(host: str | None, *, stop: bool, remove: bool) -> str:
     if plane is None:
         return "not connected to another machine"
     plane._leave(stop=stop or remove, remove=remove)
+    if isinstance(plane, OwnHost):
+        return f"this kernel runs on {plane.host}, so its jobs still run there"
     if remove:
         return (
             f"removed lakeshore from {plane.host}. The stored jobs and their files remain on that host, in "

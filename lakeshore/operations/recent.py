@@ -15,6 +15,7 @@ from lakeshore.operations.status import changed_rows
 from lakeshore.operations.summary import call_of, outlined, run_time
 from lakeshore.operations.sweep import Sweep
 from lakeshore.planes.contract import JobRow, Plane
+from lakeshore.planes.kernel_queues import kernel_of
 from lakeshore.planes.workers import problem_of
 from lakeshore.states import TERMINAL, State
 from lakeshore.wire.origin import Origin
@@ -255,7 +256,7 @@ class RecentJobs:
 
 
 def _unplaced(rows: Iterator[tuple[int, JobRow]], placed: set[str]) -> Iterator[tuple[int, JobRow]]:
-    return (each for each in rows if each[1]["id"] not in placed)
+    return (each for each in rows if each[1]["id"] not in placed and not kernel_of(each[1]["queue"]))
 
 
 def _newest(found: dict[str, _Found]) -> dict[str, _Found]:

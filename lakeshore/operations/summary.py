@@ -21,6 +21,7 @@ from lakeshore.operations.saving import CELL_TAG, Saving, saving_of
 from lakeshore.operations.status import limits_of, limits_text, needs_of, open_needs
 from lakeshore.planes.base import OUTLINED_BYTES
 from lakeshore.planes.contract import Need, Plane
+from lakeshore.planes.kernel_queues import kernel_of
 from lakeshore.planes.limits import Limits
 from lakeshore.planes.renaming import given_name, is_name_tag
 from lakeshore.planes.workers import absence, problem_of
@@ -410,7 +411,10 @@ class QueueSummary:
 def summarize_queues(
     plane: Plane, counts: Mapping[str, Mapping[str, int]] | None = None
 ) -> list[QueueSummary]:
-    """Return the queues that have jobs or limits, sorted by name. `counts` is a cached `Plane.queues`."""
+    """Return the queues that have jobs or limits, sorted by name. `counts` is a cached `Plane.queues`.
+
+    The queue of a durable kernel is left out unless its job is queued or running.
+    """
     counts, limits = plane.queues() if counts is None else counts, limits_of(plane)
     return [
         QueueSummary(
@@ -419,6 +423,7 @@ def summarize_queues(
             limits.get(name, Limits()),
         )
         for name in sorted({*counts, *limits})
+        if name in limits or not kernel_of(name) or any(map(counts[name].get, (State.QUEUED, State.RUNNING)))
     ]
 
 

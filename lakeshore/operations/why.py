@@ -24,6 +24,7 @@ from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.holders import Holder, Wish
 from lakeshore.planes.hosted import host_of
+from lakeshore.planes.kernel_queues import kernel_of
 from lakeshore.planes.limits import Limits, name_in
 from lakeshore.planes.workers import PRESENT_SECONDS, absence, has_died, is_gone
 from lakeshore.states import State
@@ -164,6 +165,8 @@ def explain_row(plane: Plane, row: Mapping[str, Any], render: Render | None = No
 def why(plane: Plane, row: Mapping[str, Any]) -> Why:
     """Explain the state of the job in `row`, with a shell command that does not name a plane."""
     id, state, now = row["id"], row["state"], time.time()
+    if kernel_of(row["queue"]) and (reason := _of_kernel(plane, row)):
+        return reason
     if state == State.QUEUED:
         return next(_of_queued(plane, row))
     if state == State.RUNNING:
@@ -192,6 +195,22 @@ def why(plane: Plane, row: Mapping[str, Any]) -> Why:
     is_cancelled = row["state"] == State.CANCELLED
     outcome = "was cancelled" if is_cancelled else f"failed: {first_line(row['error'] or '', 200)}"
     return _suggesting(str(state), f"{subject} {outcome}", Suggestion("requeue", origin))
+
+
+def _of_kernel(plane: Plane, row: Mapping[str, Any]) -> Why | None:
+    """Explain the job of a durable kernel wherever the advice for other jobs would be wrong."""
+    state = row["state"]
+    again = "To start the kernel again, run a cell in its notebook"
+    if state == State.RUNNING and not absence(row, time.time()):
+        return Why("running", "the job is a notebook's kernel, and runs until that is shut down or idle")
+    if state == State.FAILED:
+        error = first_line(row["error"] or "", 200).removesuffix(".")
+        return Why("failed", f"the kernel has failed: {error}. {again}")
+    if state in (State.SUCCEEDED, State.CANCELLED):
+        return Why(str(state), f"the kernel has ended. {again}")
+    if without_worker(plane, row["queue"]) and host_of(plane).worker_note(row["queue"]) is None:
+        return Why("no_worker", f"the kernel has no worker. {again}")
+    return None
 
 
 def without_worker(plane: Plane, queue: str) -> Why | None:

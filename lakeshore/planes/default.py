@@ -44,9 +44,13 @@ def open_plane(environment: settings.Settings) -> Plane:
     if environment.url and is_postgres(environment.url):
         return open_postgres(environment.url, environment.namespace)
     if environment.url and is_ssh(environment.url):
-        from lakeshore.planes.ssh.plane import SshDispatch  # other planes do not need it
+        from lakeshore.planes.ssh.own_host import plane_at  # other planes do not need it
 
-        return SshDispatch(environment.url, namespace=environment.namespace)
+        return plane_at(environment.url, environment.namespace)
+    if settings.kernel_host() and environment.url and environment.url.startswith("unix://"):
+        from lakeshore.planes.ssh.own_host import OwnHost
+
+        return OwnHost(environment.namespace)
     if environment.url:
         # Imported lazily, because a worker on a SQLite file does not need the HTTP client.
         from lakeshore.planes.http import HttpDispatch
@@ -108,7 +112,12 @@ def agent_url(plane: Plane | str | None) -> str | None:
 
 def require_own_workers(plane: Plane | str | None) -> None:
     """Raise `NotSupported` for the plane or address of an agent, whose jobs must run on its host."""
-    if (url := agent_url(plane)) is not None:
+    url = agent_url(plane)
+    if url is not None:
+        from lakeshore.planes.ssh.own_host import OwnHost
+
+        if isinstance(plane, OwnHost):
+            return
         raise NotSupported(
             f"the agent at {url} starts its own workers, so you do not need to start a worker. To run jobs "
             "on this machine instead, disconnect first."

@@ -174,7 +174,10 @@ class _Run:
         try:
             with remote.mounted(self._envelope.cfg) as mount:
                 origin = self._envelope.cfg.get("origin")
-                if isinstance(origin, dict) and "directory" in origin and settings.client_environment():
+                # A thread of a kernel must not change that kernel's directory or modules.
+                is_in_kernel = settings.kernel_host() and not os_process.owns_the_process()
+                is_hosted = settings.client_environment() and not is_in_kernel
+                if isinstance(origin, dict) and "directory" in origin and is_hosted:
                     return self._call_hosted(mount, origin, remote)
                 return self._call(mount)
         except TransportError as exc:

@@ -18,11 +18,13 @@ from typing import Final, NamedTuple
 
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
+from lakeshore.planes.kernel_queues import kernel_of
 from lakeshore.worker import record
 from lakeshore.worker.record import Record
 
 IDLE_SECONDS = 600.0
 """How long an automatic worker waits for a job before it exits."""
+_KERNEL_IDLE_SECONDS: Final = 1.0
 MOST_STARTS: Final = 3
 """After this many automatic workers in a row have failed to start, the failure is reported."""
 _MODULE: Final = ["-m", "lakeshore.daemon"]
@@ -126,7 +128,8 @@ def file_variables(plane: Plane) -> dict[str, str]:
 
 def automatic_record(queue: str, environment: str) -> Record:
     """Return the record of a new automatic worker, which takes one environment's jobs and exits when idle."""
-    return Record(queue=queue, started_at=time.time(), environment=environment, idle=IDLE_SECONDS)
+    idle = _KERNEL_IDLE_SECONDS if kernel_of(queue) else IDLE_SECONDS
+    return Record(queue=queue, started_at=time.time(), environment=environment, idle=idle)
 
 
 def keeps_failing(found: Record | None, environment: str | None) -> bool:

@@ -12,6 +12,8 @@ import contextlib
 import json
 import os
 import sys
+import time
+from collections.abc import Callable
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Final
@@ -19,6 +21,7 @@ from typing import Final
 from lakeshore import settings
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
+from lakeshore.planes.kernel_queues import kernel_of
 from lakeshore.planes.place import short_id
 from lakeshore.planes.workers import has_ended
 
@@ -29,6 +32,7 @@ PID_BYTES: Final = 11
 """The length of the first line, which is written by the process that forks the worker."""
 _MOST_BYTES: Final = 64 * 1024
 _LATER: Final = ("held_since", "holds_gpu")
+_FAILURE_SECONDS: Final = 86400.0
 _TAIL_BYTES: Final = 4096
 _TAIL_LINES: Final = 10
 
@@ -85,6 +89,19 @@ def living(plane: Plane, queue: str | None) -> dict[Path, Record]:
     folder, prefix = _place(plane)
     records = {path: read_at(path) for path in sorted(folder.glob(f"{prefix}-*.lock"))}
     return {path: r for path, r in records.items() if r and queue in (None, r.queue) and r.is_alive}
+
+
+def remove_ended_kernels(folder: Path, log_of: Callable[[Path], Path]) -> None:
+    """Delete the records and logs of kernels' workers that have exited. After a failure, they stay a day."""
+    for path in folder.glob("*.lock"):
+        found = read_at(path)
+        if found is None or kernel_of(found.queue) is None or found.is_alive:
+            continue
+        with contextlib.suppress(OSError):  # another process was faster
+            has_failed = found.starts > 0 or found.current is not None
+            if not has_failed or path.stat().st_mtime < time.time() - _FAILURE_SECONDS:
+                log_of(path).unlink(missing_ok=True)
+                path.unlink()
 
 
 def _place(plane: Plane) -> tuple[Path, str]:

@@ -22,6 +22,7 @@ from lakeshore.agent.slurm.commands import SlurmFailed, SlurmJob
 from lakeshore.agent.slurm.messages import Orders, Report
 from lakeshore.agent.workers import Demand
 from lakeshore.locks import Lock
+from lakeshore.planes.kernel_queues import kernel_of
 from lakeshore.planes.sqlite import Dispatch
 from lakeshore.planes.ssh.protocol import SlurmOptions, known_fields, options_of
 from lakeshore.server.namespaces import NamespaceStore
@@ -43,6 +44,8 @@ _SETTLE_SECONDS: Final = 2.5
 _SILENT_SECONDS: Final = 4.0
 """After this long without a report, SLURM is asked what has happened to an allocation."""
 _RENEW_SECONDS: Final = 5.0
+_GUEST_SECONDS: Final = 15.0
+"""How long the jobs of a kernel wait for an allocation before they run in the kernel's."""
 _LOG_LINES: Final = 3
 _REASONS: Final = {
     "Priority": "other jobs have a higher priority",
@@ -122,6 +125,7 @@ class Allocations:
         self._finished: set[str] = set()
         self._n_slots: dict[str, int] = {}
         self._short_since: dict[tuple[str, str], float] = {}
+        self._unserved_since: dict[tuple[str, str], float] = {}
         self._outage: str | None = None
         self._poll_at, self._pause = -math.inf, _FIRST_POLL_SECONDS
         self.problems: dict[str, str] = {}
@@ -153,22 +157,46 @@ class Allocations:
         except SlurmFailed as error:
             raise ValueError(f"SLURM did not accept --slurm {options.sbatch!r}: {error}") from None
 
-    def configure(self, queue: str, options: SlurmOptions | None, login: str) -> None:
+    def configure(
+        self, queue: str, options: SlurmOptions | None, login: str, kernel: str | None = None
+    ) -> None:
         """Set the options of a queue, unless they are None, and give all queues another try.
 
         `login` is the digest of the login environment, or empty if that is unknown. This returns when the
-        allocations with other options or another environment take no more jobs.
+        allocations with other options or another environment take no more jobs. With `kernel`, the options
+        are for that `KernelQueue.group`.
         """
         with self._lock:
-            self._state.options = self.options | ({} if options is None else {queue: options})
+            self._state.options = self.options | self._changes(queue, options, kernel)
             self._state.login = login or self._state.login
             self._state.failures, self.problems = {}, {}
             self._save()
-        self._wait_for(
-            lambda report: (
-                report.is_draining or report.request == self._digest(self._options_of(report.queue))
-            )
-        )
+        self._wait_for(lambda report: report.is_draining or self._may_continue(report))
+
+    def _changes(
+        self, queue: str, options: SlurmOptions | None, kernel: str | None
+    ) -> dict[str, SlurmOptions]:
+        """Return the options to store. Of a kernelspec and its queue, one without any gets the other's."""
+        if kernel is None:
+            return {} if options is None else {queue: options}
+        if options is None:
+            return {kernel: self._options_of(queue)}
+        if self.options.get(queue) in (None, self.options.get(kernel)):
+            return {queue: options, kernel: options}
+        return {kernel: options}
+
+    def _may_continue(self, report: Report) -> bool:
+        """Return whether an allocation is up to date. A kernel keeps the one in which it has started."""
+        return bool(kernel_of(report.queue)) or report.request == self._digest(self._options_of(report.queue))
+
+    def _limit_of(self, queue: str) -> int:
+        """Return how many allocations a queue may have. The kernels of one kernelspec share its limit."""
+        limit = self._options_of(queue).allocations
+        kernel = kernel_of(queue)
+        if kernel is None:
+            return limit
+        others = [kernel_of(each.queue) for each in self._state.live.values() if each.queue != queue]
+        return int(sum(other.group == kernel.group for other in others if other) < limit)
 
     def _wait_for(self, condition: Callable[[Report], bool]) -> None:
         """Wait for a limited time until the latest report of each allocation meets a condition."""
@@ -208,13 +236,37 @@ class Allocations:
             return Orders("stop")
         options, job = self._options_of(report.queue), self._listed.get(report.id)
         return Orders(
-            "work" if report.request == self._digest(options) else "drain",
+            "work" if self._may_continue(report) else "drain",
             specs,
             dict(demand.get((namespace, report.queue), {})),
             options.idle,
             limit=job.limit if job else None,
             seconds_left=job.ends_at - time.monotonic() if job and job.ends_at else None,
+            guests=self._guests(namespace, report, specs, demand),
         )
+
+    def _guests(
+        self, namespace: str, report: Report, specs: dict[str, WorkerSpec], demand: Demand
+    ) -> dict[str, dict[str, int]]:
+        """Return a kernel's jobs that wait for an allocation like its own. The user may not get a second."""
+        kernel = kernel_of(report.queue)
+        if kernel is None:
+            return {}
+        guests = {}
+        for (ns, queue), since in self._unserved_since.items():
+            ready = demand.get((ns, queue), Counter())
+            own = {id: count for id, count in ready.items() if id in specs and specs[id].kernel == kernel.id}
+            is_alike = ns == namespace and report.request.startswith(self._options_of(queue).digest)
+            if own and is_alike and time.monotonic() > since + _GUEST_SECONDS:
+                guests[queue] = own
+        return guests
+
+    def _note_unserved(self, demand: Demand) -> None:
+        served = {
+            (each.namespace, each.queue) for id, each in self._state.live.items() if not self._is_pending(id)
+        }
+        now = time.monotonic()
+        self._unserved_since = {each: self._unserved_since.get(each, now) for each in demand.keys() - served}
 
     def _poll_soon(self) -> None:
         self._poll_at, self._pause = -math.inf, _FIRST_POLL_SECONDS
@@ -228,6 +280,7 @@ class Allocations:
                     self._poll()
                 self._take_reports()
                 self._renew_suspended()
+                self._note_unserved(demand)
                 self._short_since = {each: at for each, at in self._short_since.items() if each in demand}
                 if self._outage is None and not self._is_stopping:
                     for namespace, queue in {
@@ -316,6 +369,8 @@ class Allocations:
             self._fail(allocation, f"SLURM job {id} failed: {last.error}")
         elif allocation.has_worked:
             self._state.failures.pop(allocation.queue, None)
+            if last is not None and kernel_of(allocation.queue):  # every pause of its user would leave one
+                self._log_of(id).unlink(missing_ok=True)
         elif last is None:
             self._fail(allocation, self._autopsy(id))
 
@@ -376,7 +431,7 @@ class Allocations:
         n_ready = sum(count for id, count in ready.items() if id in specs)
 
         # A pending allocation keeps its place in SLURM's queue for as long as any job is ready.
-        n_excess = max(len(own) - options.allocations, 0 if n_ready else len(own))
+        n_excess = max(len(own) - self._limit_of(queue), 0 if n_ready else len(own))
         pending = [id for id in reversed(own) if self._is_pending(id)]
         if unwanted := {*pending[:n_excess], *(id for id in pending if id not in current)}:
             commands.cancel_pending(unwanted)
@@ -386,7 +441,7 @@ class Allocations:
 
         n_coming = sum(map(self._is_coming, current))
         n_each = self._n_slots.get(request) or max((spec.workers for spec in specs.values()), default=1)
-        n_wanted = min(math.ceil(n_ready / n_each) - n_coming, options.allocations - len(own))
+        n_wanted = min(math.ceil(n_ready / n_each) - n_coming, self._limit_of(queue) - len(own))
         if (failures := self._state.failures.get(queue)) is not None:
             is_too_early = time.time() < failures.at + _RETRY_SECONDS * failures.count**2
             n_wanted = 0 if is_too_early or failures.count >= MOST_FAILURES else min(n_wanted, 1 - n_coming)
@@ -443,6 +498,13 @@ class Allocations:
             parts.append(f"SLURM is not accepting requests: {self._outage}. Trying again")
         elif suspended := list(filter(self._is_suspended, own)):
             parts.append(f"SLURM job {suspended[0]} is suspended")
+        elif kernel_of(queue):
+            if not (own or self._limit_of(queue)):
+                limit = self._options_of(queue).allocations
+                parts.append(
+                    f"other kernels have all allocations (--allocations {limit}). "
+                    "To end one now, run `lakeshore kernel stop`"
+                )
         elif len(own) >= (limit := self._options_of(queue).allocations):
             reports = [report for id in own if (report := self._report_of(id))]
             if all(report.is_draining or report.n_busy >= report.n_slots for report in reports):

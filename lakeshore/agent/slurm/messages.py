@@ -66,6 +66,8 @@ class Orders:
         The seconds without a job after which the allocation ends.
     limit, seconds_left : float or None
         The allocation's time limit and what remains of it. They are None if there is none, or it is unknown.
+    guests : dict
+        For the allocation of a kernel, the `waiting` of other queues whose jobs it should run too.
     """
 
     action: Literal["work", "drain", "stop"] = "work"
@@ -74,6 +76,7 @@ class Orders:
     idle: float = 0.0
     limit: float | None = None
     seconds_left: float | None = None
+    guests: dict[str, dict[str, int]] = field(default_factory=dict)
 
     @classmethod
     def read(cls, data: Mapping[str, Any]) -> Orders:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import logging
 import math
 import os
@@ -34,6 +35,7 @@ from lakeshore.agent.slurm.messages import REPORT, Orders, Report
 from lakeshore.agent.workers import Workers
 from lakeshore.errors import DispatchError, LakeshoreError
 from lakeshore.planes.http import HttpDispatch
+from lakeshore.planes.kernel_queues import kernel_of
 from lakeshore.planes.workers import id_prefix
 from lakeshore.text import duration
 from lakeshore.worker.loop import expire_leases_of
@@ -47,6 +49,8 @@ _START_SECONDS: Final = 600.0
 """An allocation fails if jobs are ready for this long, and none of its workers starts one."""
 _TERM_SECONDS: Final = 15.0
 """The time that jobs get after a SIGTERM. By default, SLURM kills them after 30 s (KillWait)."""
+_KERNEL_IDLE_SECONDS: Final = 2.0
+"""The job of a kernel has already waited for ``--idle`` when it ends."""
 _WHOLE: Final = 0.75
 """A job that has run for this fraction of an allocation's usable time would not finish in another one."""
 _GIVEN_GPUS: Final = ("SLURM_JOB_GPUS", "CUDA_VISIBLE_DEVICES", "ROCR_VISIBLE_DEVICES")
@@ -198,18 +202,21 @@ class _Node:
             return "the time limit is near"
         if orders.action == "drain":
             return "the queue's SLURM options or the login environment have changed"
-        if now > self._needed_at + orders.idle:
-            return f"the allocation has been idle for {duration(orders.idle)}"
+        idle = _KERNEL_IDLE_SECONDS if kernel_of(self._report.queue) else orders.idle
+        if now > self._needed_at + idle:
+            return f"the allocation has been idle for {duration(idle)}"
         return None
 
     def _provide_workers(self, orders: Orders, now: float) -> None:
         """Start workers for the ready jobs. Raise `DispatchError` if they do not work."""
-        specs = {
-            id: self._on_this_node(spec) if id in orders.waiting else spec
-            for id, spec in orders.specs.items()
-        }
         queue = self._report.queue
-        self._workers.adjust(specs, {(self._plane.namespace, queue): Counter(orders.waiting)})
+        waiting = {**orders.guests, queue: orders.waiting}
+        specs = dict(orders.specs)
+        for name, ready in waiting.items():
+            for id in ready.keys() & specs.keys():
+                specs[id] = self._on_this_node(specs[id], takes_all=kernel_of(name) is not None)
+        demand = {(self._plane.namespace, name): Counter(ready) for name, ready in waiting.items()}
+        self._workers.adjust(specs, demand)
         if counts := [specs[id].n_slots for id in orders.waiting if id in specs]:
             self._report = replace(self._report, n_slots=max(counts))
         if problem := self._workers.problems.get(queue):
@@ -220,11 +227,16 @@ class _Node:
                 f"Their logs are in {self._layout.folder('logs')}"
             )
 
-    def _on_this_node(self, spec: WorkerSpec) -> WorkerSpec:
+    @functools.cached_property
+    def _n_gpus(self) -> int:
+        return len(gpus.visible_gpus()) if any(name in os.environ for name in _GIVEN_GPUS) else 0
+
+    def _on_this_node(self, spec: WorkerSpec, *, takes_all: bool) -> WorkerSpec:
         """Give the workers the GPUs of this allocation. The node may have others, which it must not use."""
+        if takes_all:
+            spec = replace(spec, workers=1, gpus_per_worker=max(1, self._n_gpus))
         if (size := spec.gpus_per_worker) not in self._devices:
-            has_gpus = any(name in os.environ for name in _GIVEN_GPUS) and bool(gpus.visible_gpus())
-            self._devices[size] = gpus.gpu_environments("all", size) if has_gpus or size > 1 else []
+            self._devices[size] = gpus.gpu_environments("all", size) if self._n_gpus or size > 1 else []
         return replace(spec, devices=self._devices[size])
 
     def _reach_limit(self, now: float) -> None:
@@ -263,7 +275,7 @@ class _Node:
         if self._orders is not None:
             if self._orders.action == "stop":
                 return _LONGEST_PAUSE
-            self._orders = replace(self._orders, waiting={})  # so that an idle allocation ends
+            self._orders = replace(self._orders, waiting={}, guests={})  # so that an idle allocation ends
         try:
             owner = control.start(replace(self._layout, allocation=None))
         except (LakeshoreError, OSError) as error:

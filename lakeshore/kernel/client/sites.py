@@ -7,7 +7,6 @@ import contextlib
 import io
 import os
 import shlex
-import time
 from abc import ABC, abstractmethod
 from dataclasses import asdict, replace
 from functools import cached_property
@@ -24,6 +23,7 @@ from lakeshore.kernel.host.job import keep_kernel
 from lakeshore.kernel.host.visits import VISITS
 from lakeshore.kernel.options import KernelFolder, KernelOptions
 from lakeshore.kernel.packets import unpacker
+from lakeshore.planes import kernel_queues
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.default import open_plane
@@ -66,8 +66,8 @@ class Site(ABC):
         """See to it that a job gets a worker, and return what it waits for. Raise an error if it is stuck."""
 
     def queue_of(self, id: str) -> str:
-        """Return the queue of a kernel. It has its own, so that it never blocks other kernels or jobs."""
-        return f"kernel:{self.spec.name}:{id}"
+        """Return the queue of a kernel."""
+        return kernel_queues.queue_of(self.spec.name, id)
 
     def submit(self, job: str, options: KernelOptions) -> None:
         """Submit the job of a kernel."""
@@ -101,10 +101,11 @@ class ThisMachine(Site):
         """Start the kernel's worker, unless it is running."""
         path = record.path_of(self.plane, queue, environment_id())
         path.parent.mkdir(mode=0o700, exist_ok=True)
+        record.remove_ended_kernels(path.parent, lambda each: each.with_suffix(".log"))
         attempt = launch.Launch(
             path=path,
             log=path.with_suffix(".log"),
-            wanted=record.Record(queue=queue, started_at=time.time(), environment=environment_id(), idle=1.0),
+            wanted=launch.automatic_record(queue, environment_id()),
             daemon=launch.Daemon(file=capabilities(self.plane).path, grace=_SAVE_GRACE),
             variables=os.environ,
             folder=None,
@@ -142,7 +143,7 @@ class Host(Site):
         spec = self.spec
         options = asdict(replace(spec, idle=None if spec.slurm is None else spec.idle))
         del options["name"]
-        options["queue"] = f"kernel:{spec.name}"
+        options["kernel"] = kernel_queues.group_of(spec.name)
         self.plane = set_up_host(**options, take_over=take_over).plane
         self._is_prepared = True
 

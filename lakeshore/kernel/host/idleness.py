@@ -6,10 +6,12 @@ import math
 import time
 from typing import Final
 
+from lakeshore import settings
 from lakeshore.kernel.host.kernel_process import KernelProcess
 from lakeshore.kernel.options import KernelOptions
 
 IDLE_SECONDS: Final = 3600.0
+_SLURM_SECONDS: Final = 300.0
 _UNNAMED_SECONDS: Final = 15.0
 """The limit for a detached kernel without a notebook, whose program has probably exited."""
 _SAMPLE_SECONDS: Final = 10.0
@@ -51,4 +53,5 @@ class Idleness:
             return math.inf
         if options.notebook is None and options.host is not None and not is_attached:
             return _UNNAMED_SECONDS
-        return IDLE_SECONDS if options.idle is None else options.idle
+        default = _SLURM_SECONDS if settings.allocation() else IDLE_SECONDS
+        return default if options.idle is None else options.idle

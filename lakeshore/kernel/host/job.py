@@ -16,6 +16,7 @@ from lakeshore import posix
 from lakeshore.context import run
 from lakeshore.kernel.host.keeper import Keeper
 from lakeshore.kernel.options import KEPT_SECONDS, KernelFolder, KernelOptions
+from lakeshore.worker.disturbance import watch
 
 _POLL_SECONDS: Final = 0.1
 _TOUCH_SECONDS: Final = 3600.0
@@ -26,6 +27,7 @@ def keep_kernel(**fields: Any) -> None:
     options = KernelOptions(**fields)
     folder = KernelFolder(Path(options.folder))
     folder.create()
+    watch.finish_job()  # the kernel itself decides whether a SIGTERM has disturbed a cell
     with (
         tempfile.TemporaryDirectory(prefix="", dir=posix.private_folder("kernels")) as private,
         ThreadPoolExecutor(1) as thread,  # the worker stops a job by raising an exception in this thread

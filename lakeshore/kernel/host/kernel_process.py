@@ -9,7 +9,6 @@ import os
 import secrets
 import signal
 import subprocess
-import sys
 import tempfile
 import time
 import zlib
@@ -21,6 +20,7 @@ import psutil
 import zmq
 import zmq.asyncio
 
+from lakeshore.kernel.host.environment import activate
 from lakeshore.kernel.messages import Message, Signer
 from lakeshore.kernel.options import KernelOptions
 from lakeshore.metrics.memory import MemoryKills
@@ -54,11 +54,13 @@ class KernelProcess:
         bell, self._bell = self._pipe()
         stop, self._stop = self._pipe()
         arguments = [str(each) for each in (connection_file, calls, bell, stop)]
+        variables = _variables(options)
+        python = activate(options, variables)
         self._process = subprocess.Popen(  # noqa: S603 - our own module
-            [sys.executable, "-Xfrozen_modules=off", "-P", "-m", "lakeshore.kernel", "process", *arguments],
+            [python, "-Xfrozen_modules=off", "-P", "-m", "lakeshore.kernel", "process", *arguments],
             stdin=subprocess.DEVNULL,
             pass_fds=(bell, stop),
-            env=_variables(options),
+            env=variables,
             start_new_session=True,
         )
         self.memory_kills = MemoryKills()

@@ -12,7 +12,9 @@ from ipykernel.ipkernel import IPythonKernel
 from lakeshore.kernel.options import KernelOptions
 from lakeshore.kernel.packets import Plan, Start
 from lakeshore.kernel.process.keeper_link import KeeperLink
+from lakeshore.kernel.process.termination import leave_if_disturbed, outlast_termination
 from lakeshore.kernel.saving.saver import Saver
+from lakeshore.worker.patches import install_for_kernel
 
 
 class DurableKernel(IPythonKernel):  # type: ignore[misc]
@@ -23,6 +25,8 @@ class DurableKernel(IPythonKernel):  # type: ignore[misc]
         self._keeper = keeper
         self._is_in_cell = False
         self.shell.magics_manager.register_lazy("lakeshore", "lakeshore")
+        install_for_kernel()
+        outlast_termination(keeper)
         self._saver = Saver(self.shell, Path(start.saves), keeper)
         restored = self._saver.restore() if start.restores else None
         self.shell.execution_count = start.execution_count
@@ -67,6 +71,7 @@ class DurableKernel(IPythonKernel):  # type: ignore[misc]
         with contextlib.ExitStack() as stack:
             stack.enter_context(self._saver.cell(plan.number, resumes=plan.resumes))
             reply = await super().do_execute(code, *args, **kwargs)
+            leave_if_disturbed(self._keeper, has_failed=reply["status"] != "ok")
             self._keeper.call("end", plan.number, reply["status"])
         return reply
 

@@ -197,10 +197,10 @@ class SshDispatch(HttpDispatch):
                     f"not been copied there. To copy it, run `%lakeshore connect {self.host}` in a "
                     f"notebook, or `lakeshore connect {self.host}` in a terminal."
                 )
-            self._synchronize(status, own.choices, None, None)
+            self._synchronize(status, own.choices, None, None, None)
 
     def _set_up(
-        self, choices: Choices, queue: str, slurm: SlurmOptions | None, *, take_over: bool
+        self, choices: Choices, queue: str, slurm: SlurmOptions | None, *, take_over: bool, kernel: str | None
     ) -> tuple[Registration, dict[str, SlurmOptions]]:
         """Install what is missing on the host, and start its agent and the workers of a queue.
 
@@ -222,14 +222,19 @@ class SshDispatch(HttpDispatch):
                 "--take-over. Restarting the agent does not delete any jobs."
             ) from error
         with self._known.lock:
-            self._synchronize(status, choices, queue, slurm)
+            self._synchronize(status, choices, queue, slurm, kernel)
         own, status = self._known.registration, self._known.status
         assert own is not None
         assert status is not None
         return own, status.slurm
 
     def _synchronize(
-        self, status: Status | None, choices: Choices, queue: str | None, slurm: SlurmOptions | None
+        self,
+        status: Status | None,
+        choices: Choices,
+        queue: str | None,
+        slurm: SlurmOptions | None,
+        kernel: str | None,
     ) -> None:
         """Make the host's copy match this environment. With a `queue`, also start its workers."""
         from lakeshore.planes.ssh.packages import Environment  # commands that only read do not need it
@@ -242,22 +247,11 @@ class SshDispatch(HttpDispatch):
             own = None
         is_this_python = self._ssh.address.is_local and choices.python == sys.executable
         if own is None or queue is not None or is_this_python:  # the agent lists the packages again
-            body: dict[str, Any] = {
-                "client": _client(),
-                "digest": digest,
-                "choices": asdict(choices),
-                "queue": queue,
-            }
-            body |= {"directory": self._ssh.address.directory, "slurm": slurm and asdict(slurm)}
-            if queue is not None and not self._ssh.address.is_local:
-                body["login"] = Login.on(self._ssh).to_text()
-            seconds = protocol.SETUP_SECONDS if choices.setup else 0.0
-            reply = self._patient(seconds)._request("connect", protocol.REGISTER, body).body
-            if "refused" in reply:
-                raise DispatchError(f"on {self.host}: {reply['refused'].removesuffix('.')}.")
-            self._known.status = status = Status.read(reply)
-            own, self._known.modules = status.environments[id], frozenset(reply["modules"])
-            is_on_login_node = reply.get("has_slurm") and not (status.slurm or own.devices)
+            has_slurm = self._register(_client(), digest, choices, queue, slurm, kernel)
+            status = self._known.status
+            assert status is not None
+            own = status.environments[id]
+            is_on_login_node = has_slurm and not (status.slurm or own.devices)
             for note in (*own.notes, *_comparison(own), *([_WITHOUT_SLURM] if is_on_login_node else [])):
                 self._ssh.report(note)
             if before is not None and before.login not in ("", own.login):
@@ -265,6 +259,35 @@ class SshDispatch(HttpDispatch):
             if queue is not None and own.devices:
                 self._check_frameworks(id)
         self._known.environment, self._known.registration = environment, own
+
+    def _register(
+        self,
+        client: str,
+        digest: str,
+        choices: Choices,
+        queue: str | None,
+        slurm: SlurmOptions | None,
+        kernel: str | None,
+    ) -> bool:
+        """Register an environment, and note the agent's state. Return whether the host has SLURM."""
+        body: dict[str, Any] = {
+            "client": client,
+            "digest": digest,
+            "choices": asdict(choices),
+            "queue": queue,
+            "directory": self._ssh.address.directory,
+            "slurm": slurm and asdict(slurm),
+            "kernel": kernel,
+        }
+        if queue is not None and not self._ssh.address.is_local:
+            body["login"] = Login.on(self._ssh).to_text()
+        seconds = protocol.SETUP_SECONDS if choices.setup else 0.0
+        reply = self._patient(seconds)._request("connect", protocol.REGISTER, body).body
+        if "refused" in reply:
+            raise DispatchError(f"on {self.host}: {reply['refused'].removesuffix('.')}.")
+        self._known.status = Status.read(reply)
+        self._known.modules = frozenset(reply["modules"])
+        return bool(reply.get("has_slurm"))
 
     def _check_frameworks(self, id: str) -> None:
         """Warn if PyTorch or JAX does not see the GPUs in the host's copy of this environment."""

@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, fields
 from typing import Any, Final, TypeVar
 
+from lakeshore.planes.kernel_queues import kernel_of
 from lakeshore.planes.place import short_id
 from lakeshore.planes.protocol import Route
 
@@ -133,7 +134,8 @@ class SlurmOptions:
 
 def options_of(queue: str, queues: Mapping[str, SlurmOptions]) -> SlurmOptions:
     """Return the options of a queue. A queue without its own uses those that were given first."""
-    return queues.get(queue) or next(iter(queues.values()))
+    kernel = kernel_of(queue)
+    return queues.get(kernel.group if kernel else queue) or next(iter(queues.values()))
 
 
 @dataclass(frozen=True, slots=True)
@@ -145,7 +147,7 @@ class Registration:
     client : str
         The id of the client's environment.
     digest : str
-        The name of the copy's directory.
+        The name of the copy's directory. For the environment of a durable kernel, it is an absolute path.
     devices : list of dict
         For each GPU or group of GPUs, the environment variables that select it.
     notes : list of str

@@ -102,7 +102,7 @@ def install_for_cells() -> None:
 
 
 def install_for_kernel() -> None:
-    """Report metrics from the kernel of a notebook job and keep it on its GPUs. Leave the rest to it."""
+    """Report metrics from a kernel that runs as a job, and keep it on its GPUs. Leave the rest to it."""
     patches = Patches()  # never restored, since the kernel ends with the job
     gpus.patch(patches)
     by_module = {**_FOR_METRICS, **_FOR_GPUS, "tqdm.notebook": tqdm.patch_widget}
