@@ -27,6 +27,11 @@ from lakeshore.metrics.memory import MemoryKills
 
 _CHANNELS: Final = ("iopub", "shell", "stdin", "control")
 _POLL_SECONDS: Final = 0.05
+_RUN_MODULE: Final = (
+    "import sys; sys.path[:] = filter(None, sys.path); "
+    "import runpy; runpy.run_module(sys.argv.pop(1), run_name='__main__')"
+)
+"""Like ``-P -m``, except that IPython then lets cells import from the working directory."""
 
 
 class KernelProcess:
@@ -57,7 +62,7 @@ class KernelProcess:
         variables = _variables(options)
         python = activate(options, variables)
         self._process = subprocess.Popen(  # noqa: S603 - our own module
-            [python, "-Xfrozen_modules=off", "-P", "-m", "lakeshore.kernel", "process", *arguments],
+            [python, "-Xfrozen_modules=off", "-c", _RUN_MODULE, "lakeshore.kernel", "process", *arguments],
             stdin=subprocess.DEVNULL,
             pass_fds=(bell, stop),
             env=variables,
