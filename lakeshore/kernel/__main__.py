@@ -5,7 +5,13 @@ from __future__ import annotations
 import sys
 from importlib import import_module
 
-_ROLES = {"relay": "client.main", "dock": "host.dock", "visit": "host.visits", "process": "process.main"}
+_ROLES = {
+    "relay": "client.main",
+    "dock": "host.dock",
+    "visit": "host.visits",
+    "depot": "files.depot",
+    "process": "process.main",
+}
 
 if __name__ == "__main__":
     import_module(f"lakeshore.kernel.{_ROLES[sys.argv[1]]}").main(*sys.argv[2:])

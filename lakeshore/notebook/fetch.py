@@ -14,7 +14,7 @@ from lakeshore.cells.request import cell_of
 from lakeshore.cells.stored import Stored
 from lakeshore.errors import LakeshoreError, NotSupported
 from lakeshore.keys import KeyNotFound
-from lakeshore.notebook.returned.delivery import Delivery, JobFiles, names_by_reason
+from lakeshore.notebook.returned.delivery import Delivery, JobFiles
 from lakeshore.notebook.returned.download import download
 from lakeshore.notebook.run.notes import Remark
 from lakeshore.operations.stored import Written
@@ -24,7 +24,7 @@ from lakeshore.planes.hosted import host_of
 from lakeshore.planes.place import working_folder
 from lakeshore.planes.ssh.address import SshAddress
 from lakeshore.shipping.manifest import FILE_BYTES
-from lakeshore.shipping.returned import Returned
+from lakeshore.shipping.returned import Returned, names_by_reason
 from lakeshore.shipping.shipment import SentFiles
 from lakeshore.states import TERMINAL
 from lakeshore.text import some

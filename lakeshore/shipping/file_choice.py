@@ -56,6 +56,10 @@ class Choice:
     absolute: set[str] = field(default_factory=set)
     root: str = "."
 
+    def has_part_of(self, folder: str) -> bool:
+        """Return whether something within a directory was chosen by itself."""
+        return any(name.startswith(f"{folder}/") for name in (*self.files, *self.groups))
+
 
 @dataclass(slots=True)
 class FileChooser:
@@ -65,6 +69,8 @@ class FileChooser:
     ----------
     is_uploaded : bool
         Whether the files go to a host, where absolute paths are moved.
+    bases : frozenset of str
+        Further directories that the strings may be relative to.
     """
 
     folder: Path
@@ -75,7 +81,7 @@ class FileChooser:
     is_notebook: bool
     is_uploaded: bool
     _earlier: Strings = field(default_factory=Strings)
-    _bases: frozenset[str] = frozenset()
+    bases: frozenset[str] = frozenset()
 
     def continued(self) -> Self:
         """Return an independent chooser, whose choice has only what further strings add to this one's."""
@@ -90,13 +96,13 @@ class FileChooser:
         examined: set[str] = set()
         while True:
             mentions.add_variables_named()
-            self._bases |= self._bases_of(mentions)
+            self.bases |= self._bases_of(mentions)
             # The search enters a limited number of directories, so those of data come last.
             for texts in (mentions.strings.paths & mentions.texts | self.wanted.paths, mentions.texts):
-                self.search.add(set(map(made_relative, texts)), self._bases)
+                self.search.add(set(map(made_relative, texts)), self.bases)
             strings = self._earlier | mentions.strings
             written = WrittenPaths(
-                self.folder, strings, made_relative, self._bases, self.history, self.wanted.paths
+                self.folder, strings, made_relative, self.bases, self.history, self.wanted.paths
             )
             choice = self._divide(written)
             new = self._with_paths(choice) - examined

@@ -27,8 +27,10 @@ from lakeshore.planes.place import short_id
 from lakeshore.shipping import placed_files
 from lakeshore.shipping.cluster_sharing import Neighbours, Use, Uses, refresh
 from lakeshore.shipping.host_versions import HostVersions, Verdict
+from lakeshore.shipping.kernel_copies import UNLISTED, KernelCopies
 from lakeshore.shipping.manifest import MODEST_FILES, ListedFile, Manifest, OpenContent
 from lakeshore.shipping.placed_files import PLACEHOLDER, Copy, Shelf
+from lakeshore.shipping.returned import state_of
 from lakeshore.text import some
 from lakeshore.wire.content import size_of
 
@@ -53,6 +55,9 @@ _REPLACED: Final = (
 
 _Ledger = dict[str, Copy | None]
 """The paths that were created for jobs. A directory has None."""
+
+
+_kernel_copies = functools.cache(KernelCopies)  # calls come by the thousand
 
 
 class Copies:
@@ -107,6 +112,7 @@ class Copies:
             self._marks = state
         self._use = self._local / f"{new_id()}.use"
         self._state = state
+        self._of_kernels = _kernel_copies(state)
         self._shelf = Shelf(state, folder)
         self._names = {self._path_of(name): name for name in manifest.files}
         self._files = {path: manifest.files[name] for path, name in self._names.items()}
@@ -166,6 +172,7 @@ class Copies:
         """Replace the placeholders to which programs have written with those files."""
         for path in self.placeholders:
             placed_files.adopt_written(path)
+        self._of_kernels.refresh()  # what a kernel has been sent meanwhile is not this job's work
 
     def note_written(self, files: Mapping[str, os.stat_result]) -> None:
         """Record the files that the job has written, which are not the user's own."""
@@ -185,9 +192,9 @@ class Copies:
         return self._marks / f"{id}.shared"
 
     def is_copy(self, path: str) -> bool:
-        """Return whether a file is an unchanged copy that was sent with this job or another."""
+        """Return whether a file is an unchanged copy that was sent with any job, or to a kernel."""
         copy = self._current_ledger().get(path)
-        return copy is not None and copy.is_at(path)
+        return (copy is not None and copy.is_at(path)) or self._of_kernels.is_copy(path)
 
     def has_created(self, path: str) -> bool:
         """Return whether a path is a copy, or a directory that was created for a job."""
@@ -260,9 +267,13 @@ class Copies:
         """Remove the unchanged copies and empty directories that no job uses, and return the ledger."""
         ledger = self._read()
         n_before = len(ledger)
+        self._of_kernels.refresh()
         unused = sorted(ledger.keys() - _paths_in(others), reverse=True)  # files before their directory
         for path in unused:
             copy = ledger[path]
+            if path in self._of_kernels.pairs:  # a kernel relies on it, and keeps it up to date
+                del ledger[path]
+                continue
             with contextlib.suppress(OSError):  # a job has written to the directory
                 self._remove(path, copy, is_one_of_many=len(unused) > MODEST_FILES)
             # A copy that a job has changed keeps its entry, which tells the version that it started from.
@@ -311,10 +322,21 @@ class Copies:
             absent = self._compare_listed()
             self._prepare(missing, absent, ledger)
             problems = self._create(missing, absent, open_content)
+            self._tell_kernels(missing)
         for text, group in {_NEWER: paths["host's"], _REPLACED: replaced, **problems}.items():
             if names := self._named(group):
                 note(text.replace("{}", some(names), 1))
         return []
+
+    def _tell_kernels(self, placed: list[str]) -> None:
+        """Record the copies that have replaced those of a kernel, which must not take them for its work."""
+        shared = self._of_kernels.pairs
+        copies = (path for path in placed if path in shared and self._copies[path].is_at(path))
+        self._of_kernels.record(
+            {path: shared[path]._replace(far=state_of(path), kind="job's") for path in copies}
+        )
+        for path in filter(shared.__contains__, self._folders - self.unlisted):
+            Path(path, UNLISTED).unlink(missing_ok=True)
 
     def _set_aside(self, path: Path) -> None:
         """Rename a file that a job wrote, because the local version is newer."""
@@ -332,12 +354,14 @@ class Copies:
         paths = defaultdict[Verdict, list[str]](list)
         for path, sent in self._copies.items():
             placed = ledger.get(path)
-            if not os.path.lexists(path):
+            if not os.path.lexists(path) or placed_files.is_placeholder(path):
                 paths["sent"].append(path)
             elif placed is not None and placed.is_at(path):  # of a running job
                 paths["same" if placed.content == sent.content else "sent"].append(path)
             elif path not in self._changed:
-                paths[versions.verdict(path, sent, placed)].append(path)
+                verdict = versions.verdict(path, sent, placed)
+                is_outdated = verdict != "same" and self._of_kernels.is_copy(path)
+                paths["sent" if is_outdated else verdict].append(path)
         versions.save()
         return paths
 

@@ -41,6 +41,8 @@ class Mentions:
     is_separate : bool
         Whether the code runs in a new process in `folder`. A module in that directory then takes precedence
         over one of the same name that this process has loaded.
+    import_path : iterable of str
+        The directories that are searched right after `folder`.
 
     Attributes
     ----------
@@ -52,11 +54,11 @@ class Mentions:
         The path and source of each of the user's modules, or None and b"" for a namespace package.
     """
 
-    def __init__(self, folder: Path, *, is_separate: bool = False) -> None:
+    def __init__(self, folder: Path, *, is_separate: bool = False, import_path: Iterable[str] = ()) -> None:
         self.texts: set[str] = set()
         self.strings = Strings()
         self.modules: dict[str, list[Any]] = {}
-        self._first = [str(folder)]
+        self._first = [str(folder), *import_path]
         self._is_separate = is_separate
         self._submodule_folders: dict[str, tuple[str, ...]] = {}
 

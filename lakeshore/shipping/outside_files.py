@@ -7,7 +7,7 @@ import os
 import posixpath
 import sys
 from collections import Counter, defaultdict
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
@@ -48,14 +48,8 @@ def announce(folder: Path, contents: Mapping[str, str], host: str, *, is_call: b
     keys = {name: (host, f"{folder}/{name}", content) for name, content in contents.items()}
     new = {name for name, key in keys.items() if key not in _named}
     _named.update(keys.values())
-    outside = set(filter(Boundary(folder).is_outside, new))
-    ignored = set() if is_call else ignored_among(folder, list(new - outside))  # git is too slow for calls
-    groups = defaultdict[tuple[str, str], dict[str, int]](dict)
-    for name in sorted(outside | ignored):
-        origin = f"from outside {folder}" if name in outside else "from the files that git ignores"
-        groups[_top_of(name), origin][name] = size_of(contents[name])
-    for (top, origin), sizes in groups.items():
-        text = f"sending {_described(sizes)} to {host}, {origin}"
+    sizes = {name: size_of(contents[name]) for name in new}
+    for top, text in announcements(folder, sizes, host, asks_git=not is_call):  # git is too slow for calls
         if is_call:
             place = (host, f"{folder}/{top}")
             _messages[place] += 1
@@ -66,6 +60,20 @@ def announce(folder: Path, contents: Mapping[str, str], host: str, *, is_call: b
         if sys.stderr is not None:
             sys.stderr.write(f"lakeshore: {visible(text)}\n")
             sys.stderr.flush()
+
+
+def announcements(
+    folder: Path, sizes: Mapping[str, int], host: str, *, asks_git: bool = True
+) -> Iterator[tuple[str, str]]:
+    """Yield each directory that has such files among those in `sizes`, with a message about them."""
+    outside = set(filter(Boundary(folder).is_outside, sizes))
+    ignored = ignored_among(folder, list(sizes.keys() - outside)) if asks_git else set()
+    groups = defaultdict[tuple[str, str], dict[str, int]](dict)
+    for name in sorted(outside | ignored):
+        origin = f"from outside {folder}" if name in outside else "from the files that git ignores"
+        groups[_top_of(name), origin][name] = sizes[name]
+    for (top, origin), group in groups.items():
+        yield top, f"sending {_described(group)} to {host}, {origin}"
 
 
 def _top_of(name: str) -> str:

@@ -11,7 +11,7 @@ import glob
 import os
 import posixpath
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from itertools import islice
 from pathlib import Path
@@ -178,18 +178,24 @@ class Rest:
                     folders.append(inner)
         return folders
 
-    def small_files(self, names: Iterable[str]) -> list[str]:
-        """Return those of some `files` that are worth sending in case the job needs them."""
-        chosen: list[str] = []
-        room_bytes = _TOTAL_BYTES
-        for name in sorted(names, key=lambda name: (self.files[name].size_bytes, name)):
-            n_bytes = self.files[name].size_bytes
-            if n_bytes > min(room_bytes, _FILE_BYTES) or len(chosen) >= _MOST_ENTRIES:
-                break
-            if not name.endswith(".ipynb"):  # each save changes it
-                chosen.append(name)
-                room_bytes -= n_bytes
-        return sorted(chosen)
+
+def small_files(sizes: Mapping[str, int]) -> list[str]:
+    """Return those of some files that are worth sending in case the job needs them."""
+    chosen: list[str] = []
+    room_bytes = _TOTAL_BYTES
+    for name in sorted(sizes, key=lambda name: (sizes[name], name)):
+        n_bytes = sizes[name]
+        if n_bytes > min(room_bytes, _FILE_BYTES) or len(chosen) >= _MOST_ENTRIES:
+            break
+        if not name.endswith(".ipynb"):  # each save changes it
+            chosen.append(name)
+            room_bytes -= n_bytes
+    return sorted(chosen)
+
+
+def is_of_tool(folder: Path) -> bool:
+    """Return whether a directory has installed packages, rather than the user's work."""
+    return folder.name in _OF_TOOLS or any(os.path.lexists(folder / each) for each in _IN_ENVIRONMENTS)
 
 
 def _entries(

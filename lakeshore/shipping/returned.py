@@ -8,9 +8,11 @@ no program can read an outdated version, a listing shows the file, and ``ls -l``
 from __future__ import annotations
 
 import contextlib
+import itertools
 import json
 import os
 import stat
+from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Self
@@ -27,6 +29,9 @@ if TYPE_CHECKING:
 
 LINK_PREFIX: Final = ".lakeshore-"
 ABSENT: Final = ""
+SMALL_BYTES: Final = 16 * 1024 * 1024
+SMALL_TOTAL_BYTES: Final = 128 * 1024 * 1024
+"""The limits for each file that is downloaded as soon as its job has finished, and for all of them."""
 
 Local = Literal["current", "replaceable", "own"]
 """What is at a local path: a job's version, nothing or a version that the host has had, or the user's."""
@@ -192,3 +197,18 @@ def _write(file: Path, records: Mapping[str, Any]) -> None:
     draft = file.with_suffix(f".{os.getpid()}")
     draft.write_text(json.dumps(records))
     draft.replace(file)
+
+
+def names_by_reason(problems: Mapping[str, str]) -> dict[str, list[str]]:
+    """Group the names of files by what went wrong with them."""
+    names = defaultdict[str, list[str]](list)
+    for name, why in problems.items():
+        names[why].append(name)
+    return names
+
+
+def free_name(path: Path) -> Path:
+    """Return a hidden name for the user's version of a file, which no earlier version has."""
+    numbers = itertools.chain([""], (f"{n}-" for n in itertools.count(2)))
+    places = (path.with_name(f".changed-{number}{path.name[:200]}") for number in numbers)
+    return next(place for place in places if not os.path.lexists(place))

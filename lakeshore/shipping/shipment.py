@@ -41,7 +41,7 @@ from lakeshore.shipping.module_sources import visible_loaded_modules
 from lakeshore.shipping.named_paths import PathSearch
 from lakeshore.shipping.outside_files import Boundary, announce
 from lakeshore.shipping.private_files import is_project, without_private
-from lakeshore.shipping.project import Rest, Wanted
+from lakeshore.shipping.project import Rest, Wanted, small_files
 from lakeshore.shipping.returned import Returned
 from lakeshore.shipping.upload import LABEL, Upload
 from lakeshore.text import size
@@ -221,9 +221,7 @@ class Shipment:
             names = named.groups[group]
             is_folder = group in named.folders
             # In Path("data") / "a.csv", the directory is only named on the way to the file.
-            is_on_the_way = (
-                is_folder and not self._wanted.needs_all_of(group) and _has_named_part(group, named)
-            )
+            is_on_the_way = is_folder and not self._wanted.needs_all_of(group) and named.has_part_of(group)
             if self._take(names, self._modest if is_on_the_way else self._limits):
                 start = group if is_folder else posixpath.dirname(group.partition("*")[0])
                 complete.update(folder or "." for folder in (start, *map(posixpath.dirname, names)))
@@ -264,7 +262,8 @@ class Shipment:
             rest.add_name(name)
         if is_project(self._folder):
             candidates.update(filterfalse(Boundary(self._folder).is_outside, rest.files))
-        manifest.unnamed = rest.small_files(without_private(self._folder, list(candidates)))
+        public = without_private(self._folder, list(candidates))
+        manifest.unnamed = small_files({name: rest.files[name].size_bytes for name in public})
         self._sizes |= {name: rest.files.pop(name).size_bytes for name in manifest.unnamed}
         manifest.listed = rest.files
         manifest.unlisted = rest.unlisted
@@ -374,7 +373,3 @@ class Shipment:
                 files[module.file] = name_of(Source.of(module.source))
                 unnamed.pop(module.file, None)
         return SentFiles(at=self._at, files=files, unnamed=unnamed)
-
-
-def _has_named_part(folder: str, named: Choice) -> bool:
-    return any(name.startswith(f"{folder}/") for name in (*named.files, *named.groups))

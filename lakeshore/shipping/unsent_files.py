@@ -93,7 +93,7 @@ class UnsentFiles:
         elif f"{name}/".startswith(self._hidden):
             self._hidden_used.add(name)
         elif name in self._absent:
-            if not os.path.lexists(path):
+            if not os.path.lexists(path) or is_placeholder(path):  # which a kernel has left
                 self._add(path)
         elif access == "name" and not f"{self._move.new}{os.sep}".startswith(inside) and self._lacks(inside):
             self._add(path)  # a library is about to read the directory in C, and may skip placeholders

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import posixpath
 import stat
 import time
 from collections import deque
@@ -33,6 +34,15 @@ def is_reported(name: str) -> bool:
     return name.isprintable() and not is_hidden(folder) and not last.startswith(_CLUTTER)
 
 
+def is_returnable(name: str) -> bool:
+    """Return whether a name that comes from a host is one that it may report."""
+    if name != posixpath.normpath(name) or name.startswith("/") or posixpath.basename(name) in (".", ".."):
+        return False
+    if os.name == "nt" and ("\\" in name or ":" in name):
+        return False
+    return is_reported(name) and not (name.startswith("../") and is_hidden(name))
+
+
 class _Scan(NamedTuple):
     """The files nearest to the top of a directory, its subdirectories, and those that were fully read."""
 
@@ -47,7 +57,7 @@ class Snapshot:
     def __init__(self, folder: Path) -> None:
         self._folder = folder
         self._at = time.time()
-        self._before = _scan(folder)
+        self._before = scan_folder(folder)
         self._after = self._before
 
     def has(self, path: str) -> bool:
@@ -56,7 +66,7 @@ class Snapshot:
 
     def changed(self, others: Iterable[str], known: Set[str] = frozenset()) -> dict[str, os.stat_result]:
         """Return the new or modified files in the directory and among the `others`, and those in `known`."""
-        self._after = _scan(self._folder, since=self._at)
+        self._after = scan_folder(self._folder, since=self._at)
         files = self._after.files
         for path in {*others, *known, *self._before.files} - files.keys():
             with contextlib.suppress(OSError):
@@ -111,7 +121,9 @@ class Snapshot:
 def changed_since(folder: Path, since: float) -> list[Written]:
     """Return the files that were modified since a time, for a job that was killed before it could report."""
     # The copies of sent files have older modification times.
-    files = {path: found for path, found in _scan(folder, since).files.items() if found.st_mtime >= since}
+    files = {
+        path: found for path, found in scan_folder(folder, since).files.items() if found.st_mtime >= since
+    }
     return store_all(folder, files, lambda path, key: False)
 
 
@@ -123,7 +135,7 @@ def _is_recent(found: os.stat_result, since: float) -> bool:
     return found.st_ctime >= since - _TICK_SECONDS
 
 
-def _scan(folder: Path, since: float = float("inf")) -> _Scan:
+def scan_folder(folder: Path, since: float = float("inf")) -> _Scan:
     """List a directory up to the limits, and all of each subdirectory that has changed `since` a time."""
     scan = _Scan(files={}, folders={str(folder)}, listed=set())
     waiting = deque([str(folder)])

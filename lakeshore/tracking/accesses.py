@@ -139,8 +139,13 @@ def unobserved() -> Iterator[None]:
 
 def is_watched() -> bool:
     """Return whether a listener receives this thread's accesses."""
+    return bool(_listeners or _event_listeners) and not is_unobserved()
+
+
+def is_unobserved() -> bool:
+    """Return whether this thread is in an `unobserved` block."""
     pause = _pause.get()
-    return bool(_listeners or _event_listeners) and (pause is None or pause.is_over)
+    return pause is not None and not pause.is_over
 
 
 def report(access: Access, subject: str) -> None:

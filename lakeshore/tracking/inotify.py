@@ -27,6 +27,8 @@ DELETE: Final = 0x200
 OVERFLOW: Final = 0x4000
 IS_FOLDER: Final = 0x40000000
 
+_ATTRIB: Final = 0x4
+CHANGES: Final = MODIFY | _ATTRIB | CLOSE_WRITE | MOVED_FROM | MOVED_TO | CREATE | DELETE
 _WANTED: Final = MODIFY | CLOSE_WRITE | CLOSE_NOWRITE | OPEN | MOVED_FROM | MOVED_TO | CREATE | DELETE
 _HEADER: Final = struct.Struct("iIII")  # the watch, the mask, a cookie and the length of the name
 _BUFFER_BYTES: Final = 1 << 16
@@ -47,9 +49,9 @@ class Inotify:
         self._libc = libc
         self._folders: dict[int, str] = {}
 
-    def watch(self, folder: str) -> bool:
+    def watch(self, folder: str, mask: int = _WANTED) -> bool:
         """Watch the entries of a directory. Return False if that fails, as it does at the user's limit."""
-        number = self._libc.inotify_add_watch(self.descriptor, os.fsencode(folder), _WANTED)
+        number = self._libc.inotify_add_watch(self.descriptor, os.fsencode(folder), mask)
         if number < 0:
             return False
         self._folders[number] = folder  # a directory that was moved keeps its number

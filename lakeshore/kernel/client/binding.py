@@ -5,17 +5,22 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable
-from typing import BinaryIO, Final
+from typing import TYPE_CHECKING, BinaryIO, Final
 
 from lakeshore.kernel.client.front_end import FrontEnd
 from lakeshore.kernel.client.line import Line
 from lakeshore.kernel.client.records import KernelRecord
-from lakeshore.kernel.client.sites import Site
+from lakeshore.kernel.client.sites import Host, Site
 from lakeshore.kernel.client.waker import Waker
 from lakeshore.kernel.packets import Request
 
+if TYPE_CHECKING:
+    from lakeshore.kernel.files.mirror import Mirror
+
 _PARTING_SECONDS: Final = 2.0
 """jupyter_client terminates a kernel that takes 2.5 seconds to shut down."""
+_LAST_FILES_SECONDS: Final = 4.0
+"""It kills the kernel after 5 seconds."""
 
 
 class Binding:
@@ -35,11 +40,21 @@ class Binding:
         self._lock = lock
         self._waker = Waker(front, site, record, self.line, count)
         self._tasks = [tasks.create_task(self.line.run()), tasks.create_task(self._waker.run())]
+        self._front = front
+        self.files: Mirror | None = None
+        if isinstance(site, Host) and not site.is_in_place:
+            from lakeshore.kernel.files import mirror
+
+            self.files = mirror.Mirror(front, site, record, self.line)
+            self._tasks.append(tasks.create_task(self.files.run()))
         if record.job is not None:
             self.line.order("attach")
 
     async def send_cell(self, request: Request) -> None:
         """Send a cell. Later requests of the shell channel wait until this returns."""
+        cell = self._front.waiting.get(request.message.id)
+        if self.files is not None and cell is not None:
+            await self.files.send_for(cell)
         self.line.send(request)
 
     def restart(self) -> None:
@@ -57,11 +72,14 @@ class Binding:
             record.delete()
         if record.job is not None and (is_useless or closes):
             self.line.order("discard" if is_useless else "close")
+        last_files = asyncio.create_task(self.files.finish(_LAST_FILES_SECONDS)) if self.files else None
         try:
             async with asyncio.timeout(_PARTING_SECONDS):
                 await self._part(is_useless=is_useless)
         except TimeoutError:  # the kernel then ends when it has been idle for long enough
             pass
+        if last_files is not None:
+            await last_files
         for task in self._tasks:
             task.cancel()
         self._lock.close()

@@ -90,6 +90,10 @@ class Line:
             self._has_new_cell.set()
         self.changed.set()
 
+    def hurry(self) -> None:
+        """Connect at once, and even after a refused login, because a cell is waiting."""
+        self._has_new_cell.set()
+
     def order(self, kind: str, number: int = 0) -> None:
         """Send an order to the keeper."""
         self.send(Request(Message.new(ORDERS, kind), number))

@@ -160,7 +160,21 @@ class Host(Site):
             raise DispatchError(f"{note.text}.")
         return note.text if note.is_delayed else f"the kernel is starting on {self.plane.host}"
 
-    def _start(self, arguments: str) -> Session:
+    @property
+    def directory(self) -> str | None:
+        """The directory in which kernels run, or None for the counterpart of the notebook's."""
+        address = self._ssh.address
+        if address.is_local:
+            return str(Path(self.spec.cd or address.directory or ".").expanduser().absolute())
+        return address.within(self.spec.cd).directory if self.spec.cd else address.directory
+
+    @property
+    def is_in_place(self) -> bool:
+        """Whether kernels run in the notebook's own directory, as they do for a notebook on the cluster."""
+        return self._ssh.address.is_local and Path(self.directory or "").resolve() == Path.cwd()
+
+    def start(self, arguments: str) -> Session:
+        """Start one of the processes of a kernel."""
         python = '"$(cd "$home/current" && pwd -P)/bin/python"'
         return self._ssh.start(f"exec {python} -P -m lakeshore.kernel {arguments}")
 
@@ -168,7 +182,7 @@ class Host(Site):
         """Start a dock. If the host lacks this version of lakeshore, install it first."""
         with contextlib.ExitStack() as stack:
             session = stack.enter_context(
-                contextlib.closing(self._start(f'dock "$home"/kernels/{shlex.quote(id)}'))
+                contextlib.closing(self.start(f'dock "$home"/kernels/{shlex.quote(id)}'))
             )
             session.begin(None)
             while (line := session.read_line(None)) is not None:
@@ -183,7 +197,7 @@ class Host(Site):
 
     def visit(self, verb: str, *ids: str) -> list[Any]:
         """Visit the directories through ssh."""
-        with contextlib.closing(self._start(f'visit "$home/kernels" {shlex.join([verb, *ids])}')) as session:
+        with contextlib.closing(self.start(f'visit "$home/kernels" {shlex.join([verb, *ids])}')) as session:
             session.begin(None)
             printed = session.output.read()
             if session.wait() != 0:

@@ -27,7 +27,7 @@ class KeeperLink:
     """
 
     def __init__(self, path: str, bell: int, stop: int) -> None:
-        self._path = path
+        self.path = path
         self._bell = bell
         self.stop_descriptor = stop
         os.set_blocking(bell, False)
@@ -37,7 +37,7 @@ class KeeperLink:
         replies = unpacker()
         with socket.socket(socket.AF_UNIX) as keeper:
             keeper.settimeout(None)  # a cell may have set a default
-            keeper.connect(self._path)
+            keeper.connect(self.path)
             keeper.sendall(packed([verb, *arguments]))
             while data := keeper.recv(1 << 20):
                 replies.feed(data)

@@ -27,6 +27,10 @@ class DurableKernel(IPythonKernel):  # type: ignore[misc]
         self.shell.magics_manager.register_lazy("lakeshore", "lakeshore")
         install_for_kernel()
         outlast_termination(keeper)
+        if options.host is not None:
+            from lakeshore.kernel.files.in_kernel import guard_files
+
+            guard_files(self, options, keeper)
         self._saver = Saver(self.shell, Path(start.saves), keeper)
         restored = self._saver.restore() if start.restores else None
         self.shell.execution_count = start.execution_count

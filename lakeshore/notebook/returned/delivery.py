@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-import itertools
 import os
-import posixpath
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from pathlib import Path
@@ -18,15 +16,21 @@ from lakeshore.notebook.run.notes import Remark
 from lakeshore.operations.stored import Written
 from lakeshore.planes.contract import JobRow
 from lakeshore.planes.host_files import AgentFiles
-from lakeshore.shipping.hidden import is_hidden
-from lakeshore.shipping.returned import HostFile, Local, Origin, Returned, state_of, update_pending
-from lakeshore.shipping.written_files import is_reported
+from lakeshore.shipping.returned import (
+    SMALL_BYTES,
+    SMALL_TOTAL_BYTES,
+    HostFile,
+    Local,
+    Origin,
+    Returned,
+    free_name,
+    names_by_reason,
+    state_of,
+    update_pending,
+)
+from lakeshore.shipping.written_files import is_returnable
 from lakeshore.states import State
 from lakeshore.text import some
-
-SMALL_BYTES: Final = 16 * 1024 * 1024
-SMALL_TOTAL_BYTES: Final = 128 * 1024 * 1024
-"""The limits for each file that is downloaded as soon as its job has finished, and for all of them."""
 
 _WROTE: Final = "wrote {names}"
 _PENDING: Final = (
@@ -66,7 +70,7 @@ class JobFiles:
         if stored.folder and not stored.has_listed_files and row["state"] != State.SUCCEEDED:  # it was killed
             changed = AgentFiles(stored.plane).changed(stored.folder, row["submitted_at"])
             written = [Written(*fields) for fields in changed]
-        self.written = [file for file in written if _is_valid(file.name)]
+        self.written = [file for file in written if is_returnable(file.name)]
 
     def host_file(self, file: Written) -> HostFile:
         """Return what is needed to download a file."""
@@ -78,14 +82,6 @@ class JobFiles:
     def local(self, name: str, file: Written | None) -> Local:
         """Compare a local path with the file that the job has left, or with None if it removed the file."""
         return self.returned.compare(name, file, self.sent.get(name))
-
-
-def _is_valid(name: str) -> bool:
-    if name != posixpath.normpath(name) or name.startswith("/") or posixpath.basename(name) in (".", ".."):
-        return False
-    if os.name == "nt" and ("\\" in name or ":" in name):
-        return False
-    return is_reported(name) and not (_is_outside(name) and is_hidden(name))
 
 
 def _is_outside(name: str) -> bool:
@@ -113,10 +109,12 @@ class Delivery:
         stored = self._job.stored
         wanted = []
         try:
-            for name in sorted(filter(_is_valid, stored.removed), reverse=True):  # files before their folder
+            for name in sorted(
+                filter(is_returnable, stored.removed), reverse=True
+            ):  # files before their folder
                 with self._handling(name):
                     self._remove(name)
-            for name in filter(_is_valid, stored.created):
+            for name in filter(is_returnable, stored.created):
                 with self._handling(name):
                     self._create(name)
             # All outdated files are gone before the first transfer, which may fail or be interrupted.
@@ -182,7 +180,7 @@ class Delivery:
             self._names[_EDITED].append(name)
             return False
         if local == "own":
-            path.rename(_free_name(path))
+            path.rename(free_name(path))
             self._names[_SET_ASIDE].append(name)
         path.unlink(missing_ok=True)
         return True
@@ -219,18 +217,3 @@ class Delivery:
                 yield text.format(names=some(self._names[text]), id=id)
         for why, names in names_by_reason(self._problems).items():
             yield _FAILED.format(names=some(names), why=why.removesuffix("."), id=id)
-
-
-def names_by_reason(problems: Mapping[str, str]) -> dict[str, list[str]]:
-    """Group the names of files by what went wrong with them."""
-    names = defaultdict[str, list[str]](list)
-    for name, why in problems.items():
-        names[why].append(name)
-    return names
-
-
-def _free_name(path: Path) -> Path:
-    """Return a hidden name for the user's version of a file, which no earlier version has."""
-    numbers = itertools.chain([""], (f"{n}-" for n in itertools.count(2)))
-    places = (path.with_name(f".changed-{number}{path.name[:200]}") for number in numbers)
-    return next(place for place in places if not os.path.lexists(place))

@@ -16,13 +16,13 @@ from lakeshore.errors import LakeshoreError
 from lakeshore.locks import RLock
 from lakeshore.notebook.planes import named_planes
 from lakeshore.notebook.returned import mentions
-from lakeshore.notebook.returned.delivery import names_by_reason
 from lakeshore.notebook.returned.download import download
 from lakeshore.patching import Patches, tolerating
 from lakeshore.planes.default import agent_url, chosen_plane
 from lakeshore.planes.ssh.address import SshAddress
 from lakeshore.shipping.returned import (
     HostFile,
+    names_by_reason,
     pending_list,
     read_pending,
     real_place,

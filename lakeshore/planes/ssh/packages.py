@@ -207,8 +207,12 @@ class Environment:
             folder: Path(folder).stat().st_mtime_ns for folder in package_folders() if Path(folder).is_dir()
         }
 
+    def editable_roots(self) -> list[Path]:
+        """Return the top-level modules and packages of the editable installations, except for lakeshore."""
+        return [root for package in self._editable for root in package.roots]
+
     def _sources_modified(self) -> dict[Path, tuple[int, int]]:
-        roots = (root for package in self._editable for root in package.roots)
+        roots = self.editable_roots()
         found = {path: path.stat() for root in roots for _, path in walk(root)}
         return {path: (each.st_size, each.st_ctime_ns) for path, each in found.items()}
 

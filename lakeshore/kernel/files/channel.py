@@ -1,0 +1,50 @@
+"""`Channel`: the relay's connection to its depot."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable
+from typing import Any
+
+from lakeshore.kernel.files.records import READY
+from lakeshore.kernel.packets import packed, unpacker
+from lakeshore.locks import Lock
+from lakeshore.planes.ssh.command import Session
+
+
+class Channel:
+    """Calls the methods of a `Depot` from any thread. After a failure, the next call starts another."""
+
+    def __init__(self, start: Callable[[], Session]) -> None:
+        self._start = start
+        self._lock = Lock()
+        self._session: Session | None = None
+        self.n_failures = 0
+
+    def call(self, verb: str, *arguments: Any) -> Any:
+        """Return the result of a method, or raise `SshFailed`."""
+        with self._lock, contextlib.ExitStack() as on_failure:
+            on_failure.callback(self.close)
+            session = self._session or self._open()
+            with contextlib.suppress(BrokenPipeError):
+                session.input.write(packed([verb, *arguments]))
+                session.input.flush()
+            for reply in unpacker(session.output):
+                on_failure.pop_all()
+                return reply
+            self.n_failures += 1
+            raise session.failure()
+
+    def _open(self) -> Session:
+        session = self._session = self._start()
+        session.begin(None)
+        while (line := session.read_line(None)) != READY:
+            if line is None:
+                raise session.failure()
+        return session
+
+    def close(self) -> None:
+        """End the depot."""
+        session, self._session = self._session, None
+        if session is not None:
+            session.close()

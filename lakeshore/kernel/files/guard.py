@@ -1,0 +1,424 @@
+"""`Guard`: ask the relay for a file before this process uses it.
+
+Programs load this file through ``startup/``, so it must run on Python 3.8 without lakeshore. Unlike the
+listeners of `lakeshore.tracking`, it can fail a call, and keeps working in forked processes.
+"""
+
+# ruff: noqa: PTH100, PTH108, PTH115, PTH116, PTH120, PTH123 - `pathlib` calls the replaced functions
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import functools
+import json
+import os
+import re
+import stat
+import sys
+import time
+import zlib
+from collections.abc import Callable, Iterator, Sequence
+from importlib.machinery import ModuleSpec, PathFinder
+from typing import Any, Final, Literal, NamedTuple
+
+VARIABLE: Final = "LAKESHORE_KERNEL_FILES"
+"""The environment variable with the kernel's directory, which has the `INDEX` and a link to the `KEEPER`."""
+INDEX: Final = "files.json"
+KEEPER: Final = "calls"
+_PLACEHOLDER: Final = ".lakeshore-unsent-"
+_COMMANDS: Final = {"subprocess.Popen": 1, "os.system": 0}
+_RETRY_SECONDS: Final = 0.5
+
+Need = Literal["look", "import", "read", "list", "tree", "write"]
+"""What is about to happen to a path. With ``tree``, code that cannot be observed may read all of it."""
+_NEEDS: Final[dict[str, Need]] = {
+    "open": "read",
+    "sqlite3.connect": "read",
+    "os.truncate": "read",
+    "os.chmod": "look",
+    "os.chdir": "look",
+    "os.listdir": "list",
+    "os.scandir": "list",
+    "shutil.rmtree": "list",
+    "os.rename": "tree",
+    "os.link": "read",
+}
+_stat = os.stat
+_scandir = os.scandir
+
+
+class Index(NamedTuple):
+    """What the host knows about the user's machine. All keys are paths on the host.
+
+    Attributes
+    ----------
+    folder, top : str
+        The counterpart of the notebook's directory, and the directory in which every path has one.
+    known : dict
+        Whether a path is up to date, apart from placeholders. The nearest entry above a path applies to it.
+    withheld : dict
+        Why a path is not sent, and its size.
+    above : dict
+        The `digest` of each name in the directories above the notebook's.
+    packages : dict
+        The directory from which each editable package is imported, by its name.
+    local : list of str
+        The notebook's directory and the home directory on the user's machine.
+    """
+
+    folder: str
+    top: str
+    known: dict[str, bool]
+    withheld: dict[str, tuple[str, int]]
+    above: dict[str, list[int]]
+    packages: dict[str, str]
+    local: list[str]
+
+
+def digest(entry: str) -> int:
+    """Return a number by which the host can tell that a name is absent, without learning the others."""
+    return zlib.crc32(os.fsencode(entry))
+
+
+def is_within(path: str, folder: str) -> bool:
+    """Return whether a path is a directory, or is below it."""
+    return f"{path}/".startswith(f"{folder}/")
+
+
+def _is_placeholder(path: str) -> bool:
+    try:
+        return os.readlink(path).startswith(_PLACEHOLDER) and not os.access(path, os.F_OK)
+    except (OSError, ValueError):
+        return False
+
+
+def _is_folder(path: str) -> bool:
+    return os.access(f"{path}/", os.F_OK)
+
+
+def _path_of(given: Any) -> str:
+    """Return an absolute path, or an empty string for a descriptor or an invalid argument."""
+    try:
+        path = os.path.abspath(os.fsdecode("." if given is None else given))
+    except (TypeError, OSError):
+        return ""
+    return path if path.isprintable() else ""
+
+
+class Guard:
+    """The guard of one process. It asks for nothing while `is_exempt` returns True."""
+
+    def __init__(self, kernel_folder: str, is_exempt: Callable[[], bool] = bool) -> None:
+        self._kernel_folder = kernel_folder
+        self._is_exempt = is_exempt
+        self._index = Index("\0", "\0", {}, {}, {}, {}, [])
+        self._stamp = b""
+        self._near: tuple[str, ...] = ()
+        self._answered: set[tuple[Need, str]] = set()
+        self._said: set[str] = set()
+        self._refresh()
+
+    def begin_cell(self) -> None:
+        """Take note of what was sent with a cell."""
+        self._answered.clear()
+        self._said.clear()
+        self._refresh()
+
+    def _refresh(self) -> None:
+        with contextlib.suppress(OSError):
+            _revalidate(self._kernel_folder)
+            with open(f"{self._kernel_folder}/{INDEX}", "rb") as file:
+                stamp = file.readline()
+                if stamp == self._stamp:
+                    return
+                index = self._index = Index(*json.load(file))
+            self._near = (index.top, *(path for path in index.known if not is_within(path, index.top)))
+            for path in {*index.known, *index.above} if self._stamp else ():
+                _revalidate(path)
+                sys.path_importer_cache.pop(path, None)
+            self._stamp = stamp
+
+    # What to ask for
+
+    def provide(self, need: Need, path: str) -> None:
+        """Make a path like its counterpart, or raise `OSError`."""
+        index = self._index
+        if not path.startswith(self._near):
+            self._explain_absolute(path)
+            return
+        if path.startswith(self._kernel_folder) or (need, path) in self._answered:
+            return
+        nearest = path
+        while nearest and nearest not in index.known and nearest not in index.withheld:
+            nearest = nearest.rpartition("/")[0]
+        is_known = index.known.get(nearest, not is_within(path, index.top))
+        rest = path[len(nearest or os.path.commonpath([path, index.folder])) :]
+        if need == "write":
+            if not nearest and not is_known and "__pycache__" not in rest:
+                name = os.path.dirname(self._name_of(path))
+                self._say(f"new files in {name} stay on the host. To download: %lakeshore kernel fetch PATH")
+        elif nearest in index.withheld:
+            self._explain_withheld(need, path, index.withheld[nearest][0])
+        elif _is_placeholder(path):
+            self._ask(need, path, waits=True)
+        elif "/." in rest or "__pycache__" in rest:
+            return
+        elif _is_folder(path):
+            self._provide_folder(need, path, is_known=is_known)
+        elif not is_known:
+            may_exist = self._may_exist(path)
+            if may_exist or need != "import":
+                self._ask(need, path, waits=may_exist)
+
+    def _provide_folder(self, need: Need, path: str, *, is_known: bool) -> None:
+        is_inner = not is_within(self._index.folder, path)
+        if need == "list" or (need == "tree" and is_inner):
+            if not is_known:
+                self._ask(need, path, waits=self._may_exist(path))
+            elif is_inner and self._lacks(path, is_deep=need == "tree"):
+                self._ask(need, path, waits=need == "tree")
+            for each, (reason, _) in self._index.withheld.items():
+                folder, _, entry = each.rpartition("/")
+                if folder == path and not entry.startswith("."):
+                    self._explain_withheld("look", each, reason)
+
+    def _lacks(self, folder: str, *, is_deep: bool) -> bool:
+        """Return whether a directory has a placeholder that could be replaced."""
+        known = self._index.known
+        for each in [path for path in known if is_within(path, folder)] if is_deep else [folder]:
+            if known.get(each) is False:
+                return True
+            with contextlib.suppress(OSError), _scandir(each) as entries:
+                links = {entry.path for entry in entries if entry.is_symlink()}
+                if any(map(_is_placeholder, links.difference(self._index.withheld))):
+                    return True
+        return False
+
+    def _may_exist(self, path: str) -> bool:
+        entry = ""
+        while path and path not in self._index.above:
+            path, _, entry = path.rpartition("/")
+        return not (path and entry) or digest(entry) in self._index.above[path]
+
+    def provide_named(self, text: str) -> list[str]:
+        """Provide the paths in a command or an error message, and return those that have now appeared."""
+        words = {*re.split(r"""[\s='"<>|;:,()]+""", text), *re.split(r"""['"\n]""", text)}
+        appeared = []
+        for word in sorted(words):
+            path = _path_of(os.path.dirname(word.partition("*")[0]) if "*" in word else word)
+            was_absent = not os.access(path, os.F_OK)
+            self.provide("tree", path)
+            if was_absent and os.access(path, os.F_OK):
+                appeared.append(word)
+        return appeared
+
+    # The keeper and the user
+
+    def _name_of(self, path: str) -> str:
+        return os.path.relpath(path, self._index.folder)
+
+    def _call(self, verb: str, argument: object) -> Any:
+        """Do what `KeeperLink.call` does."""
+        import socket
+
+        try:
+            import msgpack
+        except ImportError:
+            raise OSError(f"this Python needs msgpack to reach lakeshore's kernel: {argument!r}") from None
+
+        with socket.socket(socket.AF_UNIX) as keeper:
+            keeper.settimeout(None)
+            keeper.connect(os.readlink(f"{self._kernel_folder}/{KEEPER}"))
+            keeper.sendall(msgpack.packb([verb, argument]))
+            with keeper.makefile("rb", buffering=0) as replies:
+                return next(msgpack.Unpacker(replies), None)
+
+    def _say(self, text: str) -> None:
+        if text not in self._said and not self._is_exempt():
+            self._said.add(text)
+            with contextlib.suppress(OSError):
+                self._call("note", text)
+
+    def _ask(self, need: Need, path: str, *, waits: bool) -> None:
+        if self._is_exempt():
+            return
+        stamp = self._stamp
+        self._refresh()
+        if stamp != self._stamp:  # it may have been sent with a later cell
+            self.provide(need, path)
+            return
+        name = self._name_of(path)
+        question = json.dumps([need, name]).encode()
+        while (problem := self._call("ask_relay", question)) is None and waits:
+            self._say(
+                f"waiting for {name} from your own machine, which is not connected. The cell continues when "
+                "the notebook is open and connected again."
+            )
+            time.sleep(_RETRY_SECONDS)
+        self._refresh()
+        if problem:
+            self._say(problem.decode())  # `os.path.exists` hides the error
+            raise OSError(errno.EIO, problem.decode())
+        if path in self._index.withheld:
+            self._explain_withheld(need, path, self._index.withheld[path][0])
+        elif _is_folder(path) or not os.access(path, os.F_OK):
+            self._answered.add((need, path))
+
+    def _explain_withheld(self, need: Need, path: str, reason: str) -> None:
+        text = f"{self._name_of(path)} was not sent, because {reason}."
+        if _is_placeholder(path):
+            if need in ("read", "tree", "import"):
+                self._say(text)
+        elif not os.access(path, os.F_OK):
+            self._say(text)
+
+    def _explain_absolute(self, path: str) -> None:
+        for folder in self._index.local:
+            is_data = is_within(path, folder) and not path.endswith(".ipynb")
+            if is_data and not os.access(folder, os.F_OK):
+                self._say(
+                    f"{folder} is a directory on your own machine, but this kernel runs on a host. Write "
+                    "paths relative to the notebook's directory instead."
+                )
+                return
+
+    # The hooks
+
+    def install(self) -> None:
+        """Guard this process for the rest of its life."""
+        if sys.version_info < (3, 11):  # noqa: UP036 - it would turn the replacements into methods
+            __import__("pathlib")
+        events = {*_NEEDS, *_COMMANDS}
+        is_exiting = sys.is_finalizing
+
+        def audit(event: str, arguments: tuple[Any, ...]) -> None:
+            if event in events and not is_exiting():
+                self._on_event(event, arguments)
+
+        sys.addaudithook(audit)
+        sys.meta_path.insert(sys.meta_path.index(PathFinder), self)
+        _replace(os, "stat", self._look)
+        _replace(os, "lstat", self._look)
+        _replace(os, "scandir", self._scan)
+        _replace(os.path, "expanduser", self._expand)
+
+    def _on_event(self, event: str, arguments: tuple[Any, ...]) -> None:
+        if event in _NEEDS:
+            frame = sys._getframe(1).f_back
+            if frame is not None and frame.f_code.co_name in ("_lacks", "_revalidate"):
+                return
+            need = _NEEDS[event]
+            if need == "list" and frame is not None and "importlib" in frame.f_code.co_filename:
+                return
+            path = _path_of(arguments[0])
+            if event == "open" and arguments[2] & (os.O_TRUNC | os.O_EXCL):
+                need = "write"
+                if arguments[2] & os.O_TRUNC and _is_placeholder(path):
+                    os.unlink(path)
+            self.provide(need, path)
+        else:
+            command = arguments[_COMMANDS[event]]
+            words = command if isinstance(command, (list, tuple)) else [command]
+            self.provide_named("\n".join(map(os.fsdecode, words)))
+
+    def _look(self, original: Callable[..., Any], path: Any, **options: Any) -> Any:
+        place = _path_of(path) if options.get("dir_fd") is None else ""
+        if place.startswith(self._near) and _is_placeholder(place):
+            caller = sys._getframe(2)
+            if {caller.f_code.co_name, (caller.f_back or caller).f_code.co_name} & {"isdir", "is_dir"}:
+                return original(path, **options)
+            if place in self._index.withheld and not self._is_exempt():  # it exists, but cannot be read
+                link = _stat(place, follow_symlinks=False)
+                return os.stat_result((stat.S_IFREG, *link[1:6], self._index.withheld[place][1], *link[7:]))
+        self.provide("look", place)
+        return original(path, **options)
+
+    def _scan(self, original: Callable[..., Any], path: Any = None) -> Any:
+        entries = original(path)
+        is_guarded = _path_of(path).startswith(self._near) and not self._is_exempt()
+        return _Entries(entries) if is_guarded else entries
+
+    def _expand(self, original: Callable[..., Any], path: Any) -> Any:
+        """Provide a path that is expanded, as pandas, pyarrow and polars do before they read it in C."""
+        expanded = original(path)
+        self.provide("tree", _path_of(expanded))
+        return expanded
+
+    def find_spec(
+        self, name: str, path: Sequence[str] | None = None, target: Any = None
+    ) -> ModuleSpec | None:
+        """Provide the files that an import may use, and find an editable package among the sent files."""
+        package = self._index.packages.get(name)
+        for entry in [package] if package else list(sys.path if path is None else path):
+            stem = f"{_path_of(entry)}/{name.rpartition('.')[2]}"
+            if stem.startswith(self._near):
+                stamp = self._stamp
+                self.provide("import", f"{stem}.py")
+                self.provide("import", f"{stem}/__init__.py")
+                if stamp != self._stamp or sys.path_importer_cache.get(entry) is None:
+                    sys.path_importer_cache.pop(entry, None)
+        return PathFinder.find_spec(name, [package]) if package else None
+
+
+def _revalidate(folder: str) -> None:
+    """Make NFS forget what it has cached of a directory that another node has changed."""
+    with contextlib.suppress(OSError):
+        os.close(os.open(folder, os.O_RDONLY | os.O_DIRECTORY))
+
+
+def _replace(owner: Any, name: str, call: Callable[..., Any]) -> None:
+    original = getattr(owner, name)
+
+    @functools.wraps(original)
+    def replacement(*args: Any, **kwargs: Any) -> Any:
+        return call(original, *args, **kwargs)
+
+    replacement.__module__ = owner.__name__  # where a pickle finds it
+    for functions in (os.supports_fd, os.supports_dir_fd, os.supports_follow_symlinks):
+        if original in functions:
+            functions.add(replacement)
+    setattr(owner, name, replacement)
+
+
+class _Entries:
+    """The result of `os.scandir`, in which placeholders appear as the files that they stand for."""
+
+    def __init__(self, entries: Any) -> None:
+        self._entries = entries
+        self.close = entries.close
+
+    def __iter__(self) -> Iterator[Any]:
+        return self
+
+    def __next__(self) -> Any:
+        entry = next(self._entries)
+        return _Unsent(entry) if entry.is_symlink() and _is_placeholder(os.fsdecode(entry)) else entry
+
+    def __enter__(self) -> Iterator[Any]:
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        self.close()
+
+
+class _Unsent:
+    """The `os.DirEntry` of a placeholder."""
+
+    def __init__(self, entry: os.DirEntry[str]) -> None:
+        self._entry = entry
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(object.__getattribute__(self, "_entry"), name)
+
+    def __fspath__(self) -> str:
+        return self._entry.path
+
+    def is_file(self, *, follow_symlinks: bool = True) -> bool:
+        return True
+
+    def is_symlink(self) -> bool:
+        return False
+
+    def stat(self, *, follow_symlinks: bool = True) -> os.stat_result:
+        return os.stat(self)

@@ -1,0 +1,59 @@
+"""Install the guard in the process of a kernel on a host."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import os
+import threading
+from pathlib import Path
+from typing import Any, Final
+
+import pexpect  # type: ignore[import-untyped]
+
+from lakeshore.kernel.files.guard import INDEX, KEEPER, VARIABLE, Guard
+from lakeshore.kernel.options import KernelOptions
+from lakeshore.kernel.process.keeper_link import KeeperLink
+from lakeshore.text import some
+from lakeshore.tracking import accesses
+
+_LONGEST_ERROR: Final = 2000
+
+
+def guard_files(kernel: Any, options: KernelOptions, keeper: KeeperLink) -> None:
+    """Make an ipykernel and its programs ask for the files that they lack."""
+    folder = Path(options.folder)
+    if options.directory == options.started_in and not (folder / INDEX).exists():  # it runs in place
+        return
+
+    def is_exempt() -> bool:
+        is_main = threading.current_thread() is threading.main_thread()
+        is_completing = is_main and kernel.get_parent("shell").get("msg_type") == "complete_request"
+        return is_completing or accesses.is_unobserved() or accesses.is_in_background()
+
+    def after_cell(result: Any) -> None:
+        error = result and result.error_in_exec
+        if isinstance(error, Exception):  # a library may have tried to open a placeholder in C
+            with contextlib.suppress(Exception):
+                text = str(error)[:_LONGEST_ERROR]
+                if "No such file" in text and (names := guard.provide_named(text)):
+                    keeper.note(f"{some(names)} has only now been sent to the host. Run the cell again.")
+
+    spawn = pexpect.spawn.__init__
+
+    @functools.wraps(spawn)
+    def spawn_with_files(child: Any, command: Any, *args: Any, **kwargs: Any) -> None:
+        guard.provide_named("\n".join(map(str, kwargs.get("args", ()))))
+        spawn(child, command, *args, **kwargs)
+
+    with contextlib.suppress(OSError):  # a kernel also starts on a full disk
+        (folder / KEEPER).unlink(missing_ok=True)
+        (folder / KEEPER).symlink_to(keeper.path)
+    startup = str(Path(__file__).with_name("startup"))
+    os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, [startup, os.environ.get("PYTHONPATH")]))
+    os.environ[VARIABLE] = str(folder)
+    guard = Guard(str(folder), is_exempt)
+    guard.install()
+    pexpect.spawn.__init__ = spawn_with_files  # IPython's `!command` raises no audit event
+    kernel.shell.events.register("pre_execute", guard.begin_cell)
+    kernel.shell.events.register("post_run_cell", after_cell)

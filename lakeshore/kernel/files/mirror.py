@@ -1,0 +1,199 @@
+"""`Mirror`: run a kernel's `Sender` and `Receiver` at the right moments."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import fcntl
+import json
+import shlex
+import sys
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Final
+
+from lakeshore.errors import LakeshoreError
+from lakeshore.kernel.client.errands import errand
+from lakeshore.kernel.client.front_end import FrontEnd, Waiting
+from lakeshore.kernel.client.line import Line
+from lakeshore.kernel.client.records import KernelRecord, kernels_folder
+from lakeshore.kernel.client.sites import Host
+from lakeshore.kernel.files.channel import Channel
+from lakeshore.kernel.files.receiver import Receiver
+from lakeshore.kernel.files.sender import Progress, Sender
+from lakeshore.planes.place import short_id
+from lakeshore.planes.ssh.command import SshFailed
+from lakeshore.text import some, visible
+
+_TICK_SECONDS: Final = 0.1
+_QUIET_SECONDS: Final = 1.0
+"""A shorter transfer shows no progress."""
+_BUSY_SECONDS: Final = 2.0
+_IDLE_SECONDS: Final = 10.0
+_REST: Final = 20
+"""The pauses between two searches for changes, and their least multiple of a search's duration."""
+_LONGEST_PAUSE: Final = 60.0
+_MOST_ATTEMPTS: Final = 5
+
+
+class Mirror:
+    """The files of one kernel on a host."""
+
+    def __init__(self, front: FrontEnd, site: Host, record: KernelRecord, line: Line) -> None:
+        self._front = front
+        self._line = line
+        self._record = record
+        self._loop = asyncio.get_running_loop()
+        folder = Path.cwd()
+        directory = site.directory
+        arguments = shlex.join([record.id, directory or "", str(folder), str(Path.home())])
+        self._channel = Channel(lambda: site.start(f'depot "$home" {arguments}'))
+        self._sender = Sender(
+            self._channel, folder, record.host or "", record.notebook, self._say, is_users=bool(directory)
+        )
+        self._receiver = Receiver(self._channel, self._sender, record.id, self._say)
+        self._turn = kernels_folder() / f".{short_id(record.host or '', str(folder))}.files"
+        self._unsaid: list[str] = []
+        self._has_had_cell = False
+        self._is_due = True
+        line.answer = self._answer
+
+    def _say(self, text: str) -> None:
+        self._loop.call_soon_threadsafe(self._show, f"lakeshore: {visible(text)}")
+
+    def _show(self, *texts: str) -> None:
+        """Show texts in the running cell, or else in the next one."""
+        self._unsaid = [text for text in (*self._unsaid, *texts) if not self._front.say(text)]
+
+    @contextlib.contextmanager
+    def _progress(self, cell: Waiting | None) -> Iterator[Progress]:
+        """Show the progress of a transfer, and stop that when its cell has been interrupted."""
+        shown_from = time.monotonic() + _QUIET_SECONDS
+
+        def show(text: str) -> None:
+            if cell is not None and cell.is_complete:
+                raise InterruptedError
+            if time.monotonic() > shown_from:
+                self._loop.call_soon_threadsafe(self._front.show_progress, text)
+
+        try:
+            yield show
+        finally:
+            if time.monotonic() > shown_from:
+                self._loop.call_soon_threadsafe(self._front.show_progress, None)
+
+    async def _attend(self, cell: Waiting, work: Callable[[Progress], object]) -> None:
+        """Do work for a cell, across outages. Return early if the line or an interrupt fails the cell."""
+        n_failures = 0
+        if self._line.status is None:
+            self._line.hurry()
+        while not cell.is_complete:
+            if self._line.status is None:
+                n_failures = 0
+                await asyncio.sleep(_TICK_SECONDS / 5)
+                continue
+            with self._progress(cell) as progress:
+                task = asyncio.create_task(errand(self._front, work, progress))
+                task.add_done_callback(lambda done: done.cancelled() or done.exception())
+                while not (task.done() or cell.is_complete):
+                    await asyncio.wait([task], timeout=_TICK_SECONDS)
+            try:
+                if not cell.is_complete:
+                    task.result()
+                return
+            except SshFailed:
+                n_failures += 1
+                if n_failures == _MOST_ATTEMPTS:
+                    raise
+                await asyncio.sleep(_TICK_SECONDS * n_failures**2)
+
+    async def send_for(self, cell: Waiting) -> None:
+        """Return when the host has the files for a cell, or the cell has failed."""
+        self._show()
+        self._has_had_cell = True
+        code = cell.request.content["code"]
+        await self._attend(cell, lambda progress: self._sender.send_for(code, progress))
+        self._is_due = True
+
+    async def fetch(self, cell: Waiting, patterns: list[str]) -> None:
+        """Download files, directories or patterns, which are relative to the notebook's directory."""
+
+        def download(progress: Progress) -> None:
+            with self._receiving():
+                self._say(f"fetched {some(self._receiver.fetch(patterns, progress))}.")
+
+        await self._attend(cell, download)
+
+    def _answer(self, question: bytes) -> bytes | None:
+        async def running_cell() -> Waiting | None:
+            return self._front.first_cell()
+
+        need, name = json.loads(question)
+        try:
+            with self._progress(
+                asyncio.run_coroutine_threadsafe(running_cell(), self._loop).result()
+            ) as show:
+                return self._sender.provide(need, name, show).encode()
+        except SshFailed as error:
+            return str(error).encode() if error.is_of_script else None
+        except InterruptedError:
+            return None
+
+    @contextlib.contextmanager
+    def _receiving(self) -> Iterator[None]:
+        """Take turns with the other threads and relays that download to this directory."""
+        with self._turn.open("ab") as file:
+            with contextlib.suppress(OSError):  # a network file system without locks
+                fcntl.flock(file, fcntl.LOCK_EX)
+            yield
+
+    def _exchange(self, *, is_busy: bool, sends: bool) -> None:
+        with contextlib.suppress(LakeshoreError, OSError, ValueError), self._progress(None) as progress:
+            with self._receiving():
+                has_changes = self._receiver.collect(is_busy=is_busy)
+            if sends:
+                self._sender.tree.sweep()
+                if has_changes or is_busy:
+                    self._sender.send_for("", progress)
+
+    async def run(self) -> None:
+        """Exchange changes in the background, until cancelled. A failed exchange is repeated later."""
+        ended_at = 0.0
+        seconds = 0.0
+        last_cell = None
+        while True:
+            await asyncio.sleep(_TICK_SECONDS)
+            status = self._line.status
+            if status is None or self._record.job is None:
+                self._is_due = True
+                continue
+            cell = self._front.first_cell()
+            is_busy = cell is not None or (status.n_cells > 0 and not self._has_had_cell)
+            if cell is not last_cell or (self._is_due and not is_busy):
+                self._receiver.taken = {}
+            last_cell = cell
+            pause = max(_BUSY_SECONDS if is_busy else _IDLE_SECONDS, min(_REST * seconds, _LONGEST_PAUSE))
+            if self._is_due and not is_busy:
+                pause = min(_REST * seconds, _QUIET_SECONDS)
+            elif not self._line.has_keeper:
+                continue
+            started_at = time.monotonic()
+            if started_at > ended_at + pause:
+                self._is_due = is_busy
+                await asyncio.to_thread(self._exchange, is_busy=is_busy, sends=True)
+                ended_at = time.monotonic()
+                seconds = ended_at - started_at
+
+    async def finish(self, seconds: float) -> None:
+        """Download the last changes within a time limit, and end the depot."""
+        if self._record.job is not None and self._line.status is not None:
+            is_busy = self._front.first_cell() is not None
+            try:
+                await asyncio.wait_for(
+                    asyncio.to_thread(self._exchange, is_busy=is_busy, sends=False), seconds
+                )
+            except TimeoutError:
+                self._unsaid.append("lakeshore: some of the kernel's files may only be on the host so far.")
+        sys.stderr.writelines(f"{text}\n" for text in self._unsaid)
+        self._channel.close()

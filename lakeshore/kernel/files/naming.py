@@ -1,0 +1,113 @@
+"""`Naming`: the files that a cell's text names, by the rules of `lakeshore.shipping`."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from typing import Final
+
+from lakeshore.analysis import parsing
+from lakeshore.kernel.files.records import size_in, version_of
+from lakeshore.kernel.files.tree import Tree
+from lakeshore.shipping.file_choice import Choice, FileChooser
+from lakeshore.shipping.file_versions import Listings
+from lakeshore.shipping.manifest import JOB_BYTES, MODEST_FILES, MOST_BYTES, MOST_FILES, modules_in
+from lakeshore.shipping.mentions import Mentions
+from lakeshore.shipping.named_paths import PathSearch
+from lakeshore.shipping.project import Wanted
+
+_MODULE_OPTION: Final = re.compile(r"(?:\s-m|^\s*%(?:load_ext|aimport))\s+([\w.]+)", re.MULTILINE)
+_COMMAND: Final = re.compile(r"^\s*(?:!(?!pip|echo)\S+|%cd|%run)\s(.*)", re.MULTILINE)
+
+
+@dataclass(slots=True)
+class Named:
+    """The files to send, the directories to list, the hidden entries, and the groups that are too large."""
+
+    files: set[str] = field(default_factory=set)
+    folders: set[str] = field(default_factory=set)
+    hidden: set[str] = field(default_factory=set)
+    too_large: list[str] = field(default_factory=list)
+
+
+class Naming:
+    """Reads the cells of one kernel. What it misses is requested when it is used."""
+
+    def __init__(self, tree: Tree) -> None:
+        self._tree = tree
+        self._listings = Listings(tree.folder)
+        self._bases: set[str] = set()
+        self._import_path: list[str] = []
+        self._lacked = Wanted()
+
+    def of_cell(self, code: str) -> Named:
+        """Return what a cell names, with the modules that it imports and what those name."""
+        if "sys.path" in code:
+            folders = [*sorted(self._choose(self._mentions(code)).folders), ".."]
+            self._import_path += [name for name in folders if name not in self._import_path]
+        mentions = self._mentions(code)
+        if not mentions.texts and not mentions.modules:
+            return Named()
+        choice = self._choose(mentions)
+        if ".." in mentions.texts or "../" in mentions.texts:  # as in os.chdir("..") or ROOT = Path("..")
+            self._bases.add("..")
+        named = self._within_limits(choice, MOST_BYTES)
+        files = (module.file for module in modules_in(mentions.modules).values())
+        named.files.update(self._tree.name_of(file) for file in files if file is not None)
+        return named
+
+    def like(self, name: str) -> Named:
+        """Return the files that a program seems to be going through, now that it has asked for one more."""
+        before = set(self._lacked.paths)
+        self._lacked.add([name])
+        return self.within(self._lacked.paths - before - {name}, MOST_BYTES)
+
+    def within(self, groups: Iterable[str], most_bytes: int) -> Named:
+        """Return the files of directories or patterns that nobody has written."""
+        return self._within_limits(self._choose(Mentions(self._tree.folder), groups), most_bytes)
+
+    def _mentions(self, code: str) -> Mentions:
+        folder = self._tree.folder
+        path = [str(folder / name) for name in (*self._import_path, *self._bases)]
+        mentions = Mentions(folder, is_separate=True, import_path=path)
+        mentions.add_cell(code)
+        if parsing.compile_source(code) is None:
+            mentions.add_modules(_MODULE_OPTION.findall(code))
+            words = " ".join(_COMMAND.findall(code.replace("\\\n", " "))).replace("=", " ").split()
+            mentions.texts.update(words)
+            mentions.strings.paths.update(words)
+        return mentions
+
+    def _choose(self, mentions: Mentions, wanted: Iterable[str] = ()) -> Choice:
+        tree = self._tree
+        search = PathSearch(tree.folder, tree.hidden, MOST_FILES)
+        search.listings = self._listings
+        chooser = FileChooser(
+            tree.folder,
+            tree.hidden,
+            search,
+            Wanted(set(wanted)),
+            history=None,
+            is_notebook=True,
+            is_uploaded=True,
+            bases=frozenset(self._bases),
+        )
+        return chooser.choose(mentions)
+
+    def _within_limits(self, choice: Choice, most_bytes: int) -> Named:
+        tree = self._tree
+        named = Named(set(choice.files), choice.folders - choice.in_data, choice.hidden)
+        for group, names in choice.groups.items():
+            n_bytes = sum(
+                size_in(tree.versions.get(name) or version_of(tree.folder / name)) for name in names
+            )
+            if choice.has_part_of(group):  # as in Path("data") / "a.csv"
+                named.files.update(names if len(names) <= MODEST_FILES and n_bytes <= JOB_BYTES else ())
+            elif len(names) <= MOST_FILES and n_bytes <= most_bytes:
+                named.files.update(names)
+            else:
+                named.too_large.append(group)
+        named.files = {tree.name_of(name) if name.startswith("..") else name for name in named.files}
+        named.folders = {name for name in map(tree.name_of, named.folders) if name.strip("./")}
+        return named

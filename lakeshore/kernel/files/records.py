@@ -1,0 +1,99 @@
+"""What a relay and its depot send to each other."""
+
+from __future__ import annotations
+
+import os
+import stat
+from typing import Final, NamedTuple
+
+from lakeshore.shipping.kernel_copies import FOLDER
+from lakeshore.shipping.returned import ABSENT
+
+READY: Final = "depot"
+BATCH_FILES: Final = 2000
+
+
+def version_of(path: str | os.PathLike[str]) -> str:
+    """Return the size, time and inode of a file as a text, or else `FOLDER` or `ABSENT`."""
+    try:
+        found = os.stat(path)  # noqa: PTH116 - strings are faster
+    except (OSError, ValueError):
+        return ABSENT
+    if stat.S_ISREG(found.st_mode):
+        return f"{found.st_size} {found.st_mtime_ns} {found.st_ino}"
+    return FOLDER if stat.S_ISDIR(found.st_mode) else ABSENT
+
+
+def is_file(version: str) -> bool:
+    """Return whether a version or a `state_of` is that of a file."""
+    return " " in version and version.partition(" ")[0].isdigit()
+
+
+def size_in(version: str) -> int:
+    """Return the size in a version or a `state_of`."""
+    return int(version.split()[0]) if is_file(version) else 0
+
+
+def time_in(version: str) -> int:
+    """Return the time in a version or a `state_of`, in nanoseconds."""
+    return int(version.split()[1]) if is_file(version) else 0
+
+
+class Offer(NamedTuple):
+    """News about the user's machine. For the last three attributes, see `Index`.
+
+    Attributes
+    ----------
+    versions : dict
+        The versions of new, changed, deleted and wanted entries.
+    listed : list of str
+        The directories of which all entries are among those.
+    wanted : dict
+        The files that the host should have, each with its content name if the depot has asked for that.
+    """
+
+    versions: dict[str, str]
+    listed: list[str]
+    wanted: dict[str, str | None]
+    withheld: dict[str, tuple[str, int]]
+    above: dict[str, list[int]]
+    packages: dict[str, str]
+
+
+class Demand(NamedTuple):
+    """The reply to an `Offer`.
+
+    Attributes
+    ----------
+    starts : dict
+        The files to upload, each with the number of bytes that an earlier attempt has left.
+    unsure : list of str
+        The files to offer again with their content names.
+    problems, remarks : dict
+        A sentence for each file that the kernel cannot use, or about which the user should know. It has
+        ``{}`` in place of the name.
+    """
+
+    starts: dict[str, int]
+    unsure: list[str]
+    problems: dict[str, str]
+    remarks: dict[str, str]
+
+
+class Chunk(NamedTuple):
+    """Some bytes of one version of a file."""
+
+    name: str
+    version: str
+    start: int
+    data: bytes
+    is_program: bool
+
+
+class Change(NamedTuple):
+    """The new state of an entry on the host, with the `Pair.local` and `Pair.kind` from before."""
+
+    name: str
+    far: str
+    local: str
+    kind: str | None

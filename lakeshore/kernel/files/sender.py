@@ -1,0 +1,279 @@
+"""`Sender`: tell the depot about this machine's files, and upload those that the kernel needs."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Final
+
+from lakeshore.kernel.files.channel import Channel
+from lakeshore.kernel.files.chunks import batches, read_chunk
+from lakeshore.kernel.files.guard import Need, digest
+from lakeshore.kernel.files.naming import Named, Naming
+from lakeshore.kernel.files.records import Demand, Offer, is_file, size_in
+from lakeshore.kernel.files.tree import Tree, parent_of
+from lakeshore.locks import RLock
+from lakeshore.planes.ssh.packages import Environment, walk
+from lakeshore.shipping.credentials import may_be_credential
+from lakeshore.shipping.file_versions import local_content
+from lakeshore.shipping.hidden import how_to_send, is_hidden
+from lakeshore.shipping.kernel_copies import FOLDER
+from lakeshore.shipping.manifest import JOB_BYTES, MODEST_FILES, MOST_BYTES, MOST_FILES
+from lakeshore.shipping.outside_files import Boundary, announcements
+from lakeshore.shipping.private_files import is_project, without_private
+from lakeshore.shipping.project import small_files
+from lakeshore.shipping.returned import names_by_reason
+from lakeshore.text import size, some
+
+_HIDDEN: Final = "it is hidden or excluded. " + how_to_send("the notebook's directory")
+_CREDENTIAL: Final = "it is named like a credential. To send it, write its path as a string in a cell"
+_NOTEBOOK: Final = "it is this notebook"
+_CHANGING: Final = "{} changed while it was being sent. Run the cell again."
+_TOO_LARGE: Final = (
+    f"{{}} was not sent as a whole, because it exceeds {MOST_FILES:,} files or {size(MOST_BYTES)}."
+)
+
+Progress = Callable[[str], None]
+"""Shows the state of a transfer, and raises an error to stop it."""
+
+
+def sentences(texts: Mapping[str, str]) -> list[str]:
+    """Return each distinct text, with the names that it applies to in place of ``{}``."""
+    return [text.replace("{}", some(sorted(names)), 1) for text, names in names_by_reason(texts).items()]
+
+
+class Sender:
+    """Sends the files of one kernel. Its methods block, and can be repeated after a broken link.
+
+    Parameters
+    ----------
+    is_users : bool
+        Whether the kernel runs in the directory of ``--cd``.
+    notebook : str or None
+        The path of the kernel's notebook.
+    say : callable
+        Shows a sentence to the user.
+    """
+
+    def __init__(
+        self,
+        channel: Channel,
+        folder: Path,
+        host: str,
+        notebook: str | None,
+        say: Callable[[str], None],
+        *,
+        is_users: bool,
+    ) -> None:
+        self.lock = RLock()
+        self.tree = Tree(folder)
+        self.notebook = notebook and self.tree.name_of(os.path.realpath(notebook))
+        self._channel = channel
+        self._host = host
+        self._say = say
+        self._is_users = is_users
+        self._naming = Naming(self.tree)
+        self._started_after: int | None = None
+        self._wanted: set[str] = set()
+        self._unnamed: set[str] = set()
+        self._announced: set[str] = set()
+        self._offered: set[str] = set()
+        self._private: set[str] = set()
+        self._problems: dict[str, str] = {}
+        self._packages: dict[str, str] = {}
+
+    def send_for(self, code: str, progress: Progress) -> None:
+        """Send what has changed and what a cell names."""
+        with self.lock:
+            self._update()
+            named = self._naming.of_cell(code)
+            if named.too_large:
+                self._say(_TOO_LARGE.format(some(named.too_large)))
+            problems = self._send(named, progress)
+        for text in sentences(problems):
+            self._say(text)
+
+    def provide(self, need: Need, name: str, progress: Progress) -> str:
+        """Send what the guard asks for. Return why that is impossible, or an empty string."""
+        with self.lock:
+            self._update()
+            tree = self.tree
+            name = tree.name_of(name)
+            version = tree.reach(name)
+            tree.changed.add(name)
+            named = Named()
+            if is_file(version) and (name in self._wanted or not _is_private(name)):
+                named = self._naming.like(name)
+                named.files.add(name)
+            elif version == FOLDER and need in ("list", "tree"):
+                tree.list(name)
+                if not tree.is_above(name):
+                    named = self._naming.within([name], MOST_BYTES if need == "tree" else JOB_BYTES)
+                    named.folders.add(name)
+            problems = self._send(named, progress)
+        if need == "tree" and version == FOLDER:
+            return " ".join(sentences(problems | dict.fromkeys(named.too_large, _TOO_LARGE)))
+        return problems.get(name, "").replace("{}", name, 1)
+
+    def _update(self) -> None:
+        if self._started_after != self._channel.n_failures:
+            self._start()
+        tree = self.tree
+        tree.update()
+        for name in [name for name in tree.changed if name.endswith(".ipynb") and tree.versions[name]]:
+            if name in self._offered and name not in self._wanted:  # saving a notebook costs no round trip
+                tree.changed.remove(name)
+            self._wanted.discard(name)
+
+    def _start(self) -> None:
+        """Compare everything, since the depot is new."""
+        tree = self.tree
+        known, sent = self._channel.call("tracked")
+        self._offered.clear()
+        tree.listed.clear()
+        tree.look(".")
+        tree.list(".")
+        for name in sorted(map(tree.name_of, known)):
+            if tree.look(name) == FOLDER and name not in tree.listed:
+                tree.list(name)
+        self._wanted.update(name for name in sent if name in tree.versions and not _is_private(name))
+        tree.changed.update(tree.versions)
+        for root in Environment().editable_roots():
+            self._add_package(root)
+        self._started_after = self._channel.n_failures
+
+    def _add_package(self, root: Path) -> None:
+        """Let the kernel import an editable package from the sent files, which follow its edits."""
+        tree = self.tree
+        name = tree.name_of(root)
+        names = [tree.name_of(path) for _, path in walk(root)]
+        has_no_place = self._is_users and name.startswith("../../")
+        if has_no_place or any(each.endswith(".so") for each in names) or not tree.reach(name):
+            return
+        self._packages[root.stem] = parent_of(name)
+        sizes = {each: size_in(tree.reach(each)) for each in names if not _is_private(each)}
+        self._wanted.update(small_files(sizes), (each for each in sizes if each.endswith(".py")))
+
+    def _add_project(self) -> None:
+        """List the project's new directories, and choose among its new files the small ones."""
+        tree = self.tree
+        is_outside = Boundary(tree.folder).is_outside
+        new = (name for name in tree.changed if tree.versions[name] == FOLDER and name not in tree.listed)
+        tree.explore([name for name in new if not is_outside(f"{name}/")], MODEST_FILES)
+        files = [name for name in tree.changed - self._wanted if is_file(tree.versions[name])]
+        files = [name for name in files if not is_outside(name) and not is_hidden(name)]
+        candidates = self._unnamed.union(without_private(tree.folder, files))
+        sizes = {name: size_in(tree.versions[name]) for name in candidates if tree.versions[name]}
+        modules = {name: n_bytes for name, n_bytes in sizes.items() if name.endswith(".py")}
+        self._unnamed = {*small_files(sizes), *small_files(modules)}
+
+    def _send(self, named: Named, progress: Progress) -> dict[str, str]:
+        """Bring the host up to date, and return the problems of the named files."""
+        tree = self.tree
+        for name in sorted(named.folders):
+            if tree.reach(name) == FOLDER and name not in tree.listed:
+                tree.list(name)
+                tree.explore([name], MODEST_FILES)
+        for name in named.hidden - self._announced:
+            tree.look(name)
+            tree.versions.setdefault(name, "")
+            tree.changed.add(name)
+            self._announced.add(name)
+        files = {name for name in named.files if name != self.notebook and is_file(tree.reach(name))}
+        tree.changed |= (files - self._wanted - self._unnamed) | (files & self._problems.keys())
+        new = files - self._wanted
+        self._wanted |= files
+        if not tree.changed:
+            return {}
+        if is_project(tree.folder):
+            self._add_project()
+        try:
+            self._transfer(progress)
+        except InterruptedError:  # the next cell must not wait for what this one has named
+            self._wanted -= tree.changed | new
+            raise
+        untold = {
+            name: text for name, text in self._problems.items() if name in tree.changed and name not in files
+        }
+        for text in sentences({name: text for name, text in untold.items() if text != _CHANGING}):
+            self._say(text)
+        self._offered |= tree.changed
+        tree.changed.clear()
+        tree.newly_listed.clear()
+        singles = (name for name in tree.versions if name[:3] == "../" and parent_of(name) not in tree.listed)
+        tree.poll(self._wanted.union(self._unnamed, singles))
+        return {name: text for name, text in self._problems.items() if name in files}
+
+    def _transfer(self, progress: Progress) -> None:
+        tree = self.tree
+        if tree.newly_listed:
+            tree.changed.update(name for name in tree.versions if parent_of(name) in tree.newly_listed)
+        versions = {name: tree.versions[name] for name in tree.changed}
+        wanted = dict.fromkeys(tree.changed & (self._wanted | self._unnamed))
+        self._problems = {name: text for name, text in self._problems.items() if name not in versions}
+        offer = Offer(
+            versions, list(tree.newly_listed), wanted, self._withheld(), self._above(), self._packages
+        )
+        unsure = self._offer(offer, progress)
+        if unsure:
+            contents = {name: local_content(tree.folder / name) or "unreadable" for name in unsure}
+            versions = {name: versions[name] for name in unsure}
+            self._offer(offer._replace(versions=versions, listed=[], wanted=dict(contents)), progress)
+
+    def _withheld(self) -> dict[str, tuple[str, int]]:
+        tree = self.tree
+        self._private.update(filter(_is_private, tree.changed))
+        reasons = dict.fromkeys(self._private - self._wanted, _CREDENTIAL)
+        if self.notebook in tree.versions:
+            reasons[self.notebook] = _NOTEBOOK
+        files = {name: why for name, why in reasons.items() if is_file(tree.versions[name])}
+        withheld = {name: (why, size_in(tree.versions[name])) for name, why in files.items()}
+        return withheld | dict.fromkeys(tree.withheld, (_HIDDEN, 0))
+
+    def _above(self) -> dict[str, list[int]]:
+        above = {}
+        for path in () if self._is_users else self.tree.folder.parents:
+            with contextlib.suppress(OSError):
+                above[self.tree.name_of(path)] = list(map(digest, os.listdir(path)))  # noqa: PTH208 - faster
+        return above
+
+    def _offer(self, offer: Offer, progress: Progress) -> list[str]:
+        """Upload what the depot demands of an offer, and return `Demand.unsure`."""
+        folder = self.tree.folder
+        demand = Demand(*self._channel.call("offer", *offer))
+        self._problems |= demand.problems
+        sizes = {
+            name: size_in(offer.versions[name]) for name in sorted(demand.starts) if name in offer.wanted
+        }
+        new = {name: sizes[name] for name in sizes.keys() - self._announced - self._unnamed}
+        self._announced.update(new)
+        for text in (
+            *sentences(demand.remarks),
+            *(text for _, text in announcements(folder, new, self._host)),
+        ):
+            self._say(text)
+        n_bytes = sum(sizes.values()) - sum(demand.starts.values())
+        for batch in batches((name, offer.versions[name], demand.starts[name]) for name in sizes):
+            progress(
+                f"sending {batch[0][0]} to {self._host}, {size(n_bytes)} to go. Keep this notebook open."
+            )
+            chunks = []
+            for name, version, start in batch:
+                try:
+                    chunk = read_chunk(folder / name, name, version, start)
+                except OSError as error:
+                    self._problems[name] = f"{{}} cannot be read on your machine: {error.strerror}."
+                    continue
+                if chunk is None:
+                    self._problems[name] = _CHANGING
+                else:
+                    chunks.append(chunk)
+                    n_bytes -= len(chunk.data)
+            self._problems |= self._channel.call("write", chunks)
+        return [name for name in demand.unsure if name in offer.wanted]
+
+
+def _is_private(name: str) -> bool:
+    return may_be_credential(name) and not name.endswith(".py")

@@ -1,0 +1,108 @@
+"""The files of a kernel on a lab machine. `back` spells a path so that the cell's text does not name it."""
+
+import os
+import signal
+
+from kernel_front import GATE
+from lab_machine import SYSTEM_PYTHON
+from waiting import wait_until
+
+from lakeshore.kernel.client.specs import Spec
+
+LARGE = "x" * (9 << 20)
+
+
+def write(folder, files):
+    for name, text in files.items():
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_text(text)
+
+
+def back(name):
+    return f"{name[::-1]!r}[::-1]"
+
+
+def test_cells_use_the_present_files(far_notebook, folder, far_folder):
+    write(folder, {"utils.py": "def f(): return 1", "old.txt": "", ".env": "A=1", "hf_token.txt": "abc"})
+    write(folder, {f"{name}.{name}": LARGE for name in "abcdef"} | {"../lib/__init__.py": "N = 5"})
+    write(folder, {"train.py": f"import utils\nprint(utils.f(), len(open({back('a.a')}).read()))"})
+    nb = far_notebook()
+    assert nb.ok("%load_ext autoreload\n%autoreload 2\nimport os, sys, utils\nutils.f()") == "1"
+    write(folder, {"utils.py": "def f(): return 22", "new/deep.txt": "new"})
+    (folder / "old.txt").unlink()
+    assert nb.ok("utils.f()") == "22"
+    assert (far_folder / "new/deep.txt").read_text() == "new"
+    visible = sorted(path.name for path in folder.glob("[!.]*") if path.is_file())
+    assert nb.run("print(sorted(e.name for e in os.scandir() if e.is_file()))").stdout == f"{visible}\n"
+    assert not (far_folder / "a.a").exists()
+
+    assert f"22 {len(LARGE)}" in nb.run("!{sys.executable} train.py").text
+    assert str(len(LARGE)) in nb.run(f"name = {back('b.b')}\n!wc -c $name").text
+    assert nb.ok(f"from pathlib import Path\nPath({back('c.c')}).resolve().name") == "'c.c'"
+    forked = f"import multiprocessing\nwith multiprocessing.Pool(1) as p: n = p.map(os.stat, [{back('d.d')}])"
+    assert nb.ok(forked, "n[0].st_size") == str(len(LARGE))
+    assert nb.ok("sys.path.append('..')", f"__import__({back('lib')}).N") == "5"
+    assert nb.ok("os.chdir('new')", f"len(open({back('../e.e')}).read())") == str(len(LARGE))
+
+    nb.ok("os.chdir('..')")
+    assert "hidden or excluded" in nb.run("os.path.exists('.env')").text
+    assert "named like a credential" in nb.run(f"open({back('hf_token.txt')})").text
+    assert nb.ok("open('hf_token.txt').read()") == "'abc'"
+    assert "on your own machine" in nb.run(f"open({str(folder / 'utils.py')!r})").text
+    assert not any((far_folder / name).exists() for name in ("f.f", ".env", "train.ipynb"))
+
+
+def test_run_all_needs_the_laptop_only_for_a_file_that_no_cell_names(far_notebook, folder, far_folder):
+    write(folder, {"../data/train.csv": LARGE, "../helpers.py": "N = 2", "late.bin": LARGE})
+    nb = far_notebook()
+    cells = [
+        GATE,
+        "import sys\nsys.path.append('..')\nimport helpers, wave",
+        f"assert not os.path.exists('none.pt') and not os.path.exists({back('../setup.cfg')})",
+        "n = helpers.N * os.path.getsize('../data/train.csv')",
+        "os.mkdir('out')\nopen('out/model.bin', 'wb').write(bytes(n))\nopen('out/n.txt', 'w').write(str(n))",
+        f"late = len(open({back('late.bin')}).read())",
+    ]
+    sent = [nb.send(code) for code in cells]
+    nb.read_until(sent[0], lambda seen: "sending ../data/train.csv" in seen.text)
+    wait_until(lambda: nb.survey().n_cells == len(cells), timeout=240)
+    nb.signal(signal.SIGKILL)
+    (far_folder / "go").touch()
+    wait_until((far_folder / "out/n.txt").exists, timeout=240)
+
+    nb = far_notebook()
+    assert nb.ok("late") == str(len(LARGE))
+    wait_until((folder / "out/n.txt").exists, timeout=240)
+    nb.ok("1")
+    assert "out/model.bin, which stays on the host" in "".join(seen.text for seen in nb.seen.values())
+    assert os.listdir(folder / "out") == ["n.txt"]
+
+
+def test_a_cell_waits_out_an_outage(far_notebook, folder, far_folder, lab):
+    write(folder, {"late.bin": LARGE})
+    nb = far_notebook()
+    nb.ok("1")
+    first = nb.send(f"{GATE}\nlen(open({back('late.bin')}).read())")
+    wait_until((far_folder / "started").exists)
+    journal = lab.agent / "kernels" / nb.record.id / "journal"
+    with lab.offline():
+        write(folder, {"new.txt": "new"})
+        second = nb.send("open('new.txt').read()")
+        (far_folder / "go").touch()
+        wait_until(lambda: b"waiting for late.bin" in journal.read_bytes())
+    assert nb.wait(first).value == str(len(LARGE))
+    assert nb.wait(second).value == "'new'"
+
+
+def test_a_program_gets_its_files_from_the_users_directory(far_notebook, folder, lab):
+    lab.run("mkdir -p own/corpus && echo far >own/corpus/a.txt && echo far >own/both.txt")
+    write(folder, {"both.txt": "near"})
+    Spec("lakeshore-own", "gpubox", python=SYSTEM_PYTHON, cd="own").install()
+    nb = far_notebook(None, "lakeshore-own")
+    seen = nb.run("open('both.txt').read()")
+    assert seen.error == "OSError"
+    assert "never overwrites your files" in seen.text
+    nb.ok("import os, shutil\nos.chdir('corpus')", "shutil.copy('a.txt', 'b.txt')")
+    nb.close(now=False)
+    assert os.listdir(folder / "corpus") == ["b.txt"]
+    assert (lab.home / "own/both.txt").read_text() == "far\n"
