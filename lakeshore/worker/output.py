@@ -177,7 +177,7 @@ class Sink(Observer, Protocol):
 
 current: ContextVar[Sink | None] = ContextVar("lakeshore_output", default=None)
 relay: Observer | None = None
-"""The connection to the job, in the kernel of a notebook job."""
+"""The connection to the job, in the kernel of a notebook job, or the running cell of a durable kernel."""
 
 
 def sink() -> Sink | None:

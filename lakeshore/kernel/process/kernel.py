@@ -12,6 +12,7 @@ from ipykernel.ipkernel import IPythonKernel
 from lakeshore.kernel.options import KernelOptions
 from lakeshore.kernel.packets import Plan, Start
 from lakeshore.kernel.process.keeper_link import KeeperLink
+from lakeshore.kernel.process.long_cells import LongCells
 from lakeshore.kernel.process.termination import leave_if_disturbed, outlast_termination
 from lakeshore.kernel.saving.saver import Saver
 from lakeshore.worker.patches import install_for_kernel
@@ -33,6 +34,9 @@ class DurableKernel(IPythonKernel):  # type: ignore[misc]
             guard_files(self, options, keeper)
         self._saver = Saver(self.shell, Path(start.saves), keeper)
         restored = self._saver.restore() if start.restores else None
+        self._long_cells: LongCells | None = None
+        if options.notebook is not None:  # a program such as nbval compares the outputs
+            self._long_cells = LongCells(self, options.host, lambda: None)
         self.shell.execution_count = start.execution_count
         asyncio.get_event_loop().add_reader(keeper.stop_descriptor, self._on_stop)
         keeper.call("ready", restored)
@@ -74,6 +78,8 @@ class DurableKernel(IPythonKernel):  # type: ignore[misc]
             return await super().do_execute(code, *args, **kwargs)
         with contextlib.ExitStack() as stack:
             stack.enter_context(self._saver.cell(plan.number, resumes=plan.resumes))
+            if self._long_cells is not None:
+                stack.enter_context(self._long_cells.cell())
             reply = await super().do_execute(code, *args, **kwargs)
             leave_if_disturbed(self._keeper, has_failed=reply["status"] != "ok")
             self._keeper.call("end", plan.number, reply["status"])

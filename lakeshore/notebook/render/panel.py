@@ -123,10 +123,10 @@ def cell_html(state: PanelState, now: float) -> str:
     plots = record_plots(state.metrics)
     shown = (_bar(state, now, live=False) if state.state == State.RUNNING else "") + plots.html
     if plots.n_hidden:  # a number without a curve is in the cell's output already
-        hint = f"choose other plots with `%lakeshore stream {state.id}`"
-        shown += (
-            _numbers(filter(has_curve, plots.rest), 1) + f'<div class="lk-mute">{_code_spans(hint)}</div>'
-        )
+        shown += _numbers(filter(has_curve, plots.rest), 1)
+        if state.id:  # a cell of a durable kernel is no job
+            hint = f"choose other plots with `%lakeshore stream {state.id}`"
+            shown += f'<div class="lk-mute">{_code_spans(hint)}</div>'
     return f'<style>{STYLE}</style><div class="{PANEL}">{shown}</div>' if shown else ""
 
 

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import html
-import re
 import sys
 import time
 from collections import Counter
@@ -16,11 +14,11 @@ from lakeshore.notebook.panels.busy_kernel import page_id
 from lakeshore.notebook.panels.surface import Display, WidgetSurface, publish, surface
 from lakeshore.notebook.render.panel import cell_html
 from lakeshore.notebook.render.state import PanelState
+from lakeshore.notebook.render.status_line import block_html, line_html, note_html
 from lakeshore.notebook.render.text import usage_text
 from lakeshore.notebook.run.mirror import HIDING, Mirror, can_mirror
 from lakeshore.notebook.run.notes import Remark
 from lakeshore.notebook.run.session import session_of
-from lakeshore.notebook.tables import NO_MATH
 from lakeshore.notebook.variables import load_on_click
 from lakeshore.operations.metrics import JobMetrics
 from lakeshore.operations.saving import Saving
@@ -32,12 +30,6 @@ from lakeshore.planes.ssh.address import SshAddress
 from lakeshore.states import TERMINAL, State
 from lakeshore.text import duration, timestamp, visible
 
-_LINE: Final = (
-    "font:12px/1.5 var(--jp-ui-font-family,system-ui,sans-serif);"
-    "color:var(--jp-ui-font-color2,var(--vscode-descriptionForeground,#666))"
-)
-_NOTE: Final = "color:var(--jp-warn-color0,#b45309)"
-_COLOURS: Final = {State.SUCCEEDED: "#2e8b57", State.FAILED: "#d32f2f", State.RUNNING: "#3b74d8"}
 SHORT_SECONDS: Final = 2.0
 """Under ``%lakeshore auto``, a job that succeeds within this time has no status line."""
 STARTING: Final = "starting a worker"
@@ -71,19 +63,8 @@ def place_text(hardware: Hardware, agent: str | None) -> str:
     return visible(f"{host} ({', '.join(names) or 'CPU'})")
 
 
-def _html(note: str) -> str:
-    style = "" if isinstance(note, Remark) else _NOTE
-    text = re.sub(r"`([^`]+)`", r"<code>\1</code>", html.escape(note))
-    return f'<div style="{style}">{text}</div>'
-
-
-def _block(content: str) -> str:
-    inner = f'<div class="{NO_MATH}">{content}</div>'
-    return f'<div class="lakeshore-run" role="status" style="{_LINE}">{inner}</div>'
-
-
 def _remark_html(text: str) -> str:
-    return _block(_html(Remark(text)))
+    return block_html(note_html(Remark(text)))
 
 
 class Status:
@@ -242,16 +223,14 @@ class Status:
         updated = f"updated {timestamp(time.time())}" if may_age else ""
         line = " · ".join(filter(None, (self._state_text(), saved, job, peak, self._detail, updated)))
         curves = cell_html(panel, time.time()) if self._is_live else ""
-        colour = _COLOURS.get(self._row["state"], "inherit")
-        dot = f'<span style="color:{colour}">●</span>'
         notes = [*self._saving_notes(), *self.notes, *self._clicked]
-        content = f"{dot} {html.escape(line)}{''.join(map(_html, notes))}"
+        content = line_html(self._row["state"], line, notes)
         if self.metrics is not None and self.metrics.hint:
-            content += _html(Remark(self.metrics.hint))
+            content += note_html(Remark(self.metrics.hint))
         if may_age and self._is_followed:
-            content += f'{_UNLESS_REPLACED}<div class="lk-stale">{_html(self._how_to_refresh())}</div>'
+            content += f'{_UNLESS_REPLACED}<div class="lk-stale">{note_html(self._how_to_refresh())}</div>'
         return {
-            "text/html": _block(content) + curves,
+            "text/html": block_html(content) + curves,
             "text/plain": "\n".join(f"lakeshore: {each}" for each in (line, *notes)),
         }
 

@@ -1,0 +1,38 @@
+"""Render the status line of a cell."""
+
+from __future__ import annotations
+
+import html
+import re
+from collections.abc import Iterable
+from typing import Final
+
+from lakeshore.notebook.run.notes import Remark
+from lakeshore.notebook.tables import NO_MATH
+from lakeshore.states import State
+
+_LINE: Final = (
+    "font:12px/1.5 var(--jp-ui-font-family,system-ui,sans-serif);"
+    "color:var(--jp-ui-font-color2,var(--vscode-descriptionForeground,#666))"
+)
+_NOTE: Final = "color:var(--jp-warn-color0,#b45309)"
+_COLOURS: Final = {State.SUCCEEDED: "#2e8b57", State.FAILED: "#d32f2f", State.RUNNING: "#3b74d8"}
+
+
+def note_html(note: str) -> str:
+    """Return a sentence below the line. It is a warning unless it is a `Remark`."""
+    style = "" if isinstance(note, Remark) else _NOTE
+    text = re.sub(r"`([^`]+)`", r"<code>\1</code>", html.escape(note))
+    return f'<div style="{style}">{text}</div>'
+
+
+def block_html(content: str) -> str:
+    """Return the element that contains a line and its notes."""
+    inner = f'<div class="{NO_MATH}">{content}</div>'
+    return f'<div class="lakeshore-run" role="status" style="{_LINE}">{inner}</div>'
+
+
+def line_html(state: State, line: str, notes: Iterable[str]) -> str:
+    """Return a line with the dot of its state, and its notes."""
+    dot = f'<span style="color:{_COLOURS.get(state, "inherit")}">●</span>'
+    return f"{dot} {html.escape(line)}{''.join(map(note_html, notes))}"
