@@ -20,7 +20,9 @@ def use_lakeshore(nb):
     assert nb.ok("pid == os.getpid()") == "False"
     nb.ok("%lakeshore worker start near", "near = lakeshore.SyncQueue('near')")
     assert nb.ok("near.result(near.submit(lakeshore.thunk(lambda: os.getpid()))) == os.getpid()") == "True"
-    nb.ok("%lakeshore worker stop near", "%lakeshore status")
+    nb.ok("own = os.getpid()")
+    assert "kernel:" not in nb.run("%lakeshore worker stop").text
+    assert nb.ok("%lakeshore status", "own == os.getpid()") == "True"
     assert "kernel train.ipynb" in nb.run("%lakeshore ls").text
     assert "kernel train.ipynb" not in nb.run("%lakeshore").text
 

@@ -21,6 +21,7 @@ from lakeshore.notebook.planes import flag
 from lakeshore.operations.status import is_present
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane, check_name
+from lakeshore.planes.kernel_queues import kernel_of
 from lakeshore.planes.place import environment_id
 from lakeshore.planes.workers import PRESENT_SECONDS, Share, share_of
 from lakeshore.worker import launch, record
@@ -118,8 +119,8 @@ def start(plane: Plane, queue: str, *, root: str | None, allow_pickled: bool) ->
 
 
 def running(plane: Plane) -> list[DetachedProcess]:
-    """Return the detached workers of a plane, except the automatic workers of other Python environments."""
-    records = record.living(plane, None).items()
+    """Return the detached workers of a plane, except those of kernels and of other Python environments."""
+    records = [(path, r) for path, r in record.living(plane, None).items() if not kernel_of(r.queue)]
     return [DetachedProcess(path, r) for path, r in records if r.environment in (None, environment_id())]
 
 

@@ -18,6 +18,7 @@ from lakeshore.operations.status import origin_of
 from lakeshore.operations.summary import name_of
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
+from lakeshore.planes.kernel_queues import kernel_of
 from lakeshore.planes.renaming import check_new_name, is_name_tag
 from lakeshore.planes.schedules import submissions_for
 from lakeshore.states import TRANSITIONS, State
@@ -34,8 +35,9 @@ def states_for(verb: str) -> list[State]:
 
 
 def select(plane: Plane, queue: str | None, states: Iterable[str]) -> list[str]:
-    """Return the ids of all jobs in these states, newest first. A `queue` of None selects every queue."""
-    return list(dict.fromkeys(row["id"] for row in rows_of(plane, queue, state=states, limit=sys.maxsize)))
+    """Return the ids of all jobs in these states, newest first. None selects all but kernels' queues."""
+    rows = rows_of(plane, queue, state=states, limit=sys.maxsize)
+    return list(dict.fromkeys(row["id"] for row in rows if queue or not kernel_of(row["queue"])))
 
 
 def cancel(plane: Plane, ids: Iterable[str]) -> dict[str, bool]:

@@ -20,6 +20,7 @@ from lakeshore.planes.content import cache
 from lakeshore.planes.contract import Plane, check_name
 from lakeshore.planes.health import Finding
 from lakeshore.planes.hosted import host_of
+from lakeshore.planes.kernel_queues import kernel_of
 from lakeshore.planes.limits import Limits
 from lakeshore.planes.requirements import Requirements, listed
 from lakeshore.planes.space import has_lost_variables
@@ -233,7 +234,7 @@ def queue_checks(plane: Plane, queues: dict[str, dict[str, int]], render: Render
             yield Finding(f"queue {queue}", "note", f"{waiting} queued; {delay.text}")
         elif (finding := _unfit(plane, queue, waiting)) is not None:
             yield finding
-        else:
+        elif not kernel_of(queue):
             here = len(workers) - len(gone)
             yield Finding(f"queue {queue}", "ok", f"{waiting} queued, {here} {plural(here, 'worker')}")
 

@@ -15,6 +15,7 @@ from lakeshore.planes.store.jobs import Store
 _lock = Lock()
 _default: Plane | None = None
 _blocked: str | None = None
+_is_set = False
 
 
 def default_plane() -> Plane:
@@ -140,9 +141,10 @@ def fetch_key(full: str, path: Path) -> bool:
 
 def set_default_plane(plane: Plane | None) -> None:
     """Make `plane` the default of this process. With None, the next use reads the environment again."""
-    global _default, _blocked
+    global _default, _blocked, _is_set
     with _lock:
         _default, _blocked = plane, None
+        _is_set = plane is not None
 
 
 def block_default_plane(reason: str) -> None:
@@ -150,6 +152,11 @@ def block_default_plane(reason: str) -> None:
     global _default, _blocked
     with _lock:
         _default, _blocked = None, reason
+
+
+def is_overridden() -> bool:
+    """Return whether the default plane was set or blocked, so that the environment does not decide it."""
+    return _is_set or _blocked is not None
 
 
 def chosen_plane() -> Plane | None:

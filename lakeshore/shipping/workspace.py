@@ -152,7 +152,7 @@ def workspace(job: HostedJob) -> Iterator[MoveCall]:
         finally:
             if not job.is_forked():
                 copies.adopt_written()
-                accesses.explain(job.note)
+                accesses.explain(job.note, is_in_place=job.submitted_from == str(folder))
                 for text in unsent.notes():
                     job.note(text)
                 if tracer is not None:
@@ -242,14 +242,14 @@ class _Accesses:
                 if access != "write" and self._copies.is_foreign(path):
                     self._foreign.add(os.path.relpath(path, self._folder))
 
-    def explain(self, note: Callable[[str], None]) -> None:
+    def explain(self, note: Callable[[str], None], *, is_in_place: bool) -> None:
         if self._listed:
             note(
                 f"the job listed the directory {some([repr(name) for name in sorted(self._listed)])}, but "
                 "only some of its files were sent. To send the files, write a pattern such as 'data/*.csv' "
                 f"in the job's code. Alternatively, {_COPY_IT}"
             )
-        if self._foreign:
+        if self._foreign and not is_in_place:  # there, the kernel reads the very same files
             note(
                 f"the job read {some(sorted(self._foreign))}, which was sent with another running job and "
                 f"may differ from your version. To send a file with this job, {_NAME_IT}"

@@ -73,6 +73,7 @@ class Site(ABC):
         """Submit the job of a kernel."""
         origin = {
             "notebook": options.notebook,
+            "source": "# The kernel of a notebook. To list or stop kernels, use `lakeshore kernel`.",
             "folder": options.started_in,
             "machine": machine_id(),
             "environment": environment_id(),

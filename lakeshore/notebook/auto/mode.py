@@ -109,6 +109,11 @@ class Auto:
         self._running: _Running | None = None
         self._is_in_statement = False
 
+    @property
+    def options(self) -> argparse.Namespace | None:
+        """The options of ``run`` that `auto` is switched on with, or None if it is off."""
+        return None if self._setting is None else self._setting.options
+
     def load(self) -> None:
         """Prepare the shell when the extension is loaded, after all other wrappers of `run_code`."""
         self._shell.input_transformers_cleanup.append(without_header)

@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, Final
 
+from lakeshore import settings
 from lakeshore.errors import LakeshoreError
 from lakeshore.notebook.panels.busy_kernel import page_id
 from lakeshore.notebook.panels.surface import Display, WidgetSurface, publish, surface
@@ -54,7 +55,7 @@ def place_text(hardware: Hardware, agent: str | None) -> str:
     if address is not None and not address.is_local and not hardware["is_node"]:
         host = address.host  # the name by which the user knows it
     elif hardware["machine"] == machine_id():
-        host = "this machine"
+        host = settings.kernel_host() or "this machine"
     else:
         host = hardware["host"]
     names = []

@@ -77,9 +77,11 @@ class OwnHost(SshDispatch):
                 self._packages_stamp = stamp
 
     def _choices(self) -> Choices:
-        """Return the options of the last `connect` in this process, or else those of the kernelspec."""
-        own = self._known.registration or self._status().environments[settings.client_environment() or ""]
-        return own.choices
+        """Return the options of the last `connect` in this kernel, or else those of the kernelspec."""
+        known = self._known
+        registered = self._status().environments
+        own = known.registration or registered.get(known.earlier_id or "")
+        return (own or registered[settings.client_environment() or ""]).choices
 
     def _register_kernel(self, choices: Choices, queue: str | None, slurm: SlurmOptions | None) -> None:
         self._register(sys.prefix, sys.prefix, choices, queue, slurm, None)

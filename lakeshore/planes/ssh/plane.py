@@ -135,6 +135,8 @@ class SshDispatch(HttpDispatch):
         placement: dict[str, Any] = {"machine": None, "directory": self._ssh.address.directory}
         if (own := self._known.registration) is not None:  # `prepare` has been called
             placement |= {"environment": own.choices.id_for(own.client), "python": own.choices.python}
+        elif self._known.earlier_id is not None:
+            placement["environment"] = self._known.earlier_id
         return placement
 
     def worker_note(self, queue: str) -> WorkerNote:
@@ -188,7 +190,8 @@ class SshDispatch(HttpDispatch):
             if known.environment is not None and known.environment.is_current:
                 return
             status = self._status()
-            own = known.registration or next(
+            own = known.registration or status.environments.get(known.earlier_id or "")
+            own = own or next(
                 (each for each in reversed(status.environments.values()) if each.client == _client()), None
             )
             if own is None:
@@ -411,6 +414,8 @@ class _Known:
         The state of this environment when the host's copy last matched it.
     registration : Registration or None
         That copy.
+    earlier_id : str or None
+        The id of the registration that a restored kernel had in its previous process.
     modules : frozenset of str
         The modules in the directory in which jobs run.
     status : Status or None
@@ -421,6 +426,7 @@ class _Known:
         self.lock = Lock()
         self.environment: Environment | None = None
         self.registration: Registration | None = None
+        self.earlier_id: str | None = None
         self.modules: frozenset[str] = frozenset()
         self.status: Status | None = None
         self.status_at = -math.inf
