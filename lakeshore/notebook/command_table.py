@@ -307,6 +307,7 @@ def _kernel(p: Parser) -> None:
             "kernel", nargs="?", metavar="KERNEL", help=f"{texts['kernel']} (default: {own})"
         )
     parsers["output"].add_argument("--last", type=positive_integer, metavar="N", help=texts["last"])
+    parsers["fetch"].add_argument("paths", nargs="+", metavar="PATH", help=texts["paths"])
     parsers["export"].add_argument("--to", metavar="FILE", help=texts["to"])
 
 

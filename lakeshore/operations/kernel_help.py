@@ -13,6 +13,7 @@ ACTIONS: Final = {
     "remove": "delete a kernel with its variables, or take a host off Jupyter's list",
     "output": "show the stored output of a kernel's cells",
     "export": "write a copy of a kernel's notebook that has the stored output",
+    "fetch": "download files that this notebook's kernel has left on its host",
     "restore": "bring back the variables from before a restart, or use another notebook's kernel",
 }
 OPTIONS: Final = connect.HELP | {
@@ -20,6 +21,7 @@ OPTIONS: Final = connect.HELP | {
     "idle": "save and end a kernel that has been idle for this long (default: 1h, or 5m on SLURM)",
     "kernel": "the id of a kernel, or the path of its notebook",
     "target": "the id of a kernel, the path of its notebook, or a host",
+    "paths": "files, directories or patterns, relative to the notebook's directory",
     "last": "show only this many cells",
     "to": "the file to write (default: NOTEBOOK-output.ipynb)",
 }

@@ -42,6 +42,9 @@ class KernelCopies:
     def refresh(self) -> None:
         """Read what has been recorded since the last call."""
         with self._lock, contextlib.suppress(FileNotFoundError), self._file.open("rb") as file:
+            if os.fstat(file.fileno()).st_size < self._offset:  # the user has emptied the directory
+                self.pairs.clear()
+                self._offset = 0
             file.seek(self._offset)
             for line in file:
                 if line.endswith(b"\n"):

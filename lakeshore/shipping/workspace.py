@@ -251,8 +251,8 @@ class _Accesses:
             )
         if self._foreign and not is_in_place:  # there, the kernel reads the very same files
             note(
-                f"the job read {some(sorted(self._foreign))}, which was sent with another running job and "
-                f"may differ from your version. To send a file with this job, {_NAME_IT}"
+                f"the job read {some(sorted(self._foreign))}, which was sent with another running job or "
+                f"to a kernel, and may differ from your version. To send a file with this job, {_NAME_IT}"
             )
 
 

@@ -76,6 +76,10 @@ def test_run_all_needs_the_laptop_only_for_a_file_that_no_cell_names(far_noteboo
     nb.ok("1")
     assert "out/model.bin, which stays on the host" in "".join(seen.text for seen in nb.seen.values())
     assert os.listdir(folder / "out") == ["n.txt"]
+    nb.send("time.sleep(1)\nopen('out/last.bin', 'wb').write(bytes(n))")
+    nb.ok("%lakeshore kernel fetch out")
+    assert [path.stat().st_size for path in folder.glob("out/*.bin")] == [2 * len(LARGE)] * 2
+    assert "has no file at typo" in nb.run("%lakeshore kernel fetch typo").text
 
 
 def test_a_cell_waits_out_an_outage(far_notebook, folder, far_folder, lab):

@@ -64,6 +64,11 @@ class OwnCells:
             return [printed(options)]
         if options.action == "restore":
             return [printed(f"lakeshore: {await self._restore(options.kernel, cell)}")]
+        if options.action == "fetch":
+            if binding.files is None:
+                return [printed("lakeshore: this kernel's files are already on this machine")]
+            await binding.files.fetch(cell, options.paths)
+            return []
         if options.action == "stop" and options.kernel is None:  # it may be the last cell of a Run All
             binding.line.order("close")
             return [printed("lakeshore: the kernel will be saved and stopped when its cells have finished")]

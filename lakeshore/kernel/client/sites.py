@@ -171,8 +171,8 @@ class Host(Site):
 
     @property
     def is_in_place(self) -> bool:
-        """Whether kernels run in the notebook's own directory, as they do for a notebook on the cluster."""
-        return self._ssh.address.is_local and Path(self.directory or "").resolve() == Path.cwd()
+        """Whether kernels run within the notebook's own directory, as for a notebook on the cluster."""
+        return self._ssh.address.is_local and Path(self.directory or "").resolve().is_relative_to(Path.cwd())
 
     def start(self, arguments: str) -> Session:
         """Start one of the processes of a kernel."""

@@ -42,23 +42,27 @@ def read_chunk(path: Path, name: str, version: str, start: int) -> Chunk | None:
 
 
 class Drafts:
-    """The files that are arriving for one kernel. Each is hidden beside its place until it is complete."""
+    """The files that are arriving for one kernel. Each is in `folder`, or else hidden beside its place."""
 
-    def __init__(self, kernel: str) -> None:
+    def __init__(self, kernel: str, folder: Path | None = None) -> None:
         self._kernel = kernel
+        self._folder = folder
 
     def place_of(self, path: Path, version: str) -> Path:
         """Return the draft of a file."""
-        return path.with_name(f"{LINK_PREFIX}{short_id(self._kernel, path.name, version)}.part")
+        folder = path.parent
+        if self._folder is not None and self._folder.stat().st_dev == folder.stat().st_dev:
+            folder = self._folder
+        return folder / f"{LINK_PREFIX}{short_id(self._kernel, str(path), version)}.part"
 
     def start_of(self, path: Path, version: str) -> int:
         """Return how many bytes have arrived."""
-        return size_in(version_of(self.place_of(path, version)))
+        return size_in(version_of(self.place_of(path, version))) if size_in(version) > BATCH_BYTES else 0
 
     def add(self, path: Path, chunk: Chunk, *, syncs: bool = False) -> Path | None:
         """Store a chunk, and return the draft if that is now complete."""
         draft = self.place_of(path, chunk.version)
-        if self.start_of(path, chunk.version) < chunk.start:  # an earlier chunk has failed
+        if chunk.start and size_in(version_of(draft)) < chunk.start:  # an earlier chunk has failed
             return None
         draft.parent.mkdir(parents=True, exist_ok=True)
         try:

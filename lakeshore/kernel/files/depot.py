@@ -7,6 +7,7 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import shutil
 import sys
 from pathlib import Path
 from typing import Any, Final
@@ -31,6 +32,10 @@ _LINK: Final = "link"
 _CONFLICT: Final = (
     "the host's version of {} differs from yours, and lakeshore never overwrites your files in the --cd "
     "directory. Delete or rename the version that you do not want."
+)
+_STAYS: Final = (
+    "{} is gone from your machine, but the kernel still finds what did not come from there. To delete that "
+    "too, run `!rm -r PATH`."
 )
 _NEWER: Final = (
     "the kernel uses the host's version of {}, which is newer than yours. To use yours, save it again. To "
@@ -75,7 +80,7 @@ class Depot:
         mark.open("a").close()
         self._since = mark.stat().st_mtime
         self._copies = KernelCopies(self._state)
-        self._drafts = Drafts(id)
+        self._drafts = Drafts(id, None if directory else kernel.path)
         self._of_jobs: dict[str, Any] = {}
         self._replaceable: dict[str, str] = {}
 
@@ -122,7 +127,7 @@ class Depot:
         demand = Demand({}, [], {}, {})
         listed = set(map(self._path_of, offer.listed))
         versions = {self._path_of(name): version for name, version in offer.versions.items()}
-        self._remove_deleted(versions, listed)
+        self._remove_deleted(versions, listed, demand)
         known = dict.fromkeys(listed, True)
         pairs: dict[str, Pair | None] = {}
         for path, version in sorted(versions.items()):
@@ -155,7 +160,7 @@ class Depot:
         self._publish()
         return demand
 
-    def _remove_deleted(self, versions: dict[str, str], listed: set[str]) -> None:
+    def _remove_deleted(self, versions: dict[str, str], listed: set[str], demand: Demand) -> None:
         """Remove what the user has deleted, unless the host has something that the user never had."""
         pairs = self._copies.pairs
         gone = set()
@@ -173,10 +178,13 @@ class Depot:
             with contextlib.suppress(OSError):
                 if pair.far == FOLDER and pair.kind != "user's":
                     Path(path, UNLISTED).unlink(missing_ok=True)
+                    shutil.rmtree(f"{path}/__pycache__", ignore_errors=True)
                     Path(path).rmdir()
                 elif pair.kind not in ("user's", "differs") and state_of(path) == pair.far:
                     Path(path).unlink()
             if os.path.lexists(path):
+                if os.path.dirname(path) not in gone:
+                    demand.remarks[self._name_of(path)] = _STAYS
                 left[path] = Pair(ABSENT, pair.far, "user's" if pair.kind == "user's" else "differs")
         self._copies.record(left)
 
@@ -214,7 +222,7 @@ class Depot:
             if is_users:
                 demand.problems[name] = _CONFLICT
                 return None
-            if time_in(far) > time_in(version) and (pair is None or pair.far != far):
+            if time_in(far) > time_in(version) and (pair is None or not pair.local or pair.far != far):
                 demand.remarks[name] = _NEWER
                 return Pair(version, far, "differs")
             Path(path).rename(free_name(Path(path)))

@@ -28,6 +28,8 @@ INDEX: Final = "files.json"
 KEEPER: Final = "calls"
 _PLACEHOLDER: Final = ".lakeshore-unsent-"
 _COMMANDS: Final = {"subprocess.Popen": 1, "os.system": 0}
+_IMPORTERS: Final = re.compile("importlib|pkgutil|pkg_resources")
+"""These list every directory of `sys.path`. `find_spec` provides what an import needs."""
 _RETRY_SECONDS: Final = 0.5
 
 Need = Literal["look", "import", "read", "list", "tree", "write"]
@@ -155,10 +157,8 @@ class Guard:
         is_known = index.known.get(nearest, not is_within(path, index.top))
         rest = path[len(nearest or os.path.commonpath([path, index.folder])) :]
         if need == "write":
-            if not nearest and not is_known and "__pycache__" not in rest:
-                name = os.path.dirname(self._name_of(path))
-                self._say(f"new files in {name} stay on the host. To download: %lakeshore kernel fetch PATH")
-        elif nearest in index.withheld:
+            self._explain_outside(path)
+        elif nearest in index.withheld and index.known.get(nearest, True):
             self._explain_withheld(need, path, index.withheld[nearest][0])
         elif _is_placeholder(path):
             self._ask(need, path, waits=True)
@@ -173,14 +173,14 @@ class Guard:
 
     def _provide_folder(self, need: Need, path: str, *, is_known: bool) -> None:
         is_inner = not is_within(self._index.folder, path)
-        if need == "list" or (need == "tree" and is_inner):
+        if need in ("list", "tree"):
             if not is_known:
                 self._ask(need, path, waits=self._may_exist(path))
             elif is_inner and self._lacks(path, is_deep=need == "tree"):
                 self._ask(need, path, waits=need == "tree")
             for each, (reason, _) in self._index.withheld.items():
                 folder, _, entry = each.rpartition("/")
-                if folder == path and not entry.startswith("."):
+                if need == "list" and folder == path and not entry.startswith("."):
                     self._explain_withheld("look", each, reason)
 
     def _lacks(self, folder: str, *, is_deep: bool) -> bool:
@@ -191,6 +191,7 @@ class Guard:
                 return True
             with contextlib.suppress(OSError), _scandir(each) as entries:
                 links = {entry.path for entry in entries if entry.is_symlink()}
+                links = {link for link in links if not link.endswith(".ipynb")}  # no directory brings these
                 if any(map(_is_placeholder, links.difference(self._index.withheld))):
                     return True
         return False
@@ -205,7 +206,7 @@ class Guard:
         """Provide the paths in a command or an error message, and return those that have now appeared."""
         words = {*re.split(r"""[\s='"<>|;:,()]+""", text), *re.split(r"""['"\n]""", text)}
         appeared = []
-        for word in sorted(words):
+        for word in sorted(words - {""}):
             path = _path_of(os.path.dirname(word.partition("*")[0]) if "*" in word else word)
             was_absent = not os.access(path, os.F_OK)
             self.provide("tree", path)
@@ -273,6 +274,18 @@ class Guard:
         elif not os.access(path, os.F_OK):
             self._say(text)
 
+    def _explain_outside(self, path: str) -> None:
+        """Name a new file in a directory in which the depot does not look for changes."""
+        index = self._index
+        folder = os.path.dirname(path)
+        if is_within(folder, index.folder) or "__pycache__" in folder or os.access(path, os.F_OK):
+            return
+        if is_within(index.folder, folder) or not index.known.get(folder):
+            self._say(
+                f"the new files in {self._name_of(folder)}/ stay on the host, because they are outside the "
+                "notebook's directory. To download: %lakeshore kernel fetch PATH"
+            )
+
     def _explain_absolute(self, path: str) -> None:
         for folder in self._index.local:
             is_data = is_within(path, folder) and not path.endswith(".ipynb")
@@ -309,7 +322,7 @@ class Guard:
             if frame is not None and frame.f_code.co_name in ("_lacks", "_revalidate"):
                 return
             need = _NEEDS[event]
-            if need == "list" and frame is not None and "importlib" in frame.f_code.co_filename:
+            if need == "list" and frame is not None and _IMPORTERS.search(frame.f_code.co_filename):
                 return
             path = _path_of(arguments[0])
             if event == "open" and arguments[2] & (os.O_TRUNC | os.O_EXCL):

@@ -35,6 +35,9 @@ _REST: Final = 20
 """The pauses between two searches for changes, and their least multiple of a search's duration."""
 _LONGEST_PAUSE: Final = 60.0
 _MOST_ATTEMPTS: Final = 5
+_FETCH_WAITS: Final = (
+    "lakeshore: the download starts after the earlier cells. Later cells reach the host only after it."
+)
 
 
 class Mirror:
@@ -55,7 +58,7 @@ class Mirror:
         self._receiver = Receiver(self._channel, self._sender, record.id, self._say)
         self._turn = kernels_folder() / f".{short_id(record.host or '', str(folder))}.files"
         self._unsaid: list[str] = []
-        self._has_had_cell = False
+        self._latest: Waiting | None = None
         self._is_due = True
         line.answer = self._answer
 
@@ -63,7 +66,9 @@ class Mirror:
         self._loop.call_soon_threadsafe(self._show, f"lakeshore: {visible(text)}")
 
     def _show(self, *texts: str) -> None:
-        """Show texts in the running cell, or else in the next one."""
+        """Show texts in the running cell, or else in the next one and, since none may follow, in the last."""
+        for text in texts if self._front.first_cell() is None else ():
+            self._front.say(text, self._latest)
         self._unsaid = [text for text in (*self._unsaid, *texts) if not self._front.say(text)]
 
     @contextlib.contextmanager
@@ -111,7 +116,7 @@ class Mirror:
     async def send_for(self, cell: Waiting) -> None:
         """Return when the host has the files for a cell, or the cell has failed."""
         self._show()
-        self._has_had_cell = True
+        self._latest = cell
         code = cell.request.content["code"]
         await self._attend(cell, lambda progress: self._sender.send_for(code, progress))
         self._is_due = True
@@ -123,7 +128,16 @@ class Mirror:
             with self._receiving():
                 self._say(f"fetched {some(self._receiver.fetch(patterns, progress))}.")
 
+        # An earlier cell may write the files, and a later one may remove them.
+        if self._front.first_cell() is not cell:
+            self._front.say(_FETCH_WAITS, cell)
+        while not cell.is_complete and self._has_cells_before(cell):  # noqa: ASYNC110 - no event tells this
+            await asyncio.sleep(_TICK_SECONDS)
         await self._attend(cell, download)
+
+    def _has_cells_before(self, cell: Waiting) -> bool:
+        status = self._line.status
+        return self._front.first_cell() is not cell or (status is not None and status.n_cells > 0)
 
     def _answer(self, question: bytes) -> bytes | None:
         async def running_cell() -> Waiting | None:
@@ -139,6 +153,8 @@ class Mirror:
             return str(error).encode() if error.is_of_script else None
         except InterruptedError:
             return None
+        except (LakeshoreError, OSError, ValueError) as error:
+            return f"{name} could not be sent: {error}".encode()
 
     @contextlib.contextmanager
     def _receiving(self) -> Iterator[None]:
@@ -169,7 +185,7 @@ class Mirror:
                 self._is_due = True
                 continue
             cell = self._front.first_cell()
-            is_busy = cell is not None or (status.n_cells > 0 and not self._has_had_cell)
+            is_busy = cell is not None or (status.n_cells > 0 and self._latest is None)
             if cell is not last_cell or (self._is_due and not is_busy):
                 self._receiver.taken = {}
             last_cell = cell

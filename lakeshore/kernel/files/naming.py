@@ -49,10 +49,10 @@ class Naming:
         mentions = self._mentions(code)
         if not mentions.texts and not mentions.modules:
             return Named()
-        choice = self._choose(mentions)
+        named = self._within_limits(self._choose(mentions), MOST_BYTES)
         if ".." in mentions.texts or "../" in mentions.texts:  # as in os.chdir("..") or ROOT = Path("..")
             self._bases.add("..")
-        named = self._within_limits(choice, MOST_BYTES)
+            named.folders.add("..")
         files = (module.file for module in modules_in(mentions.modules).values())
         named.files.update(self._tree.name_of(file) for file in files if file is not None)
         return named

@@ -55,6 +55,7 @@ class Receiver:
 
         While the kernel `is_busy`, a change must last for two calls, since a file may be half written.
         """
+        self._sender.prepare()
         found = {each for each in map(Change._make, self._channel.call("changes")) if self._is_valid(each)}
         changes = found & self._seen if is_busy else found
         self._seen = found
@@ -129,9 +130,10 @@ class Receiver:
             if outcomes:
                 self._channel.call("agree", outcomes)
             tree = self._sender.tree
-            for name in outcomes.keys() & tree.versions.keys():
-                tree.look(name)
-                tree.changed.add(name)
+            for name, pair in outcomes.items():
+                # A new directory is listed, so that the kernel never has to ask about its own files.
+                if (pair is None or pair.local) and tree.mark(name) == FOLDER and name not in tree.listed:
+                    tree.list(name)
 
     @contextlib.contextmanager
     def _handling(self, name: str) -> Iterator[None]:
@@ -150,10 +152,12 @@ class Receiver:
         elif not self._is_replaceable(change):
             self._remarks[change.name] = _NOT_REMOVED
         else:  # it is kept, because a cluster's purge of old files looks the same
+            is_first = not self._removed.exists()
             kept = self._removed / change.name.replace("../", "^/")
             kept.parent.mkdir(parents=True, exist_ok=True)
             shutil.move(path, free_name(kept) if kept.exists() else kept)
-            self._remarks[change.name] = f"{{}} was removed on the host. Your copy is now in {self._removed}."
+            if is_first or change.kind != "returned":  # a trainer keeps removing its old checkpoints
+                self._remarks[change.name] = f"{{}} was removed on the host. Your copy is in {self._removed}."
 
     def _settle(self, change: Change, most_bytes: int) -> Pair | None:
         """Return the outcome of a change, or None if the file should be downloaded."""

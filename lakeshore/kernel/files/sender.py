@@ -79,7 +79,6 @@ class Sender:
         self._wanted: set[str] = set()
         self._unnamed: set[str] = set()
         self._announced: set[str] = set()
-        self._offered: set[str] = set()
         self._private: set[str] = set()
         self._problems: dict[str, str] = {}
         self._packages: dict[str, str] = {}
@@ -95,14 +94,18 @@ class Sender:
         for text in sentences(problems):
             self._say(text)
 
+    def prepare(self) -> None:
+        """Bring a new depot up to date."""
+        if self._started_after != self._channel.n_failures:
+            self.send_for("", lambda text: None)
+
     def provide(self, need: Need, name: str, progress: Progress) -> str:
         """Send what the guard asks for. Return why that is impossible, or an empty string."""
         with self.lock:
             self._update()
             tree = self.tree
             name = tree.name_of(name)
-            version = tree.reach(name)
-            tree.changed.add(name)
+            version = tree.mark(name)
             named = Named()
             if is_file(version) and (name in self._wanted or not _is_private(name)):
                 named = self._naming.like(name)
@@ -122,16 +125,13 @@ class Sender:
             self._start()
         tree = self.tree
         tree.update()
-        for name in [name for name in tree.changed if name.endswith(".ipynb") and tree.versions[name]]:
-            if name in self._offered and name not in self._wanted:  # saving a notebook costs no round trip
-                tree.changed.remove(name)
-            self._wanted.discard(name)
+        if tree.changed == {self.notebook}:  # saving it costs no round trip
+            tree.changed.clear()
 
     def _start(self) -> None:
         """Compare everything, since the depot is new."""
         tree = self.tree
         known, sent = self._channel.call("tracked")
-        self._offered.clear()
         tree.listed.clear()
         tree.look(".")
         tree.list(".")
@@ -172,14 +172,15 @@ class Sender:
     def _send(self, named: Named, progress: Progress) -> dict[str, str]:
         """Bring the host up to date, and return the problems of the named files."""
         tree = self.tree
-        for name in sorted(named.folders):
-            if tree.reach(name) == FOLDER and name not in tree.listed:
+        for name in sorted(named.folders.difference(tree.listed)):
+            is_above = tree.is_above(name)
+            if is_above and (self._is_users or not is_project((tree.folder / name).resolve())):
+                continue
+            if tree.reach(name) == FOLDER:
                 tree.list(name)
-                tree.explore([name], MODEST_FILES)
+                tree.explore([] if is_above else [name], MODEST_FILES)
         for name in named.hidden - self._announced:
-            tree.look(name)
-            tree.versions.setdefault(name, "")
-            tree.changed.add(name)
+            tree.mark(name)
             self._announced.add(name)
         files = {name for name in named.files if name != self.notebook and is_file(tree.reach(name))}
         tree.changed |= (files - self._wanted - self._unnamed) | (files & self._problems.keys())
@@ -197,9 +198,10 @@ class Sender:
         untold = {
             name: text for name, text in self._problems.items() if name in tree.changed and name not in files
         }
-        for text in sentences({name: text for name, text in untold.items() if text != _CHANGING}):
+        for text in sentences(
+            {name: text for name, text in untold.items() if text != _CHANGING and name != self.notebook}
+        ):
             self._say(text)
-        self._offered |= tree.changed
         tree.changed.clear()
         tree.newly_listed.clear()
         singles = (name for name in tree.versions if name[:3] == "../" and parent_of(name) not in tree.listed)

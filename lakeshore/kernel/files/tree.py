@@ -89,6 +89,12 @@ class Tree:
                 self.newly_listed.discard(inner)
         return version
 
+    def mark(self, name: str) -> str:
+        """`reach` an entry, and have the host told about it even if it has not changed."""
+        self.versions[name] = self.reach(name)
+        self.changed.add(name)
+        return self.versions[name]
+
     def reach(self, name: str) -> str:
         """List the directories on the way to an entry, except those above the notebook's, and `look`."""
         parent = parent_of(name)

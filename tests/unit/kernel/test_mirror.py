@@ -1,0 +1,222 @@
+"""A kernel's sender and receiver, with a real depot in a directory of this machine."""
+
+import contextlib
+import os
+import shlex
+import shutil
+import subprocess
+import sys
+from collections import Counter
+
+import pytest
+
+from lakeshore.kernel.files.channel import Channel
+from lakeshore.kernel.files.receiver import Receiver
+from lakeshore.kernel.files.sender import Sender
+from lakeshore.planes.ssh.address import LOCAL, SshAddress
+from lakeshore.planes.ssh.command import Ssh
+from lakeshore.shipping.host_copies import Copies
+from lakeshore.shipping.kernel_copies import UNLISTED
+from lakeshore.shipping.shipment import Shipment
+from lakeshore.tracking import inotify
+
+
+def write(folder, files):
+    for name, text in files.items():
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_text(text)
+
+
+def contents(folder):
+    return {str(path.relative_to(folder)): path.read_text() for path in folder.rglob("*") if path.is_file()}
+
+
+class Kernel(Channel):
+    def __init__(self, home, near, id, directory):
+        words = [sys.executable, "-m", "lakeshore.kernel", "depot", home / "agent", id, directory, near]
+        super().__init__(lambda: Ssh(SshAddress.read(LOCAL)).start(f"exec {shlex.join(map(str, words))}"))
+        self.calls = Counter()
+        self.said = []
+        notebook = str(near / "train.ipynb")
+        self.sender = Sender(self, near, "gpubox", notebook, self.said.append, is_users=bool(directory))
+        self.receiver = Receiver(self, self.sender, id, self.said.append)
+
+    def call(self, verb, *arguments):
+        self.calls[verb] += 1
+        return super().call(verb, *arguments)
+
+    def cell(self, code="1"):
+        self.sender.send_for(code, print)
+
+    def collect(self):
+        self.receiver.collect(is_busy=False)
+        self.cell()
+
+
+@pytest.fixture
+def near(tmp_path):
+    (tmp_path / "laptop/project").mkdir(parents=True)
+    return tmp_path / "laptop/project"
+
+
+@pytest.fixture
+def far(home, near):
+    return home.joinpath("agent/work/notebooks", *near.parts[1:])
+
+
+@pytest.fixture
+def start(home, near):
+    with contextlib.ExitStack() as stack:
+
+        def start(id="a", directory=""):
+            kernel = stack.enter_context(contextlib.closing(Kernel(home, near, id, directory)))
+            kernel.cell()
+            return kernel
+
+        yield start
+    if inotify.of_process():
+        inotify.of_process().clear()
+
+
+@pytest.fixture
+def no_events(monkeypatch):
+    """As on macOS. Two relays in one process would also take each other's events."""
+    monkeypatch.setattr(inotify, "of_process", lambda: None)
+
+
+@pytest.mark.parametrize("has_events", [True, False])
+def test_edits_follow_and_nothing_else_costs_a_call(start, near, far, request, has_events):
+    if not has_events:
+        request.getfixturevalue("no_events")
+    write(near, {f"data/{n}.txt": "" for n in range(200)} | {"a": "", "b/c": "", "old/x/y": "1"})
+    kernel = start()
+    (near / "a").unlink()
+    shutil.rmtree(near / "b")
+    (near / "old").rename(near / "new")
+    write(near, {f"data/{n}.txt": "edited" for n in range(200)} | {"a/c": "", "b": "", "old/x/z": "2"})
+    kernel.cell()
+    assert contents(far) == contents(near)
+
+    kernel.calls.clear()
+    write(near, {"train.ipynb": "{}", ".ipynb_checkpoints/train.ipynb": "{}"})
+    kernel.cell("import json\nopen('data/1.txt')")
+    assert not kernel.calls
+
+
+def test_private_files_stay(start, near, far):
+    names = ["a.txt", ".env", "id_rsa", "patients/a.csv", "runs/a.txt", "env/pyvenv.cfg", "../beside.txt"]
+    write(near, dict.fromkeys(names, "") | {".gitignore": "runs/", ".lakeshoreinclude": "!patients/"})
+    (near / "link.txt").symlink_to(".env")
+    subprocess.run(["git", "init", "-q", near], check=True)
+    kernel = start()
+    kernel.cell("open('.env'), open('link.txt'), open('patients/a.csv'), row['runs']")
+    for name in (".env", "link.txt", "id_rsa", "patients/a.csv", "none.txt"):
+        kernel.sender.provide("read", name, print)
+    assert set(contents(far.parent)) == {"project/a.txt"}
+    assert os.listdir(far / "env") == [UNLISTED]
+
+    write(near, {".lakeshoreinclude": "!patients/\n.env\n!/a.txt"})
+    kernel.cell("open('.env')\n!python train.py --from runs")
+    assert set(contents(far)) == {".env", "link.txt", "runs/a.txt"}
+    assert kernel.said == ["sending runs/a.txt (0 B) to gpubox, from the files that git ignores"]
+
+
+def test_many_files_take_few_calls(start, near, far):
+    names = [f"../images/{n % 20}/{n}.png" for n in range(500)]
+    write(near, dict.fromkeys(names, "pixels"))
+    kernel = start()
+    for name in names:
+        if not (far / name).exists():
+            kernel.sender.provide("read", name, print)
+        assert (far / name).read_text() == "pixels"
+    assert kernel.calls.total() < 15
+
+
+def test_an_interrupted_upload_leaves_no_outdated_file_and_resumes(start, near, far):
+    write(near, {"a.bin": "old"})
+    kernel = start()
+    write(near, {"a.bin": "x" * (17 << 20)})
+    kernel.calls.clear()
+
+    def interrupt(text):
+        if kernel.calls["write"]:
+            raise InterruptedError
+
+    with pytest.raises(InterruptedError):
+        kernel.sender.send_for("open('a.bin')", interrupt)
+    kernel.cell()
+    assert contents(far) == {}
+    kernel.cell("open('a.bin')")
+    assert contents(far) == contents(near)
+    assert kernel.calls["write"] == 3
+
+
+def test_changes_come_back_without_destroying_local_work(start, near, far, home):
+    write(near, dict.fromkeys(["changed", "removed", "both", "train.ipynb", "../data/a.csv"], "old"))
+    kernel = start()
+    kernel.cell("open('../data/a.csv')")
+    written = ["changed", "both", "train.ipynb", "out/a", ".git/config", "../data/a.csv", "../data/b.csv"]
+    write(far, dict.fromkeys(written, "host"))
+    (far / "removed").unlink()
+    write(near, {"both": "edited"})
+    kernel.collect()
+    assert contents(near) == {"changed": "host", "out/a": "host", "both": "edited", "train.ipynb": "old"}
+    assert contents(near.parent / "data") == {"a.csv": "host"}
+    assert contents(home / "removed") == {"a/removed": "old"}
+    assert [(far / name).read_text() for name in ("both", ".changed-both")] == ["edited", "host"]
+    assert kernel.receiver.fetch(["../data/b*"], print) == ["../data/b.csv"]
+    assert (near / "../data/b.csv").read_text() == "host"
+
+
+def test_a_wiped_host_removes_nothing_here(start, near, far):
+    write(near, {"a": "1", "b/c": "2"})
+    start()
+    shutil.rmtree(far)
+    start().collect()
+    assert contents(far) == contents(near) == {"a": "1", "b/c": "2"}
+
+
+def test_two_kernels_share_a_project(start, near, far, no_events):
+    write(near, {"edited": "1", "deleted": "1"})
+    first = start()
+    write(near, {"edited": "22"})
+    (near / "deleted").unlink()
+    write(far, {"log": "1"})
+    second = start("b")
+    for n, kernel in enumerate([first, second, first], 2):
+        write(far, {"log": "1" * n})
+        kernel.collect()
+        assert contents(far) == contents(near) == {"edited": "22", "log": "1" * n}
+    assert first.said == second.said == []
+
+
+def test_the_users_files_on_the_host_stay(start, near, tmp_path):
+    own = {"same": "1", "edited": "1", "deleted": "1", "differs": "2", "corpus/a": "1"}
+    write(tmp_path / "own", own)
+    for name in own:
+        os.utime(tmp_path / "own" / name, (1, 1))
+    write(near, dict.fromkeys(["same", "edited", "deleted", "differs"], "1"))
+    kernel = start(directory=tmp_path / "own")
+    write(near, {"edited": "22"})
+    (near / "deleted").unlink()
+    kernel.collect()
+    assert contents(tmp_path / "own") == own
+    assert contents(near) == {"same": "1", "edited": "22", "differs": "1"}
+    refused = {name for name in contents(near) if kernel.sender.provide("read", name, print)}
+    assert refused == {"edited", "differs"}
+
+
+def test_a_job_leaves_the_files_of_a_kernel(start, near, far, home):
+    write(near, {"same": "1", "edited": "1", "id_rsa": "1"})
+    kernel = start()
+    write(near, {"edited": "22", "new/a": "1"})
+    expected = contents(near)
+    manifest = Shipment(near, [], ["open('./id_rsa')"], kind="notebook").manifest
+    with Copies(home / "agent/work/.lakeshore", far, manifest, is_users=False).placed(
+        None, kernel.said.append
+    ):
+        assert contents(far) == expected
+        kernel.collect()
+    kernel.collect()
+    assert contents(far) == contents(near) == expected
+    assert kernel.said == []
