@@ -206,6 +206,7 @@ def _anchor_of(group: list[_Extent]) -> Any:
 def raw(array: Any) -> Any:
     """Return the bytes of an array, without copying them if the array is contiguous."""
     if not array.flags.forc:
+        passes.step(array.nbytes)
         array = array.copy()
     return array.reshape(-1, order="A").view("u1")
 

@@ -33,8 +33,8 @@ from lakeshore.cells.resident.stay import Stay, defining
 from lakeshore.cells.resident.unstored import keep_unstored
 from lakeshore.cells.resume import snapshots
 from lakeshore.cells.resume.files import backups
+from lakeshore.cells.resume.job_session import JobSession, latest_snapshot
 from lakeshore.cells.resume.process.sources import Sources, edited_among
-from lakeshore.cells.resume.session import Session, latest_snapshot
 from lakeshore.cells.resume.snapshots import Snapshot
 from lakeshore.cells.set_up.recorder import recording
 from lakeshore.cells.shell import JobShell, apply_settings, job_shell, read_settings, register_sources
@@ -337,7 +337,7 @@ def _resumable(
     if "snapshots" not in cell:
         yield
         return
-    session = Session(cell, stay, sink, reads, snapshot)
+    session = JobSession(cell, stay, sink, reads, snapshot)
     shell.rewrite = session.flow.transform
     try:
         with session.running():

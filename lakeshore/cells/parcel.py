@@ -26,6 +26,7 @@ from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells import arrays, libraries
 from lakeshore.cells.bulks.reading import Bulk
 from lakeshore.cells.bulks.transfer import Loaded
+from lakeshore.cells.devices import passes
 from lakeshore.cells.input_digests import InputProbe
 from lakeshore.cells.picklers import Hasher, Probe, TooLarge, VariablePickler
 from lakeshore.cells.resume.obstacles import Obstacle
@@ -156,6 +157,16 @@ class _PartsPickler(VariablePickler):
         return columns.reduce_objects(obj, lines)
 
 
+class _InSteps(NamedTuple):
+    """A file whose writes are steps of the pass."""
+
+    file: Segmented
+
+    def write(self, data: Any) -> None:
+        passes.step(memoryview(data).nbytes)
+        self.file.write(data)
+
+
 class Packer:
     """Collect values and pack those that can be pickled.
 
@@ -267,12 +278,17 @@ class Packer:
                 not issubclass(kind, (type, FunctionType)),
                 # A bulk is pickled object by object if an earlier value has one of its parts.
                 -sum(len(bulk.parts) for bulk in self.probes[name].bulks.values()),
+                self._rank(name),
                 name,
             )
 
         for name in sorted(self._values, key=place):
             self._append(parcel, name, chosen, carriers)
         return parcel
+
+    def _rank(self, name: str) -> int:
+        """Return the place of a value among those that could be packed in any order."""
+        return 0
 
     def _append(self, parcel: Parcel, name: str, anchors: arrays.Anchors, carriers: set[int]) -> None:
         """Pickle one value, and number its objects. `carriers` has the `id` of each of the `anchors`."""
@@ -282,7 +298,7 @@ class Packer:
             anchors = self._anchors
         file = Segmented()
         buffers: list[pickle.PickleBuffer] = []
-        pickler = _PartsPickler(file, self._table, anchors, buffers.append)
+        pickler = _PartsPickler(_InSteps(file), self._table, anchors, buffers.append)
         pickler.bulks = {key: bulk for key, bulk in self.probes[name].bulks.items() if self._is_whole(bulk)}
         try:
             with warnings.catch_warnings(action="ignore"):

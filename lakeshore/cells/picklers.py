@@ -25,8 +25,10 @@ from lakeshore.analysis.code_objects import function_content
 from lakeshore.analysis.modules import is_own, loaded_class, names_installed_module
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells import arrays, libraries, rebuild, views
+from lakeshore.cells.bulks import slices
 from lakeshore.cells.bulks.reading import LEAST_ITEMS, ROOTS, Bulk, Seen, read_bulk
 from lakeshore.cells.bulks.transfer import reduce_bulk
+from lakeshore.cells.devices import passes
 from lakeshore.cells.devices import reducers as device_reducers
 from lakeshore.cells.module_globals import reduce_with_globals
 from lakeshore.cells.module_origins import is_as_imported, is_replacement
@@ -143,10 +145,11 @@ class VariablePickler(Pickler):
         if kind is Call:
             return obj.function, obj.arguments
         if kind is Bulk:
-            return reduce_bulk(obj)
+            return slices.reduce(obj) if obj.slices else reduce_bulk(obj)
         if kind is Unsent:
             self.left_behind.add(obj.label)
             return LeftBehind, tuple(obj)
+        passes.step()
         self.used.add(module_of(obj))
         if kind is BuiltinFunctionType:
             live = self.table.reduce_live and self.table.reduce_live(obj)
@@ -337,7 +340,7 @@ class _Discard:
     """A file that discards what is written to it."""
 
     def write(self, data: object) -> None:
-        pass
+        passes.step()
 
 
 class _Trial(VariablePickler):
@@ -422,6 +425,7 @@ class _Hash:
 
     def write(self, data: Any) -> None:
         view = data.raw() if hasattr(data, "raw") else memoryview(data)
+        passes.step()
         self.count(view.nbytes)
         self.hash.update(view)
 
@@ -521,7 +525,8 @@ class Probe(VariablePickler):
             return None
         key = id(container)
         self.seen.setdefault(key, (len(self.seen) + 1, container))
-        bulk = read_bulk(container, self.seen, self.table.numbers, self._is_ordinary)
+        bulk = None if self.table.sliced is None else slices.read(container, self.table.sliced)
+        bulk = bulk or read_bulk(container, self.seen, self.table.numbers, self._is_ordinary)
         if bulk is not None:
             self.bulks[key] = bulk
             self._hash.count(bulk.size_bytes)

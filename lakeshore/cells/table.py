@@ -82,6 +82,8 @@ class Table:
         Whether the other process is on this machine, so that a memory map can be sent as a file name.
     ordinary : set of type
         The user's classes whose only instance state is the ``__dict__``. They take a faster path.
+    sliced : dict or None
+        If no process will update the objects, the containers that `bulks.slices` has examined, by `id`.
     reduce_live : callable or None
         For a snapshot, returns the reduction of an object that only a resuming job can rebuild, or None.
     """
@@ -97,6 +99,7 @@ class Table:
         self.is_for_old_kernel = False
         self.ordinary: set[type] = set()
         self.reduce_live: Callable[[object], Any] | None = None
+        self.sliced: dict[int, Any] | None = None
         self._constant: dict[type, bool] = {}
         self._dicts: dict[type, dict[int, str]] = {}
         self._globals: dict[str, dict[int, str]] = {}

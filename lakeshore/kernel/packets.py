@@ -123,6 +123,7 @@ class Plan(NamedTuple):
     number: int
     is_aborted: bool
     resumes: bool
+    was_queued: bool = False
 
 
 Packet = Reset | Hello | Ping | Request | Output | Status | Refusal | Question | Answer

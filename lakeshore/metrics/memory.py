@@ -19,6 +19,10 @@ MACHINE_COUNTERS = Path("/proc/vmstat")
 _READ_EVERY: Final = 1.0
 _RECENT_SECONDS: Final = 10.0
 """Counts are compared over this many seconds, because a large process takes a while to die."""
+_UNRECLAIMABLE: Final = {
+    "memory.max": re.compile(r"^(?:anon|shmem|pagetables|slab_unreclaimable) (\d+)$", re.MULTILINE),
+    "memory.limit_in_bytes": re.compile(r"^total_(?:rss|shmem) (\d+)$", re.MULTILINE),
+}
 _KILLS: Final = re.compile(r"^oom_kill (\d+)$", re.MULTILINE)
 
 
@@ -45,6 +49,21 @@ def memory_limit() -> int:
         with contextlib.suppress(OSError, ValueError):  # "max" means no limit
             limits.append(int(file.read_text()))
     return min(limits)
+
+
+def free_memory() -> int:
+    """Return the bytes that this process can still allocate. Cached files count as free."""
+    import psutil
+
+    machine = psutil.virtual_memory()
+    free = [int(machine.available)]
+    for file in _group_files("memory.max", "memory.limit_in_bytes"):
+        with contextlib.suppress(OSError, ValueError):  # "max" means no limit
+            limit = int(file.read_text())
+            if limit < machine.total:
+                used = _UNRECLAIMABLE[file.name].findall(file.with_name("memory.stat").read_text())
+                free.append(limit - sum(map(int, used)))
+    return min(free)
 
 
 class MemoryKills:

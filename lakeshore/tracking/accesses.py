@@ -199,6 +199,11 @@ def _report_setting(name: str, value: str) -> None:
         report("setting", name)
 
 
+def set_by_imports() -> list[str]:
+    """Return the environment variables that still have the value which an observed import gave them."""
+    return [name for name, value in _set_by_imports.copy().items() if os.environ.get(name) == value]
+
+
 def texts_of(command: Any) -> list[str]:
     """Return the arguments of the command in one of the events of `COMMANDS`."""
     if isinstance(command, (str, bytes, os.PathLike)):

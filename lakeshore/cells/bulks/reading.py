@@ -17,6 +17,7 @@ import xxhash
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells.bulks.columns import CONTAINERS, SETS, Contents, Group, contents_of, divide, kinds_in
 from lakeshore.cells.bulks.scalars import exact_values, is_scalar
+from lakeshore.cells.devices import passes
 from lakeshore.cells.table import LONG_TUPLE, named_nans
 
 ROOTS: Final = CONTAINERS | {frozenset}
@@ -24,6 +25,8 @@ LEAST_ITEMS: Final = 200
 """A shorter container is not examined."""
 _LEAST_OBJECTS: Final = 1000
 _LEAST_OBJECTS_PER_SHARED: Final = 4
+_BYTES_PER_PART: Final = 300
+"""About the memory that numbering one part takes."""
 _BATCH: Final = 1024
 _MOST_GROUPS: Final = 500
 _MOST_BYTES_PER_OBJECT: Final = 1024
@@ -57,6 +60,8 @@ class Bulk:
         Whether it has one of the `named_nans`.
     is_shared : bool
         Whether the value that has the container also refers into it, so that it cannot be pickled separately.
+    slices : list
+        Its serialized items, if `lakeshore.cells.bulks.slices` has read it. It then has no parts.
     """
 
     root: Any
@@ -71,6 +76,7 @@ class Bulk:
     has_named_nan: bool = False
     has_tuples_in_sets: bool = False
     is_shared: bool = False
+    slices: list[Any] = field(default_factory=list)
 
     @property
     def outside(self) -> tuple[Any, ...]:
@@ -148,6 +154,7 @@ class _Reader:
 
     def write(self, data: bytes) -> None:
         """Add bytes to the digest; called by the pickler."""
+        passes.step()
         self._bulk.size_bytes += len(data)
         if self._bulk.size_bytes > (1 + self._n_objects) * _MOST_BYTES_PER_OBJECT:
             raise _NoBulk
@@ -234,6 +241,7 @@ class _Reader:
         seen = self._seen
         mutable = [group for group in groups if group.is_mutable]
         objects = list(chain.from_iterable(group.objects for group in mutable))
+        passes.step(len(objects) * _BYTES_PER_PART)
         ids = list(map(id, objects))
         n_seen = len(seen)
         known = (self._numbered, seen, bulk.foreign)

@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple
 from lakeshore.cells.bulks.columns import SETS, Group, contents_of, divide, kinds_in
 from lakeshore.cells.bulks.reading import Bulk
 from lakeshore.cells.bulks.scalars import is_scalar
+from lakeshore.cells.devices import passes
 from lakeshore.cells.table import named_nans
 
 _MARSHAL_VERSION: Final = 4
@@ -29,6 +30,7 @@ class Loaded(NamedTuple):
 
 def reduce_bulk(bulk: Bulk) -> tuple[Any, ...]:
     """Return the reduction of a bulk, which loads as `Loaded`."""
+    passes.step(2 * bulk.size_bytes)
     outside = tuple({id(obj): obj for obj in bulk.outside}.values())
     is_marshaled = _FOR_MARSHAL.issuperset(bulk.kinds) and not outside and not bulk.has_named_nan
     data = marshal.dumps(bulk.root, _MARSHAL_VERSION) if is_marshaled else _pickled(bulk, outside)

@@ -6,7 +6,7 @@ A pass meets the same tensor many times, and needs to examine it only once.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 
@@ -23,11 +23,17 @@ class Pass:
         The arrays that have the same bytes in the process that will load this pass's pickles, by `id`.
     at_end : ExitStack
         What to do when the pass ends.
+    on_step : callable or None
+        Receives the calls of `step`, and may raise an exception to abandon the pass.
+    is_transient : bool
+        Whether no other process keeps copies of the values, so that new shadows end with the pass.
     """
 
     refreshed: dict[int, object] = field(default_factory=dict)
     unchanged: dict[int, object] = field(default_factory=dict)
     at_end: contextlib.ExitStack = field(default_factory=contextlib.ExitStack)
+    on_step: Callable[[int], None] | None = None
+    is_transient: bool = False
 
 
 _current: ContextVar[Pass | None] = ContextVar("lakeshore_pass", default=None)
@@ -36,6 +42,22 @@ _current: ContextVar[Pass | None] = ContextVar("lakeshore_pass", default=None)
 def current() -> Pass | None:
     """Return the pass that this thread is in, or None."""
     return _current.get()
+
+
+def step(needed_bytes: int = 0) -> None:
+    """Mark a point at which the pass can be abandoned, before it allocates this much memory."""
+    this_pass = _current.get()
+    if this_pass is not None and this_pass.on_step is not None:
+        this_pass.on_step(needed_bytes)
+
+
+def if_transient(forget: Callable[..., object], *arguments: object) -> bool:
+    """Return whether this is a transient pass, and if so, call a function at its end."""
+    this_pass = _current.get()
+    if this_pass is None or not this_pass.is_transient:
+        return False
+    this_pass.at_end.callback(forget, *arguments)
+    return True
 
 
 @contextlib.contextmanager

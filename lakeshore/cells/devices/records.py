@@ -102,6 +102,7 @@ def note_parameter(parameter: Any, devices: Devices, address: int | None) -> int
     if history is None:
         reference = weakref.ref(parameter, functools.partial(_histories.pop, key))
         _histories[key] = _History(reference, devices, address)
+        passes.if_transient(_histories.pop, key, None)  # `swap_tensors` refuses a weakly referenced tensor
         return None
     history.devices = devices
     if address != history.address:

@@ -18,6 +18,7 @@ from lakeshore.cells.devices import passes
 from lakeshore.cells.devices.backends import CPU, type_of
 from lakeshore.cells.devices.checksum import checksum
 
+_COPIED_BYTES: Final = 16 << 20
 _WITHOUT_SHADOW: Final = (CPU, "xla", "lazy", "maia", "mtia")
 """The CPU, and the devices whose tensors have no storage (see ``Tensor._reduce_ex_internal``)."""
 
@@ -67,6 +68,7 @@ class Shadow:
         self._checksum: list[int] | None = None
         _by_storage[storage] = self
         _by_address.add(self)
+        self._is_transient = passes.if_transient(_by_storage.pop, storage, None)
 
     def storage(self) -> Any:
         """Return the storage, or None if it was freed or resized."""
@@ -84,10 +86,13 @@ class Shadow:
         if storage is None:
             return
         memory = bytes_of(storage)
-        now = checksum(memory)
+        now = None if self._is_transient else checksum(memory)
         if now is None or now != self._checksum:
             self._checksum = None  # in case the copy is interrupted
-            sys.modules["torch"].from_numpy(self.array).copy_(memory)
+            for start in range(0, len(memory), _COPIED_BYTES):
+                passes.step()
+                part = slice(start, start + _COPIED_BYTES)
+                sys.modules["torch"].from_numpy(self.array[part]).copy_(memory[part])
             self._checksum = now
         if this_pass is not None:
             this_pass.refreshed[id(self)] = self
@@ -106,7 +111,8 @@ class Shadow:
 
     def note_equal(self) -> None:
         """Record that the storage has the same bytes as the shadow."""
-        self._checksum = checksum(bytes_of(self.storage()))
+        if not self._is_transient:
+            self._checksum = checksum(bytes_of(self.storage()))
 
 
 class _Addresses:
@@ -145,6 +151,7 @@ def of(tensor: Any) -> Shadow:
     storage = tensor.untyped_storage()
     shadow = _by_storage.get(storage)
     if shadow is None or shadow.storage() is None:
+        passes.step(storage.nbytes())
         array = importlib.import_module("numpy").empty(storage.nbytes(), "u1")
         shadow = Shadow(storage, array, str(tensor.device))
     shadow.refresh()

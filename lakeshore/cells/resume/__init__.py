@@ -6,7 +6,7 @@
 `position`       Where the cell is: its active functions, loops and ``with`` blocks.
 `pace`           When the next snapshot is due.
 `snapshots`      The stored format.
-`session`        Takes and restores the snapshots of one attempt.
+`session`        Takes the snapshots of one attempt. `job_session` stores and restores those of a job.
 `inspection`     Reads a snapshot in another process.
 `aspects`        The interface for all state that ordinary pickles of the variables do not carry.
                  `files`, `frameworks`, `iterators`, `modes` and `process` implement it.

@@ -12,7 +12,32 @@ from lakeshore.cells.resume.flow import Point
 from lakeshore.cells.resume.snapshots import Checkpoint
 from lakeshore.cells.trained.reductions import Reduction
 from lakeshore.tracking.reads import Reads
-from lakeshore.worker.output import Sink
+
+
+class Runner(Protocol):
+    """The part of a job's `lakeshore.worker.output.Sink` that snapshots need. A kernel has its own."""
+
+    @property
+    def process(self) -> object:
+        """The `process_token` of the process that runs the cell."""
+        ...
+
+    @property
+    def has_own_checkpoints(self) -> bool:
+        """Whether the cell has called ``run.checkpoint``."""
+        ...
+
+    def remember(self, value: Any, /) -> None:
+        """Store a small value for the later attempts."""
+        ...
+
+    def remembered(self) -> list[Any]:
+        """Return the values that the attempts have stored."""
+        ...
+
+    def leave(self) -> NoReturn:
+        """End this process, so that the next attempt starts."""
+        ...
 
 
 class Session(Protocol):
@@ -34,7 +59,6 @@ class Session(Protocol):
         The state of a training call that started after the snapshot.
     """
 
-    sink: Sink
     cell: Cell
     job: str
     namespace: dict[str, Any]
@@ -44,6 +68,15 @@ class Session(Protocol):
     serial: int
     is_resumed: bool
     checkpoint: Checkpoint | None
+
+    @property
+    def sink(self) -> Runner:
+        """The job or the kernel that runs the cell."""
+        ...
+
+    def is_stopping(self) -> bool:
+        """Return whether the process has been asked to end."""
+        ...
 
     def is_due(self, depth: int) -> bool:
         """Return whether it is time for a snapshot within this many loops."""

@@ -43,7 +43,7 @@ class Pace:
     ) -> None:
         self.interval = INTERVAL_SECONDS if every is None else every
         self._is_limited = every is None
-        self._is_worker_stopping = is_stopping
+        self.is_worker_stopping = is_stopping
         self._clock = clock
         self._started_at = clock()
         self._spent = 0.0
@@ -61,6 +61,10 @@ class Pace:
             if depth > 1:
                 self._due_at[depth] = max(first + (depth - 1) * self.interval, inner)
 
+    def hurry(self, seconds: float) -> None:
+        """Make all points due after this time at the latest, for the first snapshot."""
+        self._due_at = [min(each, self._started_at + seconds) for each in self._due_at]
+
     def _affordable_at(self, seconds: float) -> float:
         """Return when the cell will have run long enough for another snapshot that takes this long."""
         if not self._is_limited:
@@ -70,7 +74,7 @@ class Pace:
     def is_stopping(self) -> bool:
         """Return whether the cell should be saved at once, and then leave its worker."""
         is_short = self._clock() < self._started_at + min(_SHORT_SECONDS, self.interval)
-        return not is_short and self._is_worker_stopping()
+        return not is_short and self.is_worker_stopping()
 
     def is_due(self, depth: int) -> bool:
         """Return whether a point within this many loops should be saved."""

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Callable
 from typing import Final
 
+from lakeshore.cells.resume.aspects import Runner
 from lakeshore.errors import DispatchError
 from lakeshore.locks import RLock
-from lakeshore.operations.stored import SavingReport, saving_frames
+from lakeshore.operations.stored import SavingReport
 from lakeshore.worker.crashes import crashes_in
-from lakeshore.worker.output import Sink
 
 _OBSTACLE: Final = "obstacle"
 _NOTHING: Final = SavingReport(saved_at=None, line=None, obstacle=None, notes=[], remarks=[])
@@ -18,13 +19,14 @@ _NOTHING: Final = SavingReport(saved_at=None, line=None, obstacle=None, notes=[]
 class Report:
     """The content of a `SavingReport`, which `send` writes if it has changed. Any thread may use it."""
 
-    def __init__(self, sink: Sink) -> None:
+    def __init__(self, sink: Runner, write: Callable[[SavingReport], object]) -> None:
         self.saved_at: float | None = None
         self.line: int | None = None
         self.obstacle: str | None = None
         self.notes: list[str] = []
         self.remarks: list[str] = []
         self._sink = sink
+        self._write = write
         self._sent = _NOTHING
         self._lock = RLock()
 
@@ -59,7 +61,7 @@ class Report:
             report = self._current()
             if report != self._sent:
                 self._sent = report
-                self._sink.variables(saving_frames(report))
+                self._write(report)
 
     def _current(self) -> SavingReport:
         if self._sink.has_own_checkpoints:

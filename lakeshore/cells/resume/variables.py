@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Sequence
 from typing import Any
 
@@ -26,23 +27,13 @@ def pack(stay: Stay, aspects: Sequence[Aspect], position: Position) -> Preview:
     Obstacle
         If anything would be missing.
     """
-
-    def reduce(obj: object) -> Any:
-        for aspect in aspects:
-            rebuild = aspect.reduce(obj)
-            if isinstance(rebuild, Rebuild):
-                return live.reduction(obj, rebuild)
-            if rebuild is not None:
-                return rebuild
-        return None
-
     values = position.values | {name_of(aspect): aspect.objects() for aspect in aspects}
-    table = stay.table.fork(reduce)
+    table = stay.table.fork(functools.partial(reduce_with, aspects))
     preview = stay.preview(table, values)
     ending = preview.ending
     for name, why in ending["refused"].items():
         if name not in position.dispensable:
-            raise Obstacle(_explained(_subject(name, position), why.replace(name, label_of(name))))
+            raise refusal(name, why, position)
     if ending["lost"]:
         raise Obstacle(_lost_change(ending["lost"], table))
     for note in ending["notes"]:
@@ -50,6 +41,22 @@ def pack(stay: Stay, aspects: Sequence[Aspect], position: Position) -> Preview:
     for aspect in aspects:
         aspect.check(table.objects)
     return preview
+
+
+def reduce_with(aspects: Sequence[Aspect], obj: object) -> Any:
+    """Return what the first aspect that knows an object pickles it as, or None."""
+    for aspect in aspects:
+        rebuild = aspect.reduce(obj)
+        if isinstance(rebuild, Rebuild):
+            return live.reduction(obj, rebuild)
+        if rebuild is not None:
+            return rebuild
+    return None
+
+
+def refusal(name: str, why: str, position: Position) -> Obstacle:
+    """Return the obstacle for a value that cannot be pickled."""
+    return Obstacle(_explained(_subject(name, position), why.replace(name, label_of(name))))
 
 
 def name_of(aspect: Aspect) -> str:

@@ -37,6 +37,7 @@ _HARMLESS_EVENTS: Final = ("os.putenv", "os.listdir", "os.scandir", *accesses.GL
 _EFFECT: Final = "the effect of"
 _UNKNOWN: Final = object()
 
+_recorded: set[int] = set()
 _imported: dict[str, Address] = {}
 """The origin of each variable that ``from ... import`` has assigned. A list does not know its module."""
 
@@ -44,6 +45,10 @@ _imported: dict[str, Address] = {}
 @contextlib.contextmanager
 def recording(shell: Any, *, is_kernel: bool) -> Iterator[None]:
     """Add the statements that a shell runs during the block to the record of this process."""
+    if id(shell) in _recorded:  # the extension was loaded in a durable kernel
+        yield
+        return
+    _recorded.add(id(shell))
     is_on = True
 
     def replace(run_code: _RunCode) -> _RunCode:
@@ -71,6 +76,7 @@ def recording(shell: Any, *, is_kernel: bool) -> Iterator[None]:
             yield
     finally:
         is_on = False  # our wrapper stays in use if another extension has wrapped it
+        _recorded.discard(id(shell))
         patches.restore()
 
 

@@ -43,6 +43,7 @@ class Traffic:
         self._ledger = ledger
         self._publish = publish
         self._process: KernelProcess | None = None
+        self._ended_at = 0.0
         self._running: _Open | None = None
         self.resumed: Cell | None = None
         self.prompt: Message | None = None
@@ -175,10 +176,12 @@ class Traffic:
         self._ledger.commit(cell)
         if time.monotonic() > exchange.accepted_at + _WAITED_SECONDS:
             self._ledger.file.sync()  # after a power failure, it must not pass for a queued cell
-        return Plan(cell.number, is_aborted=False, resumes=cell is self.resumed)
+        was_queued = exchange.accepted_at < self._ended_at
+        return Plan(cell.number, is_aborted=False, resumes=cell is self.resumed, was_queued=was_queued)
 
     def end(self, number: int, status: str) -> None:
         """Record that a cell has finished. Its reply follows."""
+        self._ended_at = time.monotonic()
         self._running = self.prompt = None
         cell = self._ledger.cells.get(number)
         if cell is not None and cell.request is not None:

@@ -33,11 +33,11 @@ class DurableKernel(IPythonKernel):  # type: ignore[misc]
 
             guard_files(self, options, keeper)
         self._saver = Saver(self.shell, Path(start.saves), keeper)
-        restored = self._saver.restore() if start.restores else None
         self._long_cells: LongCells | None = None
         if options.notebook is not None:  # a program such as nbval compares the outputs
-            self._long_cells = LongCells(self, options.host, lambda: None)
+            self._long_cells = LongCells(self, options.host, self._saver.progress)
         self.shell.execution_count = start.execution_count
+        restored = self._saver.restore() if start.restores else None
         asyncio.get_event_loop().add_reader(keeper.stop_descriptor, self._on_stop)
         keeper.call("ready", restored)
 
@@ -77,7 +77,9 @@ class DurableKernel(IPythonKernel):  # type: ignore[misc]
         if plan is None:
             return await super().do_execute(code, *args, **kwargs)
         with contextlib.ExitStack() as stack:
-            stack.enter_context(self._saver.cell(plan.number, resumes=plan.resumes))
+            stack.enter_context(
+                self._saver.cell(plan.number, resumes=plan.resumes, was_queued=plan.was_queued)
+            )
             if self._long_cells is not None:
                 stack.enter_context(self._long_cells.cell())
             reply = await super().do_execute(code, *args, **kwargs)

@@ -1,1 +1,15 @@
-"""Save the whole namespace of a kernel between cells and within long ones, and restore it."""
+"""Save the whole namespace of a kernel between cells and within long ones, and restore it.
+
+A save runs in the kernel's main thread, in short steps. A forked child could not read a GPU.
+
+===============  ====================================================================================
+`saver`          The interface to the kernel. It saves between cells, as `budget` allows.
+`long_cell`      Takes the snapshots of a running cell, and resumes it.
+`attempt`        Lets a save give way, and keeps it from disturbing the kernel.
+`image`          Turns the process into a parcel and back.
+`packing`        Pickles the values, without `secrets` and without those that crash the process.
+`store`, `head`  The files.
+`process_state`  The environment and the imports. `shell_state` is IPython's own state.
+`background`     The threads and widgets, which no save has.
+===============  ====================================================================================
+"""

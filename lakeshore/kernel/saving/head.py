@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+import contextlib
+import zlib
+from collections.abc import Iterator
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, Final, NamedTuple
 
 import msgpack
+
+SUFFIX: Final = ".save"
 
 
 class Save(NamedTuple):
@@ -27,9 +32,32 @@ class Save(NamedTuple):
     missing: dict[str, str]
 
 
+class Head(NamedTuple):
+    """The file of a save. `index_name` is the name of the content that lists all other content."""
+
+    path: Path
+    save: Save
+    index_name: str
+
+
+def encode(value: object) -> bytes:
+    """Return a plain value with a checksum. Its strings need not be valid Unicode."""
+    return zlib.compress(msgpack.packb(value, unicode_errors="surrogatepass"), 0)
+
+
+def decode(data: bytes) -> Any:
+    """Return the value in a result of `encode`, or raise `zlib.error`."""
+    return msgpack.unpackb(zlib.decompress(data), unicode_errors="surrogatepass")
+
+
+def heads(folder: Path, suffix: str = SUFFIX) -> Iterator[Head]:
+    """Yield the heads in a directory that can be read, the newest first."""
+    for path in sorted(folder.glob(f"[0-9]*{suffix}"), reverse=True):
+        with contextlib.suppress(OSError, ValueError, TypeError, zlib.error):
+            fields, index_name = decode(path.read_bytes())
+            yield Head(path, Save(*fields), index_name)
+
+
 def latest(folder: Path) -> Save | None:
     """Return the newest save in a directory, or None if it has none that can be read."""
-    try:
-        return Save(*msgpack.unpackb((folder / "head").read_bytes()))
-    except (OSError, ValueError, TypeError):
-        return None
+    return next((head.save for head in heads(folder)), None)

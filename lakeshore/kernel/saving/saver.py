@@ -2,59 +2,268 @@
 
 from __future__ import annotations
 
+import ast
 import asyncio
 import contextlib
-import pickle
+import contextvars
+import functools
+import math
+import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
-import cloudpickle
-import msgpack
-
+from lakeshore import settings
+from lakeshore.cells import libraries, module_origins
+from lakeshore.cells.parcel import Parcel
+from lakeshore.cells.request import CellSource
+from lakeshore.cells.resume.modes import Modes
+from lakeshore.cells.resume.obstacles import Obstacle
+from lakeshore.cells.resume.pace import SHARE
+from lakeshore.cells.resume.process import trackers
+from lakeshore.cells.resume.rewrite import timed_magic
+from lakeshore.cells.set_up.recorder import recording
 from lakeshore.kernel.process.keeper_link import KeeperLink
-from lakeshore.kernel.saving.head import Save, latest
+from lakeshore.kernel.saving.attempt import Attempt, Interrupts, silenced, transient_pass
+from lakeshore.kernel.saving.budget import Budget
+from lakeshore.kernel.saving.head import Head, Save, heads
+from lakeshore.kernel.saving.image import Image, facts_of
+from lakeshore.kernel.saving.long_cell import LongCell, Source
+from lakeshore.kernel.saving.store import Damaged, Store
+from lakeshore.operations.stored import SavingReport
+from lakeshore.patching import tolerating
+from lakeshore.tracking import accesses, native
+from lakeshore.tracking.patches import reporting_looks
+
+_IDLE_SECONDS: Final = 0.25
+"""The time without a request after which a save starts."""
+_AGAIN_SECONDS: Final = 3.0
+"""The least time between two saves without a cell between them, and after a failure."""
+
+
+@dataclass(slots=True)
+class _Cell:
+    """The running cell. It has a `file` once it is parsed, and a `session` if it may be long."""
+
+    number: int
+    resumes: bool
+    was_queued: bool
+    file: str | None = None
+    has_begun: bool = False
+    session: LongCell | None = None
+    exits: contextlib.ExitStack = field(default_factory=contextlib.ExitStack)
 
 
 class Saver:
     """Saves the variables of a shell in a directory, which may not exist yet."""
 
     def __init__(self, shell: Any, folder: Path, keeper: KeeperLink) -> None:
-        self._shell = shell
-        self._folder = folder
         self._keeper = keeper
-        self._number = 0
+        self._store = Store(folder)
+        self._image = Image(shell, self._store, keeper.note)
+        self._every = None
+        with tolerating("read LAKESHORE_SNAPSHOT_EVERY"):
+            self._every = settings.snapshot_every()
+        self._budget = Budget(self._every)
         self._loop = asyncio.get_event_loop()
+        self._timer: asyncio.TimerHandle | None = None
+        self._context: contextvars.Context | None = None  # NumPy and `decimal` keep their settings there
+        self._cell: _Cell | None = None
+        self._number = 0
+        self._saved_number = 0
+        self._is_changed = False
+        self._has_failed = False
+        self._again_at = -math.inf
+        self._watches = contextlib.ExitStack()  # they last as long as the process
+        self._watch(shell)
+
+    def _watch(self, shell: Any) -> None:
+        for watch in (recording(shell, is_kernel=True), reporting_looks(), native.reporting()):
+            self._watches.enter_context(watch)
+        self._watches.enter_context(accesses.watching_events(lambda *_: None))  # for `set_by_imports`
+        for aspect in self._image.aspects:
+            self._watches.enter_context(aspect.watching())
+        # These are no `Patches`, since unloading the extension would remove those together with its own.
+        shell.run_code = functools.partial(_run_code, shell.run_code)
+        shell.compile.cache = functools.partial(self._cache, shell.compile.cache)
+        shell.transform_ast = functools.partial(self._transform, shell.transform_ast)
+        shell.kernel.getpass = self._image.secrets.recording(shell.kernel.getpass)
+        shell.events.register("post_execute", self._note_change)  # a widget's message triggers it too
+
+    def progress(self) -> SavingReport | None:
+        """Return what a crash would cost the running cell, or None. Any thread may call this."""
+        cell = self._cell
+        return None if cell is None or cell.session is None else cell.session.progress
+
+    # Restoring
 
     def restore(self) -> Save | None:
         """Load the newest usable save, and return it with all that is missing, or None if there is none."""
-        save = latest(self._folder)
-        if save is not None:
-            self._shell.user_ns.update(pickle.loads((self._folder / "variables").read_bytes()))  # noqa: S301
-            self._number = save.cell
-        return save
+        with transient_pass(), silenced():
+            found = self._read(is_strict=True) or self._read(is_strict=False)
+            if found is None:
+                return None
+            head, parcel, damaged = found
+            for newer in heads(self._store.folder):
+                if newer.path > head.path:
+                    newer.path.unlink()
+            # The ``with`` blocks of a cell that does not resume would never end.
+            position = facts_of(parcel).position
+            aspects = [each for each in self._image.aspects if not (position and isinstance(each, Modes))]
+            _, losses = self._image.load(parcel, aspects)
+            torch = libraries.loaded("torch")
+            if position and torch is not None:
+                torch.set_grad_enabled(position.had_gradients)
+        losses.values |= dict.fromkeys(damaged, "its file is damaged")
+        self._number = self._saved_number = head.save.cell
+        return head.save._replace(missing=head.save.missing | losses.missing())
+
+    def _read(self, *, is_strict: bool) -> tuple[Head, Parcel, list[str]] | None:
+        for head in heads(self._store.folder):
+            with contextlib.suppress(Damaged):
+                parcel, damaged = self._store.read(head)
+                facts_of(parcel)
+                if not (damaged and is_strict):
+                    return head, parcel, damaged
+                del parcel  # two of them may not fit into the memory
+        return None
+
+    # Cells
 
     @contextlib.contextmanager
-    def cell(self, number: int, *, resumes: bool) -> Iterator[None]:
-        """Run a cell in the block. If it `resumes`, `restore` was not called, and the newest save is of it."""
-        self._number = number
-        yield
+    def cell(self, number: int, *, resumes: bool, was_queued: bool = False) -> Iterator[None]:
+        """Run a cell in the block. If it `resumes`, it loads the newest save in place of `restore`."""
+        cell = self._cell = _Cell(number, resumes, was_queued)
+        began = time.monotonic()
+        try:
+            yield
+        finally:
+            with Interrupts(), tolerating("finish the snapshots of a cell"):
+                if resumes and cell.session is None:  # the empty namespace must not replace the save
+                    self._keeper.leave(cannot_resume="it ended before its snapshot was loaded")
+                self._cell = None
+                self._number = number
+                self._is_changed = True
+                self._context = contextvars.copy_context()
+                self._budget.note_cell(time.monotonic() - began)
+                cell.exits.close()
+
+    def _own_cell(self) -> _Cell | None:
+        return self._cell if threading.current_thread() is threading.main_thread() else None
+
+    def _cache(
+        self, cache: Callable[..., str], code: str, number: int = 0, raw_code: str | None = None
+    ) -> str:
+        file = cache(code, number, raw_code)
+        cell = self._own_cell()
+        if cell is not None:
+            self._image.shell_state.sources[file] = CellSource(text=code, number=number)
+            cell.file = cell.file or file
+        return file
+
+    def _transform(self, transform: Callable[[ast.Module], ast.Module], node: ast.Module) -> ast.Module:
+        """Return the tree to run. IPython calls this for a cell, and for the code within its magics."""
+        tree = transform(node)
+        cell = self._own_cell()
+        if cell is None or cell.file is None:
+            return tree
+        with Interrupts() as interrupts, tolerating("prepare the snapshots of a cell"):
+            if not cell.has_begun:
+                cell.has_begun = True
+                code = self._image.shell_state.sources[cell.file].text
+                self._begin(cell, Source(cell.number, code, cell.file, tree), interrupts)
+            if cell.session is not None:
+                tree = cell.session.flow.transform(tree)
+        return ast.parse("raise KeyboardInterrupt") if interrupts.has_arrived else tree
+
+    def _begin(self, cell: _Cell, source: Source, interrupts: Interrupts) -> None:
+        kinds = set(map(type, ast.walk(source.tree)))
+        has_loop = bool(kinds & {ast.For, ast.While}) or any(map(timed_magic, source.tree.body))
+        has_points = has_loop or ast.Call in kinds
+        if (
+            self._is_changed
+            and not cell.resumes
+            and (has_points or cell.was_queued or self._every is not None)
+        ):
+            seconds = self._budget.allowance(was_queued=cell.was_queued, has_loop=has_loop)
+            deadline = time.monotonic() + seconds
+            if seconds:
+                self._save(lambda: interrupts.has_arrived or time.monotonic() > deadline)
+        if has_points:
+            session = LongCell(source, self._image, self._keeper, self._every)
+            is_behind = self._number != self._saved_number
+            cell.exits.enter_context(session.running(resumes=cell.resumes, lacks_earlier_cells=is_behind))
+            cell.session = session
+
+    # Between cells
+
+    def _note_change(self) -> None:
+        self._is_changed = True
 
     def after_request(self) -> None:
         """Plan a save. The thread of a subshell may call this too."""
-        self._loop.call_soon_threadsafe(self._loop.call_later, 1, self.save_now)
+        self._loop.call_soon_threadsafe(self._plan)
+
+    def _plan(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._keeper.clear_wanted()
+        # A process that has neither restored nor run a cell may be about to resume one.
+        if self._is_changed and self._number:
+            delay = _IDLE_SECONDS
+            if self._has_failed or self._number == self._saved_number:
+                delay = max(delay, self._again_at - time.monotonic())
+            self._timer = self._loop.call_later(delay, self._on_idle, context=self._context)
+
+    def _on_idle(self) -> None:
+        if self._cell is None:  # the event loop also runs while a cell awaits
+            if not self._keeper.is_wanted():
+                self._save(self._keeper.is_wanted)
+            self._plan()
 
     def save_now(self) -> None:
         """Save the variables, and wait until that has succeeded or failed."""
-        hidden = self._shell.user_ns_hidden
-        variables = {name: value for name, value in self._shell.user_ns.items() if name not in hidden}
-        save = Save(self._number, None, time.time(), {})
+        if self._number and (self._is_changed or self._context is not None):
+            context = contextvars.copy_context() if self._context is None else self._context.copy()
+            context.run(self._save, lambda: False)
+
+    def _save(self, gives_way: Callable[[], bool]) -> None:
+        began = time.monotonic()
+        self._is_changed = self._image.is_changing()
+        self._has_failed = False
+        save = None
         try:
-            self._folder.mkdir(parents=True, exist_ok=True)
-            (self._folder / "variables").write_bytes(cloudpickle.dumps(variables))
-            (self._folder / "head").write_bytes(msgpack.packb(save))
-        except Exception as error:  # noqa: BLE001 - pickling runs the user's code
-            self._keeper.report_failed_save(str(error))
+            save = Attempt(self._store, gives_way).run(self._write)
+        except Obstacle as obstacle:
+            self._has_failed = True
+            self._keeper.report_failed_save(self._image.secrets.redacted(str(obstacle)))
+        seconds = time.monotonic() - began
+        self._budget.note_save(seconds, is_complete=save is not None, has_delayed=self._cell is not None)
+        self._again_at = time.monotonic() + max(_AGAIN_SECONDS, seconds / SHARE)
+        if save is None:
+            self._is_changed = True
         else:
+            self._saved_number = save.cell
             self._keeper.report_save(save)
+
+    def _write(self) -> Save:
+        image = self._image
+        saved_at = time.time()
+        image.activity.tolerate_running()
+        packed = image.pack(image.aspects, {})
+        for library in trackers.connected():
+            packed.losses.others[f"the connection of {library}"] = "it ends with its process"
+        index_name = image.put(packed, image.aspects)
+        save = Save(self._number, None, saved_at, image.missing(packed.losses))
+        self._store.commit(save, index_name)
+        self._store.wait()
+        return save
+
+
+def _run_code(run_code: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+    """Record the user's new modules before a statement can change them."""
+    with tolerating("record the imported modules"):
+        module_origins.record_new()
+    return run_code(*args, **kwargs)

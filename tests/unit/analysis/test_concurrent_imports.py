@@ -5,7 +5,7 @@ import sys
 import threading
 
 from lakeshore.analysis.modules import loaded_own_modules
-from lakeshore.cells.resume.session import _ticking
+from lakeshore.cells.resume.session import ticking
 
 
 def test_modules_are_listed_although_each_collection_adds_one():
@@ -38,5 +38,5 @@ def test_the_thread_continues_after_an_error():
             raise errors.pop()
         has_continued.set()
 
-    with _ticking(tick):
+    with ticking(tick):
         assert has_continued.wait(60)

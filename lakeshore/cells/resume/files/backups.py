@@ -29,9 +29,9 @@ def discard(job: str) -> None:
         shutil.rmtree(folder_of(job), ignore_errors=True)
 
 
-def discard_abandoned(job: str) -> None:
-    """Delete the old backups of other jobs."""
+def discard_abandoned(own: Path) -> None:
+    """Delete the old backups of other jobs, which are beside the directory of this one."""
     with contextlib.suppress(OSError):  # there are none, or another job is deleting them
-        for folder in folder_of(job).parent.iterdir():
+        for folder in own.parent.iterdir():
             if time.time() - folder.stat().st_mtime > _ABANDONED_SECONDS:
                 shutil.rmtree(folder, ignore_errors=True)

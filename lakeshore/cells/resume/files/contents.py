@@ -7,6 +7,7 @@ import functools
 import json
 import os
 import pkgutil
+import shutil
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -68,6 +69,7 @@ class FileContents(Aspect):
         self._remains = Remains(session)
         self._observer = Observer(self._remains)
         self._exits = contextlib.ExitStack()
+        self._early = self._exits.enter_context(contextlib.ExitStack())
         self._started_ns = time.time_ns()
         self._n_tags = 0
         self._tag = ""
@@ -75,6 +77,15 @@ class FileContents(Aspect):
         self._maps = MemoryMaps(self._started_ns)
         self._mapped: list[str] = []
         self._undecided: set[str] = set()
+
+    @property
+    def _attempt(self) -> int:
+        """A number that grows with each attempt. It is only 1 in the first."""
+        return run.fence
+
+    @property
+    def _backups(self) -> Path:
+        return backups.folder_of(self.session.job or "unnamed")
 
     @contextlib.contextmanager
     def watching(self) -> Iterator[None]:
@@ -94,16 +105,16 @@ class FileContents(Aspect):
         """Undo the earlier attempts, and record what a later one has to undo."""
         observer = self._observer
         with accesses.unobserved():
-            if run.fence > 1 and not self.session.sink.has_own_checkpoints:
+            if self._attempt > 1 and not self.session.sink.has_own_checkpoints:
                 self._undo_lost_attempts()
-            folder = backups.folder_of(self.session.job) / f"{run.fence}-first"
+            folder = self._backups / f"{self._attempt}-first"
             observer.writers.adopt_open(each.stream for found in file_handlers().values() for each in found)
         observer.log = FirstLog(folder, functools.partial(self._announce, folder), self.session.reads)
-        self._exits.enter_context(accesses.watching(self._on_early_access))
+        self._early.enter_context(accesses.watching(self._on_early_access))
         self._allow_leftovers()
 
     def _announce(self, folder: Path) -> None:
-        backups.discard_abandoned(self.session.job)
+        backups.discard_abandoned(self._backups)
         self.session.sink.remember({_FIRST_LOG: os.fsencode(folder), "started_ns": self._started_ns})
 
     def _undo_lost_attempts(self) -> None:
@@ -148,7 +159,7 @@ class FileContents(Aspect):
         outputs = self._outputs()
         self._sync(outputs)
         self._n_tags += 1
-        self._tag = f"files-{run.fence}-{self._n_tags}"
+        self._tag = f"files-{self._attempt}-{self._n_tags}"
         remains = self._remains.to_stored()
         return json.dumps(_Facts(tag=self._tag, outputs=dict(outputs), mapped=self._mapped, remains=remains))
 
@@ -186,14 +197,13 @@ class FileContents(Aspect):
 
     def stored(self) -> None:
         """Start a new undo log."""
-        job = self.session.job
         remember = functools.partial(self._remember_change, self._tag)
         with self._observer.lock, accesses.unobserved():
             if self._n_tags <= 1:
-                backups.discard_abandoned(job)
-            backups.discard(job)
+                backups.discard_abandoned(self._backups)
+            shutil.rmtree(self._backups, ignore_errors=True)
             # The backups of an attempt that has lost its claim must not mix with those of the next.
-            folder = backups.folder_of(job) / f"{run.fence}-{self._tag}"
+            folder = self._backups / f"{self._attempt}-{self._tag}"
             self._observer.log = UndoLog(folder, remember, self.session.reads)
         for path in self._mapped:
             self._observer.before_mapping(path)

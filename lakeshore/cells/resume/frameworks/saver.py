@@ -14,7 +14,6 @@ from lakeshore.cells.resume.frameworks.fingerprints import Fingerprint
 from lakeshore.cells.resume.frameworks.training import Invocation, Saved, Training
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.cells.resume.rewrite import MOST_DEPTH
-from lakeshore.context import run
 from lakeshore.errors import DispatchError
 
 _LONG_EPOCH_SECONDS: Final = 600.0
@@ -153,7 +152,7 @@ class Saver:
         """Return whether to give up waiting for the end of the epoch, at which a snapshot would be exact."""
         if not self.training.CAN_SKIP_BATCHES:
             return False
-        is_last_chance = run.stopping and not self._has_saved
+        is_last_chance = self._session.is_stopping() and not self._has_saved
         is_late = time.monotonic() > self._saved_at + _LONG_EPOCH_SECONDS
         return is_last_chance or is_late or self.training.has_one_epoch()
 

@@ -24,6 +24,7 @@ from lakeshore.patching import Patches
 _OURS: Final = "lakeshore."
 _FORWARDING: Final = ("lakeshore.functions.body", "lakeshore.worker.patches.", __name__)
 """Our modules that wrap the functions which start threads and processes."""
+_OF_A_KERNEL: Final = ("ipykernel.", "lakeshore.kernel.", "lakeshore.notebook.")
 _FIX: Final = "which cannot be saved. Wait for it within one iteration, or use `run.checkpoint`"
 _TIMERS: Final = ("ITIMER_REAL", "ITIMER_VIRTUAL", "ITIMER_PROF")
 
@@ -37,6 +38,7 @@ class Activity(Aspect):
     def __init__(self, session: Session) -> None:
         super().__init__(session)
         self._started: weakref.WeakSet[Any] = weakref.WeakSet()
+        self._tolerated: weakref.WeakSet[Any] = weakref.WeakSet()
 
     @contextlib.contextmanager
     def watching(self) -> Iterator[None]:
@@ -61,14 +63,21 @@ class Activity(Aspect):
 
         return record
 
+    def running(self) -> dict[object, str]:
+        """Describe each of the user's threads, processes and tasks that is running."""
+        described = {started: _still_running(started) for started in list(self._started)}
+        described |= dict.fromkeys(_other_tasks(), "an asyncio task")
+        return {started: what for started, what in described.items() if what is not None}
+
+    def tolerate_running(self) -> None:
+        """Let nothing that is running by now prevent a snapshot."""
+        self._tolerated = weakref.WeakSet(self.running())
+
     def objects(self) -> dict[int, Any]:
         """Return the user's signal handlers."""
-        for started in list(self._started):
-            what = _still_running(started)
-            if what is not None:
+        for started, what in self.running().items():
+            if started not in self._tolerated:
                 raise Obstacle(f"the cell has started {what}, {_FIX}")
-        if _has_other_tasks():
-            raise Obstacle(f"the cell has started an asyncio task, {_FIX}")
         if any(signal.getitimer(getattr(signal, name))[0] for name in _TIMERS if hasattr(signal, name)):
             raise Obstacle("the cell has set an alarm, which cannot be saved. Use `--timeout` instead")
         handlers = {int(number): signal.getsignal(number) for number in signal.valid_signals()}
@@ -110,8 +119,13 @@ def _is_idle_in_pool(thread: threading.Thread) -> bool:
     return (frame.f_globals.get("__name__"), frame.f_code.co_name) == ("concurrent.futures.thread", "_worker")
 
 
-def _has_other_tasks() -> bool:
+def _other_tasks() -> list[Any]:
     asyncio = libraries.loaded("asyncio")
     with ignoring_errors():  # no event loop is running
-        return bool(asyncio.all_tasks() - {asyncio.current_task()})
-    return False
+        return [task for task in asyncio.all_tasks() - {asyncio.current_task()} if not _is_kernels(task)]
+    return []
+
+
+def _is_kernels(task: Any) -> bool:
+    frame = getattr(task.get_coro(), "cr_frame", None)
+    return frame is not None and str(frame.f_globals.get("__name__")).startswith(_OF_A_KERNEL)

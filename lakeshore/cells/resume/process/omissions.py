@@ -5,7 +5,7 @@ from __future__ import annotations
 import gc
 import itertools
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
 
 from lakeshore.analysis import bytecode
@@ -38,11 +38,7 @@ class Omissions(Aspect):
 
     def check(self, objects: Sequence[Any]) -> None:
         """Raise `Obstacle` for the first omission."""
-        by_class: dict[int, list[Any]] = {}  # by `id`, since a metaclass may make a class unhashable
-        for obj in objects:
-            by_class.setdefault(id(type(obj)), []).append(obj)
-        for instances in by_class.values():
-            _check_pickles(instances)
+        check_pickles(objects)
         code = UserCode.of_cell(self.session)
         for cached in code.caches:
             _check_cache(cached)
@@ -62,7 +58,16 @@ class Omissions(Aspect):
             )
 
 
-def _check_pickles(instances: list[Any]) -> None:
+def check_pickles(objects: Iterable[Any]) -> None:
+    """Raise `Obstacle` if the pickle of an object omits a part of its state."""
+    by_class: dict[int, list[Any]] = {}  # by `id`, since a metaclass may make a class unhashable
+    for obj in objects:
+        by_class.setdefault(id(type(obj)), []).append(obj)
+    for instances in by_class.values():
+        _check_class(instances)
+
+
+def _check_class(instances: list[Any]) -> None:
     """Check some instances of one class."""
     kind = type(instances[0])
     # https://gymnasium.farama.org/api/utils/#gymnasium.utils.EzPickle

@@ -126,6 +126,12 @@ class Trackers(Aspect):
             sys.modules["wandb"].config.update(objects, allow_val_change=True)
 
 
+def connected() -> list[str]:
+    """Return the libraries that have an active run or connection."""
+    conditions = {"wandb": _active_wandb, "mlflow": lambda mlflow: mlflow.active_run(), **_UNSUPPORTED}
+    return [name for name, is_active in conditions.items() if _holds(is_active, libraries.loaded(name))]
+
+
 def _holds(condition: Callable[[Any], object], module: Any) -> bool:
     with ignoring_errors():
         return module is not None and bool(condition(module))

@@ -1,0 +1,112 @@
+"""Serialize a large container of plain data in short steps, without remembering each of its objects.
+
+An object needs no number if nothing else refers to it, which its reference count shows. A slice of items that
+consist only of such objects is marshaled. The few other items are the foreign objects of the bulk.
+"""
+
+from __future__ import annotations
+
+import collections
+import dataclasses
+import gc
+import marshal
+import pickle
+import sys
+from itertools import chain, compress, islice
+from typing import Any, Final
+
+import xxhash
+
+from lakeshore.cells.bulks.reading import Bulk
+from lakeshore.cells.bulks.transfer import Loaded
+from lakeshore.cells.devices import passes
+from lakeshore.cells.table import named_nans
+
+_ROOTS: Final = (list, set, dict, collections.Counter)
+_CONTAINERS: Final = frozenset({list, dict, tuple})
+_TEXTS: Final = frozenset({str, bytes})
+_PLAIN: Final = _CONTAINERS | _TEXTS | {int, float, bool, type(None)}
+_SLICE_ITEMS: Final = 2048
+_MOST_OBJECTS: Final = 100_000
+_MOST_TEXT: Final = 8 << 20
+_MOST_LEVELS: Final = 20
+_FOREIGN_ITEMS: Final = 128
+_FOREIGN_SHARE: Final = 0.02
+"""With more foreign items than the sum of these two allows, a container is not read in slices."""
+
+
+def read(root: Any, known: dict[int, tuple[Any, Bulk | None]]) -> Bulk | None:
+    """Return the bulk of a container, or None if it is not suitable. `known` has the earlier results."""
+    if type(root) not in _ROOTS or getattr(root, "__dict__", None):
+        return None
+    if id(root) not in known:
+        known[id(root)] = root, _read(root)
+    _, bulk = known[id(root)]
+    return bulk and dataclasses.replace(bulk)
+
+
+def _read(root: Any) -> Bulk | None:
+    bulk = Bulk(root, len(root))
+    digest = xxhash.xxh3_128()
+    items = chain(root, root.values()) if isinstance(root, dict) else iter(root)
+    n_foreign = 0
+    n_read = 0
+    while (waiting := [list(islice(items, _SLICE_ITEMS))])[0]:
+        n_read += _SLICE_ITEMS
+        while waiting:
+            passes.step()
+            some = waiting.pop()
+            if _is_exclusive(some):
+                bulk.slices.append(marshal.dumps(some))
+                bulk.size_bytes += len(bulk.slices[-1])
+                digest.update(bulk.slices[-1])
+            elif len(some) > 1:
+                waiting += [some[len(some) // 2 :], some[: len(some) // 2]]
+            else:
+                bulk.slices.append(some)
+                bulk.foreign[id(some[0])] = some[0]
+                n_foreign += 1
+                if n_foreign > _FOREIGN_ITEMS + _FOREIGN_SHARE * n_read:
+                    return None
+    bulk.digest = digest.digest()
+    return bulk
+
+
+def _is_exclusive(level: list[Any]) -> bool:
+    """Return whether items are small plain data, whose containers have no reference but their owner's."""
+    references = 4  # the owner, `level`, `inner` and the argument of `getrefcount`
+    for _ in range(_MOST_LEVELS):
+        types = list(map(type, level))
+        kinds = set(types)
+        if not kinds <= _PLAIN:
+            return False
+        if float in kinds and any(nan in level for nan in named_nans().values()):
+            return False
+        if kinds & _TEXTS and sum(map(len, compress(level, map(_TEXTS.__contains__, types)))) > _MOST_TEXT:
+            return False
+        if not kinds & _CONTAINERS:
+            return True
+        inner = list(compress(level, map(_CONTAINERS.__contains__, types)))
+        if max(map(sys.getrefcount, inner)) > references or sum(map(len, inner)) > _MOST_OBJECTS:
+            return False
+        level = gc.get_referents(*inner)
+    return False
+
+
+def reduce(bulk: Bulk) -> tuple[Any, ...]:
+    """Return the reduction of a result of `read`, which loads as `Loaded`."""
+    slices = [pickle.PickleBuffer(each) if type(each) is bytes else each for each in bulk.slices]
+    return load, (type(bulk.root), slices)
+
+
+def load(kind: Any, slices: list[Any]) -> Loaded:
+    """Load the result of `reduce`."""
+    items: list[Any] = []
+    for each in slices:
+        items += each if type(each) is list else marshal.loads(each)  # noqa: S302 - a part of a pickle
+    if not issubclass(kind, dict):
+        return Loaded(kind(items), [])
+    root = kind()
+    half = len(items) // 2
+    dict.update(root, zip(items[:half], items[half:], strict=True))
+    return Loaded(root, [])

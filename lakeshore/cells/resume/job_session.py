@@ -1,0 +1,213 @@
+"""One attempt at a job: continue from the latest snapshot, and store new ones in the plane."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Iterator
+from typing import Any, NoReturn
+
+from lakeshore import context, settings
+from lakeshore.cells.request import Cell
+from lakeshore.cells.resident.group_parcels import read_parcel
+from lakeshore.cells.resident.stay import Stay
+from lakeshore.cells.resume import position, snapshots, variables
+from lakeshore.cells.resume.flow import Point, line_in_cell
+from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
+from lakeshore.cells.resume.pace import Pace
+from lakeshore.cells.resume.process.sources import SourceReader
+from lakeshore.cells.resume.report import Report
+from lakeshore.cells.resume.session import ASPECTS, Session, described, ticking
+from lakeshore.cells.resume.snapshots import Checkpoint, Snapshot, State
+from lakeshore.cells.table import without_collections
+from lakeshore.errors import ClaimLost
+from lakeshore.operations.stored import saving_frames
+from lakeshore.text import timestamp
+from lakeshore.tracking import accesses
+from lakeshore.tracking.reads import Reads
+from lakeshore.worker.disturbance import watch
+from lakeshore.worker.output import Sink
+
+
+def latest_snapshot(cell: Cell, sink: Sink) -> Snapshot | None:
+    """Return the snapshot that an earlier attempt has left, or None."""
+    if "snapshots" not in cell:
+        return None
+    return sink.snapshot(snapshots.read)
+
+
+class JobSession(Session):
+    """Stores the changes to a cell's inputs as the checkpoint of its job."""
+
+    sink: Sink
+
+    def __init__(self, cell: Cell, stay: Stay, sink: Sink, reads: Reads, earlier: Snapshot | None) -> None:
+        run = context.current()
+        self.cell = cell
+        report = Report(sink, lambda report: sink.variables(saving_frames(report)))
+        super().__init__(sink, stay.table.namespace, report, self._new_pace())
+        self.job = run.invocation_id or ""
+        self.inputs = stay.table.objects
+        self.reads = reads
+        self.serial = 0 if earlier is None else earlier["serial"]
+        self.checkpoint = None if earlier is None else earlier["checkpoint"]
+        self._stay = stay
+        self._earlier = earlier
+        self._state = None if earlier is None else earlier["state"]
+        self.is_resumed = self._state is not None
+        # If one snapshot could not be used, the next would fail too, and the job might never end.
+        self._has_given_up = earlier is not None and not self.is_resumed and self.checkpoint is None
+        self._writer = snapshots.Writer(sink, run.attempt, snapshots.contents_of(earlier))
+        self._sources = SourceReader(snapshots.sources_of(earlier, sink.content.open))
+        if earlier is not None:
+            self._report.notes += earlier["notes"]
+            self._report.note_crashes()
+        elif run.fence > 1:
+            self._report.note_restart()
+        self._use([kind(self) for kind in ASPECTS], cell["file"])
+
+    def _new_pace(self) -> Pace:
+        run = context.current()
+        every = self.cell["snapshots"]["every"]
+        if every is None:
+            every = settings.snapshot_every()
+        return Pace(every, lambda: run.stopping)
+
+    @contextlib.contextmanager
+    def running(self) -> Iterator[None]:
+        """Restore the earlier snapshot if there is one, and save the cell that runs in the block."""
+        with contextlib.ExitStack() as stack:
+            stack.enter_context(self.flow.installed())
+            for aspect in self._aspects:
+                stack.enter_context(aspect.watching())
+            if self.is_resumed:
+                self._restore()
+                self.sink.rewind()
+                self._pace = self._new_pace()
+            elif self._has_given_up:
+                self.sink.start_over()
+            elif self.checkpoint is not None:
+                self.sink.rewind()
+            else:
+                for aspect in self._aspects:
+                    aspect.start()
+            self._set_flags()
+            self._report.send()
+            stack.callback(self._report.send)
+            stack.enter_context(watch.alerting(self._set_flags))
+            stack.enter_context(ticking(self._tick))
+            yield
+
+    def _restore(self) -> None:
+        assert self._earlier is not None
+        assert self._state is not None
+        state = self._state
+        try:
+            if self._earlier["format"] != snapshots.FORMAT:
+                raise CannotResume("another version of lakeshore has saved it")
+            self._load(state)
+        except ClaimLost:
+            raise
+        except CannotResume as error:
+            self.start_again(str(error))
+        except Exception as error:  # noqa: BLE001 - loading runs the user's code, which may raise anything
+            self.start_again(f"its snapshot could not be loaded ({described(error)})")
+        self._report.saved_at = self._earlier["saved_at"]
+        self._report.line = state["line"]
+        when = timestamp(self._report.saved_at)
+        resumed = f"the cell resumed at line {state['line']} from its snapshot of {when}"
+        self._report.remarks.insert(0, resumed)
+
+    @accesses.unobserved()
+    def _load(self, state: State) -> None:
+        for aspect in self._aspects:
+            aspect.prepare(state["facts"][variables.name_of(aspect)])
+        parcel = read_parcel(state["index"], self.sink.content.open)
+        with without_collections():
+            values = variables.restore(self._stay, state["ending"], parcel)
+        self.flow.resume(position.activations(state["frames"], values, self.namespace))
+        for aspect in reversed(self._aspects):
+            aspect.restore(values[variables.name_of(aspect)])
+
+    def start_again(self, reason: str) -> NoReturn:
+        """End this process, and let the next attempt start at the first line."""
+        outlook = "This job takes no more snapshots, and keeps the files that it had written"
+        self._report.notes = [f"the cell started again from its first line, because {reason}. {outlook}"]
+        self.checkpoint = None
+        with contextlib.suppress(Obstacle):  # the next attempt then gets here too
+            self._writer.commit(self._snapshot(None))
+        self.sink.leave()
+
+    def _tick(self) -> None:
+        super()._tick()
+        self._sources.read_new()
+
+    def save_checkpoint(self, value: Any, number: int, fingerprint: bytes) -> bool:
+        """Add the state of a training call to the latest snapshot, which keeps its serial."""
+        began = time.monotonic()
+        parcel = variables.pack_alone(value, self.namespace)
+        if self._pace.postpones(parcel.size, time.monotonic() - began):
+            return False
+        checkpoint = Checkpoint(number=number, fingerprint=fingerprint, index="", contents=[])
+        self._writer.put(parcel, checkpoint)
+        snapshot = self._snapshot(self._state)
+        snapshot["serial"] = self.serial
+        snapshot["checkpoint"] = checkpoint
+        self._commit(snapshot)
+        self.checkpoint = checkpoint
+        return True
+
+    @accesses.unobserved()
+    def load_checkpoint(self) -> Any:
+        """Return the value of `checkpoint`, or None if it cannot be loaded."""
+        assert self.checkpoint is not None
+        return variables.load_alone(
+            read_parcel(self.checkpoint["index"], self.sink.content.open), self.namespace
+        )
+
+    def _save(self, point: Point, depth: int, *, is_in_call: bool) -> bool:
+        """Store a snapshot, and return True, unless it would take too long for now."""
+        began = time.monotonic()
+        self.depth = depth
+        at = position.capture(self.flow, point, self.namespace, is_in_call=is_in_call)
+        preview = variables.pack(self._stay, self._aspects, at)
+        if self._pace.postpones(preview.parcel.size, time.monotonic() - began):
+            return False
+
+        state = State(
+            line=line_in_cell(point),
+            frames=at.frames,
+            ending=preview.ending,
+            superseded=preview.superseded,
+            gone=preview.gone,
+            index="",
+            contents=[],
+            sources="",
+            facts={variables.name_of(aspect): aspect.facts() for aspect in self._aspects},
+        )
+        self._sources.read_new()
+        self._writer.put_state(preview.parcel, self._sources.sources, state)
+        snapshot = self._snapshot(state)
+        self._commit(snapshot)
+        self._state = state
+        self.serial = snapshot["serial"]
+        self._report.line = state["line"]
+        for aspect in self._aspects:
+            aspect.stored()
+        return True
+
+    def _commit(self, snapshot: Snapshot) -> None:
+        if watch.is_disturbed():  # the snapshot could record a killed script as finished
+            self.sink.leave()
+        self._writer.commit(snapshot)
+        self._report.saved_at = snapshot["saved_at"]
+
+    def _snapshot(self, state: State | None) -> Snapshot:
+        return Snapshot(
+            format=snapshots.FORMAT,
+            serial=self.serial + 1,
+            saved_at=time.time(),
+            notes=list(self._report.notes),
+            state=state,
+            checkpoint=self.checkpoint,
+        )

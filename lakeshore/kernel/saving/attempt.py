@@ -1,0 +1,156 @@
+"""`Attempt`: run one save in the kernel's main thread, so that the user does not notice it."""
+
+from __future__ import annotations
+
+import contextlib
+import gc
+import signal
+import sys
+import threading
+import time
+import traceback
+from collections.abc import Callable, Iterator
+from types import FrameType
+from typing import Any, Final, TypeVar
+
+from ipykernel.iostream import OutStream
+
+from lakeshore.cells.devices import passes
+from lakeshore.cells.picklers import VariablePickler
+from lakeshore.cells.resume.obstacles import Obstacle
+from lakeshore.cells.resume.session import described, ticking
+from lakeshore.cells.shown_warnings import keeping_shown
+from lakeshore.cells.table import without_collections
+from lakeshore.kernel.saving.store import Store
+from lakeshore.metrics.memory import free_memory
+from lakeshore.text import duration, size
+from lakeshore.tracking import accesses
+
+T = TypeVar("T")
+
+_CHECK_SECONDS: Final = 0.002
+_MEMORY_SECONDS: Final = 0.03
+_SPARE_BYTES: Final = 128 << 20
+_UNCHECKED_BYTES: Final = 16 << 20
+_SLOW_SECONDS: Final = 0.2
+"""After this long without a step, an object's own code is interrupted if the save must give way."""
+_STUCK_SECONDS: Final = 120.0
+"""After this long without a step, the value counts as one that cannot be pickled."""
+
+
+class _Abandoned(BaseException):
+    """Ends a save. It is no `Exception`, so that it does not pass for the failure of one value."""
+
+
+class Interrupts:
+    """A block in which SIGINT only sets `has_arrived`."""
+
+    has_arrived = False
+
+    def __enter__(self) -> Interrupts:
+        self.handler = signal.signal(signal.SIGINT, self._note)
+        return self
+
+    def _note(self, *_: object) -> None:
+        self.has_arrived = True
+
+    def __exit__(self, *_: object) -> None:
+        if signal.getsignal(signal.SIGINT) == self._note:  # a restoration may have set the user's handler
+            signal.signal(signal.SIGINT, self.handler or signal.SIG_DFL)
+
+
+class Attempt:
+    """One save, which is abandoned as soon as `gives_way` returns True, or the memory runs short."""
+
+    def __init__(self, store: Store, gives_way: Callable[[], bool]) -> None:
+        self._store = store
+        self._gives_way = gives_way
+        self._thread = threading.get_ident()
+        self._stepped_at = time.monotonic()
+        self._measured_at = time.monotonic()
+        self._unchecked_bytes = 0
+
+    def run(self, save: Callable[[], T]) -> T | None:
+        """Return the result of `save`, or None if it has given way. Raise `Obstacle` if it has failed."""
+        with transient_pass() as this_pass, keeping_shown(), silenced(), self._watched():
+            this_pass.on_step = self._step
+            try:
+                return save()
+            except (_Abandoned, Obstacle) as error:
+                reason = str(error)
+            except BaseException as error:  # noqa: BLE001 - an object may even exit, or panic in Rust
+                self._store.make_room(error)
+                reason = f"saving raised {described(error)}"
+            finally:
+                this_pass.on_step = None
+        if reason:  # raised here, because the frames of the original error refer to the variables
+            raise Obstacle(reason)
+        return None
+
+    def _step(self, needed_bytes: int) -> None:
+        now = time.monotonic()
+        if now > self._stepped_at + _CHECK_SECONDS:
+            self._stepped_at = now
+            if self._gives_way():
+                raise _Abandoned
+        self._unchecked_bytes += needed_bytes
+        if self._unchecked_bytes > _UNCHECKED_BYTES or now > self._measured_at + _MEMORY_SECONDS:
+            self._measured_at = now
+            self._unchecked_bytes = 0
+            free = free_memory()
+            if needed_bytes + _SPARE_BYTES > free:
+                raise _Abandoned(f"saving needs more memory than the {size(max(0, free))} that are free")
+
+    @contextlib.contextmanager
+    def _watched(self) -> Iterator[None]:
+        """Interrupt a ``__reduce__`` that does not return. By default, SIGURG is ignored."""
+        handler = signal.signal(signal.SIGURG, self._on_signal)
+        try:
+            with ticking(self._tick):
+                yield
+        finally:
+            signal.signal(signal.SIGURG, handler or signal.SIG_DFL)
+
+    def _tick(self) -> None:
+        waited = time.monotonic() - self._stepped_at
+        if waited > _STUCK_SECONDS or (waited > _SLOW_SECONDS and self._gives_way()):
+            signal.pthread_kill(self._thread, signal.SIGURG)
+
+    def _on_signal(self, number: int, frame: FrameType | None) -> None:
+        codes = [each.f_code for each, _ in traceback.walk_stack(frame)]
+        if VariablePickler.dump.__code__ not in codes or accesses.is_importing():
+            return
+        is_stuck = time.monotonic() > self._stepped_at + _STUCK_SECONDS
+        self._step(0)
+        if is_stuck:
+            raise Obstacle(f"pickling it made no progress for {duration(_STUCK_SECONDS)}")
+
+
+@contextlib.contextmanager
+def transient_pass() -> Iterator[passes.Pass]:
+    """Read or load variables in the block, and keep no reference to them afterwards."""
+    with accesses.unobserved(), without_collections():
+        this_pass = passes.current()
+        assert this_pass is not None
+        this_pass.is_transient = True
+        try:
+            yield this_pass
+        finally:
+            gc.collect(0)  # picklers are in cycles, all of whose objects are still young
+
+
+@contextlib.contextmanager
+def silenced() -> Iterator[None]:
+    """Drop what this thread prints. The streams stay the same objects, since variables may refer to them."""
+    thread = threading.get_ident()
+    kind: Any = OutStream
+    write = kind.write
+
+    def write_of_others(stream: Any, text: str) -> Any:
+        return len(text) if threading.get_ident() == thread else write(stream, text)
+
+    with contextlib.ExitStack() as stack:
+        for stream in {id(each): each for each in (sys.stdout, sys.stderr) if type(each) is kind}.values():
+            stack.callback(setattr, stream, "write", stream.write)
+            stream.write = write_of_others.__get__(stream)  # type: ignore[method-assign]
+        yield

@@ -1,0 +1,292 @@
+"""`Image`: turn the state of a kernel's process into a parcel, and back."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import pickle
+import sys
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any, Final, NamedTuple, cast
+
+from lakeshore.analysis.primitives import ATOMS
+from lakeshore.cells import arrays, early_settings, module_origins, module_state
+from lakeshore.cells.devices import passes, records
+from lakeshore.cells.hashers import fast_hash, try_to_read
+from lakeshore.cells.parcel import Parcel, unpack
+from lakeshore.cells.picklers import Probe, can_pickle
+from lakeshore.cells.resident.stay import defining
+from lakeshore.cells.resume import live
+from lakeshore.cells.resume.aspects import Aspect, Session
+from lakeshore.cells.resume.files.handles import OpenFiles
+from lakeshore.cells.resume.files.log_handlers import LogHandlers
+from lakeshore.cells.resume.files.memory_maps import MemoryMaps
+from lakeshore.cells.resume.frameworks.keras_state import KerasObjects
+from lakeshore.cells.resume.iterators import Iterators
+from lakeshore.cells.resume.lossy import LossyPickles
+from lakeshore.cells.resume.modes import Modes
+from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
+from lakeshore.cells.resume.process.activity import Activity
+from lakeshore.cells.resume.process.attributes import Attributes
+from lakeshore.cells.resume.process.figures import Figures
+from lakeshore.cells.resume.process.library_settings import LibrarySettings
+from lakeshore.cells.resume.process.omissions import check_pickles
+from lakeshore.cells.resume.session import described
+from lakeshore.cells.resume.variables import name_of, reduce_with
+from lakeshore.cells.shell import apply_settings, read_settings
+from lakeshore.cells.table import Table
+from lakeshore.kernel.saving import background
+from lakeshore.kernel.saving.packing import Crashes, WholePacker, WholeTable
+from lakeshore.kernel.saving.process_state import ProcessFacts, ProcessState
+from lakeshore.kernel.saving.secrets import Secrets
+from lakeshore.kernel.saving.shell_state import RESULT, ShellState
+from lakeshore.kernel.saving.store import Damaged, Store
+from lakeshore.wire.parcel_records import SHELL, Kind, Record, label_of
+
+FACTS: Final = Kind.CELL.name_for("facts")
+_FORMAT: Final = 1
+_LASTING: Final[Mapping[type[Aspect], str]] = {
+    Modes: "the modes of PyTorch and the redirected output",
+    Iterators: "the workers of data loaders",
+    OpenFiles: "the open files",
+    LogHandlers: "the log files",
+    LibrarySettings: "the settings of libraries",
+    Activity: "the alarms and signal handlers",
+    Figures: "the open figures",
+    LossyPickles: "the proxies",
+    KerasObjects: "the global state of Keras",
+}
+"""The aspects that are not about one cell, with what messages call them."""
+_SUBJECTS: Final = {
+    **{Kind.CELL.name_for(kind.__name__): subject for kind, subject in _LASTING.items()},
+    Kind.CELL.name_for(ShellState.__name__): "the extensions and magics",
+    SHELL: "the display settings",
+}
+
+
+class Facts(NamedTuple):
+    """What is needed before the values are loaded. `position` describes the running cell, if any."""
+
+    format: int
+    python: tuple[int, int]
+    process: ProcessFacts
+    aspects: dict[str, Any]
+    position: Any
+
+
+@dataclass(slots=True)
+class Losses:
+    """The reason for each loss.
+
+    Attributes
+    ----------
+    values, parts : dict
+        The values that are absent, and those that are incomplete, by their names in a parcel.
+    others : dict
+        Any other state, by what a message calls it.
+    """
+
+    values: dict[str, str] = field(default_factory=dict)
+    parts: dict[str, str] = field(default_factory=dict)
+    others: dict[str, str] = field(default_factory=dict)
+
+    @contextlib.contextmanager
+    def noting(self, name: str) -> Iterator[None]:
+        """Count an error in the block as the loss of a value."""
+        try:
+            yield
+        except Exception as error:  # noqa: BLE001 - the user's code and libraries may raise anything
+            self.values.setdefault(name, _reason(error))
+
+    def missing(self) -> dict[str, str]:
+        """Return `Save.missing`. The advice for a running cell, which follows a reason, is left out."""
+        missing = {}
+        for prefix, reasons in (("", self.values), ("a part of ", self.parts)):
+            for name, why in reasons.items():
+                subject = subject_of(name)
+                if subject is not None:
+                    missing[prefix + subject] = why.partition(". ")[0]
+        return missing | self.others
+
+
+def subject_of(name: str) -> str | None:
+    """Return what a message calls a value, or None for an earlier result or a part of a running cell."""
+    if Kind.CELL.includes(name):
+        return _SUBJECTS.get(name)
+    if Kind.MODULE.includes(name):
+        return f"the module {label_of(name)}"
+    return f"the {label_of(name)}" if Kind.SETTING.includes(name) else name
+
+
+def _reason(error: Exception) -> str:
+    return str(error) if isinstance(error, (Obstacle, CannotResume)) else described(error)
+
+
+class Packed(NamedTuple):
+    """A parcel that refers to the kernel's memory. `digests` is empty unless other threads are running."""
+
+    parcel: Parcel
+    packer: WholePacker
+    losses: Losses
+    digests: dict[str, bytes | None]
+
+
+class Image:
+    """Reads and writes the whole state. It is the session of the lasting aspects, which need little."""
+
+    def __init__(self, shell: Any, store: Store, note: Callable[[str], None]) -> None:
+        self.namespace: dict[str, Any] = shell.user_ns
+        self.note = note
+        self.store = store
+        self.secrets = Secrets()
+        self.process = ProcessState(self.secrets)
+        session = cast("Session", self)
+        self.shell_state = ShellState(session, shell, self.secrets)
+        self.aspects = [self.shell_state, *(kind(session) for kind in _LASTING)]
+        self.activity = next(each for each in self.aspects if isinstance(each, Activity))
+        self._reducers: list[Any] = [MemoryMaps(0), Attributes(session)]
+        self._shell = shell
+        self._crashes = Crashes(store.folder / "crashes")
+
+    def is_changing(self) -> bool:
+        """Return whether the user's code is running beside this thread."""
+        return bool(self.activity.running() or background.frames())
+
+    def packer(self, aspects: Sequence[Aspect]) -> WholePacker:
+        """Return a packer for one save."""
+        self.secrets.read_environment()
+        return WholePacker(self._table(aspects), self._crashes, self.secrets)
+
+    def _table(self, aspects: Sequence[Aspect]) -> Table:
+        return WholeTable(self.namespace, functools.partial(reduce_with, [*aspects, *self._reducers]))
+
+    def pack(self, aspects: Sequence[Aspect], more: Mapping[str, Any]) -> Packed:
+        """Pickle the variables, the settings, the objects of the aspects, and `more` values."""
+        digests = self._digests(self.shell_state.variables()) if self.is_changing() else {}
+        losses = Losses()
+        values = self.shell_state.variables()
+        for name in [name for name in values if not Kind.VARIABLE.includes(name)]:
+            losses.others[name] = "its name contains a colon"
+            del values[name]
+        values |= {**self.shell_state.results(), **read_settings(self._shell), **more}
+        module_origins.record_new()
+        can_save = functools.partial(can_pickle, table=self._table(aspects))
+        for module in list(module_origins.recorded_origins()):
+            values[Kind.MODULE.name_for(module)] = sys.modules[module]
+            for place in module_state.left_behind(module, can_save):
+                losses.others[place] = "it cannot be pickled"
+        for aspect in aspects:
+            passes.step()
+            with losses.noting(name_of(aspect)):
+                values[name_of(aspect)] = aspect.objects()
+        packer = self.packer(aspects)
+        parcel = packer.pack_all(values)
+        losses.values |= packer.refused
+        self._add_omissions(packer, losses)
+        return Packed(parcel, packer, losses, digests)
+
+    def _add_omissions(self, packer: WholePacker, losses: Losses) -> None:
+        for name, probe in packer.probes.items():
+            if probe.left_behind:
+                losses.parts[name] = f"{min(probe.left_behind)} cannot be pickled"
+            try:
+                check_pickles(packer.objects_of(name) if Kind.VARIABLE.includes(name) else ())
+            except Obstacle as obstacle:
+                losses.parts[name] = str(obstacle)
+        for name in self.process.private():
+            losses.others[f"os.environ[{name!r}]"] = "it may be a credential, which is never stored"
+        losses.others |= dict.fromkeys(self.activity.running().values(), "it was still running")
+        if background.has_widget_callbacks():
+            losses.others["the widgets"] = "they work again when you run their cells"
+
+    def _digests(self, values: Mapping[str, Any]) -> dict[str, bytes | None]:
+        this_pass = passes.current()
+        assert this_pass is not None
+        this_pass.refreshed.clear()
+        self._crashes.open()
+        digests = {}
+        for name, value in values.items():
+            if not self._crashes.is_fatal(name, value):
+                probe = Probe(self._table(self.aspects), arrays.Anchors(), hasher=_HashInSteps())
+                probe.table.sliced = None  # the bytes of a slice depend on reference counts
+                with self._crashes.suspecting(name, value):
+                    digests[name] = probe.digest if try_to_read(probe, value) else None
+        return digests
+
+    def put(self, packed: Packed, aspects: Sequence[Aspect], position: object = None) -> str:
+        """Write the content of a save, and return the name of its index. This may add to its losses."""
+        facts = Facts(_FORMAT, sys.version_info[:2], self.process.read(), {}, position)
+        for aspect in aspects:
+            with packed.losses.noting(name_of(aspect)):
+                facts.aspects[name_of(aspect)] = aspect.facts()
+        data = memoryview(pickle.dumps(facts))
+        record = Record(FACTS, [len(data)], [], b"")
+        index_name = self.store.put(Parcel([*packed.parcel.records, record], [*packed.parcel.parts, data]))
+        if packed.digests:
+            # What is equal before and after the save had that value when the namespace was copied.
+            values = packed.packer.originals
+            names = filter(Kind.VARIABLE.includes, packed.packer.probes)
+            mutable = {name: values[name] for name in names if type(values[name]) not in ATOMS}
+            for name, digest in self._digests(mutable).items():
+                if digest != packed.digests.get(name):
+                    packed.losses.parts[name] = "a thread was changing it during the save"
+        return index_name
+
+    def missing(self, losses: Losses) -> dict[str, str]:
+        """Return `Save.missing`. An object's own error may quote a secret."""
+        return {name: self.secrets.redacted(why) for name, why in losses.missing().items()}
+
+    def load(self, parcel: Parcel, aspects: Sequence[Aspect]) -> tuple[dict[str, Any], Losses]:
+        """Restore the state in a parcel as far as possible. Return its values, and what has failed."""
+        facts = facts_of(parcel)
+        losses = Losses(others=self.process.write(facts.process))
+        for aspect in aspects:
+            if name_of(aspect) in facts.aspects:
+                with losses.noting(name_of(aspect)):
+                    aspect.prepare(facts.aspects[name_of(aspect)])
+        early_settings.apply(parcel)
+        values = {}
+        with live.resuming():
+            for name, value, error in defining(unpack(parcel, Table(self.namespace)), self.namespace):
+                if error is None:
+                    values[name] = value
+                elif not name.startswith(RESULT):
+                    losses.values[name] = _reason(error)
+        self.shell_state.restore_results(values)
+        apply_settings(self._shell, values)  # the workers of a data loader inherit them
+        for aspect in reversed(aspects):
+            if name_of(aspect) in values:
+                with losses.noting(name_of(aspect)):
+                    aspect.restore(values[name_of(aspect)])
+        problems = apply_settings(self._shell, values)  # again, since restoring may draw random numbers
+        if problems:
+            losses.others["some settings"] = "; ".join(problems)
+        if records.any_from_elsewhere():
+            losses.others["the devices of some tensors"] = "this machine lacks them"
+        return values, losses
+
+
+def facts_of(parcel: Parcel) -> Facts:
+    """Return the facts of a save, or raise `Damaged` if this process cannot load it."""
+    if not parcel.parts[-1]:
+        raise Damaged("a file of the save is damaged")
+    facts: Facts = pickle.loads(parcel.parts[-1])  # noqa: S301 - the kernel's own file
+    if facts.format != _FORMAT or facts.python != sys.version_info[:2]:
+        raise Damaged("another version of Python or lakeshore has saved it")
+    return facts
+
+
+class _HashInSteps:
+    _STEP_BYTES: Final = 16 << 20
+
+    def __init__(self) -> None:
+        self._hash = fast_hash()
+
+    def update(self, data: Any, /) -> None:
+        for start in range(0, len(data), self._STEP_BYTES):
+            passes.step()
+            self._hash.update(data[start : start + self._STEP_BYTES])
+
+    def digest(self) -> bytes:
+        return self._hash.digest()

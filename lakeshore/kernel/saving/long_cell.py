@@ -1,0 +1,344 @@
+"""`LongCell`: the snapshots of a kernel's running cell, which have the whole namespace."""
+
+from __future__ import annotations
+
+import ast
+import contextlib
+import functools
+import shutil
+import signal
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any, Final, NamedTuple, NoReturn, cast
+
+import msgpack
+
+from lakeshore.analysis import bytecode, dynamic
+from lakeshore.cells import libraries
+from lakeshore.cells.request import Cell
+from lakeshore.cells.resume import aspects, position, variables
+from lakeshore.cells.resume.files.contents import FileContents
+from lakeshore.cells.resume.files.records import FileRecords
+from lakeshore.cells.resume.flow import Point, line_in_cell
+from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
+from lakeshore.cells.resume.pace import Pace
+from lakeshore.cells.resume.process.surroundings import Surroundings
+from lakeshore.cells.resume.process.user_code import UserCode
+from lakeshore.cells.resume.report import Report
+from lakeshore.cells.resume.session import ASPECTS, Session, described, ticking
+from lakeshore.cells.resume.snapshots import Checkpoint
+from lakeshore.errors import DispatchError
+from lakeshore.kernel.process.keeper_link import KeeperLink
+from lakeshore.kernel.saving import background
+from lakeshore.kernel.saving.attempt import Attempt, Interrupts, silenced, transient_pass
+from lakeshore.kernel.saving.head import SUFFIX, Save, heads
+from lakeshore.kernel.saving.image import Image, Losses, facts_of, subject_of
+from lakeshore.kernel.saving.shell_state import RESULT
+from lakeshore.kernel.saving.store import CHECKPOINT, Damaged
+from lakeshore.operations.stored import SavingReport
+from lakeshore.tracking import accesses
+from lakeshore.tracking.reads import Reads
+from lakeshore.wire.parcel_records import Kind, label_of
+from lakeshore.worker.os_process import process_token
+
+_FIRST_SECONDS: Final = 20.0
+"""When the first snapshot is due if earlier cells are not saved."""
+_MOST_ACCESSES: Final = 500
+_SAVED: Final = "saved at"
+_CHECKPOINT: Final = "checkpoint"
+
+
+class Source(NamedTuple):
+    """A cell's request number, its code as Python, and the file name of that code."""
+
+    number: int
+    code: str
+    file: str
+    tree: ast.Module
+
+
+class StoredPosition(NamedTuple):
+    """Where a cell was, the variables that it reads, and PyTorch's gradient mode before it started."""
+
+    frames: list[position.StoredFrame]
+    needed: set[str]
+    had_gradients: bool
+
+
+class _Runner:
+    """Keeps what the attempts at a cell remember in a directory, which most cells never create."""
+
+    has_own_checkpoints = False
+
+    def __init__(self, folder: Path, keeper: KeeperLink) -> None:
+        self.folder = folder
+        self.process = process_token()
+        self._keeper = keeper
+
+    @accesses.unobserved()
+    def remember(self, value: Any) -> None:
+        try:
+            self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+            with (self.folder / "remembered").open("ab") as file:
+                file.write(msgpack.packb(value, unicode_errors="surrogatepass"))
+        except OSError as error:
+            raise DispatchError(str(error)) from None
+
+    @accesses.unobserved()
+    def remembered(self) -> list[Any]:
+        with contextlib.suppress(OSError, ValueError), (self.folder / "remembered").open("rb") as file:
+            return list(msgpack.Unpacker(file, unicode_errors="surrogatepass"))
+        return []
+
+    def last(self, key: str) -> Any:
+        """Return the latest value that was remembered under a key, or None."""
+        return next(
+            (each[key] for each in reversed(self.remembered()) if type(each) is dict and key in each), None
+        )
+
+    def leave(self) -> NoReturn:
+        self._keeper.leave()
+
+
+class _Files(FileContents):
+    """Keeps its backups with the kernel's saves."""
+
+    _n_accesses = 0
+
+    @property
+    def _attempt(self) -> int:
+        return self._started_ns
+
+    @property
+    def _backups(self) -> Path:
+        return cast("_Runner", self.session.sink).folder / "backups"
+
+    def _on_early_access(self, access: accesses.Access, path: str) -> None:
+        super()._on_early_access(access, path)
+        self._n_accesses += 1
+        # Following each read would make a cell that loads a data set several times as slow.
+        if self._n_accesses > _MOST_ACCESSES and not self._undecided:
+            self._early.close()
+
+
+@functools.cache
+def _unused_reads() -> Reads:
+    """A kernel reuses no results, so nothing records its inputs."""
+    return Reads(lambda _: None, ())
+
+
+class LongCell(Session):
+    """One attempt at a cell. `progress` is what the status line says about it, or None."""
+
+    sink: _Runner
+
+    def __init__(self, source: Source, image: Image, keeper: KeeperLink, every: float | None) -> None:
+        runner = _Runner(image.store.folder / "cells" / str(source.number), keeper)
+        report = Report(runner, functools.partial(setattr, self, "progress"))
+        super().__init__(runner, image.namespace, report, Pace(every, keeper.is_stopping))
+        constants = [node.value for node in ast.walk(source.tree) if isinstance(node, ast.Constant)]
+        texts = [each for each in constants if type(each) is str]
+        self.cell = cast("Cell", {"code": source.code, "texts": texts, "may_retry": False})
+        self.job = ""
+        self.inputs: list[Any] = []
+        self.reads = _unused_reads()
+        self.serial = 0
+        self.is_resumed = False
+        self.checkpoint: Checkpoint | None = None
+        self.progress: SavingReport | None = None
+        self._number = source.number
+        self._image = image
+        self._store = image.store
+        self._keeper = keeper
+        self._every = every
+        self._lacks_earlier_cells = False
+        self._interrupts = Interrupts()
+        torch = libraries.loaded("torch")
+        self._had_gradients: bool = torch is None or torch.is_grad_enabled()
+        chosen: dict[type, aspects.Aspect] = {type(each): each for each in image.aspects}
+        chosen[FileContents] = _Files(self)
+        kinds = [kind for kind in ASPECTS if kind not in (Surroundings, FileRecords)]
+        self._use([image.shell_state, *(chosen.get(kind) or kind(self) for kind in kinds)], source.file)
+
+    @contextlib.contextmanager
+    def running(self, *, resumes: bool, lacks_earlier_cells: bool) -> Iterator[None]:
+        """Restore the newest save if the cell `resumes`, and save the cell that runs in the block."""
+        own = [aspect for aspect in self._aspects if aspect not in self._image.aspects]
+        self._image.activity.tolerate_running()
+        with contextlib.ExitStack() as stack:
+            stack.callback(self._close)
+            stack.enter_context(self.flow.installed())
+            for aspect in own:
+                stack.enter_context(aspect.watching())
+            self.is_resumed = resumes
+            self.checkpoint = self.sink.last(_CHECKPOINT)
+            if resumes:
+                self._resume()
+            elif self.checkpoint is None:
+                for aspect in own:
+                    aspect.start()
+            self._lacks_earlier_cells = lacks_earlier_cells
+            if lacks_earlier_cells:
+                self._pace.hurry(_FIRST_SECONDS)
+            self._set_flags()
+            stack.enter_context(ticking(self._tick))
+            yield
+
+    @accesses.unobserved()
+    def _close(self) -> None:
+        self._aspects = []  # they are in a cycle with this object, and may refer to variables
+        if self.sink.process == process_token():
+            shutil.rmtree(self.sink.folder.parent, ignore_errors=True)
+
+    def _resume(self) -> None:
+        try:
+            with transient_pass(), silenced():
+                self._load()
+        except (CannotResume, Damaged) as error:
+            self.start_again(str(error))
+        except Exception as error:  # noqa: BLE001 - loading runs the user's code, which may raise anything
+            self.start_again(f"its snapshot could not be loaded ({described(error)})")
+        self.serial = 1
+        self._pace = Pace(self._every, self._keeper.is_stopping)
+
+    def _load(self) -> None:
+        head = next(heads(self._store.folder))
+        parcel, damaged = self._store.read(head)
+        # The cell's files can only be returned to their state at the newest snapshot.
+        if damaged or (self.sink.last(_SAVED) or 0) > head.save.saved_at:
+            raise Damaged("its snapshot is damaged")
+        at: StoredPosition = facts_of(parcel).position
+        values, losses = self._image.load(parcel, self._aspects)
+        for name, why in losses.values.items():
+            if _is_needed(name, at.needed):
+                subject = subject_of(name) or "its state"
+                raise CannotResume(f"{subject} could not be restored ({why})")
+        for subject, why in losses.others.items():
+            raise CannotResume(f"{subject} could not be restored ({why})")
+        for subject, why in losses.missing().items():
+            self.note(f"{subject} could not be restored: {why}")
+        self.flow.resume(position.activations(at.frames, values, self.namespace))
+        self._had_gradients = at.had_gradients
+        self._report.saved_at = head.save.saved_at
+        self._report.line = head.save.line
+
+    def start_again(self, reason: str) -> NoReturn:
+        """End this process. The cell fails, since the variables from before it are gone."""
+        self._keeper.leave(cannot_resume=reason)
+
+    def note(self, text: str) -> None:
+        """Warn the user in the cell's output, since a short cell has no status line."""
+        self._keeper.note(f"{text.removesuffix('.')}.")
+
+    def try_to_save(self, save: Callable[[], bool], depth: int) -> bool:
+        """Take a snapshot. An interrupt abandons it, and then reaches the cell."""
+        __tracebackhide__ = True
+        with Interrupts() as self._interrupts:
+            is_stored = super().try_to_save(save, depth)
+        if self._interrupts.has_arrived:
+            signal.raise_signal(signal.SIGINT)
+        return is_stored
+
+    def _store_with(self, put: Callable[[], tuple[Save, str] | None], suffix: str) -> Save | None:
+        written = Attempt(self._store, lambda: self._interrupts.has_arrived).run(put)
+        if written is None:
+            return None
+        save, index_name = written
+        self._store.commit(save, index_name, suffix)
+        self._store.wait()
+        self._report.saved_at = save.saved_at
+        return save
+
+    def _save(self, point: Point, depth: int, *, is_in_call: bool) -> bool:
+        self.depth = depth
+        save = self._store_with(functools.partial(self._put, point, is_in_call=is_in_call), SUFFIX)
+        if save is None:
+            return False
+        self.serial += 1
+        self.checkpoint = None
+        self._lacks_earlier_cells = False
+        self._report.line = save.line
+        for aspect in self._aspects:
+            aspect.stored()
+        self.sink.remember({_SAVED: save.saved_at, _CHECKPOINT: None})
+        self._keeper.report_save(save)
+        return True
+
+    def _put(self, point: Point, *, is_in_call: bool) -> tuple[Save, str] | None:
+        began = time.monotonic()
+        at = position.capture(self.flow, point, self.namespace, is_in_call=is_in_call)
+        needed = self._needed() - at.dispensable
+        packed = self._image.pack(self._aspects, at.values)
+        _refuse(packed.losses, needed, at)
+        names = [name for name in packed.packer.probes if _is_needed(name, needed)]
+        objects = [obj for name in names for obj in packed.packer.objects_of(name)]
+        for aspect in self._aspects:
+            aspect.check(objects)
+        if self._pace.postpones(packed.parcel.size, time.monotonic() - began):
+            return None
+        stored = StoredPosition(at.frames, needed, self._had_gradients)
+        index_name = self._image.put(packed, self._aspects, stored)
+        _refuse(packed.losses, needed, at)
+        return Save(
+            self._number, line_in_cell(point), time.time(), self._image.missing(packed.losses)
+        ), index_name
+
+    def _needed(self) -> set[str]:
+        """Return the variables without which the cell cannot resume. Any other loss is only named."""
+        needed: set[str] = set()
+        private = set(self._image.process.private())
+        for code, names in UserCode.of_cell(self).codes:
+            texts = bytecode.string_literals(code)
+            if names is self.namespace:
+                needed.update(bytecode.globals_read(code), texts if dynamic.reads_any_global(code) else ())
+            for name in private.intersection(texts):
+                raise Obstacle(
+                    f"the cell uses the environment variable {name}, which may be a credential and is not "
+                    "stored. Set it before the kernel starts"
+                )
+        running = background.frames(self._image.activity.running())
+        for name in sorted(needed & background.variables_of(running, self._image.shell_state.variables())):
+            raise Obstacle(f"the cell shares `{name}` with a thread or a task, which cannot be saved")
+        return needed
+
+    def save_checkpoint(self, value: Any, number: int, fingerprint: bytes) -> bool:
+        """Store the state of a training call beside the newest save."""
+        if self._lacks_earlier_cells:
+            raise Obstacle("the cells before this one have not been saved")
+
+        def put() -> tuple[Save, str]:
+            packer = self._image.packer(())
+            parcel = packer.pack_all({_CHECKPOINT: value})
+            for why in packer.refused.values():
+                raise Obstacle(f"the training's checkpoint cannot be saved: {why}")
+            return Save(self._number, number, time.time(), {}), self._store.put(parcel)
+
+        if self._store_with(put, CHECKPOINT) is None:
+            return False
+        self.checkpoint = Checkpoint(number=number, fingerprint=fingerprint, index="", contents=[])
+        self.sink.remember({_CHECKPOINT: self.checkpoint})
+        return True
+
+    def load_checkpoint(self) -> Any:
+        """Return the value of `checkpoint`, or None if it cannot be loaded."""
+        assert self.checkpoint is not None
+        with transient_pass(), contextlib.suppress(Damaged):
+            for head in heads(self._store.folder, CHECKPOINT):
+                # The head of a checkpoint has the number of the call in place of a line.
+                if (head.save.cell, head.save.line) == (self._number, self.checkpoint["number"]):
+                    parcel, _ = self._store.read(head)
+                    return variables.load_alone(parcel, self.namespace)
+        return None
+
+
+def _is_needed(name: str, needed: set[str]) -> bool:
+    if Kind.VARIABLE.includes(name) or name.startswith(RESULT):
+        return label_of(name) in needed
+    return True
+
+
+def _refuse(losses: Losses, needed: set[str], at: position.Position) -> None:
+    for name, why in (losses.values | losses.parts).items():
+        if _is_needed(name, needed) and name not in at.dispensable:
+            raise variables.refusal(name, why, at)

@@ -1,0 +1,137 @@
+"""Pickle all values of a kernel, apart from those that hold a secret or that crash the process."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import zlib
+from collections.abc import Callable, Iterator, Mapping
+from itertools import islice
+from pathlib import Path
+from typing import Any, Final
+
+from lakeshore.cells import arrays
+from lakeshore.cells.devices import passes
+from lakeshore.cells.hashers import NoHash
+from lakeshore.cells.parcel import Packer, Parcel
+from lakeshore.cells.table import Table
+from lakeshore.kernel.saving.secrets import Secrets
+from lakeshore.wire.parcel_records import Kind
+
+_MOST_CRASHES: Final = 2
+"""The first death during a save may have had any cause."""
+_KEY_BYTES: Final = 4
+_SINGLETONS: Final = frozenset({("torch", "dtype"), ("torch", "device"), ("numpy", "ufunc")})
+
+
+class WholeTable(Table):
+    """The table of a parcel that is only ever loaded as a whole."""
+
+    def __init__(self, namespace: dict[str, Any], reduce_live: Callable[[object], Any] | None) -> None:
+        super().__init__(namespace)
+        self.reduce_live = reduce_live
+        self.sliced = {}
+
+    def is_constant(self, kind: type) -> bool:
+        """Also leave out what unrelated values share, so that one that fails to load does not affect all."""
+        return super().is_constant(kind) or (kind.__module__, kind.__name__) in _SINGLETONS
+
+
+class Crashes:
+    """A file with a key for each value that a process was pickling when it died."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._keys: list[bytes] = []
+        self._descriptor: int | None = None
+
+    def open(self) -> None:
+        """Read the file, unless that has been done."""
+        if self._descriptor is None:
+            self._path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            self._descriptor = os.open(self._path, os.O_RDWR | os.O_CREAT, 0o600)
+            while any(key := os.read(self._descriptor, _KEY_BYTES)):
+                self._keys.append(key)
+
+    def is_fatal(self, name: str, value: object) -> bool:
+        """Return whether a value must not be pickled again."""
+        return self._keys.count(_key_of(name, value)) >= _MOST_CRASHES
+
+    def acquit(self, values: Mapping[str, object]) -> None:
+        """Forget the deaths of values that have now been pickled."""
+        if self._keys:
+            sound = {_key_of(name, value) for name, value in values.items()}
+            self._keys = [key for key in self._keys if key not in sound]
+            self._write()
+
+    @contextlib.contextmanager
+    def suspecting(self, name: str, value: object) -> Iterator[None]:
+        """Blame a value if the process dies in the block."""
+        self._write(_key_of(name, value))
+        try:
+            yield
+        finally:
+            self._write()
+
+    def _write(self, *more: bytes) -> None:
+        assert self._descriptor is not None
+        os.pwrite(self._descriptor, b"".join([*self._keys, *more, bytes(_KEY_BYTES)]), 0)
+
+
+def _key_of(name: str, value: object) -> bytes:
+    return zlib.crc32(ascii((name, type(value).__qualname__)).encode()).to_bytes(_KEY_BYTES)
+
+
+class WholePacker(Packer):
+    """Packs the values of one save."""
+
+    def __init__(self, table: Table, crashes: Crashes, secrets: Secrets) -> None:
+        super().__init__(table, NoHash)
+        self._crashes = crashes
+        self._secrets = secrets
+        self.originals: Mapping[str, Any] = {}
+
+    def pack_all(self, values: Mapping[str, Any]) -> Parcel:
+        """Return the parcel of the values. `refused` then has those that it lacks."""
+        self.originals = values
+        self._crashes.open()
+        for name, value in values.items():
+            if self._crashes.is_fatal(name, value):
+                self.refused[name] = "the kernel has died twice while saving it"
+                continue
+            with self._crashes.suspecting(name, value):
+                self.add(name, value)
+        modules = set(filter(Kind.MODULE.includes, values))
+        others = {name for name in values if not Kind.VARIABLE.includes(name)} - modules
+        while True:
+            parcel = self.pack(last=others)
+            parts = iter(parcel.parts)
+            private = [
+                each.name
+                for each in parcel.records
+                if self._secrets.are_in(list(islice(parts, len(each.sizes))))
+            ]
+            if not private:
+                self._crashes.acquit(self.shared_values())
+                return parcel
+            for name in private:
+                self.drop(name)
+                self.refused[name] = "it contains a password or a credential, which is never stored"
+            self._values = self.shared_values()
+            self._table.truncate(1)
+
+    def objects_of(self, name: str) -> Iterator[Any]:
+        """Yield the mutable objects of a packed value."""
+        for count, (index, obj) in enumerate(self.probes[name].seen.values()):
+            if count % 1024 == 0:
+                passes.step()
+            if index:
+                yield obj
+
+    def _rank(self, name: str) -> int:
+        # A value precedes those that contain it, so it loads even if they do not.
+        return len(self.probes[name].seen)
+
+    def _append(self, parcel: Parcel, name: str, anchors: arrays.Anchors, carriers: set[int]) -> None:
+        with self._crashes.suspecting(name, self._values[name]):
+            super()._append(parcel, name, anchors, carriers)

@@ -1,0 +1,142 @@
+"""`ProcessState`: the environment, the directory and the imports of a kernel."""
+
+from __future__ import annotations
+
+import contextlib
+import importlib.util
+import linecache
+import os
+import sys
+from importlib.machinery import ModuleSpec, SourceFileLoader
+from pathlib import Path
+from types import CodeType
+from typing import Any, Final, TypedDict
+
+from lakeshore.cells import environment, module_origins, surroundings
+from lakeshore.kernel.saving.secrets import Secrets
+from lakeshore.tracking import accesses
+
+_OF_A_SERVICE: Final = ("WANDB_SERVICE",)
+
+
+class ProcessFacts(TypedDict):
+    """How a process differs from a new one.
+
+    Attributes
+    ----------
+    path, first_path : list of str
+        `sys.path` now, and when the process started.
+    sources : dict
+        The file and the imported source of each of the user's modules.
+    """
+
+    environment: environment.Changes
+    path: list[str]
+    first_path: list[str]
+    folder: str | None
+    argv: list[str] | None
+    modules: list[str]
+    sources: dict[str, tuple[str, bytes]]
+
+
+class ProcessState:
+    """Compares the process with its state at the start, since the next one may be on another node."""
+
+    def __init__(self, secrets: Secrets) -> None:
+        self._secrets = secrets
+        self._environ = environment.current()
+        self._path = list(sys.path)
+        self._argv = list(sys.argv)
+        self._folder = Path.cwd()
+        self._modules = set(sys.modules)
+
+    def private(self) -> list[str]:
+        """Return the changed environment variables that are not stored."""
+        return [
+            name
+            for name, value in self._changes().items()
+            if value and (environment.is_private(name, value) or self._secrets.redacted(value) != value)
+        ]
+
+    def _changes(self) -> environment.Changes:
+        return environment.changes(self._environ, {*_OF_A_SERVICE, *accesses.set_by_imports()})
+
+    def read(self) -> ProcessFacts:
+        """Return the present state."""
+        private = self.private()
+        folder = self._folder
+        with contextlib.suppress(OSError):  # it has been deleted
+            folder = Path.cwd()
+        module_origins.record_new()
+        return ProcessFacts(
+            environment={name: value for name, value in self._changes().items() if name not in private},
+            path=list(map(str, sys.path)),
+            first_path=self._path,
+            folder=None if folder == self._folder else str(folder),
+            argv=None if sys.argv == self._argv else [self._secrets.redacted(str(each)) for each in sys.argv],
+            modules=[name for name in list(sys.modules) if name not in self._modules],
+            sources={
+                name: (origin.file, origin.source)
+                for name, origin in module_origins.recorded_origins().items()
+                if origin.file is not None
+                and origin.file.endswith(".py")
+                and not self._secrets.are_in([memoryview(origin.source)])
+            },
+        )
+
+    def write(self, facts: ProcessFacts) -> dict[str, str]:
+        """Restore the state, and return what could not be restored."""
+        missing = {}
+        environment.apply(facts["environment"])
+        if self._path == facts["first_path"]:
+            sys.path[:] = facts["path"]
+        else:  # the kernel has moved to another environment
+            known = [entry in facts["first_path"] for entry in facts["path"]]
+            added = [entry for entry in facts["path"] if entry not in facts["first_path"]]
+            n_first = [*known, True].index(True)
+            sys.path[:] = [*added[:n_first], *self._path, *added[n_first:]]
+        if facts["argv"] is not None:
+            sys.argv = facts["argv"]
+        try:
+            os.chdir(facts["folder"] or self._folder)
+        except OSError as error:
+            missing[f"the working directory {facts['folder']}"] = str(error.strerror)
+        finder = _SavedSources(facts["sources"])
+        sys.meta_path.insert(0, finder)
+        try:
+            surroundings.import_all(facts["modules"])
+        finally:
+            sys.meta_path.remove(finder)
+        environment.apply(facts["environment"])  # an import may have overwritten the user's later choice
+        module_origins.record_new()
+        return missing
+
+
+class _SavedSources:
+    """Imports the user's modules as they were, even if their files have been edited since."""
+
+    def __init__(self, sources: dict[str, tuple[str, bytes]]) -> None:
+        self._sources = sources
+
+    def find_spec(self, name: str, path: Any, target: Any = None) -> ModuleSpec | None:
+        if name not in self._sources:
+            return None
+        file, source = self._sources[name]
+        with contextlib.suppress(OSError):
+            if Path(file).read_bytes() == source:
+                return importlib.util.spec_from_file_location(name, file)
+        # With this time, `linecache.checkcache` drops the entry.
+        linecache.cache[file] = (len(source), 0, importlib.util.decode_source(source).splitlines(True), file)
+        return importlib.util.spec_from_file_location(name, file, loader=_SavedLoader(name, file, source))
+
+
+class _SavedLoader(SourceFileLoader):
+    def __init__(self, name: str, file: str, source: bytes) -> None:
+        super().__init__(name, file)
+        self._source = source
+
+    def get_data(self, path: str) -> bytes:
+        return self._source if path == self.path else super().get_data(path)
+
+    def get_code(self, name: str) -> CodeType:
+        return compile(self._source, self.path, "exec", dont_inherit=True)  # the cached bytecode is newer

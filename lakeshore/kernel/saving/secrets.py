@@ -1,0 +1,78 @@
+"""`Secrets`: the texts that must not reach the disk."""
+
+from __future__ import annotations
+
+import functools
+import os
+import pickle
+import re
+from collections.abc import Callable, Iterable
+from typing import Any, Final
+
+from lakeshore.cells import environment
+from lakeshore.cells.devices import passes
+
+_DISTINCT_LENGTH: Final = 6
+"""A shorter text occurs by chance, so it only counts as a whole string."""
+_WINDOW_BYTES: Final = 4 << 20
+_URL_WITH_PASSWORD: Final = re.compile(r"://[^/@\s]*:[^/@\s]+@")
+
+
+class Secrets:
+    """The replies to ``getpass``, and the credentials that have been seen in the environment."""
+
+    def __init__(self) -> None:
+        self._inherited = dict(os.environ)
+        self._texts: set[str] = set()
+
+    def recording(self, getpass: Callable[..., str]) -> Callable[..., str]:
+        """Return a replacement for the kernel's ``getpass``."""
+
+        @functools.wraps(getpass)
+        def ask(*args: Any, **kwargs: Any) -> str:
+            __tracebackhide__ = True
+            reply = getpass(*args, **kwargs)
+            self._texts.update(filter(None, [reply.strip()]))
+            return reply
+
+        return ask
+
+    def read_environment(self) -> None:
+        """Add the credentials. This is stricter than `is_private`, since a mistake costs a variable."""
+        for name, value in environment.changes({}, ()).items():
+            if not value or len(value) < _DISTINCT_LENGTH or value.startswith(("/", "~", ".")):
+                continue
+            is_chosen = value != self._inherited.get(name) and not value.isalpha()
+            is_named = environment.is_private(name, "-")
+            if _URL_WITH_PASSWORD.search(value) or (
+                is_named and (is_chosen or environment.is_private("", value))
+            ):
+                self._texts.add(value)
+
+    def redacted(self, text: str) -> str:
+        """Return a text without the secrets."""
+        for secret in self._texts:
+            if len(secret) >= _DISTINCT_LENGTH or text == secret:
+                text = text.replace(secret, "***")
+        return text
+
+    def are_in(self, parts: Iterable[memoryview]) -> bool:
+        """Return whether the parts of a pickle contain a secret. Large arrays are not searched."""
+        patterns = list(map(_pattern_of, self._texts))
+        overlap = max(map(len, patterns), default=0)
+        for part in parts if patterns else ():
+            if part.nbytes > _WINDOW_BYTES and not isinstance(part.obj, (bytes, bytearray)):
+                continue
+            for start in range(0, part.nbytes, _WINDOW_BYTES):
+                passes.step()
+                window = bytes(part[start : start + _WINDOW_BYTES + overlap])
+                if any(pattern in window for pattern in patterns):
+                    return True
+        return False
+
+
+def _pattern_of(secret: str) -> bytes:
+    data = secret.encode(errors="surrogatepass")
+    if len(secret) >= _DISTINCT_LENGTH:
+        return data
+    return pickle.SHORT_BINUNICODE + bytes([len(data)]) + data + pickle.MEMOIZE
