@@ -15,12 +15,14 @@ from typing import Any, Final, TypeVar
 
 from ipykernel.iostream import OutStream
 
+from lakeshore.cells import generators
 from lakeshore.cells.devices import passes
 from lakeshore.cells.picklers import VariablePickler
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.cells.resume.session import described, ticking
 from lakeshore.cells.shown_warnings import keeping_shown
 from lakeshore.cells.table import without_collections
+from lakeshore.kernel.saving import background
 from lakeshore.kernel.saving.store import Store
 from lakeshore.metrics.memory import free_memory
 from lakeshore.text import duration, size
@@ -75,7 +77,8 @@ class Attempt:
         with transient_pass() as this_pass, keeping_shown(), silenced(), self._watched():
             this_pass.on_step = self._step
             try:
-                return save()
+                with _keeping_random_states():
+                    return save()
             except (_Abandoned, Obstacle) as error:
                 reason = str(error)
             except BaseException as error:  # noqa: BLE001 - an object may even exit, or panic in Rust
@@ -124,6 +127,18 @@ class Attempt:
         self._step(0)
         if is_stuck:
             raise Obstacle(f"pickling it made no progress for {duration(_STUCK_SECONDS)}")
+
+
+@contextlib.contextmanager
+def _keeping_random_states() -> Iterator[None]:
+    """Undo the draws of a ``__getstate__``, unless they may be those of another thread."""
+    before = {} if background.frames() else generators.states()
+    try:
+        yield
+    finally:
+        for name, state in generators.states().items():
+            if before.get(name, state) != state and not background.frames():
+                generators.GENERATORS[name].put(sys.modules[name], before[name])
 
 
 @contextlib.contextmanager

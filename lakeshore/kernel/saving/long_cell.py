@@ -233,7 +233,6 @@ class LongCell(Session):
 
     def try_to_save(self, save: Callable[[], bool], depth: int) -> bool:
         """Take a snapshot. An interrupt abandons it, and then reaches the cell."""
-        __tracebackhide__ = True
         with Interrupts() as self._interrupts:
             is_stored = super().try_to_save(save, depth)
         if self._interrupts.has_arrived:

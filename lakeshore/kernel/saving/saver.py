@@ -37,6 +37,12 @@ from lakeshore.patching import tolerating
 from lakeshore.tracking import accesses, native
 from lakeshore.tracking.patches import reporting_looks
 
+_WRAPPERS: Final = (
+    "lakeshore.cells.resume.",
+    "lakeshore.kernel.saving.",
+    "lakeshore.patching",
+    "lakeshore.tracking.",
+)
 _IDLE_SECONDS: Final = 0.25
 """The time without a request after which a save starts."""
 _AGAIN_SECONDS: Final = 3.0
@@ -89,6 +95,7 @@ class Saver:
         shell.run_code = functools.partial(_run_code, shell.run_code)
         shell.compile.cache = functools.partial(self._cache, shell.compile.cache)
         shell.transform_ast = functools.partial(self._transform, shell.transform_ast)
+        shell._get_exc_info = functools.partial(_without_wrappers, shell._get_exc_info)
         shell.kernel.getpass = self._image.secrets.recording(shell.kernel.getpass)
         shell.events.register("post_execute", self._note_change)  # a widget's message triggers it too
 
@@ -260,6 +267,18 @@ class Saver:
         self._store.commit(save, index_name)
         self._store.wait()
         return save
+
+
+def _without_wrappers(get_exc_info: Callable[..., Any], *args: Any) -> Any:
+    """Return the error to show and to debug, without the frames that a plain kernel would not have."""
+    kind, error, first = get_exc_info(*args)
+    entry = first
+    while entry is not None and entry.tb_next is not None:
+        if str(entry.tb_next.tb_frame.f_globals.get("__name__")).startswith(_WRAPPERS):
+            entry.tb_next = entry.tb_next.tb_next
+        else:
+            entry = entry.tb_next
+    return kind, error, first
 
 
 def _run_code(run_code: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:

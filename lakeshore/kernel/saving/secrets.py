@@ -27,15 +27,12 @@ class Secrets:
 
     def recording(self, getpass: Callable[..., str]) -> Callable[..., str]:
         """Return a replacement for the kernel's ``getpass``."""
+        return functools.update_wrapper(functools.partial(self._ask, getpass), getpass)
 
-        @functools.wraps(getpass)
-        def ask(*args: Any, **kwargs: Any) -> str:
-            __tracebackhide__ = True
-            reply = getpass(*args, **kwargs)
-            self._texts.update(filter(None, [reply.strip()]))
-            return reply
-
-        return ask
+    def _ask(self, getpass: Callable[..., str], /, *args: Any, **kwargs: Any) -> str:
+        reply = getpass(*args, **kwargs)
+        self._texts.update(filter(None, [reply.strip()]))
+        return reply
 
     def read_environment(self) -> None:
         """Add the credentials. This is stricter than `is_private`, since a mistake costs a variable."""

@@ -104,7 +104,11 @@ class ShellState(Aspect):
                 self._shell.push({name: value}, interactive=False)
 
     def reduce(self, obj: Any) -> Rebuild | None:
-        """Refer to the shell."""
+        """Refer to the shell, and to the kernel, whose method ``from getpass import getpass`` gives."""
+        if obj is self._shell.kernel.getpass:
+            return Rebuild(getattr, (self._shell.kernel, "getpass"))
+        if obj is self._shell.kernel:
+            return Rebuild(getattr, (self._shell, "kernel"))
         return Rebuild(get_ipython, ()) if obj is self._shell else None
 
     def _callbacks(self) -> list[tuple[str, Any]]:
