@@ -30,11 +30,15 @@ Figures = Iterator[tuple[str, float]]
 ROUND_TRIP = 0.3
 GLANCES = ("df.head()", "df.shape", "records[0]", "1 + 1")
 EVERYDAY = (
-    "import glob, json, collections, copy\nimport numpy as np, pandas as pd, matplotlib.pyplot as plt\n"
-    "from sklearn.linear_model import Ridge",
-    "rng = np.random.default_rng(0)\n"
-    "df = pd.DataFrame(rng.normal(size=(rows, 10)), columns=list('abcdefghij'))\n"
-    "df['city'] = [f'city {n}' for n in rng.integers(500, size=rows)]",
+    (
+        "import glob, json, collections, copy\nimport numpy as np, pandas as pd, matplotlib.pyplot as plt\n"
+        "from sklearn.linear_model import Ridge"
+    ),
+    (
+        "rng = np.random.default_rng(0)\n"
+        "df = pd.DataFrame(rng.normal(size=(rows, 10)), columns=list('abcdefghij'))\n"
+        "df['city'] = [f'city {n}' for n in rng.integers(500, size=rows)]"
+    ),
     "df.head()",
     "df.shape",
     "df['k'] = df.a * df.b",
@@ -42,8 +46,10 @@ EVERYDAY = (
     "df.groupby('city').k.mean().head()",
     "fig, ax = plt.subplots(2, 2)\nfor a, c in zip(ax.flat, 'abcd'): a.hist(df[c], bins=50)",
     "model = Ridge().fit(df[list('abcd')], df.k)",
-    "records = [{'id': n, 'tokens': f'the {n} quick {n % 97} fox'.split(), 'meta': {'label': n % 3}}\n"
-    "    for n in range(rows // 10)]",
+    (
+        "records = [{'id': n, 'tokens': f'the {n} quick {n % 97} fox'.split(), 'meta': {'label': n % 3}}\n"
+        "    for n in range(rows // 10)]"
+    ),
     "records[0]",
     "counts = collections.Counter(t for r in records for t in r['tokens'])",
     "for r in records: r['n'] = len(r['tokens'])",

@@ -26,7 +26,8 @@ def make():
     config = transformers.GPT2Config(n_layer=1, n_head=1, n_embd=8, vocab_size=20)
     data = [{'input_ids': x, 'labels': x} for x in torch.randint(20, (16, 5))]
     args = transformers.TrainingArguments('out', num_train_epochs=3, save_strategy='no', report_to=[])
-    return transformers.Trainer(transformers.GPT2LMHeadModel(config), args, train_dataset=data, callbacks=[Crash])
+    model = transformers.GPT2LMHeadModel(config)
+    return transformers.Trainer(model, args, train_dataset=data, callbacks=[Crash])
 steps, crash_at = [], None
 plain = make()
 transformers.Trainer.train.__wrapped__(plain)
@@ -100,7 +101,10 @@ def test_cells_behave_as_in_a_plain_kernel(nb, notebook, folder):
         "print(1)\nreturn 2",
         "os.path.exists([])",
         "import subprocess\nsubprocess.run(['no such program'])",
-        "import gc, weakref\ngc.disable()\nclass A: pass\na = A(); r = weakref.ref(a)\nfor n in 'ab': str(a)\ndel a\nprint(r())",
+        (
+            "import gc, weakref\ngc.disable()\nclass A: pass\na = A(); r = weakref.ref(a)\n"
+            "for n in 'ab': str(a)\ndel a\nprint(r())"
+        ),
         "dir()",
     ):
         assert outcome(nb, code) == outcome(plain, code)
@@ -119,7 +123,8 @@ def test_a_stopping_worker_gets_a_snapshot(notebook, folder, monkeypatch):
     nb = notebook()
     worker = nb.process().parent().parent()
     cell = nb.send(
-        "import os, time\nos.mkdir('started')\nfirst = os.getpid()\nwhile os.getpid() == first: time.sleep(0.05)"
+        "import os, time\nos.mkdir('started')\nfirst = os.getpid()\n"
+        "while os.getpid() == first: time.sleep(0.05)"
     )
     wait_until((folder / "started").exists)
     worker.terminate()

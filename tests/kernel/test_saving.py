@@ -115,7 +115,8 @@ def test_losses_are_named_and_secrets_stay_off_the_disk(notebook, home):
     nb.wait_until_saved()
     assert nb.ok("random.random() == random.Random(0).random()") == "True"
     nb.ok(
-        "def tick():\n    while True: ticks.append(time.sleep(0.0001))\nthreading.Thread(target=tick, name='t').start()"
+        "def tick():\n    while True: ticks.append(time.sleep(0.0001))\n"
+        "threading.Thread(target=tick, name='t').start()"
     )
     nb.kill()
     seen = nb.run("options, type(noisy).__name__")
@@ -132,13 +133,16 @@ def test_losses_are_named_and_secrets_stay_off_the_disk(notebook, home):
 def test_a_save_gives_way_keeps_nothing_alive_and_notices_threads(notebook, folder, home):
     nb = notebook()
     nb.ok(
-        "import gc, os, threading, time, weakref\ngc.disable()\nclass Big: pass\nbig = Big(); alive = weakref.ref(big)\n"
-        "class Stuck:\n    def __reduce__(self): os.makedirs('stuck', exist_ok=True); time.sleep(3600)\nstuck = Stuck()"
+        "import gc, os, threading, time, weakref\ngc.disable()\nclass Big: pass\n"
+        "big = Big(); alive = weakref.ref(big)\n"
+        "class Stuck:\n"
+        "    def __reduce__(self): os.makedirs('stuck', exist_ok=True); time.sleep(3600)\nstuck = Stuck()"
     )
     wait_until((folder / "stuck").exists)
     assert nb.ok("del stuck, big\nalive() is None") == "True"
     nb.ok(
-        "def work():\n    global result\n    while not os.path.exists('go'): time.sleep(0.05)\n    result = 42\n"
+        "def work():\n    global result\n    while not os.path.exists('go'): time.sleep(0.05)\n"
+        "    result = 42\n"
         "threading.Thread(target=work).start()\nbig = Big(); alive = weakref.ref(big)"
     )
     nb.wait_until_saved()

@@ -4,7 +4,7 @@ A save runs in the kernel's main thread, in short steps. A forked child could no
 
 ===============  ====================================================================================
 `saver`          The interface to the kernel. It saves between cells, as `budget` allows.
-`long_cell`      Takes the snapshots of a running cell, and resumes it.
+`cell_session`   Takes the snapshots of a running cell, and resumes it.
 `attempt`        Lets a save give way, and keeps it from disturbing the kernel.
 `image`          Turns the process into a parcel and back.
 `packing`        Pickles the values, without `secrets` and without those that crash the process.

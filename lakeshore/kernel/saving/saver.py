@@ -28,9 +28,9 @@ from lakeshore.cells.set_up.recorder import recording
 from lakeshore.kernel.process.keeper_link import KeeperLink
 from lakeshore.kernel.saving.attempt import Attempt, Interrupts, silenced, transient_pass
 from lakeshore.kernel.saving.budget import Budget
+from lakeshore.kernel.saving.cell_session import CellSession, Source
 from lakeshore.kernel.saving.head import Head, Save, heads
 from lakeshore.kernel.saving.image import Image, facts_of
-from lakeshore.kernel.saving.long_cell import LongCell, Source
 from lakeshore.kernel.saving.store import Damaged, Store
 from lakeshore.operations.stored import SavingReport
 from lakeshore.patching import tolerating
@@ -58,7 +58,7 @@ class _Cell:
     was_queued: bool
     file: str | None = None
     has_begun: bool = False
-    session: LongCell | None = None
+    session: CellSession | None = None
     exits: contextlib.ExitStack = field(default_factory=contextlib.ExitStack)
 
 
@@ -199,7 +199,7 @@ class Saver:
             if seconds:
                 self._save(lambda: interrupts.has_arrived or time.monotonic() > deadline)
         if has_points:
-            session = LongCell(source, self._image, self._keeper, self._every)
+            session = CellSession(source, self._image, self._keeper, self._every)
             is_behind = self._number != self._saved_number
             cell.exits.enter_context(session.running(resumes=cell.resumes, lacks_earlier_cells=is_behind))
             cell.session = session

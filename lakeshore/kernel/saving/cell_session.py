@@ -1,4 +1,4 @@
-"""`LongCell`: the snapshots of a kernel's running cell, which have the whole namespace."""
+"""`CellSession`: the snapshots of a kernel's running cell, which have the whole namespace."""
 
 from __future__ import annotations
 
@@ -40,6 +40,7 @@ from lakeshore.operations.stored import SavingReport
 from lakeshore.tracking import accesses
 from lakeshore.tracking.reads import Reads
 from lakeshore.wire.parcel_records import Kind, label_of
+from lakeshore.worker.disturbance import watch
 from lakeshore.worker.os_process import process_token
 
 _FIRST_SECONDS: Final = 20.0
@@ -128,7 +129,7 @@ def _unused_reads() -> Reads:
     return Reads(lambda _: None, ())
 
 
-class LongCell(Session):
+class CellSession(Session):
     """One attempt at a cell. `progress` is what the status line says about it, or None."""
 
     sink: _Runner
@@ -182,6 +183,7 @@ class LongCell(Session):
             if lacks_earlier_cells:
                 self._pace.hurry(_FIRST_SECONDS)
             self._set_flags()
+            stack.enter_context(watch.alerting(self._set_flags))
             stack.enter_context(ticking(self._tick))
             yield
 
@@ -243,6 +245,8 @@ class LongCell(Session):
         written = Attempt(self._store, lambda: self._interrupts.has_arrived).run(put)
         if written is None:
             return None
+        if watch.is_disturbed():  # the snapshot could record a killed script as finished
+            self.sink.leave()
         save, index_name = written
         self._store.commit(save, index_name, suffix)
         self._store.wait()
