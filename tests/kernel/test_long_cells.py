@@ -10,6 +10,7 @@ from lakeshore.kernel.saving.head import latest
 
 CRASH = """
 import os, random, sqlite3, time
+from tqdm.auto import trange
 def crash_once(name):
     if not os.path.exists(name):
         os.mkdir(name)
@@ -52,7 +53,7 @@ def nb(notebook, monkeypatch):
 def test_a_function_resumes_with_its_files_beside_an_unsaved_variable(nb, folder):
     nb.ok(
         "db = sqlite3.connect(':memory:')\nrandom.seed(0)\n"
-        "def fit():\n    draws = []\n    with open('log', 'a') as log:\n        for n in range(4):\n"
+        "def fit():\n    draws = []\n    with open('log', 'a') as log:\n        for n in trange(4):\n"
         "            print(n, file=log, flush=True)\n            if n == 2: crash_once('fit')\n"
         "            draws.append((random.random(), os.getpid()))\n    return draws"
     )
@@ -99,7 +100,7 @@ def test_cells_behave_as_in_a_plain_kernel(nb, notebook, folder):
         "'A docstring.'\nprint(out.stdout); len('a');",
         "for n in 3: pass",
         "print(1)\nreturn 2",
-        "os.path.exists([])",
+        "import pathlib\npathlib.Path('x' * 300).exists()",
         "import subprocess\nsubprocess.run(['no such program'])",
         (
             "import gc, weakref\ngc.disable()\nclass A: pass\na = A(); r = weakref.ref(a)\n"

@@ -5,10 +5,13 @@ from __future__ import annotations
 import importlib
 import inspect
 import itertools
+import sys
+import weakref
 from collections.abc import Iterator
 from typing import Any
 
 from lakeshore.analysis import suspended
+from lakeshore.cells import libraries
 from lakeshore.cells.resume.aspects import Rebuild
 from lakeshore.cells.resume.iterators.wrappers import advanced
 
@@ -17,6 +20,8 @@ def reduce_bar(bar: Any) -> Rebuild:
     """Reduce a tqdm bar, open or closed. The generator that iterates over it is saved like any other."""
     attributes = dict(vars(bar))
     attributes.pop("sp", None)  # the function that writes to `fp`
+    if "container" in attributes and libraries.is_instance(bar, "tqdm.notebook", "tqdm_notebook"):
+        attributes["container"] = None  # a widget
     attributes["fp"] = getattr(bar.fp, "_wrapped", bar.fp)
     return Rebuild(_blank_bar, (type(bar),), attributes, _fill_bar)
 
@@ -32,6 +37,8 @@ def _fill_bar(bar: Any, attributes: dict[str, Any]) -> None:
     bar.fp = importlib.import_module("tqdm.utils").DisableOnWriteError(bar.fp, tqdm_instance=bar)
     if not bar.gui:
         bar.sp = bar.status_printer(bar.fp)
+    if attributes.get("container", True) is None:
+        _add_widget(bar)
     if bar.disable:  # it was closed
         with bar.get_lock():
             bar._instances.discard(bar)
@@ -40,6 +47,14 @@ def _fill_bar(bar: Any, attributes: dict[str, Any]) -> None:
     pause = bar._time() - bar.last_print_t
     bar.start_t += pause
     bar.last_print_t += pause
+
+
+def _add_widget(bar: Any) -> None:
+    bar.container = bar.status_printer(bar.fp, bar.total, bar.desc, bar.ncols)
+    bar.container.pbar = weakref.proxy(bar)
+    # A bar with a delay displays its widget at its next update, and thus in the cell that uses it.
+    bar.displayed = bar.disable
+    bar.delay = bar.delay or sys.float_info.min
 
 
 def is_started_track(generator: Any) -> bool:
