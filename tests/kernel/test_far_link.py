@@ -34,7 +34,7 @@ def test_an_unreachable_host_fails_the_cell_and_runs_nothing(far_notebook, folde
         nb = far_notebook()
         seen = nb.run("ran = open('ran', 'w')")
         assert seen.error == "KernelUnreachable"
-        assert "Network is unreachable" in seen.text
+        assert "cannot log in to gpubox" in seen.text
         assert app.run(["kernel", "list", "--json"]) == 0
         assert [row["state"] for row in json.loads(capsys.readouterr().out)] == ["unreachable"]
     assert nb.ok("model = 1\n'ran' in dir()") == "False"

@@ -169,7 +169,7 @@ def stop(record: KernelRecord) -> str:
         while _job_state(site, record) == State.RUNNING and site.visit("stop", record.id)[0]:
             if time.monotonic() > deadline:
                 raise DispatchError(
-                    f"kernel {record.id} is still running. To end it without a save, cancel its job {record.job}."
+                    f"the kernel is still running. To end it without a save, cancel job {record.job}."
                 )
             time.sleep(0.5)
         survey = Survey(*site.visit("survey", record.id)[0])

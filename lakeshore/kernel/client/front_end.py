@@ -20,6 +20,7 @@ import zmq.asyncio
 from lakeshore.kernel.messages import Exchange, Message, Signer
 
 _MOST_SIGNATURES: Final = 1 << 16
+_SUBSCRIBE_SECONDS: Final = 1.0
 _MESSAGES_A_SECOND: Final = 500
 _BYTES_A_SECOND: Final = 700_000
 """Jupyter Server discards output above its ``iopub_msg_rate_limit`` and ``iopub_data_rate_limit``."""
@@ -70,12 +71,17 @@ class FrontEnd:
 
         self.waiting: dict[str, Waiting] = {}
         self._seen: OrderedDict[int, None] = OrderedDict()
+        self._has_subscriber = asyncio.Event()
         self._progress: Message | None = None
         self._answer: asyncio.Future[str] | None = None
         self._earlier_prompt: Message | None = None
 
     async def messages(self, channel: str) -> AsyncIterator[Waiting]:
         """Yield the messages of a channel, except forged and replayed ones, and the answers to `ask`."""
+        with contextlib.suppress(TimeoutError):  # after a restart, the sockets reconnect one by one
+            await asyncio.wait_for(
+                self._has_subscriber.wait(), _SUBSCRIBE_SECONDS if channel == "shell" else 0
+            )
         while True:
             frames = await self._sockets[channel].recv_multipart()
             try:
@@ -123,6 +129,7 @@ class FrontEnd:
         while True:
             event = await self._sockets["iopub"].recv()
             if event.startswith(b"\x01"):
+                self._has_subscriber.set()
                 topic = event[1:].decode("utf-8", "replace")
                 self._transmit([event[1:]], Message.new("iopub", "iopub_welcome", subscription=topic))
 

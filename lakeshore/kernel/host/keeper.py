@@ -131,8 +131,10 @@ class Keeper:
                     "run %lakeshore kernel restore."
                 )
                 self._use_variables(time.time_ns())
-            elif code == 0 and life.was_ready and not life.is_replaced:
-                self._restart(time.time_ns())  # the user has called exit()
+            elif code == 0 and life.was_ready and not (life.is_replaced or self._ledger.running()):
+                # The user has called exit(). The cells that were queued behind that one are aborted.
+                self._facts.failed = max((cell.number for cell in self._ledger.finished()), default=0)
+                self._use_variables(time.time_ns())
                 death = Death(None)
             self._facts.cause = death.cause
             self._ledger.commit()
