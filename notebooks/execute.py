@@ -33,10 +33,13 @@ def execute(source: Path, saved: Path, folder: Path) -> None:
         The kernel's working directory.
     """
     notebook = nbformat.read(source, as_version=4)
+    kernelspec = notebook.metadata.get("kernelspec", {})
+    if kernelspec.get("name") != "lakeshore":
+        kernelspec = {"display_name": "Python 3 (ipykernel)", "language": "python", "name": "python3"}
     client = NotebookClient(
         notebook,
         timeout=300,
-        kernel_name="python3",
+        kernel_name=kernelspec["name"],
         record_timing=False,
         extra_arguments=["--IPKernelApp.log_level=ERROR"],
         resources={"metadata": {"path": str(folder)}},
@@ -45,7 +48,7 @@ def execute(source: Path, saved: Path, folder: Path) -> None:
         client.execute()
     finally:
         notebook.metadata = {
-            "kernelspec": {"display_name": "Python 3 (ipykernel)", "language": "python", "name": "python3"},
+            "kernelspec": kernelspec,
             "language_info": {"name": "python", "pygments_lexer": "ipython3"},
         }
         saved.parent.mkdir(parents=True, exist_ok=True)

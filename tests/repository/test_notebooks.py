@@ -29,6 +29,7 @@ GUIDE = [
     "11_grid_search",
     "12_run_any_cell",
     "13_daily_loop",
+    "14_durable_kernel",
 ]
 _THIS_MACHINE = re.compile(r"/(?:tmp|home|root|Users|private|var/folders|workspace)/\w|\blsk_\w")
 _LINK = re.compile(r"\]\(([^)#:]+)\)")
@@ -82,7 +83,8 @@ class TestNotebook:
         code = [cell for cell in cells(path) if cell["cell_type"] == "code"]
         assert [cell["execution_count"] for cell in code] == list(range(1, len(code) + 1))
         assert not [out for out in outputs(path) if out["output_type"] == "error"]
-        assert not [out for out in outputs(path) if out.get("name") == "stderr"]
+        warnings = [out for out in outputs(path) if out.get("name") == "stderr"]
+        assert len(warnings) == (path.stem == "14_durable_kernel")  # it shows the report of a crash
 
     def test_keeps_its_outputs_as_html_or_text(self, path):
         assert outputs(path)

@@ -307,7 +307,8 @@ class Keeper:
 
     def _use_variables(self, variables: int) -> None:
         facts = self._facts
-        if self._ledger.finished() or latest(self._saves):  # a second restart must not drop the earlier ones
+        save = latest(self._saves)
+        if self._ledger.finished() or (save and save.cell):  # a second restart must not drop the earlier ones
             facts.earlier_variables = facts.variables
         elif variables == facts.earlier_variables:
             facts.earlier_variables = None

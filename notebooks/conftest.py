@@ -1,0 +1,12 @@
+"""Let nbval run a tutorial on the durable kernel if it asks for that, even with ``--nbval-current-env``."""
+
+import pytest
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_setup(item):
+    """Start the notebook's own kernel. Its kernelspec belongs to the current environment too."""
+    with pytest.MonkeyPatch.context() as patch:
+        if item.parent.nb.metadata.kernelspec.name == "lakeshore":
+            patch.setattr(item.config.option, "nbval_current_env", False)
+        return (yield)
