@@ -16,7 +16,7 @@ def use_lakeshore(nb):
     assert nb.ok("%lakeshore load _lakeshore", "z") == "19"
     nb.ok("%%lakeshore run gpu --grid k=[1,2]\nPath(f'{k}.txt').write_text(str(k * y))")
     assert nb.ok("%lakeshore wait _lakeshore", "open('2.txt').read()") == "'36'"
-    nb.ok("%lakeshore auto gpu", "pid = os.getpid()", "%lakeshore auto off")
+    nb.ok("%lakeshore auto gpu", "for k in range(2):\n    pid = os.getpid()", "%lakeshore auto off")
     assert nb.ok("pid == os.getpid()") == "False"
     nb.ok("%lakeshore worker start near", "near = lakeshore.SyncQueue('near')")
     assert nb.ok("near.result(near.submit(lakeshore.thunk(lambda: os.getpid()))) == os.getpid()") == "True"

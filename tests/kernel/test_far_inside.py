@@ -72,3 +72,15 @@ def test_kernels_spread_over_the_gpus_outlive_the_agent_and_leave_nothing(far_no
     finally:
         close_connection(None, stop=False, remove=False)
     assert first_id not in names and second.record.id in names
+
+
+@pytest.mark.parametrize("kernel", ["lakeshore", "lakeshore-gpubox"])
+def test_jobs_still_go_to_the_host_after_a_recovery(far_notebook, kernel):
+    nb = far_notebook(kernel=kernel)
+    nb.ok("import lakeshore, os, socket", "%lakeshore worker start near")
+    nb.ok(f"%lakeshore connect gpubox --python {SYSTEM_PYTHON} --cd ~", "q = lakeshore.SyncQueue('gpu')")
+    nb.ok("%lakeshore auto gpu")
+    nb.kill()
+    seen = nb.run("print(socket.gethostname(), os.getcwd() == os.path.expanduser('~'))")
+    assert seen.stdout == "gpubox True\n" and "worker start" in seen.text, seen.text
+    assert nb.ok("%lakeshore auto off", "q.plane.host") == "'gpubox'"

@@ -26,7 +26,8 @@ def test_jobs_work_as_in_a_plain_kernel(notebook):
     use_lakeshore(notebook())
 
 
-def test_a_long_cell_gets_one_line_with_its_curves(notebook, folder):
+def test_a_long_cell_gets_one_line_with_its_curves(notebook, folder, monkeypatch):
+    monkeypatch.setenv("LAKESHORE_SNAPSHOT_EVERY", "1s")
     pytest.importorskip("tqdm")
     nb = notebook()
     nb.ok("import tqdm, tqdm.notebook\nfrom lakeshore import run")
@@ -47,7 +48,7 @@ def test_a_long_cell_gets_one_line_with_its_curves(notebook, folder):
         assert "loss" in displays(seen)[-1]["text/html"]
     assert seen.stdout == "".join(f"step {n} loss {1 / (n + 1):.4f}\n" for n in range(int(nb.ok("step")) + 1))
     cell = nb.send("while True: time.sleep(0.05)")
-    nb.read_until(cell, displays)
+    nb.read_until(cell, lambda seen: "saved " in seen.text)
     nb.manager.interrupt_kernel()
     assert "failed" in displays(nb.wait(cell))[-1]["text/plain"]
 

@@ -36,6 +36,7 @@ from lakeshore.cells.resume.session import described
 from lakeshore.cells.resume.variables import name_of, reduce_with
 from lakeshore.cells.shell import apply_settings, read_settings
 from lakeshore.cells.table import Table
+from lakeshore.kernel.process.job_setup import AutoMode, DefaultPlane, lost_workers
 from lakeshore.kernel.saving import background
 from lakeshore.kernel.saving.packing import Crashes, WholePacker, WholeTable
 from lakeshore.kernel.saving.process_state import ProcessFacts, ProcessState
@@ -56,6 +57,8 @@ _LASTING: Final[Mapping[type[Aspect], str]] = {
     Figures: "the open figures",
     LossyPickles: "the proxies",
     KerasObjects: "the global state of Keras",
+    DefaultPlane: "the choice of a plane",
+    AutoMode: "%lakeshore auto",
 }
 """The aspects that are not about one cell, with what messages call them."""
 _SUBJECTS: Final = {
@@ -197,6 +200,7 @@ class Image:
         for name in self.process.private():
             losses.others[f"os.environ[{name!r}]"] = "it may be a credential, which is never stored"
         losses.others |= dict.fromkeys(self.activity.running().values(), "it was still running")
+        losses.others |= lost_workers()
         if background.has_widget_callbacks():
             losses.others["the widgets"] = "they work again when you run their cells"
 

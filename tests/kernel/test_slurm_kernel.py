@@ -1,0 +1,183 @@
+"""Kernels on a cluster, with the real SLURM."""
+
+import contextlib
+import pickle
+import shutil
+import subprocess
+import sys
+import sysconfig
+import time
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from kernel_front import GATE, SECONDS, notebooks
+from kernel_uses import use_lakeshore
+from lab_machine import ROOT, SYSTEM_PYTHON
+from slurm_cluster import Cluster, needs_slurm
+from waiting import wait_until
+
+from lakeshore.agent.bridge import GateAddress
+from lakeshore.kernel.client.specs import Spec
+from lakeshore.kernel.host.address import Address
+from lakeshore.kernel.options import KernelFolder
+
+pytestmark = [pytest.mark.slow, needs_slurm, pytest.mark.timeout(900)]
+ALLOCATION = "int(__import__('os').environ['SLURM_JOB_ID'])"
+
+
+@pytest.fixture(scope="module")
+def cluster(lab_machine):
+    with contextlib.closing(Cluster()) as machines:
+        yield machines
+
+
+@pytest.fixture
+def lab(cluster, monkeypatch):
+    monkeypatch.setenv("LAKESHORE_SSH", cluster.ssh)
+    yield cluster
+    for address in cluster.agent.glob("kernels/*/address"):
+        address.unlink(missing_ok=True)  # its keeper then exits
+    cluster.admin("scancel --partition=gpu; scontrol update PartitionName=gpu State=UP")
+    until(lambda: not cluster.jobs())
+
+
+@pytest.fixture
+def on_cluster(lab, folder, home):
+    with notebooks(folder, home, "lakeshore-cluster") as open_notebook:
+
+        def on_cluster(slurm, name="train.ipynb", **options):
+            Spec("lakeshore-cluster", "cluster", python=SYSTEM_PYTHON, slurm=slurm, **options).install()
+            return open_notebook(name)
+
+        yield on_cluster
+
+
+def until(condition):
+    return wait_until(lambda: condition() or time.sleep(0.2), SECONDS)
+
+
+def test_run_all_waits_for_the_allocation_which_ends_when_the_kernel_is_idle(lab, on_cluster):
+    lab.admin("scontrol update PartitionName=gpu State=DOWN")
+    nb = on_cluster("--gres=gpu:2", idle=3)
+    first = nb.send(f"import os\nfirst = {ALLOCATION}")
+    second = nb.send("os.environ['CUDA_VISIBLE_DEVICES']")
+    nb.read_until(first, lambda seen: "the partition is down" in seen.text)
+    (allocation,) = lab.jobs()
+    lab.admin("scontrol update PartitionName=gpu State=UP")
+    assert nb.wait(second).value == "'0,1'"
+    until(lambda: not lab.jobs())
+    until(lambda: not list(lab.agent.glob(f"logs/slurm-{allocation}[.-]*")))
+    assert nb.ok(f"first, {ALLOCATION} > first") == f"({allocation}, True)"
+
+
+def test_a_kernel_keeps_its_allocation_and_only_admits_the_token(lab, on_cluster):
+    nb = on_cluster("--gres=gpu:1", allocations=1)
+    process = nb.process()
+    gate = GateAddress(**Address.of(KernelFolder(lab.agent / "kernels" / nb.record.id)).gate)
+    ask = "import pickle, sys; print([gate.ask('connect') for gate in pickle.load(sys.stdin.buffer)])"
+    gates = pickle.dumps([gate, replace(gate, token=""), replace(gate, token="wrong")])
+    answers = subprocess.check_output([*lab.inside(), sys.executable, "-c", ask], input=gates)
+    assert answers.strip() == b"[True, False, False]"
+
+    other = on_cluster("--gres=gpu:1 --time=30", "other.ipynb", allocations=1)
+    waiting = other.send("1 + 1")
+    other.read_until(waiting, lambda seen: "--allocations 1" in seen.text)
+    assert nb.process() == process
+    nb.close(now=False)
+    assert other.wait(waiting).value == "2"
+
+
+def test_cells_run_through_files_if_a_firewall_hides_the_compute_nodes(lab, on_cluster):
+    nb = on_cluster("--gres=gpu:1")
+    nb.ok("x = 1")
+    port = Address.of(KernelFolder(lab.agent / "kernels" / nb.record.id)).gate["port"]
+    lab.admin(f"ip rule add dport {port} prohibit")
+    try:
+        lab.cut()
+        assert nb.ok("x += 1", "x") == "2"
+        cell = nb.send("import time\nprint('begun', flush=True)\ntime.sleep(600)")
+        nb.read_until(cell, lambda seen: seen.stdout)
+        nb.manager.interrupt_kernel()
+        assert nb.wait(cell).error == "KeyboardInterrupt"
+    finally:
+        lab.admin(f"ip rule del dport {port} prohibit")
+
+
+def test_jobs_run_in_the_kernels_allocation_if_they_get_no_other(lab, on_cluster):
+    nb = on_cluster("--gres=gpu:1", idle=600)
+    own = nb.ok(ALLOCATION)
+    lab.admin("scontrol update PartitionName=gpu State=DOWN")
+    use_lakeshore(nb)
+    assert nb.ok(f"%%lakeshore run gpu\nwhere = {ALLOCATION}", "where") == own
+    lab.admin("scontrol update PartitionName=gpu State=UP")
+    nb.ok("%lakeshore connect cluster --queue cpu --slurm=--time=9")
+    assert nb.ok(f"%%lakeshore run cpu\nwhere = str({ALLOCATION})", "int(where)") != own
+
+
+def test_scancel_saves_a_cell_and_repeats_a_script_that_it_has_killed(lab, on_cluster, far_folder):
+    nb = on_cluster("--gres=gpu:1")
+    allocation = nb.ok(f"places = []\n{ALLOCATION}")
+    loop = nb.send(f"places.append({ALLOCATION})\n{GATE}\nplaces.append({ALLOCATION})")
+    until((far_folder / "started").exists)
+    lab.admin(f"scancel {allocation}")
+    until(lambda: allocation not in lab.jobs())
+    (far_folder / "go").touch()
+    assert nb.wait(loop).status == "ok"
+    assert nb.ok("places[0], places[1] > places[0]") == f"({allocation}, True)"
+
+    allocation = nb.ok(ALLOCATION)
+    nb.wait_until_saved()
+    script = nb.send("lines = !test -e once || (touch once; sleep 600) && echo whole")
+    until((far_folder / "once").exists)
+    lab.admin(f"scancel {allocation}")
+    assert nb.wait(script).status == "ok"
+    assert nb.ok("lines") == "['whole']"
+
+    lab.admin(f"scancel {nb.ok(f'last = {ALLOCATION}; last')}")
+    until(lambda: not lab.jobs())
+    assert nb.ok(f"{ALLOCATION} > last") == "True"
+
+
+TRAIN = """\
+places = []
+while len(set(places)) < 2:
+    step(model, optimizer)
+    places.append(os.environ['SLURM_JOB_ID'])
+    print(len(places))
+    time.sleep(0.2)
+"""
+SET_UP = """\
+import os, time, torch, standin
+def new():
+    torch.manual_seed(0)
+    model = torch.nn.Linear(4, 1).to('gpu')
+    return model, torch.optim.SGD(model.parameters(), 0.001, momentum=0.9)
+def step(model, optimizer):
+    optimizer.zero_grad()
+    model(torch.randn(8, 4).to('gpu')).square().mean().backward()
+    optimizer.step()
+model, optimizer = new()
+"""
+COMPARE = """\
+plain = new()
+for _ in places: step(*plain)
+model.weight.device.type, torch.equal(model.weight.cpu(), plain[0].weight.cpu())
+"""
+
+
+def test_a_training_crosses_the_time_limit_on_its_device(lab, on_cluster):
+    pytest.importorskip("torch")
+    nb = on_cluster("--gres=gpu:1 --time=2", setup="export STANDIN_EVERYWHERE=1")
+    packages = Path(nb.run("import sysconfig; print(sysconfig.get_path('purelib'))").stdout.strip())
+    shutil.copy(ROOT / "tests" / "standin.py", packages)
+    (packages / "zzz-torch.pth").write_text(sysconfig.get_path("purelib"))
+    if (
+        nb.run(f"import site; site.addsitedir({str(packages)!r}); import torch").error
+        == "ModuleNotFoundError"
+    ):
+        pytest.skip("the cluster's user cannot read this environment's PyTorch")
+    cells = [nb.send(code) for code in (SET_UP, TRAIN, COMPARE)]
+    _, training, comparison = map(nb.wait, cells)
+    assert comparison.value == "('gpu', True)", training.text
+    assert training.stdout.split() == [str(n + 1) for n in range(int(nb.ok("len(places)")))]
