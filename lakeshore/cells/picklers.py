@@ -150,6 +150,10 @@ class VariablePickler(Pickler):
             self.left_behind.add(obj.label)
             return LeftBehind, tuple(obj)
         passes.step()
+        known = None if obj is self._root else self.table.self_pickled
+        if known is not None and id(obj) in known:  # many variables may lead to one figure
+            self.last = obj
+            return NotImplemented
         self.used.add(module_of(obj))
         if kind is BuiltinFunctionType:
             live = self.table.reduce_live and self.table.reduce_live(obj)
@@ -187,7 +191,10 @@ class VariablePickler(Pickler):
             return operator.methodcaller(kind.__name__.removeprefix("dict_")), tuple(gc.get_referents(obj))
         if arrays.is_tensor(obj):
             return self._reduce_tensor(obj)
-        return self._reduce_instance(obj, kind)
+        reduced = self._reduce_instance(obj, kind)
+        if known is not None and reduced is NotImplemented:
+            known[id(obj)] = obj
+        return reduced
 
     def _reduce_tensor(self, tensor: Any) -> Any:
         make, arguments, (grad, attributes, hooks), *rest = arrays.reduce_tensor(tensor)

@@ -84,6 +84,8 @@ class Table:
         The user's classes whose only instance state is the ``__dict__``. They take a faster path.
     sliced : dict or None
         If no process will update the objects, the containers that `bulks.slices` has examined, by `id`.
+    self_pickled : dict or None
+        If the table serves only one pass, the objects that are known to need no reducer of ours, by `id`.
     reduce_live : callable or None
         For a snapshot, returns the reduction of an object that only a resuming job can rebuild, or None.
     """
@@ -100,6 +102,7 @@ class Table:
         self.ordinary: set[type] = set()
         self.reduce_live: Callable[[object], Any] | None = None
         self.sliced: dict[int, Any] | None = None
+        self.self_pickled: dict[int, object] | None = None
         self._constant: dict[type, bool] = {}
         self._dicts: dict[type, dict[int, str]] = {}
         self._globals: dict[str, dict[int, str]] = {}

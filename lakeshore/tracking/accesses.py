@@ -184,7 +184,7 @@ def audit(event: str, arguments: tuple[Any, ...]) -> None:
             _report_command(arguments[COMMANDS[event]])
         elif event in _CHANGES:
             _report_change(event, arguments)
-        else:
+        elif _listeners:
             is_import = str(caller.f_globals.get("__name__")).startswith(_IMPORTERS)
             _report_file(event, arguments, is_import=is_import)
 

@@ -1,6 +1,7 @@
 """Cells that are saved while they run."""
 
 import importlib.util
+import re
 from pathlib import Path
 
 import pytest
@@ -8,6 +9,7 @@ from waiting import wait_until
 
 from lakeshore.kernel.saving.head import latest
 
+COLOR = re.compile(r"\x1b\[[\d;]*m")
 CRASH = """
 import os, random, sqlite3, time
 from tqdm.auto import trange
@@ -87,7 +89,11 @@ def test_cells_behave_as_in_a_plain_kernel(nb, notebook, folder):
         return (
             seen.value,
             seen.stdout,
-            [each["content"].get("traceback") for each in seen.messages if each["msg_type"] == "error"],
+            [
+                COLOR.sub("", "".join(each["content"]["traceback"]))
+                for each in seen.messages
+                if each["msg_type"] == "error"
+            ],
         )
 
     plain = notebook("plain.ipynb", "python3")

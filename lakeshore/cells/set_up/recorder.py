@@ -87,6 +87,12 @@ def _watch(code: CodeType, namespace: dict[str, Any]) -> _Watch | None:
             _imported[each.asname or each.name] = Address(statement.module or "", (each.name,))
     if statement is None or isinstance(statement, (ast.Import, ast.ImportFrom)):
         return None
+    if (
+        isinstance(statement, ast.Expr)
+        and not current.missing
+        and ast.Call not in map(type, ast.walk(statement))
+    ):
+        return None  # it only shows a value
     codes = [code]
     if timed_magic(statement) is not None:
         text = ast.literal_eval(statement.value.args[-1])  # type: ignore[attr-defined]

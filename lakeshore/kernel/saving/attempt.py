@@ -31,7 +31,7 @@ from lakeshore.tracking import accesses
 T = TypeVar("T")
 
 _CHECK_SECONDS: Final = 0.002
-_MEMORY_SECONDS: Final = 0.03
+_MEMORY_SECONDS: Final = 0.1
 _SPARE_BYTES: Final = 128 << 20
 _UNCHECKED_BYTES: Final = 16 << 20
 _SLOW_SECONDS: Final = 0.2

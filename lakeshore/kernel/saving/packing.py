@@ -31,6 +31,7 @@ class WholeTable(Table):
         super().__init__(namespace)
         self.reduce_live = reduce_live
         self.sliced = {}
+        self.self_pickled = {}
 
     def is_constant(self, kind: type) -> bool:
         """Also leave out what unrelated values share, so that one that fails to load does not affect all."""
@@ -95,12 +96,19 @@ class WholePacker(Packer):
         """Return the parcel of the values. `refused` then has those that it lacks."""
         self.originals = values
         self._crashes.open()
+        first_names: dict[int, str] = {}
         for name, value in values.items():
-            if self._crashes.is_fatal(name, value):
+            first = first_names.setdefault(id(value), name)
+            if first in self.probes:
+                self._values[name] = self._values[first]
+                self.probes[name] = self.probes[first]
+            elif first != name:
+                self.refused[name] = self.refused[first]
+            elif self._crashes.is_fatal(name, value):
                 self.refused[name] = "the kernel has died twice while saving it"
-                continue
-            with self._crashes.suspecting(name, value):
-                self.add(name, value)
+            else:
+                with self._crashes.suspecting(name, value):
+                    self.add(name, value)
         modules = set(filter(Kind.MODULE.includes, values))
         others = {name for name in values if not Kind.VARIABLE.includes(name)} - modules
         while True:

@@ -8,6 +8,7 @@ import contextlib
 import contextvars
 import functools
 import math
+import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -16,7 +17,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from lakeshore import settings
-from lakeshore.cells import libraries, module_origins
+from lakeshore.cells import generators, libraries, module_origins
 from lakeshore.cells.parcel import Parcel
 from lakeshore.cells.request import CellSource
 from lakeshore.cells.resume.modes import Modes
@@ -82,6 +83,7 @@ class Saver:
         self._is_changed = False
         self._has_failed = False
         self._again_at = -math.inf
+        self._random_states: dict[str, Any] = {}
         self._watches = contextlib.ExitStack()  # they last as long as the process
         self._watch(shell)
 
@@ -97,6 +99,7 @@ class Saver:
         shell.transform_ast = functools.partial(self._transform, shell.transform_ast)
         shell._get_exc_info = functools.partial(_without_wrappers, shell._get_exc_info)
         shell.kernel.getpass = self._image.secrets.recording(shell.kernel.getpass)
+        shell.events.register("pre_execute", self._restore_random_states)
         shell.events.register("post_execute", self._note_change)  # a widget's message triggers it too
 
     def progress(self) -> SavingReport | None:
@@ -124,8 +127,15 @@ class Saver:
             if position and torch is not None:
                 torch.set_grad_enabled(position.had_gradients)
         losses.values |= dict.fromkeys(damaged, "its file is damaged")
+        self._random_states = generators.states()
         self._number = self._saved_number = head.save.cell
         return head.save._replace(missing=head.save.missing | losses.missing())
+
+    def _restore_random_states(self) -> None:
+        """Undo the numbers that ipykernel has drawn while it started."""
+        while self._random_states:
+            name, state = self._random_states.popitem()
+            generators.GENERATORS[name].put(sys.modules[name], state)
 
     def _read(self, *, is_strict: bool) -> tuple[Head, Parcel, list[str]] | None:
         for head in heads(self._store.folder):

@@ -11,6 +11,7 @@ from typing import Any, Final
 from lakeshore.analysis import bytecode
 from lakeshore.analysis.primitives import ATOMS, PLAIN_TYPES
 from lakeshore.cells import arrays, libraries
+from lakeshore.cells.devices import passes
 from lakeshore.cells.ending import variables_in
 from lakeshore.cells.resume.aspects import Aspect
 from lakeshore.cells.resume.obstacles import Obstacle
@@ -64,6 +65,7 @@ def check_pickles(objects: Iterable[Any]) -> None:
     for obj in objects:
         by_class.setdefault(id(type(obj)), []).append(obj)
     for instances in by_class.values():
+        passes.step()
         _check_class(instances)
 
 
