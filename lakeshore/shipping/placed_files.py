@@ -75,9 +75,9 @@ def create(path: str, file: SentFile, open_content: OpenContent) -> None:
         raise
 
 
-def create_placeholder(path: str) -> None:
-    """Put a placeholder at a path."""
-    Path(path).symlink_to(_TARGET + short_id(path))
+def create_placeholder(path: str, label: str = "") -> None:
+    """Put a placeholder at a path. Its target ends with `label`."""
+    Path(path).symlink_to(_TARGET + short_id(path) + label)
 
 
 def is_placeholder(path: str) -> bool:

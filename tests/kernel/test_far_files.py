@@ -59,6 +59,8 @@ def test_run_all_needs_the_laptop_only_for_a_file_that_no_cell_names(far_noteboo
         GATE,
         "import sys\nsys.path.append('..')\nimport helpers, wave",
         f"assert not os.path.exists('none.pt') and not os.path.exists({back('../setup.cfg')})",
+        f"assert max(e.stat().st_size for e in os.scandir()) == {len(LARGE)}",
+        f"assert max(map(os.path.getsize, os.listdir())) == {len(LARGE)}",
         "n = helpers.N * os.path.getsize('../data/train.csv')",
         "os.mkdir('out')\nopen('out/model.bin', 'wb').write(bytes(n))\nopen('out/n.txt', 'w').write(str(n))",
         f"late = len(open({back('late.bin')}).read())",
@@ -80,6 +82,23 @@ def test_run_all_needs_the_laptop_only_for_a_file_that_no_cell_names(far_noteboo
     nb.ok("%lakeshore kernel fetch out")
     assert [path.stat().st_size for path in folder.glob("out/*.bin")] == [2 * len(LARGE)] * 2
     assert "has no file at typo" in nb.run("%lakeshore kernel fetch typo").text
+
+
+def test_an_editable_package_follows_its_edits(far_notebook, folder, monkeypatch):
+    site = folder.parent / "site-packages"
+    metadata = {
+        "METADATA": "Metadata-Version: 2.1\nName: mine\nVersion: 1",
+        "direct_url.json": '{"url": "file:///mine", "dir_info": {"editable": true}}',
+        "top_level.txt": "mine",
+        "RECORD": "",
+    }
+    write(site / "mine-1.dist-info", metadata)
+    write(folder, {"../src/mine/__init__.py": "", "../src/mine/model.py": "def f(): return 1"})
+    monkeypatch.setenv("PYTHONPATH", f"{site}:{folder.parent / 'src'}")
+    nb = far_notebook()
+    assert nb.ok("%load_ext autoreload\n%autoreload 2\nfrom mine.model import f\nf()") == "1"
+    write(folder, {"../src/mine/model.py": "def f(): return 22"})
+    assert nb.ok("f()") == "22"
 
 
 def test_a_cell_waits_out_an_outage(far_notebook, folder, far_folder, lab):

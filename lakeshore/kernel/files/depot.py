@@ -230,13 +230,14 @@ class Depot:
             has_data = False
         # A running program must not find a file missing while its next version is on the way.
         stays = has_data and name in offer.wanted
-        if not stays and not is_placeholder(path):
+        label = f"-{size_in(version)}-{max(0, time_in(version))}"  # the guard answers `os.stat` from this
+        if not stays and not far.endswith(label):
             if far:
                 Path(path).unlink(missing_ok=True)
             elif not os.path.isdir(os.path.dirname(path)):
                 Path(path).parent.mkdir(parents=True)
             with contextlib.suppress(FileExistsError):  # another kernel has just done the same
-                create_placeholder(path)
+                create_placeholder(path, label)
         if name in offer.wanted:
             demand.starts[name] = self._drafts.start_of(Path(path), version)
             self._replaceable[path] = state_of(path)

@@ -4,7 +4,7 @@ Programs load this file through ``startup/``, so it must run on Python 3.8 witho
 listeners of `lakeshore.tracking`, it can fail a call, and keeps working in forked processes.
 """
 
-# ruff: noqa: PTH100, PTH108, PTH115, PTH116, PTH120, PTH123 - `pathlib` calls the replaced functions
+# ruff: noqa: PTH100, PTH108, PTH115, PTH120, PTH123 - `pathlib` calls the replaced functions
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ class Index(NamedTuple):
     known : dict
         Whether a path is up to date, apart from placeholders. The nearest entry above a path applies to it.
     withheld : dict
-        Why a path is not sent, and its size.
+        Why a path is not sent.
     above : dict
         The `digest` of each name in the directories above the notebook's.
     packages : dict
@@ -72,7 +72,7 @@ class Index(NamedTuple):
     folder: str
     top: str
     known: dict[str, bool]
-    withheld: dict[str, tuple[str, int]]
+    withheld: dict[str, str]
     above: dict[str, list[int]]
     packages: dict[str, str]
     local: list[str]
@@ -93,6 +93,19 @@ def _is_placeholder(path: str) -> bool:
         return os.readlink(path).startswith(_PLACEHOLDER) and not os.access(path, os.F_OK)
     except (OSError, ValueError):
         return False
+
+
+def _stat_of(placeholder: str) -> os.stat_result:
+    """Return the status of the file that a placeholder stands for. The depot has put it into the target."""
+    link = _stat(placeholder, follow_symlinks=False)
+    label = re.search(r"-(\d+)-(\d+)$", os.readlink(placeholder))
+    if label is None:
+        return _stat(placeholder)
+    size_bytes, time_ns = map(int, label.groups())
+    times = {f"st_{kind}time": time_ns / 1e9 for kind in "amc"}
+    times.update({f"st_{kind}time_ns": time_ns for kind in "amc"})
+    fields = (stat.S_IFREG | 0o644, *link[1:6], size_bytes, *[time_ns // 10**9] * 3)
+    return os.stat_result(fields, times)
 
 
 def _is_folder(path: str) -> bool:
@@ -118,12 +131,14 @@ class Guard:
         self._stamp = b""
         self._near: tuple[str, ...] = ()
         self._answered: set[tuple[Need, str]] = set()
+        self._listed: set[str] = set()
         self._said: set[str] = set()
         self._refresh()
 
     def begin_cell(self) -> None:
         """Take note of what was sent with a cell."""
         self._answered.clear()
+        self._listed.clear()
         self._said.clear()
         self._refresh()
 
@@ -159,9 +174,10 @@ class Guard:
         if need == "write":
             self._explain_outside(path)
         elif nearest in index.withheld and index.known.get(nearest, True):
-            self._explain_withheld(need, path, index.withheld[nearest][0])
+            self._explain_withheld(need, path, index.withheld[nearest])
         elif _is_placeholder(path):
-            self._ask(need, path, waits=True)
+            # Code that examines each entry of a listing must not wait for files that it will never open.
+            self._ask(need, path, waits=need != "look" or os.path.dirname(path) not in self._listed)
         elif "/." in rest or "__pycache__" in rest:
             return
         elif _is_folder(path):
@@ -174,11 +190,12 @@ class Guard:
     def _provide_folder(self, need: Need, path: str, *, is_known: bool) -> None:
         is_inner = not is_within(self._index.folder, path)
         if need in ("list", "tree"):
+            self._listed.add(path)
             if not is_known:
                 self._ask(need, path, waits=self._may_exist(path))
             elif is_inner and self._lacks(path, is_deep=need == "tree"):
                 self._ask(need, path, waits=need == "tree")
-            for each, (reason, _) in self._index.withheld.items():
+            for each, reason in self._index.withheld.items():
                 folder, _, entry = each.rpartition("/")
                 if need == "list" and folder == path and not entry.startswith("."):
                     self._explain_withheld("look", each, reason)
@@ -262,7 +279,7 @@ class Guard:
             self._say(problem.decode())  # `os.path.exists` hides the error
             raise OSError(errno.EIO, problem.decode())
         if path in self._index.withheld:
-            self._explain_withheld(need, path, self._index.withheld[path][0])
+            self._explain_withheld(need, path, self._index.withheld[path])
         elif _is_folder(path) or not os.access(path, os.F_OK):
             self._answered.add((need, path))
 
@@ -337,15 +354,13 @@ class Guard:
 
     def _look(self, original: Callable[..., Any], path: Any, **options: Any) -> Any:
         place = _path_of(path) if options.get("dir_fd") is None else ""
-        if place.startswith(self._near) and _is_placeholder(place):
-            caller = sys._getframe(2)
-            if {caller.f_code.co_name, (caller.f_back or caller).f_code.co_name} & {"isdir", "is_dir"}:
-                return original(path, **options)
-            if place in self._index.withheld and not self._is_exempt():  # it exists, but cannot be read
-                link = _stat(place, follow_symlinks=False)
-                return os.stat_result((stat.S_IFREG, *link[1:6], self._index.withheld[place][1], *link[7:]))
-        self.provide("look", place)
-        return original(path, **options)
+        if not (place.startswith(self._near) and _is_placeholder(place)) or self._is_exempt():
+            self.provide("look", place)
+            return original(path, **options)
+        caller = sys._getframe(2)
+        if not {caller.f_code.co_name, (caller.f_back or caller).f_code.co_name} & {"isdir", "is_dir"}:
+            self.provide("look", place)  # code that cannot be observed may open it next
+        return _stat_of(place) if _is_placeholder(place) else original(path, **options)
 
     def _scan(self, original: Callable[..., Any], path: Any = None) -> Any:
         entries = original(path)
@@ -434,4 +449,5 @@ class _Unsent:
         return False
 
     def stat(self, *, follow_symlinks: bool = True) -> os.stat_result:
-        return os.stat(self)
+        path = os.fsdecode(self)
+        return _stat_of(path) if _is_placeholder(path) else _stat(path)

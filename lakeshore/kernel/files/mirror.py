@@ -193,7 +193,7 @@ class Mirror:
             if self._is_due and not is_busy:
                 pause = min(_REST * seconds, _QUIET_SECONDS)
             elif not self._line.has_keeper:
-                continue
+                pause = _LONGEST_PAUSE
             started_at = time.monotonic()
             if started_at > ended_at + pause:
                 self._is_due = is_busy

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Collection
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -14,27 +14,39 @@ from lakeshore.shipping.file_choice import Choice, FileChooser
 from lakeshore.shipping.file_versions import Listings
 from lakeshore.shipping.manifest import JOB_BYTES, MODEST_FILES, MOST_BYTES, MOST_FILES, modules_in
 from lakeshore.shipping.mentions import Mentions
-from lakeshore.shipping.named_paths import PathSearch
+from lakeshore.shipping.named_paths import Group, PathSearch
 from lakeshore.shipping.project import Wanted
 
+_MANY_FILES: Final = 100
 _MODULE_OPTION: Final = re.compile(r"(?:\s-m|^\s*%(?:load_ext|aimport))\s+([\w.]+)", re.MULTILINE)
 _COMMAND: Final = re.compile(r"^\s*(?:!(?!pip|echo)\S+|%cd|%run)\s(.*)", re.MULTILINE)
 
 
 @dataclass(slots=True)
 class Named:
-    """The files to send, the directories to list, the hidden entries, and the groups that are too large."""
+    """The files to send, the directories to list, the hidden entries, and the groups that are too large.
+
+    `data_sets` has the directories with very many of those files.
+    """
 
     files: set[str] = field(default_factory=set)
     folders: set[str] = field(default_factory=set)
     hidden: set[str] = field(default_factory=set)
+    data_sets: set[str] = field(default_factory=set)
     too_large: list[str] = field(default_factory=list)
 
 
 class Naming:
-    """Reads the cells of one kernel. What it misses is requested when it is used."""
+    """Reads the cells of one kernel. What it misses is requested when it is used.
+
+    Attributes
+    ----------
+    sent : set of str
+        The unchanged `Named.data_sets` of earlier cells, which are not searched again.
+    """
 
     def __init__(self, tree: Tree) -> None:
+        self.sent: set[str] = set()
         self._tree = tree
         self._listings = Listings(tree.folder)
         self._bases: set[str] = set()
@@ -63,7 +75,7 @@ class Naming:
         self._lacked.add([name])
         return self.within(self._lacked.paths - before - {name}, MOST_BYTES)
 
-    def within(self, groups: Iterable[str], most_bytes: int) -> Named:
+    def within(self, groups: Collection[str], most_bytes: int) -> Named:
         """Return the files of directories or patterns that nobody has written."""
         return self._within_limits(self._choose(Mentions(self._tree.folder), groups), most_bytes)
 
@@ -79,10 +91,11 @@ class Naming:
             mentions.strings.paths.update(words)
         return mentions
 
-    def _choose(self, mentions: Mentions, wanted: Iterable[str] = ()) -> Choice:
+    def _choose(self, mentions: Mentions, wanted: Collection[str] = ()) -> Choice:
         tree = self._tree
         search = PathSearch(tree.folder, tree.hidden, MOST_FILES)
         search.listings = self._listings
+        search.found.groups = dict.fromkeys(self.sent.difference(wanted), lambda: Group([], set()))
         chooser = FileChooser(
             tree.folder,
             tree.hidden,
@@ -106,6 +119,8 @@ class Naming:
                 named.files.update(names if len(names) <= MODEST_FILES and n_bytes <= JOB_BYTES else ())
             elif len(names) <= MOST_FILES and n_bytes <= most_bytes:
                 named.files.update(names)
+                if len(names) > _MANY_FILES and group in choice.folders:
+                    named.data_sets.add(group)
             else:
                 named.too_large.append(group)
         named.files = {tree.name_of(name) if name.startswith("..") else name for name in named.files}

@@ -157,7 +157,7 @@ class Receiver:
             kept.parent.mkdir(parents=True, exist_ok=True)
             shutil.move(path, free_name(kept) if kept.exists() else kept)
             if is_first or change.kind != "returned":  # a trainer keeps removing its old checkpoints
-                self._remarks[change.name] = f"{{}} was removed on the host. Your copy is in {self._removed}."
+                self._remarks[change.name] = f"the host no longer has {{}}. Your copy is in {self._removed}."
 
     def _settle(self, change: Change, most_bytes: int) -> Pair | None:
         """Return the outcome of a change, or None if the file should be downloaded."""

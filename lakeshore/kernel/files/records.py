@@ -55,7 +55,7 @@ class Offer(NamedTuple):
     versions: dict[str, str]
     listed: list[str]
     wanted: dict[str, str | None]
-    withheld: dict[str, tuple[str, int]]
+    withheld: dict[str, str]
     above: dict[str, list[int]]
     packages: dict[str, str]
 

@@ -10,7 +10,7 @@ from typing import Final
 
 from lakeshore.kernel.files.channel import Channel
 from lakeshore.kernel.files.chunks import batches, read_chunk
-from lakeshore.kernel.files.guard import Need, digest
+from lakeshore.kernel.files.guard import Need, digest, is_within
 from lakeshore.kernel.files.naming import Named, Naming
 from lakeshore.kernel.files.records import Demand, Offer, is_file, size_in
 from lakeshore.kernel.files.tree import Tree, parent_of
@@ -91,6 +91,8 @@ class Sender:
             if named.too_large:
                 self._say(_TOO_LARGE.format(some(named.too_large)))
             problems = self._send(named, progress)
+            if self.tree.has_all_events and not problems:
+                self._naming.sent |= named.data_sets
         for text in sentences(problems):
             self._say(text)
 
@@ -127,6 +129,8 @@ class Sender:
         tree.update()
         if tree.changed == {self.notebook}:  # saving it costs no round trip
             tree.changed.clear()
+        sent = self._naming.sent
+        sent -= {folder for folder in sent if any(is_within(name, folder) for name in tree.changed)}
 
     def _start(self) -> None:
         """Compare everything, since the depot is new."""
@@ -204,8 +208,7 @@ class Sender:
             self._say(text)
         tree.changed.clear()
         tree.newly_listed.clear()
-        singles = (name for name in tree.versions if name[:3] == "../" and parent_of(name) not in tree.listed)
-        tree.poll(self._wanted.union(self._unnamed, singles))
+        tree.poll(self._wanted | self._unnamed)
         return {name: text for name, text in self._problems.items() if name in files}
 
     def _transfer(self, progress: Progress) -> None:
@@ -224,15 +227,14 @@ class Sender:
             versions = {name: versions[name] for name in unsure}
             self._offer(offer._replace(versions=versions, listed=[], wanted=dict(contents)), progress)
 
-    def _withheld(self) -> dict[str, tuple[str, int]]:
+    def _withheld(self) -> dict[str, str]:
         tree = self.tree
         self._private.update(filter(_is_private, tree.changed))
         reasons = dict.fromkeys(self._private - self._wanted, _CREDENTIAL)
         if self.notebook in tree.versions:
             reasons[self.notebook] = _NOTEBOOK
         files = {name: why for name, why in reasons.items() if is_file(tree.versions[name])}
-        withheld = {name: (why, size_in(tree.versions[name])) for name, why in files.items()}
-        return withheld | dict.fromkeys(tree.withheld, (_HIDDEN, 0))
+        return files | dict.fromkeys(tree.withheld, _HIDDEN)
 
     def _above(self) -> dict[str, list[int]]:
         above = {}

@@ -20,7 +20,7 @@ from lakeshore.shipping.returned import ABSENT, state_of
 from lakeshore.shipping.written_files import is_reported
 from lakeshore.tracking import inotify
 
-_MOST_POLLED: Final = 100
+_MOST_POLLED: Final = 50
 _MOST_POLLED_WITHOUT_EVENTS: Final = 3000
 """How many files, and how many directories, are checked before each cell. `sweep` checks the others."""
 
@@ -43,6 +43,8 @@ class Tree:
         The hidden and excluded entries, which count as absent.
     changed, newly_listed : set of str
         What the host has not been told yet.
+    has_all_events : bool
+        Whether the system reports the changes in all listed directories.
     """
 
     def __init__(self, folder: Path) -> None:
@@ -55,7 +57,7 @@ class Tree:
         self.newly_listed: set[str] = set()
         self._rules = version_of(folder / INCLUDE_FILE)
         self._events = inotify.of_process()
-        self._has_all_events = self._events is not None
+        self.has_all_events = self._events is not None
         self._polled: list[str] = []
         self._suspects = deque[str]()
 
@@ -112,7 +114,7 @@ class Tree:
     def list(self, name: str) -> None:
         """Track all entries of a directory."""
         if self._events is not None and not self._events.watch(f"{self.folder}/{name}", inotify.CHANGES):
-            self._has_all_events = False
+            self.has_all_events = False
         is_new = name not in self.listed
         self.listed[name] = state_of(f"{self.folder}/{name}/")
         if is_new:
@@ -139,13 +141,14 @@ class Tree:
                 self.list(name)
             waiting += [entry for entry in entries if self.versions.get(entry) == FOLDER]
 
-    def poll(self, names: Iterable[str]) -> None:
-        """Choose among the sent files those that `update` checks. Some file systems report no events."""
+    def poll(self, sent: set[str]) -> None:
+        """Choose the entries that `update` checks first, since some file systems report no events."""
 
-        def rank(name: str) -> tuple[bool, bool, int]:
-            return parent_of(name) in self.listed, not name.endswith(".py"), name.count("/")
+        def rank(name: str) -> tuple[bool, bool, bool, int]:
+            is_watched = not name.startswith("../") or name.rpartition("/")[0] in self.listed
+            return is_watched, not name.endswith(".py"), name not in sent, name.count("/")
 
-        self._polled = sorted(names, key=rank)
+        self._polled = sorted(self.versions.keys() - self.listed.keys(), key=rank)
 
     def _differing(self, names: Iterable[str], folders: Iterable[str]) -> set[str]:
         top = str(self.folder)
@@ -162,7 +165,7 @@ class Tree:
 
     def update(self) -> None:
         """Find what has changed."""
-        most = _MOST_POLLED if self._has_all_events else _MOST_POLLED_WITHOUT_EVENTS
+        most = _MOST_POLLED if self.has_all_events else _MOST_POLLED_WITHOUT_EVENTS
         suspects = self._differing(self._polled[:most], islice(self.listed, most))
         while self._suspects:
             suspects.add(self._suspects.pop())

@@ -132,6 +132,14 @@ def test_many_files_take_few_calls(start, near, far):
     assert kernel.calls.total() < 15
 
 
+def test_a_directory_that_is_named_again_brings_its_new_files(start, near, far):
+    kernel = start()
+    for names in (range(150), ["new/a"]):
+        write(near, {f"../data/{name}": "1" for name in names})
+        kernel.cell("load('../data')")
+        assert contents(far.parent) == contents(near.parent)
+
+
 def test_an_interrupted_upload_leaves_no_outdated_file_and_resumes(start, near, far):
     write(near, {"a.bin": "old"})
     kernel = start()
