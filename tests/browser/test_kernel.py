@@ -19,23 +19,36 @@ from tests.browser.conftest import Front, _page, jupyter_server
 
 pytestmark = [pytest.mark.browser, pytest.mark.slow, needs_sshd, pytest.mark.timeout(900)]
 
-CELLS = [
-    "import os, socket, time\nprint(socket.gethostname())\n"
-    "while not os.path.exists(os.path.expanduser('~/go')): time.sleep(0.1)",
-    "import standin, pandas as pd, torch\nfrom tqdm.auto import tqdm\nfrom text import encode\n"
-    "from transformers import BertConfig, BertForSequenceClassification, Trainer, TrainingArguments",
-    "reviews = pd.read_csv('data/reviews.csv')\n"
-    "rows = [{'input_ids': encode(text), 'labels': label} for text, label in tqdm(reviews.values)]\n"
-    "reviews.head(2)",
-    "torch.manual_seed(0)\nmodel = BertForSequenceClassification(BertConfig(vocab_size=128, hidden_size=16,\n"
-    "    num_hidden_layers=1, num_attention_heads=1, intermediate_size=16, attn_implementation='eager'))\n"
-    "arguments = TrainingArguments('out', max_steps=20, logging_steps=10, optim='adamw_torch',\n"
-    "    report_to=[], dataloader_pin_memory=False)\n"
-    "trainer = Trainer(model, arguments, train_dataset=rows)\ntrainer.train()",
-    "import matplotlib.pyplot as plt\nplt.plot([row['loss'] for row in trainer.state.log_history[:-1]]);",
-    "for n in range(4000): print('prediction', n, flush=True)",
-    "model.save_pretrained('tuned')\nprint('all done')",
-]
+NOTEBOOK = """\
+import os, socket, time
+print(socket.gethostname())
+while not os.path.exists(os.path.expanduser('~/go')): time.sleep(0.1)
+
+import standin, pandas as pd, torch
+from tqdm.auto import tqdm
+from text import encode
+from transformers import BertConfig, BertForSequenceClassification, Trainer, TrainingArguments
+
+reviews = pd.read_csv('data/reviews.csv')
+rows = [{'input_ids': encode(text), 'labels': label} for text, label in tqdm(reviews.values)]
+reviews.head(2)
+
+torch.manual_seed(0)
+model = BertForSequenceClassification(BertConfig(vocab_size=128, hidden_size=16,
+    num_hidden_layers=1, num_attention_heads=1, intermediate_size=16, attn_implementation='eager'))
+arguments = TrainingArguments('out', max_steps=20, logging_steps=10, optim='adamw_torch',
+    report_to=[], dataloader_pin_memory=False)
+trainer = Trainer(model, arguments, train_dataset=rows)
+trainer.train()
+
+import matplotlib.pyplot as plt
+plt.plot([row['loss'] for row in trainer.state.log_history[:-1]]);
+
+for n in range(4000): print('prediction', n, flush=True)
+
+model.save_pretrained('tuned')
+print('all done')"""
+CELLS = NOTEBOOK.split("\n\n")
 
 
 @pytest.fixture
