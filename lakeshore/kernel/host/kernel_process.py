@@ -113,7 +113,8 @@ class KernelProcess:
     async def greet(self) -> None:
         """Wait until the kernel `is_ready`, or has exited. A subscription takes a moment to work."""
         while not self.is_ready and self._process.poll() is None:
-            self._send_own(Message.new("shell", "kernel_info_request"))
+            # Not kernel_info, for which IPython draws a tip from the restored random generator.
+            self._send_own(Message.new("shell", "comm_info_request"))
             await asyncio.sleep(_POLL_SECONDS / 2)
 
     def _send_own(self, message: Message) -> None:
