@@ -12,6 +12,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Final, cast, get_args
 
+from lakeshore import settings
 from lakeshore.errors import NotSupported
 from lakeshore.operations.stored import StoredFacts
 from lakeshore.planes.contract import JobRow
@@ -59,7 +60,7 @@ class HostFiles:
         found = Differences()
         # A file that the cell no longer names is still compared, since the earlier job may have read it.
         for name in sorted({*self._old["files"], *self._new["files"]}):
-            if self._is_as_job_had_it(name) or self._is_the_hosts(name):
+            if self._is_as_job_had_it(name) or self._is_the_hosts(name) or self._was_written_here(name):
                 continue
             use = self._uses.get(name)
             if name in self._changed_by_job:
@@ -83,6 +84,8 @@ class HostFiles:
                 return "differs"
             if finding == MISSING and Path(name) in self._sent_folders:  # it had nothing but copies
                 return "same"
+        elif self._was_written_here(name):
+            pass
         elif name in self._changed_by_job:
             if not self._is_output_intact(name):
                 return "differs"
@@ -173,6 +176,12 @@ class HostFiles:
         """Return whether a local file only mirrors the host's, so that the agent's finding decides."""
         is_module = name.endswith(".py")  # a job may import it without opening it
         return not is_module and self._returned.is_unchanged(name, on=self._origin.url)
+
+    def _was_written_here(self, name: str) -> bool:
+        """Return whether a kernel on the host sees the job's output itself, so that the agent decides."""
+        use = self._uses.get(name)
+        is_output = use is not None and use.kind in ("changing", "output")
+        return is_output and bool(settings.kernel_host()) and self._stored.folder == str(Path.cwd())
 
     def _is_output_intact(self, name: str) -> bool:
         """Return whether the local counterpart of an output is the job's version, or can still become it."""

@@ -1,6 +1,7 @@
 """Jobs, GPUs and packages within a kernel on a lab machine."""
 
 import pytest
+from kernel_front import GATE
 from kernel_uses import use_lakeshore, wheel_cell
 from lab_machine import SYSTEM_PYTHON
 from waiting import wait_until
@@ -84,3 +85,19 @@ def test_jobs_still_go_to_the_host_after_a_recovery(far_notebook, kernel):
     seen = nb.run("print(socket.gethostname(), os.getcwd() == os.path.expanduser('~'))")
     assert seen.stdout == "gpubox True\n" and "worker start" in seen.text, seen.text
     assert nb.ok("%lakeshore auto off", "q.plane.host") == "'gpubox'"
+
+
+def test_a_recovered_cell_attaches_to_its_job_although_that_writes_files(far_notebook, far_folder):
+    nb = far_notebook()
+    nb.ok("%load_ext lakeshore")
+    process = nb.process()
+    nb.wait_until_saved()
+    gate = GATE.replace("os.path.exists('go')", "os.access('GO'.lower(), 0)")
+    code = f"%%lakeshore run gpu\nopen('log.txt', 'a').write('once')\nprint('begun', flush=True)\n{gate}"
+    cell = nb.send(code, allow_stdin=False)
+    nb.read_until(cell, lambda seen: seen.stdout)
+    process.kill()
+    nb.read_until(cell, lambda seen: "attached to" in seen.text or "new job" in seen.text)
+    (far_folder / "go").touch()
+    seen = nb.wait(cell)
+    assert (far_folder / "log.txt").read_text() == "once", seen.text[-900:]

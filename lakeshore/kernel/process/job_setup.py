@@ -6,7 +6,7 @@ import argparse
 import sys
 from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from IPython.core.getipython import get_ipython
 
@@ -14,6 +14,9 @@ from lakeshore.cells.resume.aspects import Aspect, Rebuild
 from lakeshore.planes import default
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.hosted import host_of
+
+if TYPE_CHECKING:
+    from lakeshore.planes.ssh.plane import SshDispatch
 
 
 class _Choice(NamedTuple):
@@ -33,9 +36,9 @@ class DefaultPlane(Aspect):
         plane = default.chosen_plane()
         if plane is None:
             return None
-        queue_class = getattr(sys.modules.get("lakeshore.queues.sync"), "SyncQueue", None)
+        queue_class: Any = getattr(sys.modules.get("lakeshore.queues.sync"), "SyncQueue", None)
         if type(obj) is queue_class and obj.plane is plane:
-            return Rebuild(partial(type(obj), kind=obj.kind, temperature=obj.temperature), (obj.name,))
+            return Rebuild(partial(queue_class, kind=obj.kind, temperature=obj.temperature), (obj.name,))
         return Rebuild(default.default_plane, ()) if obj is plane else None
 
     def facts(self) -> _Choice | None:
@@ -46,9 +49,9 @@ class DefaultPlane(Aspect):
         if plane is None:
             return _Choice()
         own = capabilities(plane)
-        if own.remote is not None:
+        if (agent := default.agent_url(plane)) is not None:
             environment = (host_of(plane).placement() or {}).get("environment")
-            return _Choice(own.remote.namespace, default.agent_url(plane), environment)
+            return _Choice(cast("SshDispatch", plane).namespace, agent, environment)
         if own.path is not None:
             return _Choice(own.variables()["LAKESHORE_NAMESPACE"], file=own.path)
         return _Choice()
