@@ -36,9 +36,9 @@ class DefaultPlane(Aspect):
         plane = default.chosen_plane()
         if plane is None:
             return None
-        queue_class: Any = getattr(sys.modules.get("lakeshore.queues.sync"), "SyncQueue", None)
-        if type(obj) is queue_class and obj.plane is plane:
-            return Rebuild(partial(queue_class, kind=obj.kind, temperature=obj.temperature), (obj.name,))
+        is_queue = type(obj) is getattr(sys.modules.get("lakeshore.queues.sync"), "SyncQueue", None)
+        if is_queue and obj.plane is plane:
+            return Rebuild(partial(type(obj), kind=obj.kind, temperature=obj.temperature), (obj.name,))
         return Rebuild(default.default_plane, ()) if obj is plane else None
 
     def facts(self) -> _Choice | None:
