@@ -271,7 +271,7 @@ class Guard:
         while (problem := self._call("ask_relay", question)) is None and waits:
             self._say(
                 f"waiting for {name} from your own machine, which is not connected. The cell continues when "
-                "the notebook is open and connected again."
+                "the notebook is open and connected again. A path that is written in a cell is sent ahead."
             )
             time.sleep(_RETRY_SECONDS)
         self._refresh()
