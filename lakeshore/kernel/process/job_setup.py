@@ -38,7 +38,7 @@ class DefaultPlane(Aspect):
             return None
         is_queue = type(obj) is getattr(sys.modules.get("lakeshore.queues.sync"), "SyncQueue", None)
         if is_queue and obj.plane is plane:
-            return Rebuild(partial(type(obj), kind=obj.kind, temperature=obj.temperature), (obj.name,))
+            return Rebuild(partial(obj.__class__, kind=obj.kind, temperature=obj.temperature), (obj.name,))
         return Rebuild(default.default_plane, ()) if obj is plane else None
 
     def facts(self) -> _Choice | None:
