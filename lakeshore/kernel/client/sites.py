@@ -13,7 +13,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Self
 
-from lakeshore import settings
+from lakeshore import settings, wire
 from lakeshore.errors import DispatchError
 from lakeshore.functions.thunk import thunk
 from lakeshore.kernel.client.records import kernels_folder
@@ -81,7 +81,9 @@ class Site(ABC):
         call = thunk(keep_kernel, **asdict(options)).with_options(
             name=f"kernel {Path(options.notebook or options.id).name}"[:60], retries=3, transport="pickle"
         )
-        envelope = call.with_cfg(logging=None).__envelope__(id=job, plane=None)
+        envelope = call.with_cfg(logging=None, shown=[wire.pack([]), wire.pack({})]).__envelope__(
+            id=job, plane=None
+        )
         envelope.cfg["origin"] = origin | (host_of(self.plane).placement() or {})
         self.plane.submit(self.queue_of(options.id), envelope.to_bytes(), id=job)
 
