@@ -148,7 +148,7 @@ class _PartsPickler(VariablePickler):
     """Also gives each column of plain Python objects its own buffer. Digests do not depend on this."""
 
     def reducer_override(self, obj: Any) -> Any:
-        if not columns.has_objects(obj) or self.table.is_for_old_kernel:
+        if not columns.has_objects(obj) or self.table.is_for_old_kernel or self.table.sliced is not None:
             return super().reducer_override(obj)
         lines: list[Any] = columns.lines_of(obj)
         for place, line in enumerate(lines):

@@ -183,7 +183,11 @@ class VariablePickler(Pickler):
         if reduce_live is not None and arrays.writes_to_file(obj) and id(obj) not in self.table.numbers:
             return reduce_live(obj)
         if arrays.is_array(obj):
-            return arrays.reduce_array(obj, self.anchors)
+            return arrays.reduce_array(
+                obj, arrays.Anchors() if id(obj) in self.table.unshared else self.anchors
+            )
+        if self.table.sliced is not None and (sliced := slices.reduce_array(obj, self.table.sliced)):
+            return sliced
         if self.table.shares_files and arrays.is_mapped(obj):
             self.files.add(str(obj.filename))
             return arrays.reduce_mapped(obj)
@@ -552,7 +556,8 @@ class Probe(VariablePickler):
         if type(obj) is CodeType:
             return rebuild.cell, function_content(obj)
         if type(obj) not in self.table.ordinary and arrays.is_array(obj):
-            self.arrays.append(obj)
+            if id(obj) not in self.table.unshared:
+                self.arrays.append(obj)
         elif type(obj).__dictoffset__ and not isinstance(obj, type):
             # The other process copies the attributes into a dict of its own.
             try:  # noqa: SIM105 - for each object, and `suppress` costs more than the call

@@ -86,6 +86,8 @@ class Table:
         If no process will update the objects, the containers that `bulks.slices` has examined, by `id`.
     self_pickled : dict or None
         If the table serves only one pass, the objects that are known to need no reducer of ours, by `id`.
+    unshared : dict
+        The arrays that get their own memory when they are loaded, although they share it here, by `id`.
     reduce_live : callable or None
         For a snapshot, returns the reduction of an object that only a resuming job can rebuild, or None.
     """
@@ -103,6 +105,7 @@ class Table:
         self.reduce_live: Callable[[object], Any] | None = None
         self.sliced: dict[int, Any] | None = None
         self.self_pickled: dict[int, object] | None = None
+        self.unshared: dict[int, object] = {}
         self._constant: dict[type, bool] = {}
         self._dicts: dict[type, dict[int, str]] = {}
         self._globals: dict[str, dict[int, str]] = {}

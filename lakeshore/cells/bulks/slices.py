@@ -9,18 +9,24 @@ from __future__ import annotations
 import collections
 import dataclasses
 import gc
+import importlib
+import io
 import marshal
 import pickle
 import sys
+from collections.abc import Iterator
 from itertools import chain, compress, islice
 from typing import Any, Final
 
 import xxhash
 
+from lakeshore.analysis.modules import loaded_class
 from lakeshore.cells.bulks.reading import Bulk
-from lakeshore.cells.bulks.transfer import Loaded
+from lakeshore.cells.bulks.transfer import BulkUnpickler, Loaded, NanPickler
 from lakeshore.cells.devices import passes
 from lakeshore.cells.table import named_nans
+
+_Known = dict[int, tuple[Any, Bulk | None]]
 
 _ROOTS: Final = (list, set, dict, collections.Counter)
 _CONTAINERS: Final = frozenset({list, dict, tuple})
@@ -35,20 +41,23 @@ _FOREIGN_SHARE: Final = 0.02
 """With more foreign items than the sum of these two allows, a container is not read in slices."""
 
 
-def read(root: Any, known: dict[int, tuple[Any, Bulk | None]]) -> Bulk | None:
+def read(root: Any, known: _Known) -> Bulk | None:
     """Return the bulk of a container, or None if it is not suitable. `known` has the earlier results."""
     if type(root) not in _ROOTS or getattr(root, "__dict__", None):
         return None
+    return _read_once(root, chain(root, root.values()) if isinstance(root, dict) else iter(root), known)
+
+
+def _read_once(root: Any, items: Iterator[Any], known: _Known) -> Bulk | None:
     if id(root) not in known:
-        known[id(root)] = root, _read(root)
+        known[id(root)] = root, _read(root, items)
     _, bulk = known[id(root)]
     return bulk and dataclasses.replace(bulk)
 
 
-def _read(root: Any) -> Bulk | None:
+def _read(root: Any, items: Iterator[Any]) -> Bulk | None:
     bulk = Bulk(root, len(root))
     digest = xxhash.xxh3_128()
-    items = chain(root, root.values()) if isinstance(root, dict) else iter(root)
     n_foreign = 0
     n_read = 0
     while (waiting := [list(islice(items, _SLICE_ITEMS))])[0]:
@@ -56,10 +65,11 @@ def _read(root: Any) -> Bulk | None:
         while waiting:
             passes.step()
             some = waiting.pop()
-            if _is_exclusive(some):
-                bulk.slices.append(marshal.dumps(some))
-                bulk.size_bytes += len(bulk.slices[-1])
-                digest.update(bulk.slices[-1])
+            data = _serialized(some)
+            if data is not None:
+                bulk.slices.append(data)
+                bulk.size_bytes += len(data)
+                digest.update(data)
             elif len(some) > 1:
                 waiting += [some[len(some) // 2 :], some[: len(some) // 2]]
             else:
@@ -72,25 +82,51 @@ def _read(root: Any) -> Bulk | None:
     return bulk
 
 
-def _is_exclusive(level: list[Any]) -> bool:
-    """Return whether items are small plain data, whose containers have no reference but their owner's."""
+def _serialized(items: list[Any]) -> bytes | None:
+    """Return None unless items are small plain data, whose containers have only their owner's reference."""
+    level = items
+    has_nan = False
     references = 4  # the owner, `level`, `inner` and the argument of `getrefcount`
     for _ in range(_MOST_LEVELS):
         types = list(map(type, level))
         kinds = set(types)
         if not kinds <= _PLAIN:
-            return False
-        if float in kinds and any(nan in level for nan in named_nans().values()):
-            return False
+            return None
+        has_nan |= float in kinds and any(nan in level for nan in named_nans().values())
         if kinds & _TEXTS and sum(map(len, compress(level, map(_TEXTS.__contains__, types)))) > _MOST_TEXT:
-            return False
+            return None
         if not kinds & _CONTAINERS:
-            return True
+            return _with_nans(items) if has_nan else marshal.dumps(items)
         inner = list(compress(level, map(_CONTAINERS.__contains__, types)))
         if max(map(sys.getrefcount, inner)) > references or sum(map(len, inner)) > _MOST_OBJECTS:
-            return False
+            return None
         level = gc.get_referents(*inner)
-    return False
+    return None
+
+
+def _with_nans(items: list[Any]) -> bytes:
+    file = io.BytesIO()
+    NanPickler(file, 5).dump(items)
+    return file.getvalue()
+
+
+def reduce_array(array: Any, known: _Known) -> tuple[Any, ...] | None:
+    """Return the reduction of a large NumPy array of plain objects, or None for any other object."""
+    if (
+        type(array) is not loaded_class("numpy", "ndarray")
+        or array.dtype != object
+        or array.size < _SLICE_ITEMS
+    ):
+        return None
+    bulk = _read_once(array, array.flat, known)
+    if bulk is None or bulk.foreign:  # those may lead back to the array
+        return None
+    return load_array, (array.shape, list(map(pickle.PickleBuffer, bulk.slices)))
+
+
+def load_array(shape: tuple[int, ...], slices: list[Any]) -> Any:
+    """Load the result of `reduce_array`."""
+    return importlib.import_module("numpy").fromiter(load(list, slices).root, object).reshape(shape)
 
 
 def reduce(bulk: Bulk) -> tuple[Any, ...]:
@@ -103,7 +139,12 @@ def load(kind: Any, slices: list[Any]) -> Loaded:
     """Load the result of `reduce`."""
     items: list[Any] = []
     for each in slices:
-        items += each if type(each) is list else marshal.loads(each)  # noqa: S302 - a part of a pickle
+        if type(each) is list:
+            items += each
+        elif each[:1] == pickle.PROTO:
+            items += BulkUnpickler(each, ()).load()
+        else:
+            items += marshal.loads(each)  # noqa: S302 - a part of a pickle
     if not issubclass(kind, dict):
         return Loaded(kind(items), [])
     root = kind()

@@ -37,7 +37,7 @@ def reduce_bulk(bulk: Bulk) -> tuple[Any, ...]:
     return load_bulk, (pickle.PickleBuffer(data), is_marshaled, outside, tuple(bulk.kinds), len(bulk.parts))
 
 
-class _NanPickler(pickle.Pickler):
+class NanPickler(pickle.Pickler):
     """Keeps the identity of the `named_nans`, at the cost of a call for each object."""
 
     def __init__(self, file: io.BytesIO, protocol: int) -> None:
@@ -45,12 +45,13 @@ class _NanPickler(pickle.Pickler):
         self._modules = {id(nan): module for module, nan in named_nans().items()}
 
     def persistent_id(self, obj: object) -> str | None:
+        """Return the module of a named NaN."""
         return self._modules.get(id(obj))
 
 
 def _pickled(bulk: Bulk, outside: tuple[Any, ...]) -> bytes:
     file = io.BytesIO()
-    make = _NanPickler if bulk.has_named_nan else pickle.Pickler
+    make = NanPickler if bulk.has_named_nan else pickle.Pickler
     pickler = make(file, 5)
     # The pickler refers to the objects outside by their indexes, as if it had already written them.
     pickler.memo = {id(obj): (index, obj) for index, obj in enumerate(outside)}
@@ -60,7 +61,9 @@ def _pickled(bulk: Bulk, outside: tuple[Any, ...]) -> bytes:
     return file.getvalue()
 
 
-class _Unpickler(pickle.Unpickler):
+class BulkUnpickler(pickle.Unpickler):
+    """Loads a pickle that refers to the `named_nans`, and to objects `outside` by their indexes."""
+
     def __init__(self, data: Any, outside: tuple[Any, ...]) -> None:
         # Assigning to `memo` has no effect in the C unpickler, so these instructions fill it.
         remember = pickle.NONE + pickle.BINPERSID + pickle.MEMOIZE + pickle.POP
@@ -68,6 +71,7 @@ class _Unpickler(pickle.Unpickler):
         self._outside = iter(outside)
 
     def persistent_load(self, module: str | None) -> Any:
+        """Return the next object outside, or a named NaN."""
         if module is None:
             return next(self._outside)
         return __import__(module).nan
@@ -80,7 +84,7 @@ def load_bulk(
     if is_marshaled:  # noqa: SIM108 - one step per statement
         root = marshal.loads(data)  # noqa: S302 - it is a part of a pickle, which is trusted
     else:
-        root = _Unpickler(data, outside).load()
+        root = BulkUnpickler(data, outside).load()
     inner = {kind for kind in kinds if not is_scalar(kind)}
     # A foreign object has the type of a part if it is shared, or is loaded as another type than it had.
     disguised = {id(obj) for obj in outside if type(obj) in inner}

@@ -6,6 +6,7 @@ import contextlib
 import functools
 import pickle
 import sys
+import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple, cast
@@ -33,7 +34,7 @@ from lakeshore.cells.resume.process.figures import Figures
 from lakeshore.cells.resume.process.library_settings import LibrarySettings
 from lakeshore.cells.resume.process.omissions import check_pickles
 from lakeshore.cells.resume.session import described
-from lakeshore.cells.resume.variables import name_of, reduce_with
+from lakeshore.cells.resume.variables import name_of
 from lakeshore.cells.shell import apply_settings, read_settings
 from lakeshore.cells.table import Table
 from lakeshore.kernel.process.job_setup import AutoMode, DefaultPlane, lost_workers
@@ -154,7 +155,8 @@ class Image:
 
     def is_changing(self) -> bool:
         """Return whether the user's code is running beside this thread."""
-        return bool(self.activity.running() or background.frames())
+        running = self.activity.running()
+        return any(isinstance(each, threading.Thread) for each in running) or bool(background.frames(running))
 
     def packer(self, aspects: Sequence[Aspect]) -> WholePacker:
         """Return a packer for one save."""
@@ -162,7 +164,7 @@ class Image:
         return WholePacker(self._table(aspects), self._crashes, self.secrets)
 
     def _table(self, aspects: Sequence[Aspect]) -> Table:
-        return WholeTable(self.namespace, functools.partial(reduce_with, [*aspects, *self._reducers]))
+        return WholeTable(self.namespace, [*aspects, *self._reducers])
 
     def pack(self, aspects: Sequence[Aspect], more: Mapping[str, Any]) -> Packed:
         """Pickle the variables, the settings, the objects of the aspects, and `more` values."""
@@ -213,7 +215,6 @@ class Image:
         for name, value in values.items():
             if not self._crashes.is_fatal(name, value):
                 probe = Probe(self._table(self.aspects), arrays.Anchors(), hasher=_HashInSteps())
-                probe.table.sliced = None  # the bytes of a slice depend on reference counts
                 with self._crashes.suspecting(name, value):
                     digests[name] = probe.digest if try_to_read(probe, value) else None
         return digests

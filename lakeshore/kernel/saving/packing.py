@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import os
 import zlib
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from itertools import islice
 from pathlib import Path
 from typing import Any, Final
@@ -14,7 +15,9 @@ from lakeshore.cells import arrays
 from lakeshore.cells.devices import passes
 from lakeshore.cells.hashers import NoHash
 from lakeshore.cells.parcel import Packer, Parcel
+from lakeshore.cells.resume.variables import reduce_with
 from lakeshore.cells.table import Table
+from lakeshore.kernel.saving.large_tables import LargeTables
 from lakeshore.kernel.saving.secrets import Secrets
 from lakeshore.wire.parcel_records import Kind
 
@@ -27,9 +30,9 @@ _SINGLETONS: Final = frozenset({("torch", "dtype"), ("torch", "device"), ("numpy
 class WholeTable(Table):
     """The table of a parcel that is only ever loaded as a whole."""
 
-    def __init__(self, namespace: dict[str, Any], reduce_live: Callable[[object], Any] | None) -> None:
+    def __init__(self, namespace: dict[str, Any], aspects: Sequence[Any]) -> None:
         super().__init__(namespace)
-        self.reduce_live = reduce_live
+        self.reduce_live = functools.partial(reduce_with, [LargeTables(self), *aspects])
         self.sliced = {}
         self.self_pickled = {}
 
