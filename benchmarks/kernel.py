@@ -109,7 +109,7 @@ def saving(ours: Any, plain: Any) -> Figures:
     yield "peak memory while saving / memory before", peak / before
     usual = typical(plain, "1 + 1", 9)
     added = []
-    for tenth in range(11):
+    for tenth in range(0, 11, 2):
         time.sleep(needed * tenth / 10)
         added.append(seconds(ours, "1 + 1") - usual)
     yield "ms added to a glance during a save, median", 1000 * statistics.median(added)

@@ -31,6 +31,9 @@ records = [{'id': n, 'tags': [str(n)]} for n in range(5000)]; tags = records[77]
 squares = (n * n for n in range(9)); next(squares)
 for n in (bar := tqdm(range(3))): pass
 with open('lines.txt', 'w') as closed: closed.write('a\\nb\\n')
+import concurrent.futures, multiprocessing, threading
+with concurrent.futures.ThreadPoolExecutor() as executor, multiprocessing.Pool(1) as pool: pass
+lock = threading.Lock(); os.environ['PYTORCH_CUDA_ALLOC_CONF'] = 'max_split_size_mb:128'
 lines = open('lines.txt'); lines.readline()
 fig, ax = plt.subplots(); ax.plot([1, 2])
 helper.calls.append(1); helper.SCALE = 5

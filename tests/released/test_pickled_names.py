@@ -13,6 +13,7 @@ import pytest
 PICKLED = {
     "analysis.suspended": "Position fill",
     "cells.arrays": "fill_tensor make_array make_mapped make_tensor make_view",
+    "cells.bulks.slices": "load load_array",
     "cells.bulks.transfer": "load_bulk",
     "cells.devices.reducers": "make_device make_generator make_storage",
     "cells.job": "run_cell",
@@ -23,6 +24,7 @@ PICKLED = {
     "cells.parcel": "Parcel",
     "cells.rebuild": "attribute_dict cell closed_file function lock module module_global set_attributes "
     "set_cell set_dict sharing_instance thread_local weak",
+    "cells.request": "CellSource",
     "cells.resume.files.csv_chunks": "_reopen",
     "cells.resume.files.csv_files": "_reader _writer",
     "cells.resume.files.handles": "_Raw _Text _closed_gzip _job_stream _open_buffered _open_gzip "
@@ -88,6 +90,10 @@ PICKLED = {
     "wire.codecs": "_decode_result_of load_pickle",
     "wire.parcel_records": "Record",
     "worker.patches": "OutputStream _clear",
+    "kernel.saving.cell_session": "StoredPosition",
+    "kernel.saving.image": "Facts",
+    "kernel.saving.leftovers": "_ended_executor _ended_pool",
+    "kernel.saving.shell_state": "_Autoreload _Facts _Hooks _LostResult",
 }
 LOOKED_UP = {
     "cells.generators": "GENERATORS",  # by the code of a seeded `submit --cell`

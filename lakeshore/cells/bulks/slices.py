@@ -58,6 +58,8 @@ def _read_once(root: Any, items: Iterator[Any], known: _Known) -> Bulk | None:
 def _read(root: Any, items: Iterator[Any]) -> Bulk | None:
     bulk = Bulk(root, len(root))
     digest = xxhash.xxh3_128()
+    # The views of an array share its items without a reference of their own.
+    n_levels = _MOST_LEVELS if type(root) in _ROOTS else 1
     n_foreign = 0
     n_read = 0
     while (waiting := [list(islice(items, _SLICE_ITEMS))])[0]:
@@ -65,7 +67,7 @@ def _read(root: Any, items: Iterator[Any]) -> Bulk | None:
         while waiting:
             passes.step()
             some = waiting.pop()
-            data = _serialized(some)
+            data = _serialized(some, n_levels)
             if data is not None:
                 bulk.slices.append(data)
                 bulk.size_bytes += len(data)
@@ -82,12 +84,12 @@ def _read(root: Any, items: Iterator[Any]) -> Bulk | None:
     return bulk
 
 
-def _serialized(items: list[Any]) -> bytes | None:
+def _serialized(items: list[Any], n_levels: int) -> bytes | None:
     """Return None unless items are small plain data, whose containers have only their owner's reference."""
     level = items
     has_nan = False
     references = 4  # the owner, `level`, `inner` and the argument of `getrefcount`
-    for _ in range(_MOST_LEVELS):
+    for _ in range(n_levels):
         types = list(map(type, level))
         kinds = set(types)
         if not kinds <= _PLAIN:
@@ -112,11 +114,8 @@ def _with_nans(items: list[Any]) -> bytes:
 
 def reduce_array(array: Any, known: _Known) -> tuple[Any, ...] | None:
     """Return the reduction of a large NumPy array of plain objects, or None for any other object."""
-    if (
-        type(array) is not loaded_class("numpy", "ndarray")
-        or array.dtype != object
-        or array.size < _SLICE_ITEMS
-    ):
+    is_plain = type(array) is loaded_class("numpy", "ndarray")
+    if not is_plain or array.dtype != object or array.size < _SLICE_ITEMS:
         return None
     bulk = _read_once(array, array.flat, known)
     if bulk is None or bulk.foreign:  # those may lead back to the array

@@ -39,6 +39,7 @@ from lakeshore.cells.shell import apply_settings, read_settings
 from lakeshore.cells.table import Table
 from lakeshore.kernel.process.job_setup import AutoMode, DefaultPlane, lost_workers
 from lakeshore.kernel.saving import background
+from lakeshore.kernel.saving.leftovers import Leftovers
 from lakeshore.kernel.saving.packing import Crashes, WholePacker, WholeTable
 from lakeshore.kernel.saving.process_state import ProcessFacts, ProcessState
 from lakeshore.kernel.saving.secrets import Secrets
@@ -144,12 +145,12 @@ class Image:
         self.note = note
         self.store = store
         self.secrets = Secrets()
-        self.process = ProcessState(self.secrets)
         session = cast("Session", self)
         self.shell_state = ShellState(session, shell, self.secrets)
+        self.process = ProcessState(self.secrets, self.shell_state.sources)
         self.aspects = [self.shell_state, *(kind(session) for kind in _LASTING)]
         self.activity = next(each for each in self.aspects if isinstance(each, Activity))
-        self._reducers: list[Any] = [MemoryMaps(0), Attributes(session)]
+        self._reducers: list[Any] = [MemoryMaps(0), Attributes(session), Leftovers(session)]
         self._shell = shell
         self._crashes = Crashes(store.folder / "crashes")
 

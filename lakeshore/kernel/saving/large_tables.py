@@ -48,9 +48,10 @@ def _is_table(obj: object, library: str) -> bool:
 
 def _reduce_arrow(column: Any) -> Any:
     """Keep the chunks of a column, unless they are small slices of large buffers."""
-    chunks = vars(column).get("_pa_array")
-    if chunks is None or not len(chunks) or chunks.get_total_buffer_size() > 2 * chunks.nbytes:
+    chunks = getattr(vars(column).get("_pa_array"), "chunks", [])
+    pickled_bytes = sum(chunk.get_total_buffer_size() for chunk in chunks)
+    if not 0 < pickled_bytes <= 2 * column.nbytes:
         passes.step(column.nbytes)
         return None
     make, arguments, state, *_ = column[:0].__reduce_ex__(pickle.HIGHEST_PROTOCOL)
-    return make, arguments, state | {"_pa_array": chunks.chunks}
+    return make, arguments, state | {"_pa_array": chunks}

@@ -32,7 +32,8 @@ class WholeTable(Table):
 
     def __init__(self, namespace: dict[str, Any], aspects: Sequence[Any]) -> None:
         super().__init__(namespace)
-        self.reduce_live = functools.partial(reduce_with, [LargeTables(self), *aspects])
+        reducers: list[Any] = [LargeTables(self), *aspects]
+        self.reduce_live = functools.partial(reduce_with, reducers)
         self.sliced = {}
         self.self_pickled = {}
 

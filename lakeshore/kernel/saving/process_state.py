@@ -7,12 +7,14 @@ import importlib.util
 import linecache
 import os
 import sys
+from collections.abc import Mapping
 from importlib.machinery import ModuleSpec, SourceFileLoader
 from pathlib import Path
 from types import CodeType
 from typing import Any, Final, TypedDict
 
 from lakeshore.cells import environment, module_origins, surroundings
+from lakeshore.cells.request import CellSource
 from lakeshore.kernel.saving.secrets import Secrets
 from lakeshore.tracking import accesses
 
@@ -42,7 +44,8 @@ class ProcessFacts(TypedDict):
 class ProcessState:
     """Compares the process with its state at the start, since the next one may be on another node."""
 
-    def __init__(self, secrets: Secrets) -> None:
+    def __init__(self, secrets: Secrets, cells: Mapping[str, CellSource]) -> None:
+        self._cells = cells
         self._secrets = secrets
         self._environ = environment.current()
         self._path = list(sys.path)
@@ -52,11 +55,16 @@ class ProcessState:
 
     def private(self) -> list[str]:
         """Return the changed environment variables that are not stored."""
-        return [
-            name
-            for name, value in self._changes().items()
-            if value and (environment.is_private(name, value) or self._secrets.redacted(value) != value)
-        ]
+        self._secrets.read_environment()
+        return [name for name, value in self._changes().items() if value and self._is_private(name, value)]
+
+    def _is_private(self, name: str, value: str) -> bool:
+        if self._secrets.redacted(value) != value or environment.is_private(name, "-"):
+            return True
+        # A setting such as "max_split_size_mb:128" looks like a token, but cells are stored anyway.
+        return environment.is_private(name, value) and all(
+            value not in each.text for each in self._cells.values()
+        )
 
     def _changes(self) -> environment.Changes:
         return environment.changes(self._environ, {*_OF_A_SERVICE, *accesses.set_by_imports()})

@@ -83,6 +83,7 @@ def test_parts_of_a_large_container_stay_shared(store, n_shared):
     assert loaded["cycle"][7][1] is loaded["cycle"]
 
 
+@pytest.mark.slow
 def test_tables_are_not_copied_and_load_with_their_own_memory(store):
     table = pd.DataFrame(np.ones((N, 400)))
     table["text"] = list(map(str, range(N)))
