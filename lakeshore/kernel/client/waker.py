@@ -51,7 +51,7 @@ class Waker:
                 try:
                     await self._wake()
                 except (LakeshoreError, OSError, ValueError) as error:
-                    self._give_up(error)
+                    self._report(error)
                 await asyncio.sleep(_LOOK_SECONDS)
                 if self._needs():
                     line.changed.set()
@@ -106,11 +106,14 @@ class Waker:
             has_run=record.has_run,
         )
 
-    def _give_up(self, error: Exception) -> None:
+    def _report(self, error: Exception) -> None:
         self._is_eager = False
-        if isinstance(error, PlaneUnavailable) and self._line.status is None:
-            return  # the line reports the outage, and the cells are stored
-        if self._needs() and not self._line.has_keeper:
+        if self._line.has_keeper:
+            return
+        if isinstance(error, PlaneUnavailable) and not getattr(error, "is_of_script", False):
+            # The job may start during the outage, so its cells must stay queued.
+            self._front.show_progress(f"{error} Trying again. To give up, interrupt the kernel.")
+        elif self._needs():
             self._abandon(self._count(), UNREACHABLE, f"the kernel could not be started: {error}")
 
     def _abandon(self, before: int, name: str, text: str) -> None:

@@ -31,6 +31,7 @@ _HIDDEN: Final = "it is hidden or excluded. " + how_to_send("the notebook's dire
 _CREDENTIAL: Final = "it is named like a credential. To send it, write its path as a string in a cell"
 _NOTEBOOK: Final = "it is this notebook"
 _CHANGING: Final = "{} changed while it was being sent. Run the cell again."
+_LATE: Final = "a change to {} was noticed only now. Recent cells may have read the old version."
 _TOO_LARGE: Final = (
     f"{{}} was not sent as a whole, because it exceeds {MOST_FILES:,} files or {size(MOST_BYTES)}."
 )
@@ -126,7 +127,9 @@ class Sender:
         if self._started_after != self._channel.n_failures:
             self._start()
         tree = self.tree
-        tree.update()
+        late = tree.update() & (self._wanted | self._unnamed)
+        if late:
+            self._say(_LATE.format(some(sorted(late))))
         if tree.changed == {self.notebook}:  # saving it costs no round trip
             tree.changed.clear()
         sent = self._naming.sent

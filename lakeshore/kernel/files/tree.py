@@ -163,17 +163,18 @@ class Tree:
             self._suspects.copy()
         )
 
-    def update(self) -> None:
-        """Find what has changed."""
+    def update(self) -> set[str]:
+        """Find what has changed. Return the changes that only `sweep` has found, and so perhaps too late."""
         most = _MOST_POLLED if self.has_all_events else _MOST_POLLED_WITHOUT_EVENTS
         suspects = self._differing(self._polled[:most], islice(self.listed, most))
-        while self._suspects:
-            suspects.add(self._suspects.pop())
+        swept = {self._suspects.pop() for _ in range(len(self._suspects))} - suspects
+        suspects |= swept
         paths = {event.path for event in self._events.events()} if self._events else set()
         names = {name for name in map(self.name_of, paths - {""}) if parent_of(name) in self.listed}
         for parent in set(map(parent_of, names)):  # its events are complete, so it need not be listed again
             suspects.discard(parent)
             self.listed[parent] = state_of(f"{self.folder}/{parent}/")
+        late = self._differing(swept - names, ())
         suspects |= names
         # A directory may have been replaced with another one.
         replaced = tuple(f"{name}/" for name in names if name in self.listed)
@@ -186,3 +187,4 @@ class Tree:
         for name in sorted(suspects):
             if self.look(name) == FOLDER and name in self.listed:
                 self.list(name)
+        return late

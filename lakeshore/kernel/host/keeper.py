@@ -243,8 +243,9 @@ class Keeper:
         return Status(self._facts.received, self._journal.cursor, list(self._traffic.open), n_cells)
 
     def _read_inbox(self) -> None:
-        for request in inbox.read(self._folder, removes=True):
-            self._on_request(request)
+        with contextlib.suppress(OSError):  # an outage of a network file system must not end the kernel
+            for request in inbox.read(self._folder, removes=True):
+                self._on_request(request)
 
     def _on_request(self, request: Request) -> None:
         facts = self._facts

@@ -228,3 +228,15 @@ def test_a_job_leaves_the_files_of_a_kernel(start, near, far, home):
     kernel.collect()
     assert contents(far) == contents(near) == expected
     assert kernel.said == []
+
+
+def test_an_edit_that_no_cell_has_checked_for_is_named(start, near, far, no_events, monkeypatch):
+    monkeypatch.setattr("lakeshore.kernel.files.tree._MOST_POLLED_WITHOUT_EVENTS", 1)
+    write(near, {"model.py": "", "labels.txt": ""})
+    kernel = start()
+    write(near, {"model.py": "edited", "labels.txt": "edited"})
+    kernel.sender.tree.sweep()
+    kernel.cell()
+    assert contents(far) == contents(near)
+    (note,) = kernel.said
+    assert "labels.txt" in note and "model.py" not in note
