@@ -7,10 +7,11 @@ from __future__ import annotations
 
 import sys
 from dataclasses import asdict
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 from typer import Argument, Option
+from typer.core import TyperGroup
 
 from lakeshore.cli import output
 from lakeshore.cli.options import Json, read_value
@@ -20,7 +21,20 @@ from lakeshore.text import parse_duration
 _HELP = {name: f"{text[0].upper()}{text[1:]}." for name, text in (OPTIONS | ACTIONS).items()}
 Kernel = Annotated[str, Argument(metavar="KERNEL", help=_HELP["kernel"])]
 
+
+class _KernelGroup(TyperGroup):
+    """Points to the magic for the commands that need an open notebook."""
+
+    def resolve_command(self, ctx: Any, args: list[str]) -> Any:
+        if args[0] in ACTIONS and args[0] not in self.commands:
+            raise typer.BadParameter(
+                f"{args[0]} needs an open notebook. Run it there: %lakeshore kernel {args[0]}"
+            )
+        return super().resolve_command(ctx, args)
+
+
 kernel_app = typer.Typer(
+    cls=_KernelGroup,
     help="Run whole notebooks in kernels that survive crashes and a closed laptop.",
     no_args_is_help=True,
     rich_markup_mode=None,

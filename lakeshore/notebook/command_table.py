@@ -296,7 +296,7 @@ def _connect(p: Parser, texts: Mapping[str, str] = HELP) -> None:
 
 def _kernel(p: Parser) -> None:
     texts = kernel_help.OPTIONS
-    actions = p.add_subparsers(dest="action", metavar="|".join(kernel_help.ACTIONS), parser_class=Parser)
+    actions = p.add_subparsers(dest="action", metavar="COMMAND", parser_class=Parser)
     parsers = {name: actions.add_parser(name, help=what) for name, what in kernel_help.ACTIONS.items()}
     _connect(parsers["add"], texts)
     parsers["add"].add_argument("--name", metavar="NAME", help=texts["name"])

@@ -35,6 +35,7 @@ def test_cells_use_the_present_files(far_notebook, folder, far_folder):
     visible = sorted(path.name for path in folder.glob("[!.]*") if path.is_file())
     assert nb.run("print(sorted(e.name for e in os.scandir() if e.is_file()))").stdout == f"{visible}\n"
     assert not (far_folder / "a.a").exists()
+    assert "broken links" in nb.run("!find . -type f").text
 
     assert f"22 {len(LARGE)}" in nb.run("!{sys.executable} train.py").text
     assert str(len(LARGE)) in nb.run(f"name = {back('b.b')}\n!wc -c $name").text
@@ -76,7 +77,7 @@ def test_run_all_needs_the_laptop_only_for_a_file_that_no_cell_names(far_noteboo
     assert nb.ok("late") == str(len(LARGE))
     wait_until((folder / "out/n.txt").exists, timeout=240)
     nb.ok("1")
-    assert "out/model.bin, which stays on the host" in "".join(seen.text for seen in nb.seen.values())
+    assert "large files, including out/model.bin" in "".join(seen.text for seen in nb.seen.values())
     assert os.listdir(folder / "out") == ["n.txt"]
     nb.send("time.sleep(1)\nopen('out/last.bin', 'wb').write(bytes(n))")
     nb.ok("%lakeshore kernel fetch out")

@@ -155,6 +155,8 @@ def test_listing_stopping_and_removing(notebook, folder, home):
     assert "train.ipynb" in notebook(None, "python3").run("%load_ext lakeshore\n%lakeshore kernel list").text
     assert "cell of its own" in nb.run("x = 1\n%lakeshore kernel list").text
     assert "in use" in cli("kernel", "remove", nb.path, code=2)
+    assert "%lakeshore kernel restore" in cli("kernel", "restore", code=2)
+    assert nb.run("%lakeshore kernel -h").count
     assert "'trian.ipynb'" in cli("kernel", "stop", "trian.ipynb", code=2)
     nb.close()
     cli("kernel", "remove", nb.path)

@@ -1,5 +1,6 @@
 """The kernel behaves like ipykernel."""
 
+import itertools
 import os
 import unittest
 
@@ -158,3 +159,31 @@ def test_the_messaging_protocol(notebook, monkeypatch):
     plain = passing_conformance_tests("python3")
     assert len(plain) > 8
     assert passing_conformance_tests("lakeshore") >= plain
+
+
+def test_the_debugger_of_jupyterlab_stops_in_a_loop(notebook):
+    nb = notebook()
+    numbers = itertools.count(1)
+
+    def ask(command, **arguments):
+        content = {"type": "request", "seq": next(numbers), "command": command, "arguments": arguments}
+        nb.client.control_channel.send(nb.client.session.msg("debug_request", content))
+        reply = nb.client.get_control_msg(timeout=SECONDS)["content"]
+        assert reply["success"], reply
+        return reply.get("body")
+
+    assert not ask("debugInfo")["isStarted"]
+    nb.ok("total = 0")
+    ask("initialize", clientID="test", adapterID="", pathFormat="path", linesStartAt1=True)
+    ask("attach")
+    code = "for n in range(1):\n    total += 1"
+    ask(
+        "setBreakpoints", source={"path": ask("dumpCell", code=code)["sourcePath"]}, breakpoints=[{"line": 2}]
+    )
+    ask("configurationDone")
+    cell = nb.send(code)
+    wait_until(lambda: ask("debugInfo")["stoppedThreads"])
+    ask("disconnect", restart=False, terminateDebuggee=False)
+    assert nb.wait(cell).status == "ok"
+    nb.kill()
+    assert nb.ok("total") == "1"

@@ -23,7 +23,7 @@ from lakeshore.kernel.host.visits import Survey
 from lakeshore.kernel.options import KEPT_SECONDS
 from lakeshore.planes.ssh.address import LOCAL, SshAddress
 from lakeshore.states import State
-from lakeshore.text import age, first_line, plural, size, some
+from lakeshore.text import age, first_line, nearest, plural, size, some
 
 COLUMNS: Final = ("id", "notebook", "host", "state", "saved", "disk")
 NO_KERNELS: Final = "no notebook has a kernel yet"
@@ -198,7 +198,10 @@ def remove(target: str) -> str:
         names = ", ".join(spec.name for spec in named)
         return f"removed the kernelspec {names}. Its kernels are kept, and `lakeshore kernel list` shows them"
 
-    record = find(target)
+    try:
+        record = find(target)
+    except ValueError as error:
+        raise ValueError(f"{error}{nearest(target, [each.host or '' for each in known])}") from None
     if record.is_attached:
         raise ValueError(f"kernel {record.id} is in use. Shut it down in Jupyter, and try again.")
     with _site_of(record) as site:

@@ -72,6 +72,7 @@ class FrontEnd:
         self.waiting: dict[str, Waiting] = {}
         self._seen: OrderedDict[int, None] = OrderedDict()
         self._has_subscriber = asyncio.Event()
+        self._count = 1
         self._progress: Message | None = None
         self._answer: asyncio.Future[str] | None = None
         self._earlier_prompt: Message | None = None
@@ -106,6 +107,8 @@ class FrontEnd:
         """Send messages of the kernel. Replies are dropped unless somebody waits for them."""
         for message in messages:
             exchange = self.waiting.get(message.parent_id)
+            if message.kind == "execute_reply":
+                message = self._with_count(message)
             if message.channel == "iopub":
                 self._transmit([f"kernel.{message.kind}".encode()], message)
             elif exchange is not None:
@@ -117,6 +120,14 @@ class FrontEnd:
                 exchange.note(message)
                 if exchange.is_complete:
                     del self.waiting[message.parent_id]
+
+    def _with_count(self, reply: Message) -> Message:
+        """Give a cell that the kernel has not run the last count. JupyterLab would otherwise show [*]."""
+        content = reply.content
+        if content.get("execution_count", 0) is None:
+            return reply.replacing("content", content | {"execution_count": self._count})
+        self._count = content.get("execution_count") or self._count
+        return reply
 
     async def send_slowly(self, message: Message) -> None:
         """Send one of many stored messages."""

@@ -195,6 +195,11 @@ class Guard:
                 self._ask(need, path, waits=self._may_exist(path))
             elif is_inner and self._lacks(path, is_deep=need == "tree"):
                 self._ask(need, path, waits=need == "tree")
+            elif need == "tree" and path == self._index.folder and self._lacks(path, is_deep=True):
+                self._say(
+                    "some files of the notebook's directory have not been sent, so this command sees them as "
+                    "broken links. To send them, name them or their directories in the command."
+                )
             for each, reason in self._index.withheld.items():
                 folder, _, entry = each.rpartition("/")
                 if need == "list" and folder == path and not entry.startswith("."):

@@ -19,12 +19,12 @@ from lakeshore.shipping.returned import ABSENT, SMALL_BYTES, SMALL_TOTAL_BYTES, 
 from lakeshore.shipping.written_files import is_returnable
 from lakeshore.text import size
 
-_FETCH: Final = "%lakeshore kernel fetch PATH"
-_LARGE: Final = f"the kernel wrote {{}}, which stays on the host because of its size. To download: {_FETCH}"
+_FETCH: Final = "run `%lakeshore kernel fetch` with the path."
+_LARGE: Final = f"the host keeps large files, including {{}}. To download one, {_FETCH}"
 _OUTSIDE: Final = (
-    f"the kernel wrote {{}} on the host, outside the notebook's directory. To download: {_FETCH}"
+    f"the kernel wrote {{}} on the host, outside the notebook's directory. To download a file, {_FETCH}"
 )
-_EDITED: Final = f"the kernel wrote {{}}, but your version differs and was kept. To replace it: {_FETCH}"
+_EDITED: Final = f"the kernel wrote {{}}, but your version differs and was kept. To replace it, {_FETCH}"
 _SET_ASIDE: Final = "your earlier version of {} was kept, with .changed- in front of its name."
 _NOT_REMOVED: Final = "{} was removed on the host. Your version differs, so it was kept."
 
@@ -153,11 +153,14 @@ class Receiver:
             self._remarks[change.name] = _NOT_REMOVED
         else:  # it is kept, because a cluster's purge of old files looks the same
             is_first = not self._removed.exists()
-            kept = self._removed / change.name.replace("../", "^/")
-            kept.parent.mkdir(parents=True, exist_ok=True)
-            shutil.move(path, free_name(kept) if kept.exists() else kept)
+            self._set_aside(change.name)
             if is_first or change.kind != "returned":  # a trainer keeps removing its old checkpoints
                 self._remarks[change.name] = f"the host no longer has {{}}. Your copy is in {self._removed}."
+
+    def _set_aside(self, name: str) -> None:
+        kept = self._removed / name.replace("../", "^/")
+        kept.parent.mkdir(parents=True, exist_ok=True)
+        shutil.move(self._folder / name, free_name(kept) if kept.exists() else kept)
 
     def _settle(self, change: Change, most_bytes: int) -> Pair | None:
         """Return the outcome of a change, or None if the file should be downloaded."""
@@ -178,8 +181,9 @@ class Receiver:
             return None
         else:
             self._remarks[change.name] = _LARGE
-            if change.kind == "returned" and size_in(change.local) <= SMALL_BYTES:
-                path.unlink(missing_ok=True)  # it may be the first part of the same file
+            if change.kind == "returned" and size_in(change.local) <= SMALL_BYTES and path.exists():
+                self._set_aside(change.name)  # it may be the first part of the same file
+                self._remarks[change.name] += f" Your outdated copy was moved to {self._removed}."
         return Pair(version_of(path), change.far, "differs")
 
     def _download(self, changes: list[Change], progress: Progress, *, is_asked: bool) -> set[str]:

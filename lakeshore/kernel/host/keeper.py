@@ -38,6 +38,7 @@ _INTERRUPT_SECONDS: Final = 20.0
 _PROGRESS_SECONDS: Final = 10.0
 """An earlier first snapshot of a process may only repeat the one from which the cell has resumed."""
 _WORKER_LOST: Final = "the kernel lost its worker, its allocation or its machine"
+_EXITED: Final = "exit() has emptied the kernel. `%lakeshore kernel restore` brings back its last save."
 _NO_RECORDS: Final = (
     "the kernel has ended, and its list of cells is gone, because its disk was full or its files were "
     "deleted. The effects of all cells since its last save are lost"
@@ -135,6 +136,7 @@ class Keeper:
                 # The user has called exit(). The cells that were queued behind that one are aborted.
                 self._facts.failed = max((cell.number for cell in self._ledger.finished()), default=0)
                 self._use_variables(time.time_ns())
+                self._traffic.warn(_EXITED)
                 death = Death(None)
             self._facts.cause = death.cause
             self._ledger.commit()

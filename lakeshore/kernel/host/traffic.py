@@ -45,6 +45,7 @@ class Traffic:
         self._process: KernelProcess | None = None
         self._ended_at = 0.0
         self._running: _Open | None = None
+        self._withdrawn: set[str] = set()  # the cells that were failed while a process had them in its queue
         self.resumed: Cell | None = None
         self.prompt: Message | None = None
         self.open: dict[str, _Open] = {}
@@ -160,8 +161,10 @@ class Traffic:
     def begin(self, id: str, count: int) -> Plan | None:
         """Record that the kernel is about to run a request. Return None if that is not a cell."""
         exchange = self.open.get(id)
-        if exchange is None:  # it has been failed in the meantime
+        if id in self._withdrawn:
             return Plan(0, is_aborted=True, resumes=False)
+        if exchange is None:  # the debugger sends code to its own kernel
+            return None
         cell = exchange.cell
         if cell is None or cell.request is None:
             return None
@@ -216,12 +219,14 @@ class Traffic:
         self._ledger.commit(*cells)
 
     def fail_cells(self, name: str, text: str, before: float = float("inf")) -> None:
-        """Fail the first unfinished cell, and abort the others. No process may be about to run them."""
+        """Fail the first unfinished cell, and abort the others."""
         cells = [cell for cell in self._ledger.unfinished() if cell.number < before]
         for cell in cells:
             assert cell.request is not None
             exchange = self.open[cell.request.message.id]
             self._ledger.facts.failed = cell.number
+            if exchange.is_sent:
+                self._withdrawn.add(exchange.request.id)
             is_first = cell is cells[0]
             self._emit(
                 exchange.failure(name, text, cell.count) if is_first else exchange.ending(status="aborted")

@@ -6,7 +6,9 @@ import math
 import time
 from typing import Final
 
+from lakeshore import settings
 from lakeshore.cells.resume.pace import INTERVAL_SECONDS, SHARE
+from lakeshore.patching import tolerating
 
 _QUEUED_SECONDS: Final = 1.0
 """An advance on the share of a kernel that has just started, for cells that are waiting anyway."""
@@ -15,6 +17,13 @@ _FIRST_SECONDS: Final = 0.1
 _UNNOTICED_SECONDS: Final = 0.02
 _AUTOMATIC_SECONDS: Final = 0.1
 """A cell that follows another one within this time was not sent by a person."""
+
+
+def chosen_interval() -> float | None:
+    """Return LAKESHORE_SNAPSHOT_EVERY, which a cell may set. An invalid value must not fail a cell."""
+    with tolerating("read LAKESHORE_SNAPSHOT_EVERY"):
+        return settings.snapshot_every()
+    return None
 
 
 class Budget:
@@ -26,9 +35,8 @@ class Budget:
         The seconds that the next save will probably take.
     """
 
-    def __init__(self, every: float | None) -> None:
+    def __init__(self) -> None:
         self.expected = 0.0
-        self._every = every
         self._credit = 0.0
         self._unsaved = 0.0
         self._ended_at = -math.inf
@@ -47,9 +55,9 @@ class Budget:
         if has_delayed:
             self._credit -= seconds
 
-    def allowance(self, *, was_queued: bool, has_loop: bool) -> float:
+    def allowance(self, every: float | None, *, was_queued: bool, has_loop: bool) -> float:
         """Return the seconds that a save may take now, or 0 if it would probably not finish."""
-        if self._every is not None and self._unsaved >= self._every:
+        if every is not None and self._unsaved >= every:
             return math.inf
         is_automatic = was_queued or time.monotonic() < self._ended_at + _AUTOMATIC_SECONDS
         seconds = self._credit + (_QUEUED_SECONDS if was_queued else _FIRST_SECONDS)

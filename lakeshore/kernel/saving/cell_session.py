@@ -32,6 +32,7 @@ from lakeshore.errors import DispatchError
 from lakeshore.kernel.process.keeper_link import KeeperLink
 from lakeshore.kernel.saving import background
 from lakeshore.kernel.saving.attempt import Attempt, Interrupts, silenced, transient_pass
+from lakeshore.kernel.saving.budget import chosen_interval
 from lakeshore.kernel.saving.head import SUFFIX, Save, heads
 from lakeshore.kernel.saving.image import Image, Losses, facts_of, subject_of
 from lakeshore.kernel.saving.shell_state import RESULT
@@ -134,10 +135,10 @@ class CellSession(Session):
 
     sink: _Runner
 
-    def __init__(self, source: Source, image: Image, keeper: KeeperLink, every: float | None) -> None:
+    def __init__(self, source: Source, image: Image, keeper: KeeperLink) -> None:
         runner = _Runner(image.store.folder / "cells" / str(source.number), keeper)
         report = Report(runner, functools.partial(setattr, self, "progress"))
-        super().__init__(runner, image.namespace, report, Pace(every, keeper.is_stopping))
+        super().__init__(runner, image.namespace, report, Pace(chosen_interval(), keeper.is_stopping))
         constants = [node.value for node in ast.walk(source.tree) if isinstance(node, ast.Constant)]
         texts = [each for each in constants if type(each) is str]
         self.cell = cast("Cell", {"code": source.code, "texts": texts, "may_retry": False})
@@ -152,7 +153,6 @@ class CellSession(Session):
         self._image = image
         self._store = image.store
         self._keeper = keeper
-        self._every = every
         self._lacks_earlier_cells = False
         self._interrupts = Interrupts()
         torch = libraries.loaded("torch")
@@ -202,7 +202,7 @@ class CellSession(Session):
         except Exception as error:  # noqa: BLE001 - loading runs the user's code, which may raise anything
             self.start_again(f"its snapshot could not be loaded ({described(error)})")
         self.serial = 1
-        self._pace = Pace(self._every, self._keeper.is_stopping)
+        self._pace = Pace(chosen_interval(), self._keeper.is_stopping)
 
     def _load(self) -> None:
         head = next(heads(self._store.folder))

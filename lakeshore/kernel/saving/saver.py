@@ -8,7 +8,6 @@ import contextlib
 import contextvars
 import functools
 import math
-import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -16,8 +15,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
-from lakeshore import settings
-from lakeshore.cells import generators, libraries, module_origins
+from lakeshore.cells import libraries, module_origins
 from lakeshore.cells.parcel import Parcel
 from lakeshore.cells.request import CellSource
 from lakeshore.cells.resume.modes import Modes
@@ -28,7 +26,7 @@ from lakeshore.cells.resume.rewrite import timed_magic
 from lakeshore.cells.set_up.recorder import recording
 from lakeshore.kernel.process.keeper_link import KeeperLink
 from lakeshore.kernel.saving.attempt import Attempt, Interrupts, silenced, transient_pass
-from lakeshore.kernel.saving.budget import Budget
+from lakeshore.kernel.saving.budget import Budget, chosen_interval
 from lakeshore.kernel.saving.cell_session import CellSession, Source
 from lakeshore.kernel.saving.head import Head, Save, heads
 from lakeshore.kernel.saving.image import Image, facts_of
@@ -70,10 +68,7 @@ class Saver:
         self._keeper = keeper
         self._store = Store(folder)
         self._image = Image(shell, self._store, keeper.note)
-        self._every = None
-        with tolerating("read LAKESHORE_SNAPSHOT_EVERY"):
-            self._every = settings.snapshot_every()
-        self._budget = Budget(self._every)
+        self._budget = Budget()
         self._loop = asyncio.get_event_loop()
         self._timer: asyncio.TimerHandle | None = None
         self._context: contextvars.Context | None = None  # NumPy and `decimal` keep their settings there
@@ -83,7 +78,6 @@ class Saver:
         self._is_changed = False
         self._has_failed = False
         self._again_at = -math.inf
-        self._random_states: dict[str, Any] = {}
         self._watches = contextlib.ExitStack()  # they last as long as the process
         self._watch(shell)
 
@@ -99,7 +93,6 @@ class Saver:
         shell.transform_ast = functools.partial(self._transform, shell.transform_ast)
         shell._get_exc_info = functools.partial(_without_wrappers, shell._get_exc_info)
         shell.kernel.getpass = self._image.secrets.recording(shell.kernel.getpass)
-        shell.events.register("pre_execute", self._restore_random_states)
         shell.events.register("post_execute", self._note_change)  # a widget's message triggers it too
 
     def progress(self) -> SavingReport | None:
@@ -127,15 +120,8 @@ class Saver:
             if position and torch is not None:
                 torch.set_grad_enabled(position.had_gradients)
         losses.values |= dict.fromkeys(damaged, "its file is damaged")
-        self._random_states = generators.states()
         self._number = self._saved_number = head.save.cell
         return head.save._replace(missing=head.save.missing | losses.missing())
-
-    def _restore_random_states(self) -> None:
-        """Undo the numbers that ipykernel has drawn while it started."""
-        while self._random_states:
-            name, state = self._random_states.popitem()
-            generators.GENERATORS[name].put(sys.modules[name], state)
 
     def _read(self, *, is_strict: bool) -> tuple[Head, Parcel, list[str]] | None:
         for head in heads(self._store.folder):
@@ -196,20 +182,17 @@ class Saver:
         return ast.parse("raise KeyboardInterrupt") if interrupts.has_arrived else tree
 
     def _begin(self, cell: _Cell, source: Source, interrupts: Interrupts) -> None:
+        every = chosen_interval()
         kinds = set(map(type, ast.walk(source.tree)))
         has_loop = bool(kinds & {ast.For, ast.While}) or any(map(timed_magic, source.tree.body))
         has_points = has_loop or ast.Call in kinds
-        if (
-            self._is_changed
-            and not cell.resumes
-            and (has_points or cell.was_queued or self._every is not None)
-        ):
-            seconds = self._budget.allowance(was_queued=cell.was_queued, has_loop=has_loop)
+        if self._is_changed and not cell.resumes and (has_points or cell.was_queued or every is not None):
+            seconds = self._budget.allowance(every, was_queued=cell.was_queued, has_loop=has_loop)
             deadline = time.monotonic() + seconds
             if seconds:
                 self._save(lambda: interrupts.has_arrived or time.monotonic() > deadline)
         if has_points:
-            session = CellSession(source, self._image, self._keeper, self._every)
+            session = CellSession(source, self._image, self._keeper)
             is_behind = self._number != self._saved_number
             cell.exits.enter_context(session.running(resumes=cell.resumes, lacks_earlier_cells=is_behind))
             cell.session = session

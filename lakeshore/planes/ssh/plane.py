@@ -255,7 +255,10 @@ class SshDispatch(HttpDispatch):
             assert status is not None
             own = status.environments[id]
             is_on_login_node = has_slurm and not (status.slurm or own.devices)
-            for note in (*own.notes, *_comparison(own), *([_WITHOUT_SLURM] if is_on_login_node else [])):
+            notes = (*own.notes, *_comparison(own), *([_WITHOUT_SLURM] if is_on_login_node else []))
+            # Each new kernel connects, and its first cell need not repeat what `kernel add` has said.
+            is_repeated = kernel is not None and before is not None and before.digest == digest
+            for note in () if is_repeated else notes:
                 self._ssh.report(note)
             if before is not None and before.login not in ("", own.login):
                 self._ssh.report(_NEW_LOGIN)

@@ -240,3 +240,13 @@ def test_an_edit_that_no_cell_has_checked_for_is_named(start, near, far, no_even
     assert contents(far) == contents(near)
     (note,) = kernel.said
     assert "labels.txt" in note and "model.py" not in note
+
+
+def test_the_copy_of_a_file_that_outgrows_the_limit_is_set_aside(start, near, far, home):
+    kernel = start()
+    for text in ("small", "x" * 20_000_000):
+        write(far, {"results": text})
+        kernel.collect()
+    assert (contents(near), contents(home / "removed")) == ({}, {"a/results": "small"})
+    assert str(home / "removed") in kernel.said[-1]
+    assert start("b").receiver.fetch(["results"], print) == ["results"]

@@ -145,11 +145,11 @@ def test_a_save_gives_up_before_the_memory_runs_out(store, tmp_path, monkeypatch
 
 
 def test_queued_cells_are_saved_within_their_share():
-    budget = Budget(None)
+    budget = Budget()
     spent = n_saves = 0
     for _ in range(100):
         budget.note_cell(10.0)
-        seconds = min(4.0, budget.allowance(was_queued=True, has_loop=False))
+        seconds = min(4.0, budget.allowance(None, was_queued=True, has_loop=False))
         budget.note_save(seconds, is_complete=seconds == 4.0, has_delayed=True)
         spent += seconds
         n_saves += seconds == 4.0
