@@ -47,6 +47,11 @@ def attach(tensor: Any, step: str) -> Any:
         return _function(step).apply(torch.empty(0, requires_grad=True, device="cpu"), [tensor])
 
 
+def is_lost(node: object) -> bool:
+    """Return whether `attach` has made a node."""
+    return getattr(getattr(node, "_forward_cls", None), "forward", None) is _forward
+
+
 def _forward(node: Any, _: object, held: list[Any]) -> Any:
     node.guard = _guard.get()
     if node.guard is not None:

@@ -381,6 +381,8 @@ def _reason(name: str, value: object, culprit: object, error: Exception) -> str:
             if path is not None:
                 subject = name + path if path else "it"
                 return f"{subject} is a {capture.type_name(culprit)}, which cannot be pickled"
+    if isinstance(error, Culprit):
+        return str(error)
     return first_line(f"{type(error).__name__}: {error}", 200)
 
 

@@ -263,7 +263,8 @@ class VariablePickler(Pickler):
                 self.modules.add(names)
         made = function.__code__, names, function.__name__, function.__closure__
         state = {name: getattr(function, name) for name in rebuild.FUNCTION_ATTRIBUTES}
-        state |= {"__annotations__": dict(annotations_of(function)), "__dict__": dict(vars(function))}
+        state["__annotations__"] = dict(annotations_of(function))
+        state["__dict__"] = self.table.attributes_of(function)
         return rebuild.function, made, state, None, None, rebuild.set_attributes
 
     def _reduce_class(self, cls: type) -> Any:
@@ -298,6 +299,8 @@ class VariablePickler(Pickler):
         if is_of_package and not self.table.is_constant(kind):
             # A library's own instance, such as a sentinel, stands for the one in the other process.
             home = sys.modules[kind.__module__]
+            if "<locals>" in kind.__qualname__ and not self.table.name_in(home, obj):  # as for `sympy.test`
+                home = sys.modules.get(kind.__module__.partition(".")[0], home)
             if name := self.table.name_in(home, obj):
                 return rebuild.module_global, (home.__name__, name, kind.__name__)
         of_keras = keras_objects.reduce(obj, self.table.namespace, is_root=obj is self._root)

@@ -182,6 +182,10 @@ class Table:
             self._dicts[kind] = {id(value): name for name, value in members if type(value) is dict}
         return self._dicts[kind].get(id(vars(obj))) if self._dicts[kind] and kind.__dictoffset__ else None
 
+    def attributes_of(self, function: types.FunctionType) -> dict[str, Any]:
+        """Return the part of a function's ``__dict__`` that is pickled with it."""
+        return dict(vars(function))
+
     def name_in(self, module: types.ModuleType, obj: object) -> str | None:
         """Return the name of the module's global that is this object, or None."""
         names = self._globals.get(module.__name__)

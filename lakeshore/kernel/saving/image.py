@@ -31,6 +31,7 @@ from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
 from lakeshore.cells.resume.process.activity import Activity
 from lakeshore.cells.resume.process.attributes import Attributes
 from lakeshore.cells.resume.process.figures import Figures
+from lakeshore.cells.resume.process.graphs import has_graph
 from lakeshore.cells.resume.process.library_settings import LibrarySettings
 from lakeshore.cells.resume.process.omissions import check_pickles
 from lakeshore.cells.resume.session import described
@@ -200,6 +201,10 @@ class Image:
                 check_pickles(packer.objects_of(name) if Kind.VARIABLE.includes(name) else ())
             except Obstacle as obstacle:
                 losses.parts[name] = str(obstacle)
+        variables = filter(Kind.VARIABLE.includes, packer.probes)
+        computed = ", ".join(name for name in variables if has_graph(packer.objects_of(name)))
+        if computed:
+            losses.others[f"the autograd graph of {computed}"] = "only the values of tensors are saved"
         for name in self.process.private():
             losses.others[f"os.environ[{name!r}]"] = "it may be a credential, which is never stored"
         losses.others |= dict.fromkeys(self.activity.running().values(), "it was still running")

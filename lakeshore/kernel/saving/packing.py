@@ -9,9 +9,10 @@ import zlib
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import islice
 from pathlib import Path
+from types import FunctionType
 from typing import Any, Final
 
-from lakeshore.cells import arrays
+from lakeshore.cells import arrays, libraries
 from lakeshore.cells.devices import passes
 from lakeshore.cells.hashers import NoHash
 from lakeshore.cells.parcel import Packer, Parcel
@@ -40,6 +41,13 @@ class WholeTable(Table):
     def is_constant(self, kind: type) -> bool:
         """Also leave out what unrelated values share, so that one that fails to load does not affect all."""
         return super().is_constant(kind) or (kind.__module__, kind.__name__) in _SINGLETONS
+
+    def attributes_of(self, function: FunctionType) -> dict[str, Any]:
+        """Leave out the widget that `interact` attaches. A save names the widgets as missing anyway."""
+        attributes = super().attributes_of(function)
+        if libraries.is_instance(attributes.get("widget"), "ipywidgets", "interactive"):
+            del attributes["widget"]
+        return attributes
 
 
 class Crashes:

@@ -8,6 +8,7 @@ from typing import Any, Final, NamedTuple
 
 from IPython.core.getipython import get_ipython
 
+from lakeshore.analysis.modules import loaded_class
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells import module_origins
 from lakeshore.cells.ending import generated_in
@@ -26,6 +27,8 @@ _OF_THE_PROCESS: Final = re.compile(
     r"__(name|package|loader|spec|builtins?|session|vsc_ipynb_file|warningregistry)__"
 )
 _OF_AUTORELOAD: Final = ("enabled", "check_all", "autoload_obj", "modules", "skip_modules")
+_PRINTABLE: Final = ("sympy.printing.defaults", "Printable")
+"""The class whose display methods `sympy.init_printing` replaces."""
 
 
 class _LostResult:
@@ -53,10 +56,11 @@ class _Facts(NamedTuple):
 
 
 class _Hooks(NamedTuple):
-    """The user's own magics by their kind and name, and callbacks by their event."""
+    """The user's own magics by their kind and name, callbacks by their event, and SymPy's display methods."""
 
     magics: dict[tuple[str, str], Any]
     callbacks: list[tuple[str, Any]]
+    displays: dict[str, Any]
 
 
 class ShellState(Aspect):
@@ -118,6 +122,7 @@ class ShellState(Aspect):
     def objects(self) -> _Hooks:
         """Return the user's hooks, apart from the callbacks that a start-up file registers anyway."""
         magics = self._shell.magics_manager.magics
+        methods = vars(loaded_class(*_PRINTABLE) or object)
         return _Hooks(
             {
                 (kind, name): each
@@ -126,6 +131,7 @@ class ShellState(Aspect):
                 if is_users(each)
             },
             [each for each in self._callbacks() if each not in self._first_callbacks],
+            {name: method for name, method in methods.items() if name.startswith("_repr_")},
         )
 
     def restore(self, objects: _Hooks) -> None:
@@ -134,6 +140,8 @@ class ShellState(Aspect):
             self._shell.magics_manager.magics[kind][name] = magic
         for event, callback in objects.callbacks:
             self._shell.events.register(event, callback)
+        for name, method in objects.displays.items():
+            setattr(loaded_class(*_PRINTABLE), name, method)
 
     def facts(self) -> _Facts:
         """Return the history and the extensions."""

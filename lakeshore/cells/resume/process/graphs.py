@@ -20,6 +20,7 @@ from lakeshore.patching import Patches
 _RECENT_NODES: Final = 8
 """A graph is still growing if at most this many nodes were created since. Older ones are leftovers."""
 _EXAMINED_NODES: Final = 1000
+_EXAMINED_GRAPHS: Final = 100
 _REASON: Final = "it computes gradients through a tensor from before the snapshot, whose graph was not saved"
 
 
@@ -84,6 +85,16 @@ class Graphs(Aspect):
         return _engine_run_backward
 
 
+def has_graph(objects: Iterable[Any]) -> bool:
+    """Return whether one of the objects is a tensor through which `backward` could still run."""
+    base: Any = loaded_class("torch", "Tensor")
+    if base is None:
+        return False
+    nodes = _nodes_of(obj for obj in objects if issubclass(type(obj), base))
+    tops = (node for node in nodes if node is not None and not lost_graphs.is_lost(node))
+    return any(_is_alive(top, if_nothing_saved=True) for top in islice(tops, _EXAMINED_GRAPHS))
+
+
 def _nodes_of(tensors: Iterable[Any]) -> list[Any]:
     return [getattr(tensor, "grad_fn", None) for tensor in tensors]
 
@@ -106,8 +117,8 @@ def _is_recent(node: Any) -> bool:
     return False
 
 
-def _is_alive(top: Any) -> bool:
-    """Return whether a graph has saved tensors, and `backward` has not freed any of them."""
+def _is_alive(top: Any, *, if_nothing_saved: bool = False) -> bool:
+    """Return whether `backward` has freed none of the tensors that a graph has saved."""
     has_saved = False
     with ignoring_errors():
         for node in islice(_nodes_below([top]), _EXAMINED_NODES):
@@ -117,5 +128,5 @@ def _is_alive(top: Any) -> bool:
             if singles and all(each.data is None for each in singles):
                 return False
             has_saved |= bool(singles)
-        return has_saved
+        return has_saved or if_nothing_saved
     return False
