@@ -50,3 +50,13 @@ def test_a_graph_is_named_if_backward_could_still_use_it(notebook):
     assert named_in(seen) == {"the autograd graph of loss, shifted"}
     nb.wait_until_saved()
     assert nb.survey().missing == {}
+
+
+def test_the_cause_of_an_error_has_none_of_our_frames(notebook):
+    seen = notebook().run(
+        "import subprocess\ntry: subprocess.run(['./absent'])\nexcept OSError as e: raise ValueError from e"
+    )
+    error = next(each["content"] for each in seen.messages if each["msg_type"] == "error")
+    text = "".join(error["traceback"])
+    assert "FileNotFoundError" in text
+    assert "lakeshore/cells" not in text

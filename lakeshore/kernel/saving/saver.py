@@ -13,6 +13,7 @@ import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
+from types import TracebackType
 from typing import Any, Final
 
 from lakeshore.cells import libraries, module_origins
@@ -265,13 +266,25 @@ class Saver:
 def _without_wrappers(get_exc_info: Callable[..., Any], *args: Any) -> Any:
     """Return the error to show and to debug, without the frames that a plain kernel would not have."""
     kind, error, first = get_exc_info(*args)
-    entry = first
+    _unlink_wrappers(first)
+    waiting = [error]
+    seen = set()
+    while waiting:
+        each = waiting.pop()
+        if isinstance(each, BaseException) and id(each) not in seen:
+            seen.add(id(each))
+            _unlink_wrappers(each.__traceback__)
+            waiting += [each.__cause__, each.__context__]
+            waiting += each.exceptions if isinstance(each, BaseExceptionGroup) else ()
+    return kind, error, first
+
+
+def _unlink_wrappers(entry: TracebackType | None) -> None:
     while entry is not None and entry.tb_next is not None:
         if str(entry.tb_next.tb_frame.f_globals.get("__name__")).startswith(_WRAPPERS):
             entry.tb_next = entry.tb_next.tb_next
         else:
             entry = entry.tb_next
-    return kind, error, first
 
 
 def _run_code(run_code: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
