@@ -114,7 +114,7 @@ class Notebook:
 
     def process(self):
         """Return the ipykernel's process. Its parent is the keeper, whose parent is the worker."""
-        return psutil.Process(int(self.run("__import__('os').getpid()", store_history=False).value))
+        return psutil.Process(int(self.run("print(__import__('os').getpid())", store_history=False).stdout))
 
     def kill(self):
         """Kill the ipykernel's process once it is saved."""
