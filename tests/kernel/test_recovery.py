@@ -50,6 +50,20 @@ def test_a_long_cell_resumes_and_the_queued_cell_follows(notebook, monkeypatch):
     assert nb.ok("len(by), len(set(by)), unused") == "(6, 2, 'kept')"
 
 
+def test_an_interrupt_during_a_recovery_keeps_the_variables(notebook, folder, monkeypatch):
+    monkeypatch.setenv("LAKESHORE_SNAPSHOT_EVERY", "0")
+    nb = notebook()
+    nb.ok("model = 1")
+    process = nb.process()
+    cell = nb.send(GATE)
+    wait_until((folder / "started").exists)
+    process.kill()
+    wait_until(lambda: not process.is_running())
+    nb.manager.interrupt_kernel()
+    assert nb.wait(cell).status != "ok"
+    assert nb.ok("model") == "1"
+
+
 def test_unsaved_cells_are_listed_once_and_do_not_run_again(notebook, folder):
     nb = notebook()
     nb.ok("kept = 1")

@@ -198,7 +198,7 @@ class Traffic:
         first = next(iter(self._ledger.unfinished()), None)
         if first is not None and first.number > before:
             return
-        if self._process is None:
+        if self._process is None or not self._process.is_ready:
             self.fail_cells("KeyboardInterrupt", "the cell was interrupted while it was waiting.", before)
             return
         if first is not None and first.state == "queued":

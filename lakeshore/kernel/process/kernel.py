@@ -25,6 +25,7 @@ class DurableKernel(IPythonKernel):  # type: ignore[misc]
         """Restore the variables. This is called before the first request is handled."""
         self._keeper = keeper
         self._is_in_cell = False
+        self._has_variables = start.restores
         self.shell.magics_manager.register_lazy("lakeshore", "lakeshore")
         install_for_kernel()
         outlast_termination(keeper)
@@ -64,6 +65,8 @@ class DurableKernel(IPythonKernel):  # type: ignore[misc]
         if plan.is_aborted:
             self._send_abort_reply(stream, parent, ident)
             return
+        if not (self._has_variables or plan.resumes):  # the cell that was to load them has been aborted
+            self._keeper.leave()
         self._plan: Plan | None = plan
         self._is_in_cell = True
         try:
@@ -80,6 +83,7 @@ class DurableKernel(IPythonKernel):  # type: ignore[misc]
             stack.enter_context(
                 self._saver.cell(plan.number, resumes=plan.resumes, was_queued=plan.was_queued)
             )
+            self._has_variables = True
             if self._long_cells is not None:
                 stack.enter_context(self._long_cells.cell())
             reply = await super().do_execute(code, *args, **kwargs)
