@@ -6,8 +6,10 @@ import shutil
 import subprocess
 import sys
 import sysconfig
+import tempfile
 import time
 from dataclasses import replace
+from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
@@ -166,17 +168,25 @@ model.weight.device.type, torch.equal(model.weight.cpu(), plain[0].weight.cpu())
 """
 
 
-def test_a_training_crosses_the_time_limit_on_its_device(lab, on_cluster):
-    pytest.importorskip("torch")
+@pytest.fixture
+def readable_packages():
+    """This environment's packages for the cluster's user, since the checkout may be private."""
+    if find_spec("torch") is None:
+        pytest.skip("PyTorch is not installed")
+    with tempfile.TemporaryDirectory(dir="/tmp") as folder:
+        paths = [f"{sysconfig.get_path('purelib')}/.", folder]
+        if subprocess.run(["cp", "-al", *paths], capture_output=True).returncode:  # another file system
+            subprocess.run(["cp", "-a", *paths], check=True)
+        Path(folder).chmod(0o755)
+        yield folder
+
+
+def test_a_training_crosses_the_time_limit_on_its_device(readable_packages, lab, on_cluster):
     nb = on_cluster("--gres=gpu:1 --time=2", setup="export STANDIN_EVERYWHERE=1")
     packages = Path(nb.run("import sysconfig; print(sysconfig.get_path('purelib'))").stdout.strip())
     shutil.copy(ROOT / "tests" / "standin.py", packages)
-    (packages / "zzz-torch.pth").write_text(sysconfig.get_path("purelib"))
-    if (
-        nb.run(f"import site; site.addsitedir({str(packages)!r}); import torch").error
-        == "ModuleNotFoundError"
-    ):
-        pytest.skip("the cluster's user cannot read this environment's PyTorch")
+    (packages / "zzz-torch.pth").write_text(readable_packages)
+    nb.ok(f"import site; site.addsitedir({str(packages)!r}); import torch")
     cells = [nb.send(code) for code in (SET_UP, TRAIN, COMPARE)]
     _, training, comparison = map(nb.wait, cells)
     assert comparison.value == "('gpu', True)", training.text

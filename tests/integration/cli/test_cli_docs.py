@@ -18,6 +18,7 @@ from waiting import wait_until
 from lakeshore import Dispatch, conformance
 from lakeshore.cli.app import app, run
 from lakeshore.conformance import jobs
+from lakeshore.kernel.client.records import KernelRecord
 from lakeshore.planes.default import set_default_plane
 from lakeshore.server.tokens import Tokens
 
@@ -68,6 +69,8 @@ def test_the_lines_run(home, tmp_path, monkeypatch, capfd):
     cell = {"cell_type": "code", "metadata": {"tags": ["parameters"]}, "source": "lr = 0.1"}
     notebook = {"nbformat": 4, "nbformat_minor": 4, "metadata": {}, "cells": [cell]}
     (tmp_path / "train.ipynb").write_text(json.dumps(notebook))
+    (home / "kernels").mkdir()
+    KernelRecord("lakeshore", None, notebook=os.path.realpath("train.ipynb"), cell_ids=["a"]).save()
     plane = Dispatch(home / "dispatch.sqlite")
     set_default_plane(plane)
     started = []
@@ -84,8 +87,8 @@ def test_the_lines_run(home, tmp_path, monkeypatch, capfd):
                     continue  # writes to the user's shell; test_cli_store.py tries completion in bash
                 if words[0] in ("open", "serve"):
                     continue  # runs until it is stopped
-                if words[0] in ("connect", "disconnect"):
-                    continue  # needs another machine; see tests/integration/connect
+                if words[0] in ("connect", "disconnect") or words[:2] == ["kernel", "add"]:
+                    continue  # needs another machine; see tests/integration/connect and tests/kernel
                 if words[:2] == ["worker", "start"]:
                     before = len(plane.workers())
                     started.append(subprocess.Popen([sys.executable, "-m", "lakeshore.cli", *words]))
