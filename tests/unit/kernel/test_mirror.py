@@ -61,7 +61,7 @@ def near(tmp_path):
 
 @pytest.fixture
 def far(home, near):
-    return home.joinpath("agent/work/notebooks", *near.parts[1:])
+    return home.joinpath("agent", "work", "notebooks", *near.parts[1:])
 
 
 @pytest.fixture
@@ -220,7 +220,7 @@ def test_a_job_leaves_the_files_of_a_kernel(start, near, far, home):
     write(near, {"edited": "22", "new/a": "1"})
     expected = contents(near)
     manifest = Shipment(near, [], ["open('./id_rsa')"], kind="notebook").manifest
-    with Copies(home / "agent/work/.lakeshore", far, manifest, is_users=False).placed(
+    with Copies(home / "agent" / "work" / ".lakeshore", far, manifest, is_users=False).placed(
         None, kernel.said.append
     ):
         assert contents(far) == expected
