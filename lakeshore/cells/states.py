@@ -180,7 +180,7 @@ class Differ:
             return None
         if kind is CellType:
             return rebuild.set_cell, obj, reduced.state or []
-        if now.form != before.form:  # it must be constructed anew
+        if now.form != before.form or _needs_constructor(obj, reduced):
             if _is_python_object(kind):
                 return updates.take_over, obj, Copy(obj)
             return None
@@ -247,6 +247,25 @@ def names_of(owner: type) -> dict[str, Any]:
     """Return the attributes that are the state of a class."""
     hidden = (*CLASS_CACHES, "__dict__", "__weakref__", "__annotations__", "_abc_impl")
     return {name: value for name, value in vars(owner).items() if name not in hidden}
+
+
+def _needs_constructor(obj: object, reduced: Reduction) -> bool:
+    """Return whether an object has attributes that `updates.set_state` would remove and not restore.
+
+    Loading its pickle would get them from the constructor's arguments, as a Keras model does from its file.
+    """
+    kind = type(obj)
+    if reduced.make in _BLANK_MAKERS or reduced.setter is not None or hasattr(kind, "__setstate__"):
+        return False
+    if reduced.make is rebuild.attribute_dict:  # its items are its attributes
+        return False
+    present = set(libraries.attributes_of(obj))
+    for slot in updates.slots_of(kind):
+        with contextlib.suppress(AttributeError):  # it is not set
+            slot.__get__(obj)
+            present.add(slot.__name__)
+    states = reduced.state if type(reduced.state) is tuple else (reduced.state,)
+    return bool(present.difference(*(state for state in states if isinstance(state, dict))))
 
 
 def _is_any_array(obj: object) -> bool:

@@ -2,6 +2,7 @@
 
 import importlib.util
 import os
+from pathlib import Path
 
 import pytest
 from running import RUN, project
@@ -80,3 +81,29 @@ def test_training_gives_the_plain_weights(k, case):
             assert (
                 k.ok("from lakeshore.cells.trained.keras_parts import is_exact", "is_exact(model)") == "False"
             )
+
+
+def test_a_model_survives_a_job_that_reads_it_while_the_clock_ticks(k):
+    """Its file has the time of saving. Here, the first reading differs from all later ones."""
+    trip = f"""
+import sys; sys.path.append({str(Path(__file__).parents[1])!r})
+import datetime, time
+from unittest import mock
+from lakeshore.cells.states import Differ
+from round_trips import Trip
+
+def tick(differ, obj, form=Differ.form):
+    if isinstance(obj, keras.Model):
+        clock.now.return_value = datetime.datetime(2001, 1, 1)
+    return form(differ, obj)
+
+with (
+    mock.patch("keras.src.saving.saving_lib.datetime") as module,
+    mock.patch("time.localtime", return_value=time.localtime()),
+    mock.patch.object(Differ, "form", tick),
+):
+    clock = module.datetime
+    clock.now.return_value = datetime.datetime(2000, 1, 1)
+    trip = Trip({START + INNER!r}, "model = watched")
+"""
+    assert k.ok("%reset -f", START, trip, "trip.names['model'].count_params()") == "10"

@@ -89,6 +89,37 @@ PYTHON = {
         "s.n += 1; s.cache.clear()",
         "held_.n, held_.cache, held_.lock.locked()",
     ),
+    "attribute that only the constructor restores": (
+        """
+        class R:
+            def __init__(self, size): self.size, self.n = size, 0
+            def __reduce__(self): return R, (self.size,), {'n': self.n}
+        r = held_ = R(3)
+        """,
+        "r.n += 1",
+        "vars(held_)",
+    ),
+    "slot that only the constructor restores": (
+        """
+        class R:
+            __slots__ = ('__size', 'n')
+            def __init__(self, size): self.__size, self.n = size, 0
+            def __reduce__(self): return R, (self.__size,), (None, {'n': self.n})
+        r = held_ = R(3)
+        """,
+        "r.n += 1",
+        "held_._R__size, held_.n",
+    ),
+    "attribute beside items": (
+        """
+        import collections
+        class Vocabulary(collections.defaultdict):
+            def __init__(self, factory=int): super().__init__(factory); self.unknown = '<unk>'
+        v = held_ = Vocabulary()
+        """,
+        "v['a'] += 1",
+        "dict(held_), held_.unknown",
+    ),
     "weak reference": (
         "import weakref\nclass N: pass\na = N(); b = N(); b.r = weakref.ref(a)",
         "b.r().x = 1; c = [weakref.proxy(a)]",
