@@ -1,7 +1,7 @@
 """`Guard`: ask the relay for a file before this process uses it.
 
-Programs load this file through ``startup/``, so it must run on Python 3.8 without lakeshore. Unlike the
-listeners of `lakeshore.tracking`, it can fail a call, and keeps working in forked processes.
+Programs run this file through `lakeshore.tracking.startup`, so it must work on Python 3.8 without lakeshore.
+Unlike the listeners of `lakeshore.tracking`, it can fail a call, and keeps working in forked processes.
 """
 
 # ruff: noqa: PTH100, PTH108, PTH115, PTH120, PTH123 - `pathlib` calls the replaced functions
@@ -456,3 +456,7 @@ class _Unsent:
     def stat(self, *, follow_symlinks: bool = True) -> os.stat_result:
         path = os.fsdecode(self)
         return _stat_of(path) if _is_placeholder(path) else _stat(path)
+
+
+if __name__ == "_lakeshore_script" and VARIABLE in os.environ:
+    Guard(os.environ[VARIABLE]).install()

@@ -16,6 +16,7 @@ from lakeshore.kernel.options import KernelOptions
 from lakeshore.kernel.process.keeper_link import KeeperLink
 from lakeshore.text import some
 from lakeshore.tracking import accesses
+from lakeshore.tracking.startup import sitecustomize
 
 _LONGEST_ERROR: Final = 2000
 
@@ -49,8 +50,9 @@ def guard_files(kernel: Any, options: KernelOptions, keeper: KeeperLink) -> None
     with contextlib.suppress(OSError):  # a kernel also starts on a full disk
         (folder / KEEPER).unlink(missing_ok=True)
         (folder / KEEPER).symlink_to(keeper.path)
-    startup = str(Path(__file__).with_name("startup"))
+    startup = str(Path(sitecustomize.__file__).parent)
     os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, [startup, os.environ.get("PYTHONPATH")]))
+    os.environ[sitecustomize.SCRIPT] = str(Path(__file__).with_name("guard.py"))
     os.environ[VARIABLE] = str(folder)
     guard = Guard(str(folder), is_exempt)
     guard.install()

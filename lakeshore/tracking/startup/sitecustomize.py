@@ -20,6 +20,8 @@ if TYPE_CHECKING:
 
 VARIABLE = "LAKESHORE_CHILD_REPORTS"
 """The environment variable with the path of the reports. That file exists only while a cell runs."""
+SCRIPT = "LAKESHORE_CHILD_SCRIPT"
+"""The environment variable with a further file to run, by which a kernel on a host sends files."""
 _LISTINGS = ("os.listdir", "os.scandir")
 _FLAGS = {"sqlite3.connect": "database", "os.mkdir": "mkdir", "os.remove": "remove", "os.rmdir": "remove"}
 _EVENTS = frozenset({"open", "os.rename", "socket.connect", "socket.getaddrinfo", *_LISTINGS, *_FLAGS})
@@ -121,6 +123,11 @@ def _start() -> None:
             reporter.report("python", "")
         except OSError:  # the cell has ended
             pass
+    if SCRIPT in os.environ and hasattr(sys, "addaudithook"):
+        from importlib.machinery import SourceFileLoader
+
+        script = sys.modules["_lakeshore_script"] = type(sys)("_lakeshore_script")
+        SourceFileLoader(script.__name__, os.environ[SCRIPT]).exec_module(script)
     this = sys.modules.pop(__name__)
     try:
         __import__(__name__)  # the environment's own module of this name, which this one hides
