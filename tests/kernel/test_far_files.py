@@ -52,6 +52,13 @@ def test_cells_use_the_present_files(far_notebook, folder, far_folder):
     assert "on your own machine" in nb.run(f"open({str(folder / 'utils.py')!r})").text
     assert not any((far_folder / name).exists() for name in ("f.f", ".env", "train.ipynb"))
 
+    last = nb.send("1")
+    nb.wait(last)
+    write(far_folder, {".lakeshore-draft": 2 * LARGE})
+    (far_folder / ".lakeshore-draft").rename(far_folder / "model.bin")
+    nb.read_until(last, lambda seen: "including model.bin" in seen.text)
+    assert "model.bin" not in nb.run("1").text
+
 
 def test_run_all_needs_the_laptop_only_for_a_file_that_no_cell_names(far_notebook, folder, far_folder):
     write(folder, {"../data/train.csv": LARGE, "../helpers.py": "N = 2", "late.bin": LARGE})

@@ -58,6 +58,7 @@ class Mirror:
         self._receiver = Receiver(self._channel, self._sender, record.id, self._say)
         self._turn = kernels_folder() / f".{short_id(record.host or '', str(folder))}.files"
         self._unsaid: list[str] = []
+        self._said_late: list[str] = []
         self._latest: Waiting | None = None
         self._is_due = True
         line.answer = self._answer
@@ -66,10 +67,11 @@ class Mirror:
         self._loop.call_soon_threadsafe(self._show, f"lakeshore: {visible(text)}")
 
     def _show(self, *texts: str) -> None:
-        """Show texts in the running cell, or else in the next one and, since none may follow, in the last."""
-        for text in texts if self._front.first_cell() is None else ():
-            self._front.say(text, self._latest)
-        self._unsaid = [text for text in (*self._unsaid, *texts) if not self._front.say(text)]
+        """Show texts in the running cell, or else in a notebook's last cell, or else in the next one."""
+        if self._front.first_cell() is None and self._latest and self._record.notebook:
+            self._said_late += [text for text in texts if self._front.say(text, self._latest)]
+        else:  # a program such as nbclient ignores the output of a finished cell
+            self._unsaid = [text for text in (*self._unsaid, *texts) if not self._front.say(text)]
 
     @contextlib.contextmanager
     def _progress(self, cell: Waiting | None) -> Iterator[Progress]:
@@ -115,6 +117,9 @@ class Mirror:
 
     async def send_for(self, cell: Waiting) -> None:
         """Return when the host has the files for a cell, or the cell has failed."""
+        if self._latest and _page_of(self._latest) != _page_of(cell):  # a reloaded page has missed these
+            self._unsaid += self._said_late
+        self._said_late = []
         self._show()
         self._latest = cell
         code = cell.request.content["code"]
@@ -211,5 +216,9 @@ class Mirror:
                 )
             except TimeoutError:
                 self._unsaid.append("lakeshore: some of the kernel's files may only be on the host so far.")
-        sys.stderr.writelines(f"{text}\n" for text in self._unsaid)
+        sys.stderr.writelines(f"{text}\n" for text in (*self._said_late, *self._unsaid))
         self._channel.close()
+
+
+def _page_of(cell: Waiting) -> str | None:
+    return cell.request.read("header").get("session")
