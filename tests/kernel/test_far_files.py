@@ -60,6 +60,35 @@ def test_cells_use_the_present_files(far_notebook, folder, far_folder):
     assert "model.bin" not in nb.run("1").text
 
 
+def test_c_code_finds_files_at_computed_paths(far_notebook, folder, far_folder):
+    names = ["join/a.a", "str/a.b", "fspath/a.c", "child/a.d", "list/a", "glob/a", "walk/b/a"]
+    write(folder.parent, dict.fromkeys([*names, "list/video"], "pixels"))
+    os.truncate(folder.parent / "list/video", 300 << 20)
+    reader = "import ctypes, os\ndef finds(path): return ctypes.CDLL(None).access(path.encode(), 0) == 0"
+    write(folder, {"reader.py": reader})
+    write(
+        folder, {"child.py": f"from reader import *\nprint(finds(os.path.join({back('../child')}, 'a.d')))"}
+    )
+    nb = far_notebook()
+    nb.ok("import glob, os, sys\nfrom pathlib import Path\nfrom reader import finds")
+    assert nb.ok(f"finds({back('../join/a.a')})") == "False"
+    for name, paths in {
+        "join": "[os.path.join(root, 'a.a')]",
+        "str": "[str(Path(root, 'a.b'))]",
+        "fspath": "[os.fspath(Path(root) / 'a.c')]",
+        "glob": "glob.glob(root + os.sep + chr(42))",
+        "walk": "[top + os.sep + name for top, _, names in os.walk(root) for name in names]",
+    }.items():
+        assert nb.ok(f"root = {back(f'../{name}')}\nlist(map(finds, {paths}))") == "[True]", name
+    assert "True" in nb.run("!{sys.executable} child.py").stdout
+
+    seen = nb.run(f"root = {back('../list')}\n[n for n in os.listdir(root) if finds(root + os.sep + n)]")
+    assert seen.value == "['a']"
+    assert "such as ../list/video, have not been sent" in seen.text
+    assert "not been sent" not in nb.run("[os.path.join(root, n) for n in os.listdir(root)]").text
+    assert not (far_folder / "../list/video").exists()
+
+
 def test_run_all_needs_the_laptop_only_for_a_file_that_no_cell_names(far_notebook, folder, far_folder):
     write(folder, {"../data/train.csv": LARGE, "../helpers.py": "N = 2", "late.bin": LARGE})
     nb = far_notebook()

@@ -102,10 +102,6 @@ class Depot:
         fields = self._of_jobs.get(path)
         return fields is not None and Copy(*fields).is_at(path)
 
-    def _is_tracked(self, path: str) -> bool:
-        """Return whether this kernel has been told about a path."""
-        return bool(self._index.known.get(path) or self._index.known.get(os.path.dirname(path)))
-
     def _publish(self) -> None:
         draft = self._index_file.with_suffix(f".{os.getpid()}")
         draft.write_text(f"{new_id()}\n{json.dumps(self._index)}")
@@ -116,7 +112,7 @@ class Depot:
         self._refresh()
         known = [path for path, is_known in self._index.known.items() if is_known]
         sent = [path for path, pair in self._copies.pairs.items() if pair.kind == "sent"]
-        return list(map(self._name_of, known)), list(map(self._name_of, filter(self._is_tracked, sent)))
+        return list(map(self._name_of, known)), list(map(self._name_of, filter(self._index.tracks, sent)))
 
     # To the host
 
@@ -134,7 +130,7 @@ class Depot:
             name = self._name_of(path)
             is_in_listing = os.path.dirname(path) in listed or self._index.known.get(os.path.dirname(path))
             pair = self._copies.pairs.get(path)
-            if pair and pair.local == version and self._is_tracked(path) and not os.path.lexists(path):
+            if pair and pair.local == version and self._index.tracks(path) and not os.path.lexists(path):
                 continue  # the kernel has removed it, which `changes` reports
             try:
                 if version == FOLDER:
@@ -261,7 +257,7 @@ class Depot:
                 else:  # a running cell has written it meanwhile
                     draft.unlink()
                 self._index.known.pop(path, None)
-                if not self._is_tracked(path):
+                if not self._index.tracks(path):
                     self._index.known[path] = True
             except OSError as error:
                 problems[chunk.name] = f"{{}} could not be put on the host: {error.strerror}."
@@ -274,7 +270,7 @@ class Depot:
     def changes(self) -> list[Change]:
         """Return the entries that have been written or removed since they were last compared."""
         self._refresh()
-        paths = set(filter(self._is_tracked, self._copies.pairs))
+        paths = set(filter(self._index.tracks, self._copies.pairs))
         tops = [self._index.folder]
         for path, is_known in sorted(self._index.known.items()):
             if is_known and not is_within(tops[0], path) and not any(is_within(path, top) for top in tops):

@@ -13,6 +13,7 @@ import errno
 import functools
 import json
 import os
+import pathlib
 import re
 import stat
 import sys
@@ -30,9 +31,18 @@ _PLACEHOLDER: Final = ".lakeshore-unsent-"
 _COMMANDS: Final = {"subprocess.Popen": 1, "os.system": 0}
 _IMPORTERS: Final = re.compile("importlib|pkgutil|pkg_resources")
 """These list every directory of `sys.path`. `find_spec` provides what an import needs."""
+_PATH_MODULES: Final = frozenset("os posixpath genericpath pathlib glob shutil importlib lakeshore".split())  # noqa: SIM905
+"""These build paths for their own use, which the other hooks see."""
 _RETRY_SECONDS: Final = 0.5
+LISTED_BYTES: Final = 50 * 1024 * 1024
+"""A larger file is not sent merely because code goes through its large directory."""
+UNSENT: Final = (
+    "some files, such as {}, have not been sent to the host yet. Python gets them on demand, but a library "
+    "that opens files in C may not find them. To send them, write their paths, their directory or a pattern "
+    "as a string in a cell."
+)
 
-Need = Literal["look", "import", "read", "list", "tree", "write"]
+Need = Literal["look", "import", "read", "list", "remove", "tree", "write"]
 """What is about to happen to a path. With ``tree``, code that cannot be observed may read all of it."""
 _NEEDS: Final[dict[str, Need]] = {
     "open": "read",
@@ -42,7 +52,7 @@ _NEEDS: Final[dict[str, Need]] = {
     "os.chdir": "look",
     "os.listdir": "list",
     "os.scandir": "list",
-    "shutil.rmtree": "list",
+    "shutil.rmtree": "remove",
     "os.rename": "tree",
     "os.link": "read",
 }
@@ -76,6 +86,10 @@ class Index(NamedTuple):
     above: dict[str, list[int]]
     packages: dict[str, str]
     local: list[str]
+
+    def tracks(self, path: str) -> bool:
+        """Return whether the kernel has been told about a path."""
+        return bool(self.known.get(path) or self.known.get(os.path.dirname(path)))
 
 
 def digest(entry: str) -> int:
@@ -133,6 +147,7 @@ class Guard:
         self._answered: set[tuple[Need, str]] = set()
         self._listed: set[str] = set()
         self._said: set[str] = set()
+        self._explained: set[str] = set()
         self._refresh()
 
     def begin_cell(self) -> None:
@@ -189,34 +204,36 @@ class Guard:
 
     def _provide_folder(self, need: Need, path: str, *, is_known: bool) -> None:
         is_inner = not is_within(self._index.folder, path)
-        if need in ("list", "tree"):
+        if need in ("list", "remove", "tree"):
             self._listed.add(path)
             if not is_known:
                 self._ask(need, path, waits=self._may_exist(path))
-            elif is_inner and self._lacks(path, is_deep=need == "tree"):
+            elif is_inner and self._lacks(path, is_deep=need != "list"):
                 self._ask(need, path, waits=need == "tree")
             elif need == "tree" and path == self._index.folder and self._lacks(path, is_deep=True):
                 self._say(
                     "some files of the notebook's directory have not been sent, so this command sees them as "
                     "broken links. To send them, name them or their directories in the command."
                 )
+            if need == "list":
+                self._explain_unsent(path)
             for each, reason in self._index.withheld.items():
                 folder, _, entry = each.rpartition("/")
                 if need == "list" and folder == path and not entry.startswith("."):
                     self._explain_withheld("look", each, reason)
 
-    def _lacks(self, folder: str, *, is_deep: bool) -> bool:
-        """Return whether a directory has a placeholder that could be replaced."""
+    def _lacks(self, folder: str, *, is_deep: bool) -> str | None:
+        """Return a placeholder in a directory that could be replaced, or an unlisted directory."""
         known = self._index.known
         for each in [path for path in known if is_within(path, folder)] if is_deep else [folder]:
             if known.get(each) is False:
-                return True
+                return each
             with contextlib.suppress(OSError), _scandir(each) as entries:
                 links = {entry.path for entry in entries if entry.is_symlink()}
                 links = {link for link in links if not link.endswith(".ipynb")}  # no directory brings these
-                if any(map(_is_placeholder, links.difference(self._index.withheld))):
-                    return True
-        return False
+                for link in filter(_is_placeholder, sorted(links.difference(self._index.withheld))):
+                    return link
+        return None
 
     def _may_exist(self, path: str) -> bool:
         entry = ""
@@ -296,6 +313,15 @@ class Guard:
         elif not os.access(path, os.F_OK):
             self._say(text)
 
+    def _explain_unsent(self, folder: str) -> None:
+        """Say that a listing has placeholders, at most once for each directory and for each cell."""
+        if folder in self._explained or UNSENT in self._said or self._is_exempt():
+            return
+        if example := self._lacks(folder, is_deep=False):
+            self._explained.add(folder)
+            self._said.add(UNSENT)
+            self._say(UNSENT.format(self._name_of(example)))
+
     def _explain_outside(self, path: str) -> None:
         """Name a new file in a directory in which the depot does not look for changes."""
         index = self._index
@@ -322,8 +348,6 @@ class Guard:
 
     def install(self) -> None:
         """Guard this process for the rest of its life."""
-        if sys.version_info < (3, 11):  # noqa: UP036 - it would turn the replacements into methods
-            __import__("pathlib")
         events = {*_NEEDS, *_COMMANDS}
         is_exiting = sys.is_finalizing
 
@@ -337,6 +361,9 @@ class Guard:
         _replace(os, "lstat", self._look)
         _replace(os, "scandir", self._scan)
         _replace(os.path, "expanduser", self._expand)
+        _replace(os.path, "join", self._spell)
+        for name in ("__str__", "__fspath__", "as_posix"):
+            _replace(pathlib.PurePath, name, self._spell)
 
     def _on_event(self, event: str, arguments: tuple[Any, ...]) -> None:
         if event in _NEEDS:
@@ -378,6 +405,20 @@ class Guard:
         self.provide("tree", _path_of(expanded))
         return expanded
 
+    def _spell(self, original: Callable[..., Any], /, *parts: Any, **options: Any) -> Any:
+        """Provide a file whose path is being built, since code that cannot be observed may open it next."""
+        text = original(*parts, **options)
+        caller = sys._getframe(1).f_back
+        module = str(caller and caller.f_globals.get("__name__"))
+        if module.partition(".")[0] in _PATH_MODULES or module == __name__ or sys.is_finalizing():
+            return text
+        with contextlib.suppress(OSError, ValueError):  # `_ask` has shown the problem
+            path = "" if os.access(text, os.F_OK) else _path_of(text)
+            is_listed = os.path.dirname(path) in self._listed and _is_placeholder(path)
+            if path.startswith(self._near) and not (is_listed and _stat_of(path).st_size > LISTED_BYTES):
+                self.provide("look", path)
+        return text
+
     def find_spec(
         self, name: str, path: Sequence[str] | None = None, target: Any = None
     ) -> ModuleSpec | None:
@@ -407,7 +448,7 @@ def _replace(owner: Any, name: str, call: Callable[..., Any]) -> None:
     def replacement(*args: Any, **kwargs: Any) -> Any:
         return call(original, *args, **kwargs)
 
-    replacement.__module__ = owner.__name__  # where a pickle finds it
+    replacement.__module__ = getattr(owner, "__module__", owner.__name__)  # where a pickle finds it
     for functions in (os.supports_fd, os.supports_dir_fd, os.supports_follow_symlinks):
         if original in functions:
             functions.add(replacement)

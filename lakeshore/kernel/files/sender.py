@@ -10,7 +10,7 @@ from typing import Final
 
 from lakeshore.kernel.files.channel import Channel
 from lakeshore.kernel.files.chunks import batches, read_chunk
-from lakeshore.kernel.files.guard import Need, digest, is_within
+from lakeshore.kernel.files.guard import UNSENT, Need, digest, is_within
 from lakeshore.kernel.files.naming import Named, Naming
 from lakeshore.kernel.files.records import Demand, Offer, is_file, size_in
 from lakeshore.kernel.files.tree import Tree, parent_of
@@ -20,7 +20,7 @@ from lakeshore.shipping.credentials import may_be_credential
 from lakeshore.shipping.file_versions import local_content
 from lakeshore.shipping.hidden import how_to_send, is_hidden
 from lakeshore.shipping.kernel_copies import FOLDER
-from lakeshore.shipping.manifest import JOB_BYTES, MODEST_FILES, MOST_BYTES, MOST_FILES
+from lakeshore.shipping.manifest import MODEST_FILES, MOST_BYTES, MOST_FILES
 from lakeshore.shipping.outside_files import Boundary, announcements
 from lakeshore.shipping.private_files import is_project, without_private
 from lakeshore.shipping.project import small_files
@@ -80,6 +80,7 @@ class Sender:
         self._wanted: set[str] = set()
         self._unnamed: set[str] = set()
         self._announced: set[str] = set()
+        self._left: set[str] = set()
         self._private: set[str] = set()
         self._problems: dict[str, str] = {}
         self._packages: dict[str, str] = {}
@@ -88,10 +89,13 @@ class Sender:
         """Send what has changed and what a cell names."""
         with self.lock:
             self._update()
-            named = self._naming.of_cell(code)
+            named = self._naming.of_cell(code, self._wanted)
             if named.too_large:
                 self._say(_TOO_LARGE.format(some(named.too_large)))
             problems = self._send(named, progress)
+            if left := named.left - self._wanted - self._unnamed - self._left:
+                self._left |= left
+                self._say(UNSENT.format(min(left)))
             if self.tree.has_all_events and not problems:
                 self._naming.sent |= named.data_sets
         for text in sentences(problems):
@@ -113,10 +117,15 @@ class Sender:
             if is_file(version) and (name in self._wanted or not _is_private(name)):
                 named = self._naming.like(name)
                 named.files.add(name)
-            elif version == FOLDER and need in ("list", "tree"):
+            elif version == FOLDER and need in ("list", "remove", "tree"):
                 tree.list(name)
                 if not tree.is_above(name):
-                    named = self._naming.within([name], MOST_BYTES if need == "tree" else JOB_BYTES)
+                    if need == "list":
+                        named = self._naming.of_listing(name)
+                    elif need == "remove":
+                        named = self._naming.of_removal(name)
+                    else:
+                        named = self._naming.within([name], MOST_BYTES)
                     named.folders.add(name)
             problems = self._send(named, progress)
         if need == "tree" and version == FOLDER:

@@ -104,7 +104,8 @@ class Tree:
             self.list(parent)
         return self.look(name)
 
-    def _entries(self, name: str, most: int | None = None) -> Iterable[str]:
+    def entries(self, name: str, most: int | None = None) -> Iterable[str]:
+        """Return the names in a directory."""
         prefix = "" if name == "." else f"{name}/"
         with contextlib.suppress(OSError), os.scandir(self.folder / name) as entries:
             names = [prefix + each.name for each in islice(entries, most) if each.name.isprintable()]
@@ -120,7 +121,7 @@ class Tree:
         if is_new:
             self.newly_listed.add(name)
             self.changed.add(name)
-        entries = set(self._entries(name))
+        entries = set(self.entries(name))
         if not is_new:
             entries.update(each for each in self.versions if (each.rpartition("/")[0] or ".") == name)
         for entry in entries:
@@ -132,7 +133,7 @@ class Tree:
         while waiting and room > 0:
             name = waiting.popleft()
             path = self.folder / name
-            entries = sorted(self._entries(name, None if name in self.listed else room + 1))
+            entries = sorted(self.entries(name, None if name in self.listed else room + 1))
             if name not in self.listed:
                 leads_upward = path.parent.resolve().is_relative_to(path.resolve())
                 if len(entries) > room or leads_upward or is_of_tool(path):

@@ -250,3 +250,38 @@ def test_the_copy_of_a_file_that_outgrows_the_limit_is_set_aside(start, near, fa
     assert (contents(near), contents(home / "removed")) == ({}, {"a/results": "small"})
     assert str(home / "removed") in kernel.said[-1]
     assert start("b").receiver.fetch(["results"], print) == ["results"]
+
+
+def test_a_large_table_brings_the_files_in_its_column(start, near, far):
+    names = [f"images/{n}.png" for n in range(20)]
+    others = ["../beside.png", "images/.hidden.png", "images/id_rsa"]
+    write(near, dict.fromkeys([*names, *others, "images/other.png"], "") | {".gitignore": "images/"})
+    write(near, {"train.csv": "".join(f"{name},{'0,' * 200}\n" for name in names * 50 + others)})
+    subprocess.run(["git", "init", "-q", near], check=True)
+    kernel = start()
+    kernel.cell("read_csv('train.csv')")
+    assert set(contents(far.parent)) == {f"project/{name}" for name in (*names, "train.csv")}
+    assert "such as ../beside.png, have not been sent" in kernel.said[-1]
+
+
+@pytest.mark.parametrize("path", ["f'{root}/images/{id}.png'", "root / 'images' / name"])
+def test_the_rest_of_a_large_directory_is_named_once_and_follows_later(start, near, far, path):
+    write(near.parent / "data", dict.fromkeys(["train.csv", "images/1.png", "video"], ""))
+    os.truncate(near / "../data/video", 300 << 20)
+    kernel = start()
+    for _ in range(2):
+        kernel.cell("root = Path('../data')\nread_csv(root / 'train.csv')")
+    assert sum("such as ../data/images/1.png, have not been sent" in text for text in kernel.said) == 1
+    kernel.cell(f"imread({path})")
+    assert set(contents(far.parent / "data")) == {"train.csv", "images/1.png"}
+
+
+def test_a_directory_is_not_uploaded_in_order_to_be_removed(start, near, far):
+    write(near, {".gitignore": "runs/", "runs/a/b": "1"})
+    subprocess.run(["git", "init", "-q", near], check=True)
+    kernel = start()
+    kernel.sender.provide("remove", "runs", print)
+    assert contents(far) == {}
+    shutil.rmtree(far / "runs")
+    kernel.collect()
+    assert not (near / "runs").exists()
