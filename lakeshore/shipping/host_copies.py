@@ -103,7 +103,7 @@ class Copies:
         # File locks need a local disk, but a mark must be visible to the jobs of all machines.
         if allocation is None:
             self._neighbours = None
-            self._local = posix.private_folder(f"copies-{short_id(str(state))}")
+            self._local = _local_folder(state)
             self._marks = self._local
         else:
             self._neighbours = Neighbours(state, allocation)
@@ -438,6 +438,26 @@ class Copies:
             if other["folder"] == str(self._folder):
                 self._mark(id).touch()
                 self._mark(self._use.stem).touch()
+
+
+def _local_folder(state: Path) -> Path:
+    return posix.private_folder(f"copies-{short_id(str(state))}")
+
+
+@contextlib.contextmanager
+def paths_of_jobs(state: Path) -> Iterator[set[str]]:
+    """Yield the paths that running jobs may use. Meanwhile, no job of this machine places its files.
+
+    Raises
+    ------
+    BlockingIOError
+        If one is doing that now.
+    """
+    local = _local_folder(state)
+    with (local / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        uses = {path.stem: json.loads(path.read_bytes()) for path in local.glob("*.use")}
+        yield _paths_in(uses | Neighbours(state, allocation="").uses())
 
 
 def _paths_in(uses: Uses, *, named_only: bool = False) -> set[str]:

@@ -5,10 +5,11 @@ from __future__ import annotations
 import contextlib
 import json
 import os
-from collections.abc import Mapping
+from collections.abc import Mapping, Set
 from pathlib import Path
 from typing import Final, Literal, NamedTuple
 
+from lakeshore.ids import new_id
 from lakeshore.locks import Lock
 from lakeshore.shipping.returned import state_of
 
@@ -37,28 +38,37 @@ class KernelCopies:
         self.pairs: dict[str, Pair] = {}
         self._file = state / "kernel-copies.jsonl"
         self._offset = 0
+        self._heading = b""
         self._lock = Lock()
 
     def refresh(self) -> None:
         """Read what has been recorded since the last call."""
         with self._lock, contextlib.suppress(FileNotFoundError), self._file.open("rb") as file:
-            if os.fstat(file.fileno()).st_size < self._offset:  # the user has emptied the directory
-                self.pairs.clear()
+            heading = file.readline()
+            pairs = self.pairs
+            # The file has been rewritten, or the user has emptied the directory.
+            if heading != self._heading or os.fstat(file.fileno()).st_size < self._offset:
+                pairs = {}
+                self._heading = heading
                 self._offset = 0
             file.seek(self._offset)
             for line in file:
                 if line.endswith(b"\n"):
                     self._offset += len(line)
-                    with contextlib.suppress(ValueError):  # it is empty, or a crash has cut it short
+                    with contextlib.suppress(ValueError):  # it is empty or the heading, or was cut short
                         changes = json.loads(line)
-                        self._apply({path: each and Pair(*each) for path, each in changes.items()})
+                        _apply({path: each and Pair(*each) for path, each in changes.items()}, pairs)
+            self.pairs = pairs
 
-    def _apply(self, changes: Mapping[str, Pair | None]) -> None:
-        for path, pair in changes.items():
-            if pair is None:
-                self.pairs.pop(path, None)
-            else:
-                self.pairs[path] = pair
+    def rewrite(self, without: Set[str]) -> None:
+        """Replace the file with one that has only the present pairs. Nobody may `record` meanwhile."""
+        pairs = {path: pair for path, pair in self.pairs.items() if path not in without}
+        draft = self._file.with_suffix(".new")
+        with draft.open("w") as file:
+            file.write(f"# {new_id()}\n{json.dumps(pairs)}\n")
+            file.flush()
+            os.fsync(file)
+        draft.replace(self._file)
 
     def record(self, changes: Mapping[str, Pair | None]) -> None:
         """Store pairs. None removes one."""
@@ -68,9 +78,17 @@ class KernelCopies:
                 file.write(f"\n{json.dumps(changes)}\n".encode())
                 file.flush()
                 os.fsync(file)
-            self._apply(changes)
+            _apply(changes, self.pairs)
 
     def is_copy(self, path: str) -> bool:
         """Return whether a path is a placeholder or an unchanged copy that was sent to a kernel."""
         pair = self.pairs.get(path)
         return pair is not None and pair.kind in ("listed", "sent", "job's") and pair.far == state_of(path)
+
+
+def _apply(changes: Mapping[str, Pair | None], pairs: dict[str, Pair]) -> None:
+    for path, pair in changes.items():
+        if pair is None:
+            pairs.pop(path, None)
+        else:
+            pairs[path] = pair

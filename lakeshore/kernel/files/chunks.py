@@ -53,11 +53,16 @@ class Drafts:
         folder = path.parent
         if self._folder is not None and self._folder.stat().st_dev == folder.stat().st_dev:
             folder = self._folder
-        return folder / f"{LINK_PREFIX}{short_id(self._kernel, str(path), version)}.part"
+        return folder / f"{LINK_PREFIX}{short_id(self._kernel, str(path))}-{short_id(version)}.part"
 
     def start_of(self, path: Path, version: str) -> int:
-        """Return how many bytes have arrived."""
-        return size_in(version_of(self.place_of(path, version))) if size_in(version) > BATCH_BYTES else 0
+        """Return how many bytes have arrived, and delete the drafts of other versions."""
+        if size_in(version) <= BATCH_BYTES:
+            return 0
+        draft = self.place_of(path, version)
+        for other in set(draft.parent.glob(f"{draft.name.rpartition('-')[0]}-*.part")) - {draft}:
+            other.unlink(missing_ok=True)
+        return size_in(version_of(draft))
 
     def add(self, path: Path, chunk: Chunk, *, syncs: bool = False) -> Path | None:
         """Store a chunk, and return the draft if that is now complete."""

@@ -15,6 +15,7 @@ from typing import Any, Final
 from lakeshore.ids import new_id
 from lakeshore.kernel.files.chunks import Drafts, Part, read_chunk
 from lakeshore.kernel.files.guard import INDEX, Index, is_within
+from lakeshore.kernel.files.pruning import prune_host, read_index, without_pruning
 from lakeshore.kernel.files.records import READY, Change, Chunk, Demand, Offer, is_file, size_in, time_in
 from lakeshore.kernel.options import KernelFolder
 from lakeshore.kernel.packets import packed, unpacker
@@ -71,7 +72,7 @@ class Depot:
         self._index_file = kernel.path / INDEX
         self._index = Index(str(self._folder), str(top), {}, {}, {}, {}, local)
         with contextlib.suppress(OSError, ValueError):
-            earlier = Index(*json.loads(self._index_file.read_bytes().partition(b"\n")[2]))
+            earlier = read_index(self._index_file)
             if earlier.folder == self._index.folder and self._folder.exists():
                 self._index = earlier
         self._folder.mkdir(parents=True, exist_ok=True)
@@ -343,7 +344,11 @@ def main(home: str, id: str, directory: str, *local: str) -> None:
         output.write(f"{READY}\n".encode())
         output.flush()
         for verb, *arguments in unpacker(os.fdopen(0, "rb", buffering=0)):
-            output.write(packed(getattr(depot, verb)(*arguments)))
+            with without_pruning(Path(home)):
+                reply = getattr(depot, verb)(*arguments)
+            if verb == "offer":  # the index now protects the copies that this kernel has taken over
+                prune_host(Path(home))
+            output.write(packed(reply))
             output.flush()
     except OSError as error:
         sys.exit(f"the kernel's files cannot be updated: {error}")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import shutil
+import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Final
@@ -12,7 +13,8 @@ from lakeshore.kernel.client.records import kernels_folder
 from lakeshore.kernel.files.channel import Channel
 from lakeshore.kernel.files.chunks import Drafts, batches
 from lakeshore.kernel.files.guard import is_within
-from lakeshore.kernel.files.records import Change, Chunk, size_in, version_of
+from lakeshore.kernel.files.pruning import files_in, prune_outputs
+from lakeshore.kernel.files.records import Change, Chunk, size_in, time_in, version_of
 from lakeshore.kernel.files.sender import Progress, Sender, sentences
 from lakeshore.shipping.kernel_copies import FOLDER, Pair
 from lakeshore.shipping.returned import ABSENT, SMALL_BYTES, SMALL_TOTAL_BYTES, free_name
@@ -27,6 +29,8 @@ _OUTSIDE: Final = (
 _EDITED: Final = f"the kernel wrote {{}}, but your version differs and was kept. To replace it, {_FETCH}"
 _SET_ASIDE: Final = "your earlier version of {} was kept, with .changed- in front of its name."
 _NOT_REMOVED: Final = "{} was removed on the host. Your version differs, so it was kept."
+_RECENT_SECONDS: Final = 3 * 86400.0
+"""A cluster's purge of old files looks like a deletion by a cell, but spares files that are this recent."""
 
 
 class Receiver:
@@ -45,6 +49,8 @@ class Receiver:
         self._folder = sender.tree.folder
         self._drafts = Drafts(id)
         self._removed = kernels_folder().with_name("removed") / id
+        self._outputs = self._removed.with_name("outputs") / id
+        self._filled: set[Path] = set()
         self._say = say
         self._seen: set[Change] = set()
         self._remarks: dict[str, str] = {}
@@ -62,6 +68,7 @@ class Receiver:
         if not changes:
             return False
         small = []
+        self._filled.clear()
         room_bytes = SMALL_TOTAL_BYTES - sum(self.taken.values())
         with self._agreeing() as outcomes:
             for change in sorted((each for each in changes if not each.far), reverse=True):
@@ -78,6 +85,10 @@ class Receiver:
                         room_bytes -= size_in(change.far) - earlier_bytes
                     else:
                         outcomes[change.name] = pair
+        if self._removed in self._filled:
+            top = self._removed.parent
+            n_bytes = sum(found.st_size for found in files_in(top).values())
+            self._say(f"{top} now holds {size(n_bytes)}. Delete what you no longer need.")
         self._download(small, lambda text: None, is_asked=False)
         return True
 
@@ -151,14 +162,21 @@ class Receiver:
                 path.rmdir()
         elif not self._is_replaceable(change):
             self._remarks[change.name] = _NOT_REMOVED
-        else:  # it is kept, because a cluster's purge of old files looks the same
-            is_first = not self._removed.exists()
-            self._set_aside(change.name)
-            if is_first or change.kind != "returned":  # a trainer keeps removing its old checkpoints
-                self._remarks[change.name] = f"the host no longer has {{}}. Your copy is in {self._removed}."
+        elif change.kind == "returned" and time_in(change.local) / 1e9 > time.time() - _RECENT_SECONDS:
+            if not self._outputs.exists():  # a trainer keeps removing its old checkpoints
+                self._remarks[change.name] = (
+                    f"the host no longer has {{}}. Your copy is in {self._outputs} until newer ones displace it."
+                )
+            self._set_aside(change.name, self._outputs)
+        else:
+            self._set_aside(change.name, self._removed)
+            self._remarks[change.name] = f"the host no longer has {{}}. Your copy is in {self._removed}."
 
-    def _set_aside(self, name: str) -> None:
-        kept = self._removed / name.replace("../", "^/")
+    def _set_aside(self, name: str, folder: Path) -> None:
+        if not self._filled:
+            prune_outputs(self._outputs.parent)
+        self._filled.add(folder)
+        kept = folder / name.replace("../", "^/")
         kept.parent.mkdir(parents=True, exist_ok=True)
         shutil.move(self._folder / name, free_name(kept) if kept.exists() else kept)
 
@@ -182,8 +200,8 @@ class Receiver:
         else:
             self._remarks[change.name] = _LARGE
             if change.kind == "returned" and size_in(change.local) <= SMALL_BYTES and path.exists():
-                self._set_aside(change.name)  # it may be the first part of the same file
-                self._remarks[change.name] += f" Your outdated copy was moved to {self._removed}."
+                self._set_aside(change.name, self._outputs)  # it may be the first part of the same file
+                self._remarks[change.name] += f" Your outdated copy was moved to {self._outputs}."
         return Pair(version_of(path), change.far, "differs")
 
     def _download(self, changes: list[Change], progress: Progress, *, is_asked: bool) -> set[str]:

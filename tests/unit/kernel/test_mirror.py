@@ -10,13 +10,15 @@ from collections import Counter
 
 import pytest
 
+from lakeshore.kernel.files import pruning
 from lakeshore.kernel.files.channel import Channel
+from lakeshore.kernel.files.chunks import Drafts
 from lakeshore.kernel.files.receiver import Receiver
 from lakeshore.kernel.files.sender import Sender
 from lakeshore.planes.ssh.address import LOCAL, SshAddress
 from lakeshore.planes.ssh.command import Ssh
 from lakeshore.shipping.host_copies import Copies
-from lakeshore.shipping.kernel_copies import UNLISTED
+from lakeshore.shipping.kernel_copies import UNLISTED, KernelCopies
 from lakeshore.shipping.shipment import Shipment
 from lakeshore.tracking import inotify
 
@@ -247,7 +249,7 @@ def test_the_copy_of_a_file_that_outgrows_the_limit_is_set_aside(start, near, fa
     for text in ("small", "x" * 20_000_000):
         write(far, {"results": text})
         kernel.collect()
-    assert (contents(near), contents(home / "removed")) == ({}, {"a/results": "small"})
+    assert (contents(near), contents(home / "removed")) == ({}, {"outputs/a/results": "small"})
     assert str(home / "removed") in kernel.said[-1]
     assert start("b").receiver.fetch(["results"], print) == ["results"]
 
@@ -285,3 +287,74 @@ def test_a_directory_is_not_uploaded_in_order_to_be_removed(start, near, far):
     shutil.rmtree(far / "runs")
     kernel.collect()
     assert not (near / "runs").exists()
+
+
+def prune(home):
+    (home / "agent/work/.lakeshore/kernel-copies.pruned").unlink()
+    pruning.prune_host(home / "agent")
+
+
+def test_only_old_copies_that_nothing_uses_are_pruned(start, near, far, home, monkeypatch):
+    write(near, {"of_job": "1"})
+    manifest = Shipment(near, [], ["open('./of_job')"], kind="notebook").manifest
+    write(near, {"data/a": "1", "changed": "1", "id_rsa": ""})
+    kernel = start()
+    assert pruning.sent_bytes(home / "agent/kernels/a") == 3
+    write(far, {"result": "host"})
+    kernel.collect()
+    kernel.close()
+    write(far, {"changed": "host", "id_rsa": "host"})
+    everything = contents(far)
+    with monkeypatch.context() as patch:
+        patch.setattr(pruning, "KEPT_SECONDS", -60)
+        prune(home)
+    shutil.rmtree(home / "agent/kernels/a")
+    prune(home)
+    assert contents(far) == everything
+
+    monkeypatch.setattr(pruning, "KEPT_SECONDS", -60)
+    with Copies(home / "agent/work/.lakeshore", far, manifest, is_users=False).placed(None, print):
+        prune(home)
+    assert contents(far) == {"of_job": "1", "changed": "host", "id_rsa": "host", "result": "host"}
+    assert not (far / "data").exists()
+    start("b").collect()
+    assert (far / "data/a").read_text() == (near / "data/a").read_text() == "1"
+
+
+def test_the_record_is_shortened_under_its_readers(start, near, far, home):
+    state = home / "agent/work/.lakeshore"
+    kernel = start()
+    reader = KernelCopies(state)
+    reader.refresh()
+    for n in range(5):
+        write(near, {"a": "1" * n})
+        kernel.cell()
+    prune(home)
+    assert (state / "kernel-copies.jsonl").read_text().count(str(far / "a")) == 1
+    reader.refresh()
+    assert reader.is_copy(str(far / "a"))
+    (near / "a").unlink()
+    kernel.collect()
+    assert contents(far) == contents(near) == {}
+
+
+def test_only_recent_outputs_are_dropped_from_the_removed_files(start, near, far, home, monkeypatch):
+    monkeypatch.setattr(pruning, "_OUTPUT_BYTES", 0)
+    write(near, {"notes": "1"})
+    kernel = start()
+    write(far, dict.fromkeys(["purged", "step-1/a", "step-2/a"], "1"))
+    os.utime(far / "purged", (1, 1))
+    kernel.collect()
+    for name in ("notes", "purged", "step-1/a", "step-2/a"):
+        (far / name).unlink()
+        kernel.collect()
+    assert set(contents(home / "removed")) == {"a/notes", "a/purged", "outputs/a/step-2/a"}
+    assert any("now holds 2 B" in text for text in kernel.said)
+
+
+def test_a_file_has_only_one_draft(near):
+    drafts = Drafts("a")
+    for name in "ab":
+        drafts.place_of(near / name, f"{1 << 30} 1").write_text(name)
+    assert drafts.start_of(near / "a", f"{1 << 30} 2") == 0
+    assert list(contents(near).values()) == ["b"]
