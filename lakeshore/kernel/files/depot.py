@@ -124,7 +124,8 @@ class Depot:
         demand = Demand({}, [], {}, {})
         listed = set(map(self._path_of, offer.listed))
         versions = {self._path_of(name): version for name, version in offer.versions.items()}
-        self._remove_deleted(versions, listed, demand)
+        withheld = {self._path_of(name): each for name, each in offer.withheld.items()}
+        self._remove_deleted(versions, listed, set(withheld), demand)
         known = dict.fromkeys(listed, True)
         pairs: dict[str, Pair | None] = {}
         for path, version in sorted(versions.items()):
@@ -150,14 +151,16 @@ class Depot:
         self._copies.record({path: pair for path, pair in pairs.items() if pair is not None})
         self._index = self._index._replace(
             known=self._index.known | known,
-            withheld={self._path_of(name): each for name, each in offer.withheld.items()},
+            withheld=withheld,
             above={self._path_of(name): each for name, each in offer.above.items()},
             packages={package: self._path_of(name) for package, name in offer.packages.items()},
         )
         self._publish()
         return demand
 
-    def _remove_deleted(self, versions: dict[str, str], listed: set[str], demand: Demand) -> None:
+    def _remove_deleted(
+        self, versions: dict[str, str], listed: set[str], withheld: set[str], demand: Demand
+    ) -> None:
         """Remove what the user has deleted, unless the host has something that the user never had."""
         pairs = self._copies.pairs
         gone = set()
@@ -167,6 +170,9 @@ class Depot:
             local = pairs[path].local
             if local and version is not None and (not version or is_file(version) != is_file(local)):
                 gone.add(path)
+        # A hidden or excluded entry only counts as absent, so the kernel keeps one that it has written.
+        written = {path for path in gone if pairs[path].kind in ("returned", "differs")}
+        gone -= {path for path in written if withheld & {path, *map(str, Path(path).parents)}}
         left: dict[str, Pair | None] = dict.fromkeys(gone)
         for path in sorted(gone, reverse=True):
             self._index.known.pop(path, None)

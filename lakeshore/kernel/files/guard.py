@@ -195,7 +195,7 @@ class Guard:
             self._ask(need, path, waits=need != "look" or os.path.dirname(path) not in self._listed)
         elif "/." in rest or "__pycache__" in rest:
             return
-        elif _is_folder(path):
+        elif _is_folder(path) or (need == "list" and not is_known):
             self._provide_folder(need, path, is_known=is_known)
         elif not is_known:
             may_exist = self._may_exist(path)

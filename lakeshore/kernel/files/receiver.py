@@ -165,7 +165,7 @@ class Receiver:
         elif change.kind == "returned" and time_in(change.local) / 1e9 > time.time() - _RECENT_SECONDS:
             if not self._outputs.exists():  # a trainer keeps removing its old checkpoints
                 self._remarks[change.name] = (
-                    f"the host no longer has {{}}. Your copy is in {self._outputs} until newer ones displace it."
+                    f"the host no longer has {{}}. Your copy is in {self._outputs} for a while."
                 )
             self._set_aside(change.name, self._outputs)
         else:
@@ -186,7 +186,7 @@ class Receiver:
         if change.far == FOLDER:
             if self._is_within_reach(change):
                 path.mkdir(parents=True, exist_ok=True)
-            return Pair(version_of(path), FOLDER, "listed")
+            return Pair(version_of(path), FOLDER, "returned")
         if self._has(change):
             return Pair(version_of(path), change.far, "returned")
         if not self._is_within_reach(change):

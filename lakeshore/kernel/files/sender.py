@@ -12,7 +12,7 @@ from lakeshore.kernel.files.channel import Channel
 from lakeshore.kernel.files.chunks import batches, read_chunk
 from lakeshore.kernel.files.guard import UNSENT, Need, digest, is_within
 from lakeshore.kernel.files.naming import Named, Naming
-from lakeshore.kernel.files.records import Demand, Offer, is_file, size_in
+from lakeshore.kernel.files.records import Demand, Offer, is_file, size_in, version_of
 from lakeshore.kernel.files.tree import Tree, parent_of
 from lakeshore.locks import RLock
 from lakeshore.planes.ssh.packages import Environment, walk
@@ -29,6 +29,7 @@ from lakeshore.text import size, some
 
 _HIDDEN: Final = "it is hidden or excluded. " + how_to_send("the notebook's directory")
 _CREDENTIAL: Final = "it is named like a credential. To send it, write its path as a string in a cell"
+_UNPRINTABLE: Final = "its name has an invisible character. To send it, rename it"
 _NOTEBOOK: Final = "it is this notebook"
 _CHANGING: Final = "{} changed while it was being sent. Run the cell again."
 _LATE: Final = "a change to {} was noticed only now. Recent cells may have read the old version."
@@ -246,6 +247,9 @@ class Sender:
         if self.notebook in tree.versions:
             reasons[self.notebook] = _NOTEBOOK
         files = {name: why for name, why in reasons.items() if is_file(tree.versions[name])}
+        for name in tree.unprintable:
+            if version_of(tree.folder / name):
+                files["".join(each if each.isprintable() else "?" for each in name)] = _UNPRINTABLE
         return files | dict.fromkeys(tree.withheld, _HIDDEN)
 
     def _above(self) -> dict[str, list[int]]:

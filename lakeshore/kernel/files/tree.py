@@ -7,7 +7,7 @@ import os
 import posixpath
 from collections import deque
 from collections.abc import Iterable
-from itertools import islice
+from itertools import filterfalse, islice
 from pathlib import Path
 from typing import Final
 
@@ -41,6 +41,8 @@ class Tree:
         The `state_of` each listed directory.
     withheld : set of str
         The hidden and excluded entries, which count as absent.
+    unprintable : set of str
+        The entries that listings have left out because of their names.
     changed, newly_listed : set of str
         What the host has not been told yet.
     has_all_events : bool
@@ -53,6 +55,7 @@ class Tree:
         self.versions: dict[str, str] = {}
         self.listed: dict[str, str] = {}
         self.withheld: set[str] = set()
+        self.unprintable: set[str] = set()
         self.changed: set[str] = set()
         self.newly_listed: set[str] = set()
         self._rules = version_of(folder / INCLUDE_FILE)
@@ -108,7 +111,9 @@ class Tree:
         """Return the names in a directory."""
         prefix = "" if name == "." else f"{name}/"
         with contextlib.suppress(OSError), os.scandir(self.folder / name) as entries:
-            names = [prefix + each.name for each in islice(entries, most) if each.name.isprintable()]
+            names = [prefix + each.name for each in islice(entries, most)]
+            self.unprintable.update(filterfalse(str.isprintable, names))
+            names = [each for each in names if each.isprintable()]
             return map(self.name_of, names) if name.endswith("..") else names
         return []
 

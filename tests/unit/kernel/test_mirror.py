@@ -358,3 +358,35 @@ def test_a_file_has_only_one_draft(near):
         drafts.place_of(near / name, f"{1 << 30} 1").write_text(name)
     assert drafts.start_of(near / "a", f"{1 << 30} 2") == 0
     assert list(contents(near).values()) == ["b"]
+
+
+@pytest.mark.parametrize("name", ["store/.zarray", "runs/1/log", "a.ckpt"])
+def test_the_kernel_keeps_a_hidden_or_excluded_file_that_it_wrote(start, near, far, name):
+    write(near, {".lakeshoreinclude": "!runs/\n!*.ckpt"})
+    kernel = start()
+    (far / name).parent.mkdir(parents=True, exist_ok=True)
+    kernel.collect()
+    for text in ("1", "22"):
+        (far / name).write_text(text)
+        kernel.collect()
+        kernel.collect()
+        assert (far / name).read_text() == (near / name).read_text() == text
+    start().collect()
+    assert contents(far) == {name: "22"}
+    assert kernel.said == []
+
+
+def test_a_name_with_a_special_space_is_reported(start, near, far, home):
+    write(near, {"shots/10.00\u202fAM.png": "1"})
+    start()
+    index = pruning.read_index(home / "agent/kernels/a/files.json")
+    assert "invisible character" in index.withheld[f"{far}/shots/10.00?AM.png"]
+
+
+def test_a_local_deletion_spares_what_the_kernel_has_changed(start, near, far):
+    write(near, {"a": "1"})
+    kernel = start()
+    write(far, {"a": "22"})
+    (near / "a").unlink()
+    kernel.cell()
+    assert contents(far) == {"a": "22"}
