@@ -449,6 +449,7 @@ def _replace(owner: Any, name: str, call: Callable[..., Any]) -> None:
         return call(original, *args, **kwargs)
 
     replacement.__module__ = getattr(owner, "__module__", owner.__name__)  # where a pickle finds it
+    replacement.__qualname__ = f"{owner.__name__}.{name}" if isinstance(owner, type) else name
     for functions in (os.supports_fd, os.supports_dir_fd, os.supports_follow_symlinks):
         if original in functions:
             functions.add(replacement)
