@@ -148,22 +148,30 @@ def everyday(scale: float) -> Figures:
         yield from saving(ours, plain)
 
 
+def model_seconds(kernel: Any) -> dict[str, float]:
+    """Return the time of each cell that uses the model."""
+    seconds(kernel, "pass")
+    times = {label: seconds(kernel, code) for label, code in MODEL.items()}
+    times["generate"] = typical(kernel, GENERATE, 5)
+    return times
+
+
 def model(scale: float) -> Figures:
-    """Measure short cells that use a model of 330 MB."""
+    """Measure short cells that use a model of 330 MB.
+
+    A virtual machine is slower with memory that it has not used lately, so each measured kernel takes the
+    place of one that has just ended. Side by side, even the second of two plain kernels is slower.
+    """
     with project() as (_, notebook):
-        plain = notebook("plain.ipynb", "python3")
+        for name in ("warm.ipynb", "plain.ipynb"):
+            with contextlib.closing(notebook(name, "python3")) as plain:
+                usual = model_seconds(plain)
         ours = notebook()
-        seconds(ours, "pass")
-        usual, taken = (
-            {label: seconds(kernel, code) for label, code in MODEL.items()}
-            | {"generate": typical(kernel, GENERATE, 5)}
-            for kernel in (plain, ours)
-        )
-        for label in usual:
-            yield f"{label} / plain", taken[label] / usual[label]
-        yield from saving(ours, plain)
+        for label, taken in model_seconds(ours).items():
+            yield f"{label} / plain", taken / usual[label]
+        yield from saving(ours, notebook("small.ipynb", "python3"))
         ours.wait_until_saved()
-        yield "generate after a save / plain", 1 / seconds(plain, GENERATE) * seconds(ours, GENERATE)
+        yield "generate after a save / plain", seconds(ours, GENERATE) / usual["generate"]
 
 
 def ssh(scale: float) -> Figures:
