@@ -56,6 +56,7 @@ LONGEST_PATH: Final = 1024
 """A string of this length or more is not taken for a path."""
 _PATH_MAX: Final = 4096
 _NAME_MAX: Final = 255
+_SHARED_MEMORY: Final = "/dev/shm/"  # noqa: S108 - people keep data sets there
 _OUTSIDE: Final = frozenset({"socket.connect", "builtins.input", NEW_ID_EVENT})
 COMMANDS: Final = {"subprocess.Popen": 1, "os.system": 0, "os.exec": 1, "os.posix_spawn": 1}
 """The events that start a program, each with the index of the command among its arguments."""
@@ -253,6 +254,8 @@ def _report_file(event: str, arguments: tuple[Any, ...], *, is_import: bool) -> 
     flags = arguments[2] if event == "open" else os.O_RDONLY
     if isinstance(target, int):  # a descriptor, whose file was reported when it was opened
         return
+    if is_in_packages(target):
+        return
     if target is None:  # `os.listdir()` without an argument
         target = "."
     path = os.path.abspath(os.fsdecode(target))  # noqa: PTH100 - without resolving links
@@ -316,11 +319,21 @@ def _can_be_path(text: str) -> bool:
     return len(text) <= _NAME_MAX or all(len(name) <= _NAME_MAX for name in text.split(os.sep))  # noqa: PTH206 - faster
 
 
+def is_in_packages(given: object) -> bool:
+    """Return whether a path is evidently that of an installed file, of which an import opens thousands.
+
+    This is a shortcut for `is_users_file`, which needs a normalized path.
+    """
+    if type(given) is not str or "/site-packages/" not in given:
+        return False
+    return ".." not in given and not given.startswith(_SHARED_MEMORY)
+
+
 def is_users_file(path: str) -> bool:
     """Return whether a file may be the user's data or code, rather than a system, package or cache file."""
     if not _can_be_path(path):
         return False
-    if path.startswith("/dev/shm/"):  # noqa: S108 - people keep data sets there
+    if path.startswith(_SHARED_MEMORY):
         return True
     if "/site-packages/" in path or "/__pycache__" in path or "/ipykernel_" in path:
         return False

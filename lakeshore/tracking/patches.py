@@ -87,7 +87,7 @@ def _reporting(access: Access, original: Callable[..., Any]) -> Callable[..., An
 
 
 def _report_look(access: Access, original: Callable[..., Any], given: Any) -> None:
-    if not accesses.is_watched():
+    if not accesses.is_watched() or accesses.is_in_packages(given):
         return
     with contextlib.suppress(Exception):  # the original function reports an invalid path
         if accesses.is_tracking_itself(sys._getframe(2)):  # the caller of the replacement

@@ -14,7 +14,7 @@ import io
 import marshal
 import pickle
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import chain, compress, islice
 from typing import Any, Final
 
@@ -95,15 +95,25 @@ def _serialized(items: list[Any], n_levels: int) -> bytes | None:
         if not kinds <= _PLAIN:
             return None
         has_nan |= float in kinds and any(nan in level for nan in named_nans().values())
-        if kinds & _TEXTS and sum(map(len, compress(level, map(_TEXTS.__contains__, types)))) > _MOST_TEXT:
+        if sum(map(len, _select(_TEXTS, level, types, kinds))) > _MOST_TEXT:
             return None
         if not kinds & _CONTAINERS:
+            level = inner = []  # `marshal` is slower for an object that has a second reference
             return _with_nans(items) if has_nan else marshal.dumps(items)
-        inner = list(compress(level, map(_CONTAINERS.__contains__, types)))
+        inner = list(_select(_CONTAINERS, level, types, kinds))
         if max(map(sys.getrefcount, inner)) > references or sum(map(len, inner)) > _MOST_OBJECTS:
             return None
         level = gc.get_referents(*inner)
     return None
+
+
+def _select(wanted: frozenset[type], items: list[Any], types: list[type], kinds: set[type]) -> Iterable[Any]:
+    """Return the items of the `wanted` types. `types` has the type of each item, and `kinds` is their set."""
+    if kinds <= wanted:
+        return items
+    if kinds.isdisjoint(wanted):
+        return ()
+    return compress(items, map(wanted.__contains__, types))
 
 
 def _with_nans(items: list[Any]) -> bytes:

@@ -211,6 +211,8 @@ class _Watch:
         if not self._is_harmless or event in _HARMLESS_EVENTS:
             return
         if event == "open" and accesses.accesses_of(arguments[2]) == ["read"]:
+            if accesses.is_in_packages(arguments[0]):
+                return
             path = os.path.abspath(str(arguments[0]))  # noqa: PTH100 - without resolving links
             if not accesses.is_users_file(path):
                 return
