@@ -109,7 +109,8 @@ class Naming:
             is_private = may_be_credential(name) or name.endswith(".ipynb")
             if is_file(version) and size_in(version) <= LISTED_BYTES and not is_private:
                 named.files.add(name)
-        return named if len(named.files) <= MOST_FILES else Named()
+        n_bytes = sum(size_in(self._tree.versions.get(name, "")) for name in named.files)
+        return named if len(named.files) <= MOST_FILES and n_bytes <= MOST_BYTES else Named()
 
     def of_removal(self, folder: str) -> Named:
         """Return the directories to list, so that the removal of a tree reaches all of its files."""

@@ -35,3 +35,10 @@ def test_an_unobserved_block_hides_its_pools_but_not_the_threads_that_outlive_it
         block_has_ended.set()
         thread.join()
     assert [path for access, path in heard if access == "write"] == ["later"]
+
+
+def test_a_path_that_only_passes_through_the_packages_is_reported(tmp_path, heard):
+    (tmp_path / "site-packages").mkdir()
+    (tmp_path / "site-packages/installed").write_text("")
+    (tmp_path / "site-packages/../own").write_text("")
+    assert [path for access, path in heard if access == "write"] == ["own"]
