@@ -14,20 +14,33 @@ from lakeshore.text import parse_duration
 
 _HELP = {name: f"{text[0].upper()}{text[1:]}." for name, text in HELP.items()}
 
+# `kernel add` has these too. Its --idle has another meaning.
+Host = Annotated[str | None, Argument(metavar="HOST", help=_HELP["host"])]
+Queue = Annotated[str, Option(metavar="NAME", help=_HELP["queue"])]
+Python = Annotated[str | None, Option(metavar="PATH", help=_HELP["python"])]
+Cd = Annotated[str | None, Option(metavar="DIR", help=_HELP["cd"])]
+Gpus = Annotated[str | None, Option(metavar="N,…", help=_HELP["gpus"])]
+Workers = Annotated[int, Option(min=1, metavar="N", help=_HELP["workers"])]
+GpusPerWorker = Annotated[int, Option(min=1, metavar="N", help=_HELP["gpus_per_worker"])]
+Slurm = Annotated[str | None, Option(metavar="OPTIONS", help=_HELP["slurm"])]
+Allocations = Annotated[int | None, Option(min=1, metavar="N", help=_HELP["allocations"])]
+Setup = Annotated[str | None, Option(metavar="COMMANDS", help=_HELP["setup"])]
+TakeOver = Annotated[bool, Option("--take-over", help=_HELP["take_over"])]
+
 
 def connect(
-    host: Annotated[str | None, Argument(metavar="HOST", help=_HELP["host"])] = None,
-    queue: Annotated[str, Option(metavar="NAME", help=_HELP["queue"])] = "gpu",
-    python: Annotated[str | None, Option(metavar="PATH", help=_HELP["python"])] = None,
-    cd: Annotated[str | None, Option(metavar="DIR", help=_HELP["cd"])] = None,
-    gpus: Annotated[str | None, Option(metavar="N,…", help=_HELP["gpus"])] = None,
-    workers: Annotated[int, Option(min=1, metavar="N", help=_HELP["workers"])] = 1,
-    gpus_per_worker: Annotated[int, Option(min=1, metavar="N", help=_HELP["gpus_per_worker"])] = 1,
-    slurm: Annotated[str | None, Option(metavar="OPTIONS", help=_HELP["slurm"])] = None,
-    allocations: Annotated[int | None, Option(min=1, metavar="N", help=_HELP["allocations"])] = None,
+    host: Host = None,
+    queue: Queue = "gpu",
+    python: Python = None,
+    cd: Cd = None,
+    gpus: Gpus = None,
+    workers: Workers = 1,
+    gpus_per_worker: GpusPerWorker = 1,
+    slurm: Slurm = None,
+    allocations: Allocations = None,
     idle: Annotated[str | None, Option(metavar="DURATION", help=_HELP["idle"])] = None,
-    setup: Annotated[str | None, Option(metavar="COMMANDS", help=_HELP["setup"])] = None,
-    take_over: Annotated[bool, Option("--take-over", help=_HELP["take_over"])] = False,
+    setup: Setup = None,
+    take_over: TakeOver = False,
     json: Json = False,
 ) -> None:
     """Set up another machine or a SLURM cluster to run jobs, using ssh.

@@ -13,7 +13,7 @@ import typer
 from typer import Argument, Option
 from typer.core import TyperGroup
 
-from lakeshore.cli import output
+from lakeshore.cli import connect, output
 from lakeshore.cli.options import Json, read_value
 from lakeshore.operations.kernel_help import ACTIONS, OPTIONS
 from lakeshore.text import parse_duration
@@ -43,19 +43,19 @@ kernel_app = typer.Typer(
 
 @kernel_app.command("add", help=_HELP["add"])
 def _add(
-    host: Annotated[str | None, Argument(metavar="HOST", help=_HELP["host"])] = None,
+    host: connect.Host = None,
     name: Annotated[str | None, Option("--name", metavar="NAME", help=_HELP["name"])] = None,
-    queue: Annotated[str, Option(metavar="NAME", help=_HELP["queue"])] = "gpu",
-    python: Annotated[str | None, Option(metavar="PATH", help=_HELP["python"])] = None,
-    cd: Annotated[str | None, Option(metavar="DIR", help=_HELP["cd"])] = None,
-    gpus: Annotated[str | None, Option(metavar="N,…", help=_HELP["gpus"])] = None,
-    workers: Annotated[int, Option(min=1, metavar="N", help=_HELP["workers"])] = 1,
-    gpus_per_worker: Annotated[int, Option(min=1, metavar="N", help=_HELP["gpus_per_worker"])] = 1,
-    slurm: Annotated[str | None, Option(metavar="OPTIONS", help=_HELP["slurm"])] = None,
-    allocations: Annotated[int | None, Option(min=1, metavar="N", help=_HELP["allocations"])] = None,
+    queue: connect.Queue = "gpu",
+    python: connect.Python = None,
+    cd: connect.Cd = None,
+    gpus: connect.Gpus = None,
+    workers: connect.Workers = 1,
+    gpus_per_worker: connect.GpusPerWorker = 1,
+    slurm: connect.Slurm = None,
+    allocations: connect.Allocations = None,
     idle: Annotated[str | None, Option(metavar="DURATION", help=_HELP["idle"])] = None,
-    setup: Annotated[str | None, Option(metavar="COMMANDS", help=_HELP["setup"])] = None,
-    take_over: Annotated[bool, Option("--take-over", help=_HELP["take_over"])] = False,
+    setup: connect.Setup = None,
+    take_over: connect.TakeOver = False,
     json: Json = False,
 ) -> None:
     from lakeshore.kernel.client import commands
