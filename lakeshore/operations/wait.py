@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
+from lakeshore import settings
 from lakeshore.errors import DispatchError, WaitTimeout
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
@@ -53,7 +54,10 @@ def stalled(plane: Plane, id: str, explain: Explain | None = None) -> str | None
             reason = (explain or explain_row)(plane, row)
             if reason.cause != "waits":
                 shown = waits if len(waits) <= _SHORT_CHAIN else [waits[0], "...", waits[-1]]
-                return ": ".join([*shown, str(reason)]) if reason.cause in _STALLED_CAUSES else None
+                # SLURM may withhold an allocation for as long as the waiting process has its own.
+                may_block = reason.cause == "allocation" and settings.allocation()
+                is_stalled = may_block or reason.cause in _STALLED_CAUSES
+                return ": ".join([*shown, str(reason)]) if is_stalled else None
             needs = open_needs(plane, id)
             if not needs or (len(waits) >= _SHORT_CHAIN and time.monotonic() > deadline):
                 break

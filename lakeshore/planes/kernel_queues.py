@@ -24,6 +24,11 @@ def group_of(spec: str) -> str:
     return f"kernel:{spec}"
 
 
+def is_group(name: str) -> bool:
+    """Return whether a name is the `group_of` a kernelspec."""
+    return name.startswith(group_of("lakeshore"))
+
+
 def queue_of(spec: str, id: str) -> str:
     """Return the queue of a kernel."""
     return f"{group_of(spec)}:{id}"

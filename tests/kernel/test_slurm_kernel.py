@@ -112,9 +112,12 @@ def test_jobs_run_in_the_kernels_allocation_if_they_get_no_other(lab, on_cluster
     lab.admin("scontrol update PartitionName=gpu State=DOWN")
     use_lakeshore(nb)
     assert nb.ok(f"%%lakeshore run gpu\nwhere = {ALLOCATION}", "where") == own
-    lab.admin("scontrol update PartitionName=gpu State=UP")
     nb.ok("%lakeshore connect cluster --queue cpu --slurm=--time=9")
-    assert nb.ok(f"%%lakeshore run cpu\nwhere = str({ALLOCATION})", "int(where)") != own
+    cell = nb.send(f"%%lakeshore run cpu\nwhere = str({ALLOCATION})")
+    seen = nb.read_until(cell, lambda seen: f"holds SLURM job {own}" in seen.text or seen.is_idle)
+    assert "%lakeshore kernel stop" in seen.text and "Jobs of queue 'gpu'" in seen.text
+    lab.admin("scontrol update PartitionName=gpu State=UP")
+    assert nb.ok("int(where)") != own
 
 
 def test_scancel_saves_a_cell_and_repeats_a_script_that_it_has_killed(lab, on_cluster, far_folder):

@@ -22,7 +22,7 @@ from lakeshore.agent.slurm.commands import SlurmFailed, SlurmJob
 from lakeshore.agent.slurm.messages import Orders, Report
 from lakeshore.agent.workers import Demand
 from lakeshore.locks import Lock
-from lakeshore.planes.kernel_queues import kernel_of
+from lakeshore.planes.kernel_queues import is_group, kernel_of
 from lakeshore.planes.sqlite import Dispatch
 from lakeshore.planes.ssh.protocol import SlurmOptions, known_fields, options_of
 from lakeshore.server.namespaces import NamespaceStore
@@ -235,6 +235,7 @@ class Allocations:
         if self._is_stopping or not self.options:
             return Orders("stop")
         options, job = self._options_of(report.queue), self._listed.get(report.id)
+        unserved = self._unserved_jobs(namespace, report, specs, demand)
         return Orders(
             "work" if self._may_continue(report) else "drain",
             specs,
@@ -242,24 +243,27 @@ class Allocations:
             options.idle,
             limit=job.limit if job else None,
             seconds_left=job.ends_at - time.monotonic() if job and job.ends_at else None,
-            guests=self._guests(namespace, report, specs, demand),
+            guests={queue: jobs for queue, jobs in unserved.items() if self._suits(report, queue)},
         )
 
-    def _guests(
-        self, namespace: str, report: Report, specs: dict[str, WorkerSpec], demand: Demand
+    def _unserved_jobs(
+        self, namespace: str, report: Report, specs: Mapping[str, WorkerSpec], demand: Demand
     ) -> dict[str, dict[str, int]]:
-        """Return a kernel's jobs that wait for an allocation like its own. The user may not get a second."""
+        """Return a kernel's jobs that have got no allocation, by queue. The user may not get a second."""
         kernel = kernel_of(report.queue)
         if kernel is None:
             return {}
-        guests = {}
+        jobs = {}
         for (ns, queue), since in self._unserved_since.items():
             ready = demand.get((ns, queue), Counter())
             own = {id: count for id, count in ready.items() if id in specs and specs[id].kernel == kernel.id}
-            is_alike = ns == namespace and report.request.startswith(self._options_of(queue).digest)
-            if own and is_alike and time.monotonic() > since + _GUEST_SECONDS:
-                guests[queue] = own
-        return guests
+            if own and ns == namespace and time.monotonic() > since + _GUEST_SECONDS:
+                jobs[queue] = own
+        return jobs
+
+    def _suits(self, report: Report, queue: str) -> bool:
+        """Return whether an allocation has the options of a queue."""
+        return report.request.startswith(self._options_of(queue).digest)
 
     def _note_unserved(self, demand: Demand) -> None:
         served = {
@@ -291,7 +295,7 @@ class Allocations:
             except SlurmFailed as error:
                 self._pause_for(error)
             finally:
-                self._explain({queue for _, queue in demand})
+                self._explain(specs, demand)
                 self._save()
 
     def _note_silence(self) -> None:
@@ -475,7 +479,7 @@ class Allocations:
     def _pause_for(self, error: SlurmFailed) -> None:
         self._outage, self._poll_at = str(error), time.monotonic() + _LAST_POLL_SECONDS
 
-    def _explain(self, waiting: set[str]) -> None:
+    def _explain(self, specs: Mapping[str, WorkerSpec], demand: Demand) -> None:
         problems, delays = {}, {}
         for queue, failures in self._state.failures.items():
             if failures.count >= MOST_FAILURES:
@@ -483,10 +487,29 @@ class Allocations:
                     f"{failures.text}. After {failures.count} failures in a row, no more allocations are "
                     "requested. Fix the problem, and connect again"
                 )
-        for queue in waiting - problems.keys():
+        for queue in {queue for _, queue in demand} - problems.keys():
             if (text := self._delay_of(queue)) is not None:
                 delays[queue] = text
+        advice = {
+            queue: self._advice_beside(report)
+            for namespace, report in self._reports.copy().values()
+            for queue in self._unserved_jobs(namespace, report, specs, demand)
+            if report.id in self._state.live and not self._suits(report, queue)
+        }
+        for texts in (problems, delays):
+            for queue in texts.keys() & advice.keys():
+                texts[queue] += f". {advice[queue]}"
         self.problems, self.delays = problems, delays
+
+    def _advice_beside(self, kernel: Report) -> str:
+        """Return what to do about a job that may be waiting for the allocation of its own kernel."""
+        text = (
+            f"The job's kernel holds SLURM job {kernel.id}, which has other options. If you cannot have both "
+            "at once, interrupt the cell and run `%lakeshore kernel stop`. The job can then run, and "
+            "`%lakeshore load` gets its result afterwards"
+        )
+        alike = [each for each in self.options if self._suits(kernel, each) and not is_group(each)]
+        return f"{text}. Jobs of queue {alike[0]!r} can share the kernel's allocation" if alike else text
 
     def _delay_of(self, queue: str) -> str | None:
         own = [id for id, each in self._state.live.items() if each.queue == queue]
