@@ -6,6 +6,7 @@ import argparse
 import os
 import sys
 from collections.abc import Iterator
+from itertools import groupby
 
 from lakeshore.kernel.client import commands
 from lakeshore.kernel.client.records import KernelRecord
@@ -60,11 +61,29 @@ def _stored_outputs(record: KernelRecord, last: int | None) -> Iterator[Json]:
         yield printed("lakeshore: the kernel has no stored output")
     for run in runs:
         yield printed(commands.heading_of(run))
-        for output in run.outputs:
-            if "data" in output:
-                yield {"output_type": "display_data", "data": output["data"], "metadata": output["metadata"]}
-            else:
-                yield {"output_type": "stream", "name": output.get("name", "stderr"), "text": text_of(output)}
+        for stream, outputs in groupby(run.outputs, _stream_of):
+            if stream is None:
+                for each in outputs:
+                    yield {"output_type": "display_data", "data": each["data"], "metadata": each["metadata"]}
+                continue
+            texts = list(map(text_of, outputs))
+            if stream == "stdout" or _is_visible("".join(texts)):  # front ends highlight even a blank stderr
+                yield from ({"output_type": "stream", "name": stream, "text": text} for text in texts)
+
+
+def _stream_of(output: Json) -> str | None:
+    return None if "data" in output else output.get("name", "stderr")
+
+
+def _is_visible(text: str) -> bool:
+    """Return whether text leaves anything to see. A progress bar may have been overwritten with spaces."""
+    for line in text.split("\n"):
+        shown = ""
+        for part in line.split("\r"):
+            shown = part + shown[len(part) :]
+        if shown.strip():
+            return True
+    return False
 
 
 def run_in_shell(options: argparse.Namespace) -> None:
