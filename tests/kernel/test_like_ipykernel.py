@@ -63,6 +63,14 @@ def test_an_interrupt_stops_the_cell_and_aborts_the_queued_one(nb):
     assert nb.ok("epochs") == "3"
 
 
+def test_an_interrupt_stops_a_cell_that_awaits(nb):
+    code = "import asyncio\nasyncio.get_running_loop().call_later(0.5, print)\nawait asyncio.Event().wait()"
+    cell = nb.send(code, stop_on_error=False)
+    nb.read_until(cell, lambda seen: seen.stdout)
+    nb.manager.interrupt_kernel()
+    assert nb.wait(cell).error == "CancelledError"
+
+
 def test_a_slider_calls_back(nb):
     nb.ok("import ipywidgets\nseen = []\ns = ipywidgets.IntSlider()")
     comm = nb.ok("s.observe(lambda change: seen.append(change.new), 'value')\ns.model_id")
@@ -80,6 +88,25 @@ def test_threads_and_tasks_go_on_between_cells(nb):
         "task = asyncio.create_task(asyncio.to_thread(thread.join))",
     )
     assert nb.ok("go.set()\nawait task\nlen(items)") == "10"
+
+
+def test_cells_end_although_no_socket_can_be_opened(notebook):
+    nb = notebook()
+    nb.ok("import resource, socket\nlimits = resource.getrlimit(resource.RLIMIT_NOFILE)\nprint(limits)")
+    nb.wait_until_saved()
+    nb.ok("socket.socket = type('Proxied', (socket.socket,), {'connect': None})")
+    nb.ok("resource.setrlimit(resource.RLIMIT_NOFILE, (16, limits[1]))")
+    assert nb.ok("resource.setrlimit(resource.RLIMIT_NOFILE, limits)", "6 * 7") == "42"
+
+
+def test_stored_output_has_no_blank_errors(nb):
+    nb.ok("import sys\ndef write(text): sys.stderr.write(text)")
+    nb.ok("class Shown(Exception): _render_traceback_ = list")
+    code = r"write('\r50%\r   \r'); display(1); write('kept\r'); display(2); raise Shown"
+    nb.run(code, stop_on_error=False)
+    shown = [each["content"] for each in nb.run("%lakeshore kernel output --last 1").messages]
+    errors = [each["text"] for each in shown if each.get("name") == "stderr"]
+    assert "kept\r" in errors and all(errors) and "50%" not in "".join(errors)
 
 
 def test_a_flood_of_output_arrives_whole(nb):

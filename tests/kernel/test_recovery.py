@@ -3,11 +3,17 @@
 import signal
 import time
 
+import ipykernel
+import psutil
 import pytest
 from kernel_front import GATE, SECONDS, notebooks
 from small_disk import mounted
 from waiting import wait_until
 
+from lakeshore.kernel.client.sites import site_of
+from lakeshore.kernel.client.specs import Spec
+
+SHORT_LEASE = "import sys\nif '--detached' in sys.argv: sys.argv.append('--lease=6')"
 NEVER_SAVED = """
 import time
 class Slow:
@@ -26,6 +32,25 @@ def test_variables_survive_the_process(notebook):
     seen = nb.run("model['w'] is w, w.tolist()")
     assert seen.value == "(True, [2.0, 2.0, 2.0])"
     assert "SIGKILL" in seen.text
+
+
+@pytest.mark.skipif(ipykernel.version_info < (7,), reason="subshells need ipykernel 7")
+def test_what_a_widget_changes_in_a_subshell_is_saved(notebook):
+    nb = notebook()
+    nb.ok("import ipywidgets\nlabels = []\nbutton = ipywidgets.Button()")
+    comm = nb.ok("button.on_click(lambda _: labels.append('cat'))\nbutton.model_id").strip("'")
+    process = psutil.Process(int(nb.ok("import os\nos.getpid()")))
+    nb.wait_until_saved()
+    nb.client.control_channel.send(nb.client.session.msg("create_subshell_request"))
+    data = {"method": "custom", "content": {"event": "click"}}
+    click = nb.client.session.msg("comm_msg", {"comm_id": comm, "data": data})
+    click["header"]["subshell_id"] = nb.client.get_control_msg(timeout=SECONDS)["content"]["subshell_id"]
+    before = nb.survey().saved_at
+    nb.client.shell_channel.send(click)
+    wait_until(lambda: nb.survey().saved_at > before)
+    process.kill()
+    wait_until(lambda: not process.is_running())
+    assert nb.ok("labels") == "['cat']"
 
 
 def test_a_cell_that_crashes_again_fails_and_the_earlier_work_stays(notebook):
@@ -116,22 +141,26 @@ def test_a_password_is_not_stored(notebook, home):
 
 
 def test_a_full_disk_stops_the_saving_and_not_the_kernel(folder, tmp_path, monkeypatch):
+    (tmp_path / "sitecustomize.py").write_text(SHORT_LEASE)
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=":")
     with mounted(tmp_path / "disk", 60) as disk, notebooks(folder, tmp_path / "disk") as open_notebook:
         monkeypatch.setenv("LAKESHORE_HOME", str(tmp_path / "disk"))
         nb = open_notebook()
         nb.ok("import os, time\nsteps = []")
         process = nb.process()
         nb.wait_until_saved()
+        with site_of(Spec(nb.record.spec, None)) as site:
+            assert site.plane.get(nb.record.job)["lease_expires_at"] < time.time() + 7
         disk.fill(0)
         texts = []
-        for _ in range(12):  # longer than the job's lease
+        while not any("not being saved" in text for text in texts[:-2]):  # two pauses outlast the lease
+            time.sleep(3.5 if texts else 0)  # a failed save is repeated after three seconds
             seen = nb.run("steps.append(os.urandom(99999)); print('x' * 9999)")
             assert seen.status == "ok", seen.text
             texts.append(seen.text)
-            time.sleep(3.5)
         assert sum("not being saved" in text for text in texts) == 1
         assert nb.process() == process
         disk.free()
         wait_until((tmp_path / "disk" / "kernels" / nb.record.id / "ledger").exists)
         nb.kill()
-        assert nb.ok("len(steps)") == "12"
+        assert nb.ok("len(steps)") == str(len(texts))

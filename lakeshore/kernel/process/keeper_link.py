@@ -6,9 +6,9 @@ import contextlib
 import os
 import select
 import signal
-import socket
 import sys
 import threading
+from socket import AF_UNIX, socket  # a cell may replace `socket.socket`, as for a proxy
 from typing import Any, NoReturn
 
 from lakeshore.kernel.packets import packed, unpacker
@@ -21,7 +21,8 @@ class KeeperLink:
     Parameters
     ----------
     path : str
-        The keeper's socket. Each call has its own connection, so an interrupted call disturbs no other.
+        The keeper's socket. Connections are reused, so that a cell which runs out of file descriptors can
+        still end. An interrupted call closes its connection, and so disturbs no other.
     bell, stop : int
         Pipes from the keeper. It writes to `bell` for each request, and to `stop` when the kernel must end.
     """
@@ -30,18 +31,26 @@ class KeeperLink:
         self.path = path
         self._bell = bell
         self.stop_descriptor = stop
+        self._unused: dict[int, list[socket]] = {}  # by process, since a forked child inherits them
         os.set_blocking(bell, False)
 
     def call(self, verb: str, *arguments: Any) -> Any:
         """Return the result of one of the keeper's verbs."""
         replies = unpacker()
-        with socket.socket(socket.AF_UNIX) as keeper:
-            keeper.settimeout(None)  # a cell may have set a default
-            keeper.connect(self.path)
+        unused = self._unused.setdefault(os.getpid(), [])
+        with contextlib.ExitStack() as on_failure:
+            try:
+                keeper = on_failure.enter_context(unused.pop())
+            except IndexError:
+                keeper = on_failure.enter_context(socket(AF_UNIX))
+                keeper.settimeout(None)  # a cell may have set a default
+                keeper.connect(self.path)
             keeper.sendall(packed([verb, *arguments]))
             while data := keeper.recv(1 << 20):
                 replies.feed(data)
                 for reply in replies:
+                    on_failure.pop_all()
+                    unused.append(keeper)
                     return reply
         raise ConnectionResetError("the kernel's job has ended")
 

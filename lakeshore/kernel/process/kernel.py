@@ -4,6 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
+import signal
+import threading
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -24,6 +28,8 @@ class DurableKernel(IPythonKernel):  # type: ignore[misc]
     def prepare(self, options: KernelOptions, keeper: KeeperLink, start: Start) -> None:
         """Restore the variables. This is called before the first request is handled."""
         self._keeper = keeper
+        self._pid = os.getpid()
+        self._plan: Plan | None = None  # from the start of a cell's request until its code runs
         self._is_in_cell = False
         self._has_variables = start.restores
         self.shell.magics_manager.register_lazy("lakeshore", "lakeshore")
@@ -47,13 +53,12 @@ class DurableKernel(IPythonKernel):  # type: ignore[misc]
         try:
             await self._execute_request(stream, ident, parent)
         except KeyboardInterrupt:  # it came just before or after the cell's code, and the reply is still due
-            self.__dict__.pop("_plan", None)
             self._send_abort_reply(stream, parent, ident)
             self._abort_queues()
 
     async def _execute_request(self, stream: Any, ident: Any, parent: Any) -> None:
         execute = super().execute_request
-        if parent["header"].get("subshell_id") is not None:
+        if _is_subshell():
             await execute(stream, ident, parent)
             return
         self._leave_if_stopping()
@@ -67,18 +72,20 @@ class DurableKernel(IPythonKernel):  # type: ignore[misc]
             return
         if not (self._has_variables or plan.resumes):  # the cell that was to load them has been aborted
             self._keeper.leave()
-        self._plan: Plan | None = plan
-        self._is_in_cell = True
         try:
+            self._plan = plan
+            self._is_in_cell = True
             await execute(stream, ident, parent)
         finally:
             self._is_in_cell = False
+            self._plan = None
 
     async def do_execute(self, code: str, *args: Any, **kwargs: Any) -> Any:
         """Run the code of a request. Its reply is sent when this returns."""
-        plan = self.__dict__.pop("_plan", None)
-        if plan is None:
+        plan = self._plan
+        if plan is None or _is_subshell():
             return await super().do_execute(code, *args, **kwargs)
+        self._plan = None
         with contextlib.ExitStack() as stack:
             stack.enter_context(
                 self._saver.cell(plan.number, resumes=plan.resumes, was_queued=plan.was_queued)
@@ -87,13 +94,27 @@ class DurableKernel(IPythonKernel):  # type: ignore[misc]
             if self._long_cells is not None:
                 stack.enter_context(self._long_cells.cell())
             reply = await super().do_execute(code, *args, **kwargs)
+            if os.getpid() != self._pid:  # a child of `os.fork` must not end or save its parent's cell
+                error = self.shell.last_execution_result.error_in_exec
+                status = error.code if isinstance(error, SystemExit) else error
+                os._exit(status if isinstance(status, int) else status is not None)
             leave_if_disturbed(self._keeper, has_failed=reply["status"] != "ok")
             self._keeper.call("end", plan.number, reply["status"])
         return reply
 
+    @contextlib.contextmanager
+    def _cancel_on_sigint(self, future: Any) -> Iterator[None]:
+        """Let an interrupt end a cell that awaits. The handler of ipykernel does not wake the event loop."""
+        with super()._cancel_on_sigint(future):
+            cancel: Any = signal.getsignal(signal.SIGINT)
+            loop = asyncio.get_running_loop()
+            signal.signal(signal.SIGINT, lambda *args: loop.call_soon_threadsafe(cancel, *args))
+            yield
+
     def post_handler_hook(self) -> None:
         """Note that a request has been handled. Even a widget's callback can change variables."""
-        super().post_handler_hook()
+        if not _is_subshell():  # it sets a signal handler, which raises an error in any other thread
+            super().post_handler_hook()
         self._saver.after_request()
         if self._keeper.is_stopping():
             self.io_loop.add_callback(self._leave_if_stopping)
@@ -106,3 +127,8 @@ class DurableKernel(IPythonKernel):  # type: ignore[misc]
         if self._keeper.is_stopping() and not self._is_in_cell:
             self._saver.save_now()
             self._keeper.leave()
+
+
+def _is_subshell() -> bool:
+    """Return whether a subshell handles the request. JupyterLab sends the messages of widgets to one."""
+    return threading.current_thread() is not threading.main_thread()

@@ -127,7 +127,8 @@ class LongCells:
             if frame.f_code.co_name == "_input_request":
                 cell.area.postpone()
         if cell.has_own_status:
-            cell.events.clear()
+            with self._drawing:  # the cell may be ending, and reading them
+                cell.events.clear()
         if cell.has_own_status or isinstance(self._kernel.shell.display_pub, CapturingDisplayPublisher):
             cell.area.postpone()
         if time.monotonic() < cell.started_at + LONG_SECONDS:
