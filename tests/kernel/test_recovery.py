@@ -34,6 +34,15 @@ def test_variables_survive_the_process(notebook):
     assert "SIGKILL" in seen.text
 
 
+def test_earlier_directories_survive_the_process(notebook, folder):
+    (folder / "a/b").mkdir(parents=True)
+    nb = notebook()
+    nb.ok("from pathlib import Path", "%pushd a", "%cd b")
+    nb.kill()
+    assert nb.ok("%cd -", "Path.cwd().name") == "'a'"
+    assert nb.ok("%popd", "Path.cwd().name") == "'project'"
+
+
 @pytest.mark.skipif(ipykernel.version_info < (7,), reason="subshells need ipykernel 7")
 def test_what_a_widget_changes_in_a_subshell_is_saved(notebook):
     nb = notebook()

@@ -79,11 +79,6 @@ class KeeperLink:
         """Show a sentence in the running cell, or else in the next one."""
         self.call("note", text)
 
-    def ask_relay(self, question: bytes) -> bytes | None:
-        """Return the answer of the relay's side of `lakeshore.kernel.files`, or None if it is detached."""
-        answer: bytes | None = self.call("ask_relay", question)
-        return answer
-
     def leave(self, *, cannot_resume: str | None = None) -> NoReturn:
         """End this process at once. With `cannot_resume`, the running cell fails for that reason."""
         try:

@@ -53,6 +53,8 @@ class _Facts(NamedTuple):
     extensions: list[str]
     aliases: list[tuple[str, str]]
     autoreload: _Autoreload | None
+    visited_folders: list[Any]
+    pushed_folders: list[str]
 
 
 class _Hooks(NamedTuple):
@@ -156,6 +158,8 @@ class ShellState(Aspect):
             extensions=sorted(shell.extension_manager.loaded),
             aliases=[(name, redacted(command)) for name, command in shell.alias_manager.aliases],
             autoreload=self._read_autoreload(),
+            visited_folders=list(history.dir_hist),
+            pushed_folders=list(shell.dir_stack),
         )
 
     def _reloader(self) -> Any:
@@ -189,6 +193,8 @@ class ShellState(Aspect):
         self.sources |= facts.sources
         register_sources(shell, facts.sources)
         shell.compile.flags |= facts.flags
+        history.dir_hist[:] = facts.visited_folders
+        shell.dir_stack[:] = facts.pushed_folders
         for name, command in set(facts.aliases) - set(shell.alias_manager.aliases):
             shell.alias_manager.soft_define_alias(name, command)
         for name in facts.extensions:
