@@ -289,8 +289,12 @@ def test_a_directory_is_not_uploaded_in_order_to_be_removed(start, near, far):
     assert not (near / "runs").exists()
 
 
+def state_in(home):
+    return home.joinpath("agent", "work", ".lakeshore")
+
+
 def prune(home):
-    (home / "agent/work/.lakeshore/kernel-copies.pruned").unlink()
+    (state_in(home) / "kernel-copies.pruned").unlink()
     pruning.prune_host(home / "agent")
 
 
@@ -313,7 +317,7 @@ def test_only_old_copies_that_nothing_uses_are_pruned(start, near, far, home, mo
     assert contents(far) == everything
 
     monkeypatch.setattr(pruning, "KEPT_SECONDS", -60)
-    with Copies(home / "agent/work/.lakeshore", far, manifest, is_users=False).placed(None, print):
+    with Copies(state_in(home), far, manifest, is_users=False).placed(None, print):
         prune(home)
     assert contents(far) == {"of_job": "1", "changed": "host", "id_rsa": "host", "result": "host"}
     assert not (far / "data").exists()
@@ -322,7 +326,7 @@ def test_only_old_copies_that_nothing_uses_are_pruned(start, near, far, home, mo
 
 
 def test_the_record_is_shortened_under_its_readers(start, near, far, home):
-    state = home / "agent/work/.lakeshore"
+    state = state_in(home)
     kernel = start()
     reader = KernelCopies(state)
     reader.refresh()
