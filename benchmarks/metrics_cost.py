@@ -15,7 +15,7 @@ from lakeshore import Dispatch, SyncQueue, run, run_worker, thunk
 from lakeshore.metrics.recorder import Recorder
 from lakeshore.notebook.panels.job_feeds import JobFeed
 from lakeshore.operations.metrics import JobMetrics
-from lakeshore.worker.journals import Journals
+from lakeshore.worker.reporting.journals import Journals
 
 LINES_A_SECOND = 1000
 

@@ -29,14 +29,14 @@ from lakeshore.planes.default import open_plane, require_own_workers
 from lakeshore.planes.workers import Share
 from lakeshore.text import nearest, parse_duration
 from lakeshore.worker import os_process, time_limit
-from lakeshore.worker.disturbance import watch
 from lakeshore.worker.options import DRAIN, DRAIN_AT_ONCE, THREAD_INSTEAD, Event, WorkerOptions
+from lakeshore.worker.sigterm_effects import watch
 
 if TYPE_CHECKING:
     from lakeshore.planes.contract import Plane
+    from lakeshore.worker.children.pipe import Spawned
     from lakeshore.worker.detached import Detached
     from lakeshore.worker.loop import Worker
-    from lakeshore.worker.pipe import Spawned
 
 IDLE_SLICE: Final = 0.9
 """Seconds an idle worker waits in the plane before it checks whether it must stop."""
@@ -274,7 +274,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         stop.watch_stdin()
     plane = spawned = None
     if not flags.once and flags.isolation == "process":
-        from lakeshore.worker.pipe import Spawned
+        from lakeshore.worker.children.pipe import Spawned
 
         with contextlib.suppress(OSError):  # the worker retries, and reports the error
             spawned = Spawned(flags.concurrency)  # the child starts while this process opens the plane

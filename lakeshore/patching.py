@@ -1,4 +1,4 @@
-"""Replace attributes of other libraries reversibly, and do so as soon as a library is imported.
+"""Replace attributes of other libraries reversibly.
 
 A patch is a convenience, and the objects that it touches belong to other code, which may have changed or
 replaced them. A patch that fails is therefore reported and skipped. It never stops a worker, a kernel, a
@@ -8,14 +8,9 @@ job or an import.
 from __future__ import annotations
 
 import contextlib
-import importlib
 import logging
-import sys
-import threading
-from collections.abc import Callable, Iterator, Mapping
-from importlib.abc import Loader, MetaPathFinder
-from importlib.machinery import ModuleSpec
-from types import FunctionType, MethodType, ModuleType
+from collections.abc import Callable, Iterator
+from types import FunctionType, MethodType
 from typing import Any, Final, NamedTuple, TypeVar
 
 T = TypeVar("T")
@@ -41,6 +36,13 @@ def _report(action: str, error: Exception) -> None:
     if action not in _reported:
         _reported.add(action)
         _log.warning("lakeshore could not %s, and continues without: %r", action, error)
+
+
+def report_once(message: str) -> None:
+    """Log a warning, unless this process has already logged it."""
+    if message not in _reported:
+        _reported.add(message)
+        _log.warning("%s", message)
 
 
 class _Site(NamedTuple):
@@ -169,87 +171,3 @@ def keep_pickle_name(obj: T) -> T:
         if isinstance(member, (FunctionType, type)):
             member.__module__ = "lakeshore.worker.patches"
     return obj
-
-
-class ImportHook(MetaPathFinder):
-    """Calls a function with a module once the module is loaded, either at `start` or at a later import.
-
-    Parameters
-    ----------
-    actions : mapping
-        The function to call for each module name.
-    """
-
-    def __init__(self, actions: Mapping[str, Callable[[ModuleType], None]]) -> None:
-        self._actions = actions
-        self._is_on = False
-        self._searches: set[tuple[int, str]] = set()  # the thread and module of each running `find_spec`
-
-    def start(self) -> None:
-        """Call the functions of the modules that are already loaded, and watch for imports of the others."""
-        self._is_on = True
-        sys.meta_path.insert(0, self)
-        for name in self._actions:
-            if sys.modules.get(name) is not None:  # None blocks the import of a module
-                with tolerating(f"patch {name}"):
-                    self.loaded(name, importlib.import_module(name))  # waits for an import in another thread
-
-    def stop(self) -> None:
-        """Stop watching for imports."""
-        self._is_on = False
-        if self in sys.meta_path:
-            sys.meta_path.remove(self)
-
-    def loaded(self, name: str, module: ModuleType) -> None:
-        """Call the module's function."""
-        if self._is_on:
-            with tolerating(f"patch {name}"):
-                self._actions[name](module)
-
-    def find_spec(self, fullname: str, path: Any, target: ModuleType | None = None) -> ModuleSpec | None:
-        """Find the module with the other finders, and wrap its loader to report when it is loaded."""
-        if fullname not in self._actions:
-            return None
-        search = threading.get_ident(), fullname
-        if search in self._searches:  # another hook that asks all finders has come back to this one
-            return None
-        self._searches.add(search)
-        try:
-            spec = _spec_of_any_finder(fullname, path, target)
-        finally:
-            self._searches.discard(search)
-        if spec is not None and hasattr(spec.loader, "exec_module"):
-            spec.loader = _ReportingLoader(spec.loader, fullname, self)
-        return spec
-
-
-def _spec_of_any_finder(name: str, path: Any, target: ModuleType | None) -> ModuleSpec | None:
-    for finder in list(sys.meta_path):
-        if hasattr(finder, "find_spec"):  # older finders have only `find_module`
-            spec = finder.find_spec(name, path, target)
-            if spec is not None:
-                return spec
-    return None
-
-
-class _ReportingLoader(Loader):
-    """Loads a module with the wrapped loader, which the module keeps, and then notifies the hook."""
-
-    def __init__(self, loader: Any, name: str, hook: ImportHook) -> None:
-        self._loader = loader
-        self._name = name
-        self._hook = hook
-
-    def create_module(self, spec: ModuleSpec) -> ModuleType | None:
-        return self._loader.create_module(spec)  # type: ignore[no-any-return]
-
-    def exec_module(self, module: ModuleType) -> None:
-        with contextlib.suppress(AttributeError):  # a loader may create any kind of object
-            module.__loader__ = self._loader
-            if module.__spec__ is not None:
-                module.__spec__.loader = self._loader
-        self._loader.exec_module(module)
-        self._hook.loaded(self._name, module)
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._loader, name)

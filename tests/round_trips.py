@@ -2,10 +2,10 @@
 
 import textwrap
 
-from lakeshore.cells.changes import Watch
 from lakeshore.cells.ending import apply, pack_changes, variables_in
 from lakeshore.cells.parcel import Packer, Parcel, unpack
-from lakeshore.cells.table import Table
+from lakeshore.cells.pickling.changes import Watch
+from lakeshore.cells.pickling.table import Table
 from lakeshore.wire.parcel_records import records_to_stored
 
 

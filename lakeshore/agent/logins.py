@@ -16,7 +16,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from lakeshore.cells.environment import slow_digest
+from lakeshore.cells.settings.environment import slow_digest
 from lakeshore.errors import DispatchError
 from lakeshore.planes.ssh.login import PRINT_VARIABLES, Login
 from lakeshore.planes.ssh.protocol import SETUP_SECONDS

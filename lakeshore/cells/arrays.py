@@ -2,7 +2,8 @@
 
 An *anchor* is a contiguous array whose bytes are stored in the pickle. Every array or tensor within an
 anchor's memory is pickled as a view of it. For a tensor on a device, that memory is its shadow (see
-`lakeshore.cells.devices.shadows`). Pickling imports neither library unless it is already loaded.
+`lakeshore.integrations.torch.devices.cpu_copies`). Pickling imports neither library unless it is already
+loaded.
 """
 
 from __future__ import annotations
@@ -17,8 +18,10 @@ from collections.abc import Iterable
 from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis.modules import loaded_class
-from lakeshore.cells import libraries, lost_graphs
-from lakeshore.cells.devices import backends, passes, records, shadows
+from lakeshore.cells.pickling import passes
+from lakeshore.integrations import libraries
+from lakeshore.integrations.torch import lost_graphs
+from lakeshore.integrations.torch.devices import backends, cpu_copies, records
 
 _COPIED_BYTES: Final = 1 << 20
 """Arrays below this size are copied out of the buffer, so that they own their data like new arrays."""
@@ -112,7 +115,7 @@ def leave_freed_memory(array: Any) -> None:
     if movable is None or movable.storage.data_ptr() == movable.address:
         return
     start = address_of(array) - movable.address
-    present = shadows.bytes_of(movable.storage)[start : start + array.nbytes].clone().numpy()
+    present = cpu_copies.bytes_of(movable.storage)[start : start + array.nbytes].clone().numpy()
     content = present.tobytes().ljust(array.nbytes, b"\0")  # the storage may have shrunk
     # Tables refer to this very object, and only unpickling can give an existing array other memory.
     array.__setstate__((array.shape, array.dtype, False, content))
@@ -122,7 +125,7 @@ def _pin(anchor: Any) -> None:
     """Forbid resizing the storage that an anchor stands for, as PyTorch does once NumPy has a view of it."""
     movable = _movable_of(anchor)
     if movable is not None:
-        shadows.bytes_of(movable.storage)[:0].numpy()
+        cpu_copies.bytes_of(movable.storage)[:0].numpy()
 
 
 class _Extent(NamedTuple):
@@ -329,12 +332,12 @@ def reduce_tensor(tensor: Any) -> tuple[Any, ...]:
     torch = sys.modules["torch"]
     devices = records.to_send(tensor)
     plain = tensor.detach().resolve_conj().resolve_neg()
-    if plain.device.type != backends.CPU and not shadows.is_needed(str(plain.device)):
+    if plain.device.type != backends.CPU and not cpu_copies.is_needed(str(plain.device)):
         plain = plain.cpu()
     is_parameter = type(tensor) is torch.nn.Parameter
     span = _memory_of(plain)
     if is_parameter:
-        former = records.note_parameter(tensor, devices, shadows.address_of(plain))
+        former = records.note_parameter(tensor, devices, cpu_copies.address_of(plain))
         if span is not None:
             span.former = former
     data = None if span is None else span.array()
@@ -354,8 +357,8 @@ def _memory_of(tensor: Any) -> Span | None:
     """Return the bytes from a tensor's first item to its last, or None if it is empty."""
     if not tensor.numel():
         return None
-    owner = tensor if tensor.device.type == backends.CPU else shadows.of(tensor).array
-    low = shadows.address_of(tensor)
+    owner = tensor if tensor.device.type == backends.CPU else cpu_copies.of(tensor).array
+    low = cpu_copies.address_of(tensor)
     assert low is not None
     last = sum((length - 1) * stride for length, stride in zip(tensor.shape, tensor.stride(), strict=True))
     span = Span(low, low + (last + 1) * tensor.element_size(), owner, writable=True)
@@ -383,7 +386,7 @@ def make_tensor(
     requires_grad: bool,
     step: str | None,
 ) -> Any:
-    """Rebuild a tensor. `device` is its record (see `lakeshore.cells.devices.records`), joined by commas."""
+    """Rebuild a tensor. `device` is its record (see `records`), joined by commas."""
     torch = importlib.import_module("torch")
     devices = tuple(device.split(","))
     here = backends.choose(devices, dtype)
@@ -391,17 +394,17 @@ def make_tensor(
         data = data.copy()
     if data is None:
         tensor = torch.empty(shape, dtype=dtype, device="cpu").to(here)
-    elif shadows.is_needed(here):
+    elif cpu_copies.is_needed(here):
         storage, offset = _storage_for(data, here, dtype.itemsize)
-        tensor = shadows.view_of(storage, dtype, offset, shape, strides)
+        tensor = cpu_copies.view_of(storage, dtype, offset, shape, strides)
     else:
-        tensor = shadows.view_of(torch.from_numpy(data).untyped_storage(), dtype, 0, shape, strides)
+        tensor = cpu_copies.view_of(torch.from_numpy(data).untyped_storage(), dtype, 0, shape, strides)
         if here != backends.CPU:
             tensor = tensor.to(here)
     records.put(tensor, devices)
     if is_parameter:
         parameter = torch.nn.Parameter(tensor, requires_grad)
-        records.note_parameter(parameter, devices, shadows.address_of(tensor))
+        records.note_parameter(parameter, devices, cpu_copies.address_of(tensor))
         return parameter
     if step is None:
         return tensor.requires_grad_(requires_grad)
@@ -414,18 +417,18 @@ def _storage_for(data: Any, device: str, item_bytes: int) -> tuple[Any, int]:
     The first view of an anchor uploads all of it, and the others share that storage.
     """
     address = address_of(data)
-    shadow = shadows.at(address)
+    shadow = cpu_copies.at(address)
     if shadow is None:
         anchor = data
         while _is_exactly(anchor.base, "ndarray") and anchor.base.flags.writeable:
             anchor = anchor.base
         low, high = bounds(anchor)
-        storage = shadows.upload(Span(low, high, anchor, writable=True).array(), device)
+        storage = cpu_copies.upload(Span(low, high, anchor, writable=True).array(), device)
     elif shadow.device == device:
         low = shadow.low
         storage = shadow.storage()
     else:  # tensors on two devices cannot share their memory
-        return shadows.upload(data.copy(), device), 0
+        return cpu_copies.upload(data.copy(), device), 0
     offset, misaligned = divmod(address - low, item_bytes)
     if misaligned:
         raise pickle.UnpicklingError("the tensor overlaps another one, and is not aligned in their memory")

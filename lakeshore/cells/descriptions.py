@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells import arrays
-from lakeshore.cells.devices import shadows
+from lakeshore.integrations.torch.devices import cpu_copies
 from lakeshore.metrics.numbers import is_number
 from lakeshore.text import one_line, plural
 
@@ -76,7 +76,7 @@ def _is_view(obj: Any, memory: arrays.Anchors) -> bool:
     """Return whether an array or a tensor lies in this memory. A change to a view is one to its anchor."""
     if next(iter(memory), None) is None:
         return False
-    address = shadows.address_of(obj) if arrays.is_tensor(obj) else None
+    address = cpu_copies.address_of(obj) if arrays.is_tensor(obj) else None
     if address:
         obj = arrays.Span(address, address + 1, obj, writable=False).array()
     return arrays.is_array(obj) and memory.around(obj) is not None

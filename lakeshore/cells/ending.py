@@ -11,13 +11,13 @@ from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis.primitives import ATOMS
-from lakeshore.cells.changes import Changes
 from lakeshore.cells.descriptions import descriptions
-from lakeshore.cells.hashers import NoHash
 from lakeshore.cells.parcel import Packer, Parcel, unpack
-from lakeshore.cells.picklers import can_pickle, digest_of
+from lakeshore.cells.pickling.changes import Changes
+from lakeshore.cells.pickling.hashers import NoHash
+from lakeshore.cells.pickling.picklers import can_pickle, digest_of
+from lakeshore.cells.pickling.table import MISSING, Table
 from lakeshore.cells.stored import write_ending
-from lakeshore.cells.table import MISSING, Table
 from lakeshore.cells.trained.left_behind import left_behind_note
 from lakeshore.cells.updates import Update, target_of
 from lakeshore.operations.stored import Ending

@@ -25,8 +25,8 @@ from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells import arrays
 from lakeshore.cells.descriptions import WITH_SHAPE, describe
 from lakeshore.cells.ending import variables_in
-from lakeshore.cells.environment import is_private
-from lakeshore.cells.picklers import TooLarge
+from lakeshore.cells.pickling.picklers import TooLarge
+from lakeshore.cells.settings.environment import is_private
 
 _MOST_FRAMES: Final = 100
 _VALUE_BYTES: Final = 2**20

@@ -1,6 +1,6 @@
 """Read and apply the flags of PyTorch, the options of JAX, and the global state of Keras.
 
-Each function takes the library's module, as `lakeshore.cells.surroundings.Setting` describes.
+Each function takes the library's module, as `lakeshore.cells.settings.process_settings.Setting` describes.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from lakeshore.analysis.primitives import ATOMS
-from lakeshore.cells import unread
+from lakeshore.cells.settings import unread
 
 _DENORMAL: Final = sys.float_info.min / 2
 _TORCH_FLAGS: Final = (

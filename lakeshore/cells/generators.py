@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
-from lakeshore.cells import libraries
-from lakeshore.cells.devices import random_states
+from lakeshore.integrations import libraries
+from lakeshore.integrations.torch.devices import random_states
 from lakeshore.patching import tolerating
 
 _SMALL_SEED: Final = 2**32

@@ -15,21 +15,21 @@ from itertools import chain
 from pathlib import Path
 from typing import Any
 
-from lakeshore.cells import early_settings, environment, surroundings, unread
-from lakeshore.cells.clues import clues_of
-from lakeshore.cells.devices import idle_gpu
 from lakeshore.cells.frames import frames_of
 from lakeshore.cells.hardware import hardware
+from lakeshore.cells.inferred_inputs import clues_of
 from lakeshore.cells.last_value import as_result
 from lakeshore.cells.lookups import LookupWatch
-from lakeshore.cells.module_use import ModuleUse
 from lakeshore.cells.opened import hdf5
+from lakeshore.cells.oversized_results import Process
+from lakeshore.cells.own_modules.module_use import ModuleUse
 from lakeshore.cells.parcel import Parcel, unpack
-from lakeshore.cells.picklers import digest_of
+from lakeshore.cells.pickling.picklers import digest_of
+from lakeshore.cells.pickling.table import Table, without_collections
 from lakeshore.cells.request import FORMATS, HELD_FORMAT, Cell, has_module_places, sources_of
-from lakeshore.cells.resident import residence
+from lakeshore.cells.resident import live_objects
+from lakeshore.cells.resident.job_variables import JobVariables, defining
 from lakeshore.cells.resident.request import Residency, without_residency
-from lakeshore.cells.resident.stay import Stay, defining
 from lakeshore.cells.resident.unstored import keep_unstored
 from lakeshore.cells.resume import snapshots
 from lakeshore.cells.resume.files import backups
@@ -37,13 +37,13 @@ from lakeshore.cells.resume.job_session import JobSession, latest_snapshot
 from lakeshore.cells.resume.process.sources import Sources, edited_among
 from lakeshore.cells.resume.snapshots import Snapshot
 from lakeshore.cells.set_up.recorder import recording
+from lakeshore.cells.settings import early_settings, environment, process_settings, unread
 from lakeshore.cells.shell import JobShell, apply_settings, job_shell, read_settings, register_sources
-from lakeshore.cells.shortfall import Process
 from lakeshore.cells.stored import write_ending
-from lakeshore.cells.table import Table, without_collections
 from lakeshore.context import run
 from lakeshore.errors import JobCancelled, NotImportable, TransportError
 from lakeshore.install import install_command
+from lakeshore.integrations.torch.devices import idle_gpu
 from lakeshore.operations.stored import Ending, files_frames, hardware_frames
 from lakeshore.patching import tolerating
 from lakeshore.planes.place import machine_id
@@ -80,7 +80,7 @@ def run_cell(parts: list[Any], *, cell: Cell, result: str | None = None) -> Any:
             f"{cell.get('format')}). Upgrade lakeshore on the worker: {install_command(upgrade=True)}"
         )
     request = cell.get("resident") or without_residency()
-    sink.on_release(residence.current.release)
+    sink.on_release(live_objects.current.release)
     snapshot = latest_snapshot(cell, sink)
     # The patches also cover loading and storing, since a variable may hold one of the patched functions.
     with (
@@ -94,13 +94,15 @@ def run_cell(parts: list[Any], *, cell: Cell, result: str | None = None) -> Any:
             table = Table(namespace, shares_files=_is_beside_kernel(cell))
             table.is_for_old_kernel = "resident" not in cell
             table.has_module_places = has_module_places(cell)
-            stay = Stay(residence.current, request, table, run.invocation_id or "", sink.content.open)
+            stay = JobVariables(
+                live_objects.current, request, table, run.invocation_id or "", sink.content.open
+            )
             notes += _load(shell, cell, Parcel.read(cell["records"], parts), stay, sink, snapshot)
             error = _execute(shell, cell, stay, sink, notes, snapshot)
             value = None if error is not None or result is None else _result(shell, result)
     if "resident" not in cell:
-        residence.current.forget_objects()
-        residence.current.groups.clear()
+        live_objects.current.forget_objects()
+        live_objects.current.groups.clear()
     may_run_again = error is not None and (cell["may_retry"] or isinstance(error, JobCancelled))
     if not may_run_again:
         environment.discard(run.invocation_id or "")
@@ -138,7 +140,7 @@ def _surroundings(cell: Cell, sink: Sink, snapshot: Snapshot | None) -> Iterator
             notes.append(f"the directory {cell['folder']} no longer exists, so the cell ran in {Path.cwd()}")
     if cell["python"] != sys.prefix:  # the kernel's packages may be incompatible with this interpreter
         path = [entry for entry in path if not entry.startswith(tuple(cell["prefixes"]))]
-    of_earlier_cells = residence.current.credentials
+    of_earlier_cells = live_objects.current.credentials
     environment.apply({name: of_earlier_cells[name] for name in of_earlier_cells.keys() - cell["private"]})
     environment.apply(cell["environment"])
     withheld = [name for name in cell["private"] if name not in os.environ]
@@ -156,7 +158,7 @@ def _surroundings(cell: Cell, sink: Sink, snapshot: Snapshot | None) -> Iterator
 @contextlib.contextmanager
 def _own_modules(request: Residency) -> Iterator[None]:
     """Keep the user's modules from the last cell, unless one has been edited."""
-    home = residence.current
+    home = live_objects.current
     if request["reloads"]:
         home.modules.clear()
     with home.modules.restored() as is_current:
@@ -169,12 +171,12 @@ def _own_modules(request: Residency) -> Iterator[None]:
 
 @without_collections()
 def _load(
-    shell: JobShell, cell: Cell, parcel: Parcel, stay: Stay, sink: Sink, snapshot: Snapshot | None
+    shell: JobShell, cell: Cell, parcel: Parcel, stay: JobVariables, sink: Sink, snapshot: Snapshot | None
 ) -> list[str]:
     """Repeat the notebook's imports and load its variables and settings. Return a note for each problem."""
     table = stay.table
     hdf5.close_outdated()
-    surroundings.import_all(cell["imports"])
+    process_settings.import_all(cell["imports"])
     register_sources(shell, sources_of(cell))
     table.namespace.update(dict.fromkeys(cell["deletes"]))
     early_settings.apply(parcel)
@@ -234,7 +236,7 @@ class _Before:
 
 
 def _execute(
-    shell: JobShell, cell: Cell, stay: Stay, sink: Sink, notes: list[str], snapshot: Snapshot | None
+    shell: JobShell, cell: Cell, stay: JobVariables, sink: Sink, notes: list[str], snapshot: Snapshot | None
 ) -> BaseException | None:
     """Run the cell and store its changes. Return the error that it raised, or None."""
 
@@ -301,7 +303,7 @@ def _execute(
     changed = environment.changes(before.environ, reads.set_by_imports)
     ending["environment"], private = environment.split(changed, cell["environment"])
     if private:
-        residence.current.credentials.update(private)
+        live_objects.current.credentials.update(private)
         notes.append(
             f"the cell set {', '.join(private)}, which may contain credentials. These environment variables "
             "were not stored with the job, and were not set in the notebook's kernel"
@@ -320,7 +322,7 @@ def _execute(
     ending["has_entropy"] = reads.has_entropy
     with accesses.unobserved():
         write_uses(reads.rest())
-    process = Process(len(table.objects), partial(keep_unstored, residence.current, table))
+    process = Process(len(table.objects), partial(keep_unstored, live_objects.current, table))
     write_ending(sink, ending, parcel, split, process)
 
     for obj in map(table.objects.__getitem__, table.without_parts()):
@@ -331,7 +333,7 @@ def _execute(
 
 @contextlib.contextmanager
 def _resumable(
-    shell: JobShell, cell: Cell, stay: Stay, sink: Sink, reads: Reads, snapshot: Snapshot | None
+    shell: JobShell, cell: Cell, stay: JobVariables, sink: Sink, reads: Reads, snapshot: Snapshot | None
 ) -> Iterator[None]:
     """Let the cell that runs in the block continue from the snapshot, and take new ones if it may."""
     if "snapshots" not in cell:
@@ -352,7 +354,7 @@ def _changed_settings(shell: JobShell, before: _Before, namespace: dict[str, Any
         if name == SHELL:
             is_same = digest_of(value, namespace) == before.shell_digest
         else:
-            is_same = name in before.settings and surroundings.is_equal(before.settings[name], value)
+            is_same = name in before.settings and process_settings.is_equal(before.settings[name], value)
         if not is_same:
             changed[name] = value
     return changed

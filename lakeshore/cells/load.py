@@ -9,18 +9,19 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from lakeshore import wire
-from lakeshore.cells import rebuild, surroundings
-from lakeshore.cells.changes import names_holding
+from lakeshore.cells import rebuild
 from lakeshore.cells.consent import has_consent
 from lakeshore.cells.ending import Applied, apply, variables_in
 from lakeshore.cells.parcel import Parcel, unpack
-from lakeshore.cells.picklers import digest_of
+from lakeshore.cells.pickling.changes import names_holding
+from lakeshore.cells.pickling.picklers import digest_of
+from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.request import FORMATS, Cell, cell_of
 from lakeshore.cells.resident.group_parcels import apply_group, read_parcel, table_of
 from lakeshore.cells.resident.request import is_value_name
 from lakeshore.cells.resume import inspection
+from lakeshore.cells.settings import process_settings
 from lakeshore.cells.stored import Stored, parcel_in
-from lakeshore.cells.table import Table
 from lakeshore.errors import DispatchError, PickleRefused, UnknownInvocation, UnpackError
 from lakeshore.functions.transport import check_runtime
 from lakeshore.install import install_command
@@ -191,7 +192,7 @@ def load(
     values: dict[str, Any] = {}
     cell = cell_of(envelope)
     if cell is not None:  # under `run`, a job stores only its changes to the inputs
-        surroundings.import_all(cell["imports"])
+        process_settings.import_all(cell["imports"])
         values = variables_in(inputs_of(plane, envelope, cell, table, is_input))
     with rebuild.keeping_modules():
         applied = apply(ending, source.parcel(), table, values)

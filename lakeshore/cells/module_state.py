@@ -19,10 +19,12 @@ from typing import Any, Final
 
 from lakeshore.analysis.modules import is_own, location_of, names_installed_module, namespace_of
 from lakeshore.analysis.primitives import ATOMS
-from lakeshore.cells import environment, libraries, rebuild
-from lakeshore.cells.module_origins import Origin, Place, is_same, origin_of
-from lakeshore.cells.module_places import ABSENT, is_data, put, survives_copying
-from lakeshore.cells.trained.reductions import Call
+from lakeshore.cells import rebuild
+from lakeshore.cells.own_modules.module_origins import Origin, Place, is_same, origin_of
+from lakeshore.cells.own_modules.module_places import ABSENT, is_data, put, survives_copying
+from lakeshore.cells.pickling.reductions import Call
+from lakeshore.cells.settings import environment
+from lakeshore.integrations import libraries
 from lakeshore.shipping.moved_paths import moved
 
 CanSend = Callable[[object], bool]

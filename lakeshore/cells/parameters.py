@@ -21,8 +21,8 @@ from lakeshore.analysis.modules import loaded_class, namespace_of
 from lakeshore.analysis.parsing import parse_cell
 from lakeshore.analysis.scopes import bindings
 from lakeshore.analysis.top_values import Path, constant_of, name_of, path_of, starts_with, top_values
-from lakeshore.cells.environment import is_private
 from lakeshore.cells.request import Cell
+from lakeshore.cells.settings.environment import is_private
 from lakeshore.patching import tolerating
 
 MOST_PARAMETERS: Final = 200

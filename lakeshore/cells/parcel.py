@@ -23,18 +23,19 @@ from blake3 import blake3
 
 from lakeshore import wire
 from lakeshore.analysis.primitives import ATOMS
-from lakeshore.cells import arrays, libraries
+from lakeshore.cells import arrays
 from lakeshore.cells.bulks.reading import Bulk
 from lakeshore.cells.bulks.transfer import Loaded
-from lakeshore.cells.devices import passes
-from lakeshore.cells.input_digests import InputProbe
-from lakeshore.cells.picklers import Hasher, Probe, TooLarge, VariablePickler
+from lakeshore.cells.pickling import passes
+from lakeshore.cells.pickling.input_digests import InputProbe
+from lakeshore.cells.pickling.picklers import Hasher, Probe, TooLarge, VariablePickler
+from lakeshore.cells.pickling.reductions import Call
+from lakeshore.cells.pickling.table import MISSING, Table
 from lakeshore.cells.resume.obstacles import Obstacle
-from lakeshore.cells.table import MISSING, Table
-from lakeshore.cells.trained.reductions import Call
 from lakeshore.errors import DispatchError
 from lakeshore.functions import capture, columns
 from lakeshore.functions.pickler import Culprit, Unpickler
+from lakeshore.integrations import libraries
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.text import first_line, size

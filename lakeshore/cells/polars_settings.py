@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final
 
-from lakeshore.cells import libraries
+from lakeshore.integrations import libraries
 from lakeshore.patching import Patches
 
 _MOST_DRAWS: Final = 20_000

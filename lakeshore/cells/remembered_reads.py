@@ -10,7 +10,7 @@ import functools
 from collections.abc import Iterator
 from pathlib import Path
 
-from lakeshore.cells.module_origins import Origin, recorded_origins
+from lakeshore.cells.own_modules.module_origins import Origin, recorded_origins
 from lakeshore.cells.resume.process.user_code import CACHED_FUNCTION
 from lakeshore.text import some
 from lakeshore.tracking import accesses

@@ -19,10 +19,10 @@ from IPython.core.displaypub import DisplayPublisher
 from IPython.core.interactiveshell import InteractiveShell
 from traitlets.config import Config
 
-from lakeshore.cells import surroundings
 from lakeshore.cells.ending import generated_in, variables_in
 from lakeshore.cells.request import Cell, CellSource, sources_of
-from lakeshore.cells.shown_warnings import ShownWarnings
+from lakeshore.cells.settings import process_settings
+from lakeshore.cells.settings.shown_warnings import ShownWarnings
 from lakeshore.patching import tolerating
 from lakeshore.wire.parcel_records import SHELL, Kind, label_of
 from lakeshore.worker import display, output, patches
@@ -186,7 +186,7 @@ def job_shell() -> JobShell:
         JobShell.instance(config=config, **kinds)
         sys.modules["__main__"] = main  # a new shell installs its own
     os.environ["MPLBACKEND"] = (
-        surroundings.INLINE_BACKEND
+        process_settings.INLINE_BACKEND
     )  # the worker restores the environment after each job
     shell: JobShell = JobShell.instance()
     return shell
@@ -216,7 +216,7 @@ def read_settings(shell: Any) -> dict[str, Any]:
     settings: dict[str, Any] = {}
     with tolerating("read the display settings of IPython"):
         settings[SHELL] = _settings_of(shell)
-    for label, value in surroundings.read().items():
+    for label, value in process_settings.read().items():
         settings[Kind.SETTING.name_for(label)] = value
     return settings
 
@@ -228,9 +228,9 @@ def apply_settings(shell: Any, values: Mapping[str, Any]) -> list[str]:
         try:
             _configure(shell, values[SHELL])
         except Exception as error:  # noqa: BLE001 - an extension or a formatter may raise anything
-            notes.append(surroundings.not_applied("display settings of IPython", error))
+            notes.append(process_settings.not_applied("display settings of IPython", error))
     settings = {label_of(name): value for name, value in values.items() if Kind.SETTING.includes(name)}
-    return notes + surroundings.write(settings)
+    return notes + process_settings.write(settings)
 
 
 def _settings_of(shell: Any) -> _ShellSettings:

@@ -9,9 +9,9 @@ from functools import partial
 from typing import Any, Final
 
 from lakeshore import wire
+from lakeshore.cells.oversized_results import Process, groups_of, leaving_out
 from lakeshore.cells.parcel import Parcel
 from lakeshore.cells.request import FORMAT
-from lakeshore.cells.shortfall import Process, groups_of, leaving_out
 from lakeshore.errors import DispatchError, PackError
 from lakeshore.operations.stored import Ending, StoredFacts
 from lakeshore.planes.base import capabilities

@@ -1,6 +1,6 @@
 """Update an object in place to match its copy in another process.
 
-`lakeshore.cells.states` decides which update an object needs.
+`lakeshore.cells.pickling.states` decides which update an object needs.
 """
 
 from __future__ import annotations
@@ -12,13 +12,13 @@ from types import MemberDescriptorType
 from typing import Any
 
 from lakeshore.analysis.primitives import ATOMS
-from lakeshore.cells import lost_graphs
 from lakeshore.cells.arrays import address_of, bounds, hooks_of
-from lakeshore.cells.devices import records, shadows
-from lakeshore.cells.picklers import can_pickle
-from lakeshore.cells.table import Table
-from lakeshore.cells.trained.modules import sends_all_attributes
+from lakeshore.cells.pickling.picklers import can_pickle
+from lakeshore.cells.pickling.table import Table
 from lakeshore.functions import registries
+from lakeshore.integrations.torch import lost_graphs
+from lakeshore.integrations.torch.devices import cpu_copies, records
+from lakeshore.integrations.torch.modules import sends_all_attributes
 
 Update = tuple[Any, ...]
 """``(function, target, *arguments)``. It is pickled, and earlier releases know no class for it."""
@@ -60,7 +60,7 @@ def set_array(target: Any, new: Any) -> None:
     content = numpy.asarray(new)
     if address_of(plain) != address_of(content):  # a view gets its data from the update of its anchor
         numpy.copyto(plain, content, casting="equiv")
-        shadow = shadows.at(address_of(plain))
+        shadow = cpu_copies.at(address_of(plain))
         if shadow is not None:
             shadow.push(*bounds(plain))
     if not new.flags.writeable:
@@ -87,7 +87,7 @@ def set_tensor(target: Any, new: Any) -> None:
     devices = records.to_send(new)
     records.put(target, devices)
     if type(target) is torch.nn.Parameter:
-        records.note_parameter(target, devices, shadows.address_of(target))
+        records.note_parameter(target, devices, cpu_copies.address_of(target))
     if target.is_leaf and not new.is_leaf and lost_graphs.is_guarding():  # as after ``total += loss``
         lost_graphs.attach(target, type(new.grad_fn).__name__)
     if target.is_leaf:

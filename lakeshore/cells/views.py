@@ -5,7 +5,7 @@ from __future__ import annotations
 import importlib
 from typing import Any, Final
 
-from lakeshore.cells import libraries
+from lakeshore.integrations import libraries
 
 _TABLES: Final = ("DataFrame", "Series")
 _VIEWS: Final = (("numpy", "matrix"), ("numpy", "recarray"), ("numpy.ma", "MaskedArray"))

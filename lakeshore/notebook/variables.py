@@ -6,8 +6,8 @@ from collections.abc import Callable, Collection
 from typing import Any
 
 from lakeshore.cells.consent import consent_file, give_consent, has_consent
-from lakeshore.cells.input_digests import input_digest
 from lakeshore.cells.load import load
+from lakeshore.cells.pickling.input_digests import input_digest
 from lakeshore.errors import PickleRefused
 from lakeshore.notebook.fetch import bring_back_all
 from lakeshore.notebook.panels.surface import can_ask

@@ -25,8 +25,9 @@ from lakeshore.notebook_jobs.inject import inject
 from lakeshore.notebook_jobs.kernel import Kernel, find_kernel
 from lakeshore.notebook_jobs.relay import Receiver, receiving
 from lakeshore.text import first_line, size
-from lakeshore.worker import checkpoints, display, output
+from lakeshore.worker import display, output
 from lakeshore.worker.outcome import Document, Reported, how_ended
+from lakeshore.worker.reporting import checkpoints
 
 SAVE_EVERY: Final = 1.0
 """The minimum interval, in seconds, between two saves of a running notebook."""

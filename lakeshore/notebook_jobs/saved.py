@@ -13,7 +13,7 @@ from lakeshore.install import install_command
 from lakeshore.planes.contract import Plane
 from lakeshore.queues.stream import decode
 from lakeshore.states import State
-from lakeshore.worker import checkpoints
+from lakeshore.worker.reporting import checkpoints
 
 
 class NoNotebook(LakeshoreError):

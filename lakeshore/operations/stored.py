@@ -9,7 +9,7 @@ key              content
 ``"workspace"``  `WorkspaceReport`. Written on the host of an agent.
 ``"hardware"``   `Hardware`. Written before a cell runs, and afterwards if it has found an accelerator.
 ``"saving"``     `SavingReport`. Written whenever it changes, and when a later attempt starts.
-``"remembered"`` A packed value for later attempts. See `lakeshore.worker.remembered`.
+``"remembered"`` A packed value for later attempts. See `lakeshore.worker.reporting.remembered`.
 ``"storing"``    True. A cancelled job has stopped, and is storing its variables.
 ``"output"``     The items of a job's log that came after it was cancelled.
 ``"ending"``     `Ending`. Written when a cell ends.
@@ -62,7 +62,7 @@ class Resided(TypedDict):
 
 
 class Ending(TypedDict, total=False):
-    """The summary of what a cell did. Objects are identified by their numbers in `lakeshore.cells.table`.
+    """The summary of what a cell did. Objects are identified by their numbers in `lakeshore.cells.pickling.table`.
 
     A cell under ``%%lakeshore submit`` writes only the first five keys.
 

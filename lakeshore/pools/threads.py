@@ -7,7 +7,7 @@ import os
 import sys
 from collections.abc import Iterable, Iterator
 
-from lakeshore.cells import environment
+from lakeshore.cells.settings import environment
 from lakeshore.locks import Lock
 
 _lock = Lock()

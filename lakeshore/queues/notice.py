@@ -1,7 +1,7 @@
 """Submits an extra job that notifies the user when other jobs have finished.
 
-A worker sends the notification (`worker/notice.py`), so neither the function's code nor the submitting
-process is needed.
+A worker sends the notification (`worker/notifications/notice.py`), so neither the function's code nor the
+submitting process is needed.
 """
 
 from __future__ import annotations

@@ -9,7 +9,7 @@ import sys
 from functools import partial
 from typing import Any
 
-from lakeshore.cells.picklers import call_digest
+from lakeshore.cells.pickling.picklers import call_digest
 from lakeshore.functions.body import BodyWrapper
 from lakeshore.functions.capture import travels
 from lakeshore.functions.source import inner_function

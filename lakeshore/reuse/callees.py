@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from lakeshore.analysis.syntax import called_name, last_name
 from lakeshore.analysis.terms import UNKNOWN, Scope, Term
-from lakeshore.cells.libraries import attributes_of
+from lakeshore.integrations.libraries import attributes_of
 from lakeshore.reuse.reach import Reach
 from lakeshore.reuse.survey import CODE, home_of, survey
 
@@ -23,7 +23,7 @@ _OF_VALUES: Final = (
     "xarray.", "jax.", "jaxlib.", "datasets.", "matplotlib.", "mpl_toolkits.", "seaborn.", "plotly.",
     "torch.Tensor.", "torch.Size.", "torch._C.",
 )  # fmt: skip
-"""The classes whose methods mean what `lakeshore.analysis.looks` expects, by the start of their names."""
+"""The classes whose methods mean what `lakeshore.analysis.read_only` expects, by the start of their names."""
 _WITH_FUNCTIONS: Final = (*_OF_VALUES, "torch.", "IPython.", "rich.", "torchinfo.")
 """The same for the modules of functions, apart from the standard library."""
 _OF_ANY_CLASS: Final = ("items", "keys", "values", "parameters", "named_parameters", "summary", "numpy")

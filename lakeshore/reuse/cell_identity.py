@@ -9,9 +9,11 @@ from typing import Any, Final, NamedTuple
 
 from blake3 import blake3
 
-from lakeshore.cells import environment, generators, libraries, surroundings
-from lakeshore.cells.input_digests import input_digest
+from lakeshore.cells import generators
+from lakeshore.cells.pickling.input_digests import input_digest
 from lakeshore.cells.request import CellIdentity, GeneratorIdentity, VariableIdentity
+from lakeshore.cells.settings import environment, process_settings
+from lakeshore.integrations import libraries
 from lakeshore.planes.place import environment_id
 from lakeshore.reuse import read_files
 from lakeshore.reuse.derivations import Entry
@@ -162,7 +164,7 @@ def _versions(imports: Iterable[str]) -> dict[str, str]:
 
 def _settings(digests: Mapping[str, bytes]) -> dict[str, bytes]:
     settings = {}
-    for label, setting in surroundings.SETTINGS.items():
+    for label, setting in process_settings.SETTINGS.items():
         name = Kind.SETTING.name_for(label)
         if setting.is_input and name in digests:
             settings[label] = digests[name]
@@ -172,7 +174,7 @@ def _settings(digests: Mapping[str, bytes]) -> dict[str, bytes]:
 def _generators(digests: Mapping[str, bytes], lineage: Lineage) -> dict[str, list[Any]]:
     found = {}
     for module in generators.GENERATORS:
-        name = Kind.SETTING.name_for(surroundings.generator_label(module))
+        name = Kind.SETTING.name_for(process_settings.generator_label(module))
         if name in digests:
             found[module] = list(GeneratorIdentity(digests[name], lineage.is_seeded(module)))
     return found

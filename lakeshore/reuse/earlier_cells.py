@@ -9,8 +9,8 @@ from dataclasses import dataclass, field
 from typing import Any, Final, Literal
 
 from lakeshore import wire
-from lakeshore.cells import surroundings
 from lakeshore.cells.request import Cell, GeneratorIdentity, cell_of
+from lakeshore.cells.settings import process_settings
 from lakeshore.errors import UnpackError
 from lakeshore.operations.metrics import status_of
 from lakeshore.operations.stored import StoredFacts
@@ -177,10 +177,10 @@ def _compare_surroundings(earlier: Earlier, cell: Cell) -> None:
     found.changed += [f"${name}" for name in environment]
     compare_modules(earlier.cell, cell, found)
     found.changed += [f"the version of {name}" for name in _differing(old["versions"], new["versions"])]
-    if (surroundings.SET_UP in old["settings"]) != (surroundings.SET_UP in new["settings"]):
-        found.unsure.append(f"the {surroundings.SET_UP}")
+    if (process_settings.SET_UP in old["settings"]) != (process_settings.SET_UP in new["settings"]):
+        found.unsure.append(f"the {process_settings.SET_UP}")
     for name in _differing(old["settings"], new["settings"]):
-        if surroundings.SETTINGS[name].affects_results:
+        if process_settings.SETTINGS[name].affects_results:
             found.changed.append(f"the {name}")
         else:
             found.unsure.append(f"the {name}")
@@ -233,7 +233,7 @@ def _differing_generators(theirs: Cell, ours: Cell, stored: StoredFacts) -> Iter
         now = new.get(module, _UNKNOWN_GENERATOR)
         if was.digest == now.digest or not (was.is_seeded or now.is_seeded):
             continue
-        label = surroundings.generator_label(module)
+        label = process_settings.generator_label(module)
         if stored.ending is None or Kind.SETTING.name_for(label) in returned:
             yield f"the state of the {label}"
 

@@ -17,7 +17,8 @@ from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis import clock
 from lakeshore.analysis.parsing import parse_source
-from lakeshore.cells import generators, module_origins
+from lakeshore.cells import generators
+from lakeshore.cells.own_modules import module_origins
 from lakeshore.patching import Patches
 from lakeshore.reuse.derivations import Derivations, Entry, Trace, may_share
 from lakeshore.reuse.statement import Statement

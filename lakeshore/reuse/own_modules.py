@@ -6,10 +6,10 @@ import contextlib
 import sys
 from typing import Any
 
-from lakeshore.cells.module_origins import origin_of
-from lakeshore.cells.picklers import probe
+from lakeshore.cells.own_modules.module_origins import origin_of
+from lakeshore.cells.pickling.picklers import probe
+from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.request import Cell, has_module_places
-from lakeshore.cells.table import Table
 from lakeshore.reuse.stale_files import Differences
 from lakeshore.wire.parcel_records import Kind, label_of
 

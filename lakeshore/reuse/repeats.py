@@ -12,8 +12,9 @@ from collections.abc import Mapping
 from types import FunctionType, ModuleType
 from typing import Any, Final, Literal
 
-from lakeshore.cells import generators, surroundings
+from lakeshore.cells import generators
 from lakeshore.cells.parcel import PROGRESS_BAR
+from lakeshore.cells.settings import process_settings
 from lakeshore.operations.stored import Ending, StoredFacts
 from lakeshore.states import State
 from lakeshore.wire.parcel_records import Kind
@@ -103,7 +104,7 @@ def _can_repeat(stored: StoredFacts, ending: Ending) -> bool:
     if ending.get("has_entropy") and _has_data(ending):
         return False
     records = stored.records()
-    states = {Kind.SETTING.name_for(surroundings.generator_label(name)) for name in generators.GENERATORS}
+    states = {Kind.SETTING.name_for(process_settings.generator_label(name)) for name in generators.GENERATORS}
     if not any(record.name in states for record in records):
         return True
     # It has seeded a generator, or else it has drawn numbers, of which its data may consist.

@@ -17,9 +17,9 @@ from types import ModuleType
 from typing import Any, Final
 
 from lakeshore.analysis import clock, modules
-from lakeshore.analysis.looks import changed_by, only_looks
+from lakeshore.analysis.read_only import changed_by, only_looks
 from lakeshore.analysis.set_order import Reading, Use, readings_in
-from lakeshore.cells import environment
+from lakeshore.cells.settings import environment
 from lakeshore.reuse.callees import Callees
 from lakeshore.reuse.derivations import Derivations, Entry, Trace, is_plain, may_share
 from lakeshore.reuse.reach import Reach, name_of

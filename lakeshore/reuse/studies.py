@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple, TypedDict
 
-from lakeshore.cells import environment
+from lakeshore.cells.settings import environment
 from lakeshore.planes.contract import JobRow
 from lakeshore.planes.place import machine_id, working_folder
 from lakeshore.queues.sync import SyncQueue

@@ -15,13 +15,15 @@ from types import FunctionType, ModuleType
 from typing import Any, Final
 
 from lakeshore.analysis import bytecode, dynamic, imports, modules
-from lakeshore.cells import arrays, environment, libraries, rebuild
-from lakeshore.cells.picklers import Probe
-from lakeshore.cells.table import Table
+from lakeshore.cells import arrays, rebuild
+from lakeshore.cells.pickling.picklers import Probe
+from lakeshore.cells.pickling.table import Table
+from lakeshore.cells.settings import environment
 from lakeshore.functions import capture
 from lakeshore.functions.pickler import Pickler
 from lakeshore.functions.reference import goes_by_value
 from lakeshore.functions.source import annotations_of, extra_globals
+from lakeshore.integrations import libraries
 from lakeshore.shipping.module_sources import sources_of
 from lakeshore.text import first_line
 from lakeshore.tracking import accesses

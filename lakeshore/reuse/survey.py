@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple
 from lakeshore.analysis import bytecode, modules
 from lakeshore.analysis.parsing import without_warnings
 from lakeshore.analysis.primitives import ATOMS
-from lakeshore.cells.libraries import attributes_of, is_instance
+from lakeshore.integrations.libraries import attributes_of, is_instance
 from lakeshore.reuse.statement import digest_of_repr
 from lakeshore.tracking.accesses import LONGEST_PATH
 
@@ -240,8 +240,8 @@ def content_of(value: object, found: Survey, namespace: dict[str, Any]) -> bytes
     if type(value) in ATOMS and type(value) is not int:
         return digest_of_repr(value)
     # These import cloudpickle, which `%load_ext lakeshore` should not wait for.
-    from lakeshore.cells.input_digests import input_digest
-    from lakeshore.cells.table import without_collections
+    from lakeshore.cells.pickling.input_digests import input_digest
+    from lakeshore.cells.pickling.table import without_collections
 
     with without_collections(), without_warnings():
         return input_digest(value, namespace, 4 * _BUDGET * _BYTES_PER_UNIT)

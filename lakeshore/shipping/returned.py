@@ -89,7 +89,7 @@ class HostFile(NamedTuple):
         return f"{LINK_PREFIX}{short_id(self.name)} (to download, run %lakeshore fetch {self.origin.job})"
 
 
-class Arrival(NamedTuple):
+class JobResults(NamedTuple):
     """The job that last wrote or removed a file, and the local file's `state_of` as a result."""
 
     origin: Origin
@@ -102,8 +102,10 @@ class Returned:
     def __init__(self, project: Path) -> None:
         self.project = project
         self._file = _folder() / f"{short_id(str(project))}.json"
-        self.arrivals = {name: Arrival(Origin(*origin), state) for name, (origin, state) in _read(self._file)}
-        self._unsaved: dict[str, Arrival] = {}
+        self.arrivals = {
+            name: JobResults(Origin(*origin), state) for name, (origin, state) in _read(self._file)
+        }
+        self._unsaved: dict[str, JobResults] = {}
 
     def is_unchanged(self, name: str, *, on: str | None = None) -> bool:
         """Return whether a local path is as a job `on` some plane has left it: a file, pending or removed."""
@@ -135,7 +137,7 @@ class Returned:
 
     def note(self, name: str, origin: Origin) -> None:
         """Record that the present state of a local path comes from a job."""
-        arrival = Arrival(origin, state_of(self.project / name))
+        arrival = JobResults(origin, state_of(self.project / name))
         self.arrivals[name] = arrival
         self._unsaved[name] = arrival
 

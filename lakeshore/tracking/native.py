@@ -9,7 +9,8 @@ from collections.abc import Callable, Iterator
 from types import ModuleType
 from typing import Any, Final, NamedTuple
 
-from lakeshore.patching import ImportHook, Patches
+from lakeshore.integrations.imports import patched
+from lakeshore.patching import Patches
 from lakeshore.tracking import accesses
 
 _Event = tuple[str, tuple[Any, ...]]
@@ -86,20 +87,10 @@ _SITES: Final = {
 @contextlib.contextmanager
 def reporting() -> Iterator[None]:
     """Report each call of these functions in the block as if it had raised an audit event."""
-    patches = Patches()
 
-    def patch(site: _Site, module: ModuleType) -> None:
+    def patch(site: _Site, patches: Patches, module: ModuleType) -> None:
         owner = module if site.class_name is None else getattr(module, site.class_name)
         patches.add(lambda: owner, site.name, site.wrap)
 
-    def patch_all(sites: list[_Site], module: ModuleType) -> None:
-        for site in sites:
-            patch(site, module)
-
-    hook = ImportHook({module: functools.partial(patch_all, sites) for module, sites in _SITES.items()})
-    hook.start()
-    try:
+    with patched(*({name: functools.partial(patch, site)} for name in _SITES for site in _SITES[name])):
         yield
-    finally:
-        hook.stop()
-        patches.restore()

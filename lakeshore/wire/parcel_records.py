@@ -23,7 +23,7 @@ class Kind(enum.Enum):
     MODULE = "module:"
     """One of the user's modules, with its state."""
     SETTING = "setting:"
-    """A setting of a library. See `lakeshore.cells.surroundings`."""
+    """A setting of a library. See `lakeshore.cells.settings.process_settings`."""
     HELD = "held:"
     """The list of the objects that a held group refers to. See `lakeshore.wire.held_records`."""
     CELL = "cell:"

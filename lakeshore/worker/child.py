@@ -1,7 +1,8 @@
 """The child process that runs job functions with ``isolation="process"``.
 
 The child has no plane and holds no claim. It runs one function at a time and reports to its worker over a
-socket. It is reused for later jobs, and exits with its worker. See `lakeshore.worker.process` for a diagram.
+socket. It is reused for later jobs, and exits with its worker. See `lakeshore.worker.children.process` for a
+diagram.
 """
 
 from __future__ import annotations
@@ -33,13 +34,14 @@ from lakeshore.functions import transport
 from lakeshore.locks import Lock, RLock
 from lakeshore.planes.contract import Claimed
 from lakeshore.wire.codecs import plain_packb
-from lakeshore.worker import display, gpu_use, os_process, output, patches, pipe
+from lakeshore.worker import display, os_process, output, patches
 from lakeshore.worker.cancel import CancelScope
-from lakeshore.worker.disturbance import watch
+from lakeshore.worker.children import gpu_use, pipe
 from lakeshore.worker.execute import perform
 from lakeshore.worker.options import Rules
 from lakeshore.worker.os_process import ProcessState
 from lakeshore.worker.outcome import Done, Failed
+from lakeshore.worker.sigterm_effects import watch
 
 if TYPE_CHECKING:
     from lakeshore.worker.content import ChildContent

@@ -47,14 +47,15 @@ from lakeshore.wire import readers
 from lakeshore.wire.codecs import CONTENT_MARK
 from lakeshore.wire.content import LazyOpener, Opener, Split
 from lakeshore.wire.large import BYTES, Packed, cut
-from lakeshore.worker import checkpoints, display, os_process, output, patches
+from lakeshore.worker import display, os_process, output, patches
 from lakeshore.worker.cancel import CancelScope
-from lakeshore.worker.disturbance import watch
 from lakeshore.worker.full_disk import NoSpace
 from lakeshore.worker.options import Rules
 from lakeshore.worker.outcome import Document, Done, Failed, Outcome, Stopped, failed, user_traceback
 from lakeshore.worker.output import COMMIT_BYTES, Sink
-from lakeshore.worker.written_keys import record_keys
+from lakeshore.worker.reporting import checkpoints
+from lakeshore.worker.reporting.written_keys import record_keys
+from lakeshore.worker.sigterm_effects import watch
 
 if TYPE_CHECKING:
     from lakeshore.shipping.git_trees.mount import Mount
@@ -313,7 +314,7 @@ class _Run:
         # An executor would take the yielded value for the results of a batch.
         if not self._is_too_large(error) or self._is_shrinking or "pooled" in self._envelope.fn:
             return error
-        from lakeshore.worker.small_parts import smaller_versions  # it loads cloudpickle
+        from lakeshore.worker.reporting.small_parts import smaller_versions  # it loads cloudpickle
 
         self._is_shrinking = True
         for rest in smaller_versions(value, name):

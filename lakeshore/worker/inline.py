@@ -12,19 +12,19 @@ from lakeshore.functions.body import carrying
 from lakeshore.planes.contract import Claimed, Plane
 from lakeshore.worker import display, patches
 from lakeshore.worker.cancel import CancelScope
-from lakeshore.worker.disturbance import watch
+from lakeshore.worker.children.keeper import Keeper
 from lakeshore.worker.execute import perform
 from lakeshore.worker.heartbeat import RunningJob
-from lakeshore.worker.journals import Flusher, Journals
-from lakeshore.worker.keeper import Keeper
 from lakeshore.worker.options import Rules
 from lakeshore.worker.os_process import ProcessState, ProcessToken, folder_of, owns_the_process, process_token
 from lakeshore.worker.outcome import Done, Outcome
+from lakeshore.worker.reporting.journals import Flusher, Journals
+from lakeshore.worker.sigterm_effects import watch
 
 if TYPE_CHECKING:
     from lakeshore.wire import Envelope
+    from lakeshore.worker.children.process import ChildRunner
     from lakeshore.worker.patches.matplotlib import Figures
-    from lakeshore.worker.process import ChildRunner
 
 
 class InlineRunner:
@@ -99,7 +99,7 @@ class InlineRunner:
             return True
 
     def _run_in_child(self, job: RunningJob, envelope: Envelope) -> Outcome:
-        from lakeshore.worker.process import ChildRunner  # most inline workers never need it
+        from lakeshore.worker.children.process import ChildRunner  # most inline workers never need it
 
         self._stop_carrying()
         if self._child is None:

@@ -27,16 +27,16 @@ from lakeshore.planes.holders import Holder
 from lakeshore.planes.workers import Share, has_died, id_prefix, traceable_id
 from lakeshore.states import State
 from lakeshore.worker import os_process
+from lakeshore.worker.children.keeper import Keeper
 from lakeshore.worker.heartbeat import Heartbeat, RunningJob
-from lakeshore.worker.journals import Flusher
-from lakeshore.worker.keeper import Keeper
 from lakeshore.worker.options import Event, Rules, WorkerOptions
+from lakeshore.worker.reporting.journals import Flusher
 from lakeshore.worker.slot import CLAIM_WAIT, Runner, Slot
 
 if TYPE_CHECKING:
     from lakeshore.planes.remote import RemotePlane
     from lakeshore.queues.sync import SyncQueue
-    from lakeshore.worker.pipe import Spawned
+    from lakeshore.worker.children.pipe import Spawned
     from lakeshore.worker.remote import RemoteFiles
 
 PRUNE_AFTER: Final = 5.0
@@ -388,7 +388,7 @@ class Worker:
     def make_runner(self, keeper: Keeper, *, first: bool) -> Runner:
         """Create the runner for one slot. Each runner class is imported only if it is needed."""
         if self.options.isolation == "process":
-            from lakeshore.worker.process import ChildRunner
+            from lakeshore.worker.children.process import ChildRunner
 
             return ChildRunner(
                 self.plane,

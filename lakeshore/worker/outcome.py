@@ -21,7 +21,7 @@ from lakeshore.planes.contract import POISON_LOSSES, Claimed, Ending, Plane
 from lakeshore.retry import JITTER
 from lakeshore.text import size
 from lakeshore.wire.envelope import NewerFormat
-from lakeshore.worker import checkpoints
+from lakeshore.worker.reporting import checkpoints
 
 if TYPE_CHECKING:
     from lakeshore.metrics.usage import Usage
@@ -382,7 +382,7 @@ def earlier_attempts(plane: Plane, claimed: Claimed) -> EarlierAttempts:
 
 def _memory_note(plane: Plane, id: str) -> str:
     """Return a sentence to append if the previous attempt was close to its memory limit, or else ""."""
-    from lakeshore.worker.earlier_reports import previous_usage  # few jobs lose a worker
+    from lakeshore.worker.reporting.earlier_reports import previous_usage  # few jobs lose a worker
 
     usage = previous_usage(plane, id)
     if usage is None or not usage.is_near_limit:

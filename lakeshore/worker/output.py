@@ -85,7 +85,7 @@ class Sink(Observer, Protocol):
     def finish(self, *, has_failed: bool = False) -> None:
         """Disable cancellation, because the cell has finished and its variables are being stored.
 
-        A job that is disturbed (see `lakeshore.worker.disturbance`) leaves instead.
+        A job that is disturbed (see `lakeshore.worker.sigterm_effects`) leaves instead.
         """
         ...
 

@@ -26,11 +26,10 @@ from lakeshore.planes.contract import (
 )
 from lakeshore.retry import Backoff
 from lakeshore.states import State
-from lakeshore.worker import positions, time_limit
+from lakeshore.worker import time_limit
+from lakeshore.worker.children.keeper import Keeper
 from lakeshore.worker.heartbeat import RunningJob, is_permanent, retry_while_unavailable
 from lakeshore.worker.inventory import InventoryReport
-from lakeshore.worker.journals import write_result
-from lakeshore.worker.keeper import Keeper
 from lakeshore.worker.options import Event
 from lakeshore.worker.outcome import (
     NO_OPTIONS,
@@ -43,6 +42,8 @@ from lakeshore.worker.outcome import (
     failed,
     read_job,
 )
+from lakeshore.worker.reporting import positions
+from lakeshore.worker.reporting.journals import write_result
 
 if TYPE_CHECKING:
     from lakeshore.wire import Envelope

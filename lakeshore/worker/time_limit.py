@@ -16,7 +16,7 @@ from typing import Final
 from lakeshore.errors import DispatchError
 from lakeshore.planes.contract import Claimed, Plane
 from lakeshore.text import duration
-from lakeshore.worker import checkpoints
+from lakeshore.worker.reporting import checkpoints
 
 SIGNAL_NAME: Final = "SIGALRM"
 """The signal that announces the limit. It kills a worker of an earlier release, which counts as a loss."""

@@ -23,7 +23,8 @@ from traitlets.config import Config
 from waiting import wait_until
 
 from lakeshore import Dispatch, daemon
-from lakeshore.worker import child, pipe, process
+from lakeshore.worker import child
+from lakeshore.worker.children import pipe, process
 
 RUN = "%%lakeshore run q\n"
 _LIBRARIES = (

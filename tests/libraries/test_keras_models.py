@@ -79,7 +79,8 @@ def test_training_gives_the_plain_weights(k, case):
         assert k.ok(RESULT) == expected
         if case == "standard":  # it travels as a file, which any version and backend can load
             assert (
-                k.ok("from lakeshore.cells.trained.keras_parts import is_exact", "is_exact(model)") == "False"
+                k.ok("from lakeshore.integrations.keras.keras_parts import is_exact", "is_exact(model)")
+                == "False"
             )
 
 
@@ -89,7 +90,7 @@ def test_a_model_survives_a_job_that_reads_it_while_the_clock_ticks(k):
 import sys; sys.path.append({str(Path(__file__).parents[1])!r})
 import datetime, time
 from unittest import mock
-from lakeshore.cells.states import Differ
+from lakeshore.cells.pickling.states import Differ
 from round_trips import Trip
 
 def tick(differ, obj, form=Differ.form):

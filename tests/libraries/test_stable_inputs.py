@@ -37,7 +37,7 @@ def test_only_an_edit_starts_a_new_job(tmp_path):
 
 KERAS = """
 import keras
-from lakeshore.cells.input_digests import input_digest
+from lakeshore.cells.pickling.input_digests import input_digest
 for seed in (0, 0, 1):
     keras.utils.clear_session()
     keras.utils.set_random_seed(seed)

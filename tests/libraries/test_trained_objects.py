@@ -293,7 +293,7 @@ def test_unchanged_objects_have_the_same_digest_and_pickle(book):
     book.plain(TRANSFORMERS + LORA + "trainer = make_trainer(model, bf16=True, use_cpu=True)\n" + TRAIN)
     book.plain("""
         from lakeshore.cells.parcel import Packer
-        from lakeshore.cells.table import Table
+        from lakeshore.cells.pickling.table import Table
         def packed(value):
             packer = Packer(Table(globals()))
             return packer.add("value", value).digest, [bytes(part) for part in packer.pack().parts]

@@ -15,14 +15,15 @@ import standin_cuda  # noqa: F401
 import torch
 from torch.testing._internal.two_tensor import TwoTensor
 
-from lakeshore.cells import generators, surroundings
+from lakeshore.cells import generators
 from lakeshore.cells.arrays import make_tensor, reduce_tensor
-from lakeshore.cells.changes import Watch
-from lakeshore.cells.devices import checksum, idle_gpu, records, reducers, shadows
 from lakeshore.cells.ending import apply, pack_changes, variables_in
 from lakeshore.cells.parcel import Packer, Parcel, unpack
-from lakeshore.cells.picklers import digest_of
-from lakeshore.cells.table import Table, without_collections
+from lakeshore.cells.pickling.changes import Watch
+from lakeshore.cells.pickling.picklers import digest_of
+from lakeshore.cells.pickling.table import Table, without_collections
+from lakeshore.cells.settings import process_settings
+from lakeshore.integrations.torch.devices import checksum, cpu_copies, idle_gpu, records, reducers
 
 CPU = {"STANDIN_KERNEL_ONLY": "1"}
 GPU = {}
@@ -270,18 +271,18 @@ def test_an_unchanged_tensor_keeps_its_graph(one):
 def test_the_checksum_notices(change):
     x = torch.rand(2**22 + 1).add(1).half().to("gpu")
     x[0] = 3
-    before = checksum.checksum(shadows.bytes_of(x.untyped_storage()))
+    before = checksum.checksum(cpu_copies.bytes_of(x.untyped_storage()))
     assert before is not None
-    assert before == checksum.checksum(shadows.bytes_of(x.clone().untyped_storage()))
+    assert before == checksum.checksum(cpu_copies.bytes_of(x.clone().untyped_storage()))
     exec(change, {"x": x})
-    assert before != checksum.checksum(shadows.bytes_of(x.untyped_storage()))
+    assert before != checksum.checksum(cpu_copies.bytes_of(x.untyped_storage()))
 
 
 def test_an_unchanged_storage_is_checked_once_per_pass_and_not_copied_again():
     views = list(torch.ones(4, 100_000).to("gpu"))
     digest = digest_of(views, {})
-    shadows.of(views[0]).array[0] += 1  # a copy would undo this
-    with mock.patch.object(shadows, "checksum", wraps=checksum.checksum) as counted, without_collections():
+    cpu_copies.of(views[0]).array[0] += 1  # a copy would undo this
+    with mock.patch.object(cpu_copies, "checksum", wraps=checksum.checksum) as counted, without_collections():
         assert digest_of(views, {}) != digest
     assert counted.call_count == 1
 
@@ -356,14 +357,14 @@ def test_the_random_state_of_a_gpu_outlasts_a_machine_without_it():
 
 def test_the_default_device_outlasts_a_machine_without_it():
     label = "PyTorch settings"
-    original = surroundings.read()[label]
+    original = process_settings.read()[label]
     with contextlib.ExitStack() as stack:
-        stack.callback(surroundings.write, {label: original})
+        stack.callback(process_settings.write, {label: original})
         with machine(CPU):
-            assert surroundings.write({label: {**original, "device": "gpu:0"}}) == []
+            assert process_settings.write({label: {**original, "device": "gpu:0"}}) == []
             assert torch.ones(1).device.type == "cpu"
-            sent = surroundings.read()[label]
-        surroundings.write({label: sent})
+            sent = process_settings.read()[label]
+        process_settings.write({label: sent})
         assert torch.ones(1).device.type == "gpu"
         assert Notebook(GPU, GPU).run("x = torch.ones(1, requires_grad=True) * 2\nx.device.type") == "gpu"
 

@@ -12,8 +12,8 @@ import pytest
 
 ROOT = Path(__file__).parents[2]
 LAYERS = {
-    -1: "text shipping.credentials shipping.exclusions",
-    0: "errors states settings hooks locks version install posix gpus patching retry warning shipping.hidden",
+    -1: "text patching shipping.credentials shipping.exclusions",
+    0: "errors states settings hooks locks version install posix gpus retry warning shipping.hidden registry",
     1: "analysis ids inventory wire context keys metrics",
     2: "tracking charts shipping.git_trees",
     3: "planes",
@@ -26,18 +26,20 @@ LAYERS = {
     10: "pools notebook",
     11: "executor joblib agent daemon",
     12: "kernel",
-    13: "cli",
+    13: "cli integrations",
     14: "__init__ hook_targets",
 }
 """The packages and modules of each level. A dotted name differs from the rest of its package."""
 LEVELS = {package: level for level, packages in LAYERS.items() for package in packages.split()}
+REGISTRY = {"base", "features", "imports", "libraries", "registry", "stored_names"}
+"""The modules of `integrations` that other packages may import."""
 # `context` uses the rules of `keys`.
 SAME_LEVEL = {("context", "keys"), ("posix", "errors")}
 IMPORTED_IN = {
     "IPython": ("lakeshore/notebook/", "lakeshore/kernel/", "lakeshore/cells/shell.py"),
     "ipywidgets": ("lakeshore/notebook/", "widgets/"),
     "traitlets": ("lakeshore/notebook/", "lakeshore/cells/shell.py", "widgets/"),
-    "httpx": ("lakeshore/planes/http/connection.py", "lakeshore/worker/webhook.py"),
+    "httpx": ("lakeshore/planes/http/connection.py", "lakeshore/worker/notifications/webhook.py"),
     "cloudpickle": ("lakeshore/functions/",),
     "joblib": (
         "lakeshore/joblib.py",
@@ -70,6 +72,8 @@ def name(path: Path) -> str:
 
 def package_of(parts: tuple[str, ...]) -> str:
     """Return the name in `LEVELS` for a module path without its leading ``lakeshore``."""
+    if parts[:1] == ("integrations",) and REGISTRY.intersection(parts[1:2]):
+        return "registry"
     if ".".join(parts[:2]) in LEVELS:
         return ".".join(parts[:2])
     return parts[0] if parts else "__init__"
@@ -204,6 +208,8 @@ def is_allowed_in_init(node: ast.stmt, *, is_top: bool) -> bool:
     """Return whether a statement may be in an ``__init__.py``. `is_top` is for the one of `lakeshore`."""
     match node:
         case ast.Import() | ast.ImportFrom() | ast.Expr(ast.Constant(str())):
+            return True
+        case ast.Assign(targets=[ast.Name("INTEGRATION")]):
             return True
         case ast.Assign(value=value) | ast.AnnAssign(value=value):  # a table of exports
             is_table = isinstance(value, (ast.List, ast.Tuple, ast.Set, ast.Dict))

@@ -13,7 +13,8 @@ import pytest
 from job_logs import joined
 
 from lakeshore import Dispatch, SyncQueue, patching, run, thunk
-from lakeshore.patching import ImportHook, Patches
+from lakeshore.integrations.imports import patched
+from lakeshore.patching import Patches
 from lakeshore.worker import patches
 from lakeshore.worker.patches import install
 
@@ -213,10 +214,9 @@ def test_import_hooks_work_beside_each_other(tmp_path, monkeypatch):
     old = types.SimpleNamespace(find_module=lambda *_: None)
     monkeypatch.setattr(sys, "meta_path", [old, Asking(), *sys.meta_path])
     seen = []
-    for label in "ab":
-        ImportHook({"shore": lambda module, label=label: seen.append(label)}).start()
     try:
-        assert importlib.import_module("shore").__name__ == "renamed"
+        with patched({"shore": lambda *_: seen.append("a")}), patched({"shore": lambda *_: seen.append("b")}):
+            assert importlib.import_module("shore").__name__ == "renamed"
     finally:
         sys.modules.pop("shore", None)
     assert set(seen) == {"a", "b"}

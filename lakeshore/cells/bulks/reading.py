@@ -17,8 +17,8 @@ import xxhash
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells.bulks.columns import CONTAINERS, SETS, Contents, Group, contents_of, divide, kinds_in
 from lakeshore.cells.bulks.scalars import exact_values, is_scalar
-from lakeshore.cells.devices import passes
-from lakeshore.cells.table import LONG_TUPLE, named_nans
+from lakeshore.cells.pickling import passes
+from lakeshore.cells.pickling.table import LONG_TUPLE, named_nans
 
 ROOTS: Final = CONTAINERS | {frozenset}
 LEAST_ITEMS: Final = 200

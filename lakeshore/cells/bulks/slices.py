@@ -23,8 +23,8 @@ import xxhash
 from lakeshore.analysis.modules import loaded_class
 from lakeshore.cells.bulks.reading import Bulk
 from lakeshore.cells.bulks.transfer import BulkUnpickler, Loaded, NanPickler
-from lakeshore.cells.devices import passes
-from lakeshore.cells.table import named_nans
+from lakeshore.cells.pickling import passes
+from lakeshore.cells.pickling.table import named_nans
 
 _Known = dict[int, tuple[Any, Bulk | None]]
 

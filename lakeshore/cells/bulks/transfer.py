@@ -13,8 +13,8 @@ from typing import Any, Final, NamedTuple
 from lakeshore.cells.bulks.columns import SETS, Group, contents_of, divide, kinds_in
 from lakeshore.cells.bulks.reading import Bulk
 from lakeshore.cells.bulks.scalars import is_scalar
-from lakeshore.cells.devices import passes
-from lakeshore.cells.table import named_nans
+from lakeshore.cells.pickling import passes
+from lakeshore.cells.pickling.table import named_nans
 
 _MARSHAL_VERSION: Final = 4
 _FOR_MARSHAL: Final = frozenset({list, tuple, dict})

@@ -1,1 +1,1 @@
-"""PyTorch devices: a tensor returns to its device in each process that has that device."""
+"""Stored pickles refer to this package."""

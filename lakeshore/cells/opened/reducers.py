@@ -14,12 +14,13 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from lakeshore.cells import libraries, rebuild
+from lakeshore.cells import rebuild
 from lakeshore.cells.opened import hdf5, searches
 from lakeshore.cells.opened.sources import Source, located, source_of
+from lakeshore.cells.pickling.reductions import Reduction
 from lakeshore.cells.resume.files import text_files
 from lakeshore.cells.resume.obstacles import Obstacle
-from lakeshore.cells.trained.reductions import Reduction
+from lakeshore.integrations import libraries
 
 _LAST_STANDARD_STREAM: Final = 2
 _COMPRESSED: Final = {"gzip": "myfileobj", "bz2": "_fp", "lzma": "_fp"}

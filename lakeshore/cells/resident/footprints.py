@@ -10,10 +10,10 @@ from typing import Any
 
 from lakeshore.analysis.modules import is_own, loaded_class
 from lakeshore.cells import arrays
-from lakeshore.cells.hashers import NoHash, try_to_read
-from lakeshore.cells.picklers import Probe
+from lakeshore.cells.pickling.hashers import NoHash, try_to_read
+from lakeshore.cells.pickling.picklers import Probe
+from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.reachable import notebook_code, parts_of
-from lakeshore.cells.table import Table
 
 Storage = tuple[str, int]
 """The device and the address of a tensor's memory."""

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple, TypedDict
 from lakeshore import wire
 from lakeshore.cells.ending import Applied, apply
 from lakeshore.cells.parcel import Parcel
-from lakeshore.cells.table import Table
+from lakeshore.cells.pickling.table import Table
 from lakeshore.operations.stored import Ending
 from lakeshore.wire.content import THREADS, Split
 from lakeshore.wire.held_records import HeldGroup

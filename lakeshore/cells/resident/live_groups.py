@@ -7,13 +7,13 @@ from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
 from lakeshore.cells import arrays
-from lakeshore.cells.hashers import NoHash, fast_hash, try_to_read
 from lakeshore.cells.parcel import Packer, Parcel
-from lakeshore.cells.picklers import Probe
+from lakeshore.cells.pickling.hashers import NoHash, fast_hash, try_to_read
+from lakeshore.cells.pickling.picklers import Probe
+from lakeshore.cells.pickling.states import Differ, State, content_of
+from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.resident.footprints import Footprint, Storage, storage_of, tensors_among
 from lakeshore.cells.resident.group_parcels import table_of
-from lakeshore.cells.states import Differ, State, content_of
-from lakeshore.cells.table import Table
 from lakeshore.cells.updates import Update
 from lakeshore.wire.held_records import HeldGroup
 from lakeshore.wire.parcel_records import UPDATES

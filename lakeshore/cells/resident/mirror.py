@@ -20,12 +20,12 @@ from typing import Any, Final, NamedTuple
 
 from lakeshore.cells import arrays
 from lakeshore.cells.bulks.reading import LEAST_ITEMS, ROOTS
-from lakeshore.cells.changes import in_update_order
-from lakeshore.cells.hashers import NoHash, fast_hash
 from lakeshore.cells.parcel import Packer, Parcel
-from lakeshore.cells.picklers import Probe
-from lakeshore.cells.states import NAMESPACES, Differ, State, can_change, content_of, names_of
-from lakeshore.cells.table import MISSING, Table
+from lakeshore.cells.pickling.changes import in_update_order
+from lakeshore.cells.pickling.hashers import NoHash, fast_hash
+from lakeshore.cells.pickling.picklers import Probe
+from lakeshore.cells.pickling.states import NAMESPACES, Differ, State, can_change, content_of, names_of
+from lakeshore.cells.pickling.table import MISSING, Table
 from lakeshore.cells.updates import Update
 from lakeshore.wire.held_records import HeldGroup
 from lakeshore.wire.parcel_records import UPDATES

@@ -9,15 +9,15 @@ from typing import Any
 
 from lakeshore.analysis import bytecode, dynamic
 from lakeshore.cells import updates
-from lakeshore.cells.changes import names_holding
 from lakeshore.cells.descriptions import descriptions
 from lakeshore.cells.ending import variables_in
+from lakeshore.cells.pickling.changes import names_holding
+from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.reachable import referents
-from lakeshore.cells.resident.division import Piece
 from lakeshore.cells.resident.footprints import Footprint, Surveyor, storage_of, tensors_among
 from lakeshore.cells.resident.group_parcels import split_off
 from lakeshore.cells.resident.live_groups import LiveGroup, layout_of, pack_group
-from lakeshore.cells.table import Table
+from lakeshore.cells.resident.split_results import Piece
 from lakeshore.wire.content import Split
 from lakeshore.wire.held_records import HeldCode, HeldGroup, HeldVariable
 from lakeshore.wire.parcel_records import UPDATES

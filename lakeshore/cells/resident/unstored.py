@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from lakeshore.cells.changes import names_holding
 from lakeshore.cells.ending import variables_in
+from lakeshore.cells.pickling.changes import names_holding
+from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.resident.group_parcels import table_of
 from lakeshore.cells.resident.live_groups import LiveGroup
-from lakeshore.cells.resident.residence import Residence
-from lakeshore.cells.table import Table
+from lakeshore.cells.resident.live_objects import LiveObjects
 from lakeshore.wire.held_records import HeldGroup
 
 
-def keep_unstored(residence: Residence, table: Table, group: HeldGroup, why: str) -> None:
+def keep_unstored(residence: LiveObjects, table: Table, group: HeldGroup, why: str) -> None:
     """Change a group of the job with this `table` as if ``--keep`` had excluded all of it."""
     for variable in group["variables"].values():
         variable["why_not_stored"] = variable["why_not_stored"] or why

@@ -7,10 +7,10 @@ from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from typing import Any, NamedTuple, NoReturn, Protocol
 
+from lakeshore.cells.pickling.reductions import Reduction
 from lakeshore.cells.request import Cell
 from lakeshore.cells.resume.flow import Point
 from lakeshore.cells.resume.snapshots import Checkpoint
-from lakeshore.cells.trained.reductions import Reduction
 from lakeshore.tracking.reads import Reads
 
 

@@ -12,8 +12,8 @@ from types import MethodType
 from typing import Any, Final
 
 from lakeshore.analysis.modules import MAIN_MODULES, is_own, is_users_definition
-from lakeshore.cells import libraries
 from lakeshore.cells.resume.obstacles import Obstacle
+from lakeshore.integrations import libraries
 
 _CLASSES: Final = (
     # These change only objects.

@@ -8,9 +8,10 @@ from collections.abc import Iterator
 from typing import Any, NoReturn
 
 from lakeshore import context, settings
+from lakeshore.cells.pickling.table import without_collections
 from lakeshore.cells.request import Cell
 from lakeshore.cells.resident.group_parcels import read_parcel
-from lakeshore.cells.resident.stay import Stay
+from lakeshore.cells.resident.job_variables import JobVariables
 from lakeshore.cells.resume import position, snapshots, variables
 from lakeshore.cells.resume.flow import Point, line_in_cell
 from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
@@ -19,14 +20,13 @@ from lakeshore.cells.resume.process.sources import SourceReader
 from lakeshore.cells.resume.report import Report
 from lakeshore.cells.resume.session import ASPECTS, Session, described, ticking
 from lakeshore.cells.resume.snapshots import Checkpoint, Snapshot, State
-from lakeshore.cells.table import without_collections
 from lakeshore.errors import ClaimLost
 from lakeshore.operations.stored import saving_frames
 from lakeshore.text import timestamp
 from lakeshore.tracking import accesses
 from lakeshore.tracking.reads import Reads
-from lakeshore.worker.disturbance import watch
 from lakeshore.worker.output import Sink
+from lakeshore.worker.sigterm_effects import watch
 
 
 def latest_snapshot(cell: Cell, sink: Sink) -> Snapshot | None:
@@ -41,7 +41,9 @@ class JobSession(Session):
 
     sink: Sink
 
-    def __init__(self, cell: Cell, stay: Stay, sink: Sink, reads: Reads, earlier: Snapshot | None) -> None:
+    def __init__(
+        self, cell: Cell, stay: JobVariables, sink: Sink, reads: Reads, earlier: Snapshot | None
+    ) -> None:
         run = context.current()
         self.cell = cell
         report = Report(sink, lambda report: sink.variables(saving_frames(report)))

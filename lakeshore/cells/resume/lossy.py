@@ -8,8 +8,8 @@ from typing import Any, Final
 
 from lakeshore.analysis.modules import is_users_definition
 from lakeshore.cells import updates
+from lakeshore.cells.pickling.reductions import Reduction
 from lakeshore.cells.resume.aspects import Aspect
-from lakeshore.cells.trained.reductions import Reduction
 
 _FILLING: Final = ("__setitem__", "append", "extend")
 """The methods through which a pickle gives a container its items."""

@@ -10,7 +10,7 @@ from lakeshore.cells.resume.aspects import Runner
 from lakeshore.errors import DispatchError
 from lakeshore.locks import RLock
 from lakeshore.operations.stored import SavingReport
-from lakeshore.worker.crashes import crashes_in
+from lakeshore.worker.children.crashes import crashes_in
 
 _OBSTACLE: Final = "obstacle"
 _NOTHING: Final = SavingReport(saved_at=None, line=None, obstacle=None, notes=[], remarks=[])

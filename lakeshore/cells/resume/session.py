@@ -10,6 +10,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, NoReturn
 
+from lakeshore.cells.pickling.table import without_collections
 from lakeshore.cells.resume.aspects import Aspect, Runner
 from lakeshore.cells.resume.files.contents import FileContents
 from lakeshore.cells.resume.files.handles import OpenFiles
@@ -17,7 +18,6 @@ from lakeshore.cells.resume.files.log_handlers import LogHandlers
 from lakeshore.cells.resume.files.records import FileRecords
 from lakeshore.cells.resume.flow import Flow, Point, where
 from lakeshore.cells.resume.frameworks.aspect import Frameworks
-from lakeshore.cells.resume.frameworks.keras_state import KerasObjects
 from lakeshore.cells.resume.iterators import Iterators
 from lakeshore.cells.resume.lossy import LossyPickles
 from lakeshore.cells.resume.modes import Modes
@@ -33,14 +33,14 @@ from lakeshore.cells.resume.process.omissions import Omissions
 from lakeshore.cells.resume.process.surroundings import Surroundings
 from lakeshore.cells.resume.process.trackers import Trackers
 from lakeshore.cells.resume.report import Report
-from lakeshore.cells.shown_warnings import keeping_shown
-from lakeshore.cells.table import without_collections
+from lakeshore.cells.settings.shown_warnings import keeping_shown
 from lakeshore.errors import ClaimLost
+from lakeshore.integrations.keras.keras_state import KerasObjects
 from lakeshore.patching import tolerating
 from lakeshore.text import first_line
 from lakeshore.tracking import accesses
-from lakeshore.worker.disturbance import watch
 from lakeshore.worker.os_process import process_token
+from lakeshore.worker.sigterm_effects import watch
 
 ASPECTS: Final[tuple[type[Aspect], ...]] = (
     Surroundings,

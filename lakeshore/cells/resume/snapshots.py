@@ -18,8 +18,8 @@ from lakeshore.errors import ClaimLost, ContentError, DispatchError
 from lakeshore.operations.stored import Ending
 from lakeshore.wire.content import Split
 from lakeshore.wire.large import Source
-from lakeshore.worker import checkpoints
 from lakeshore.worker.output import Sink
+from lakeshore.worker.reporting import checkpoints
 
 FORMAT: Final = 1
 _KEY: Final = "lakeshore.snapshot"

@@ -6,20 +6,20 @@ import functools
 from collections.abc import Sequence
 from typing import Any
 
-from lakeshore.cells.changes import names_holding
 from lakeshore.cells.ending import apply, variables_in
 from lakeshore.cells.parcel import Packer, Parcel, unpack
-from lakeshore.cells.resident.stay import Preview, Stay
+from lakeshore.cells.pickling.changes import names_holding
+from lakeshore.cells.pickling.table import Table
+from lakeshore.cells.resident.job_variables import JobVariables, Preview
 from lakeshore.cells.resume import live
 from lakeshore.cells.resume.aspects import Aspect, Rebuild
 from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
 from lakeshore.cells.resume.position import ITERATOR, Position
-from lakeshore.cells.table import Table
 from lakeshore.operations.stored import Ending
 from lakeshore.wire.parcel_records import UPDATES, Kind, label_of
 
 
-def pack(stay: Stay, aspects: Sequence[Aspect], position: Position) -> Preview:
+def pack(stay: JobVariables, aspects: Sequence[Aspect], position: Position) -> Preview:
     """Pickle the cell's changes so far, its position, and the objects of the aspects.
 
     Raises
@@ -88,7 +88,7 @@ def _lost_change(numbers: list[int], table: Table) -> str:
     )
 
 
-def restore(stay: Stay, ending: Ending, parcel: Parcel) -> dict[str, Any]:
+def restore(stay: JobVariables, ending: Ending, parcel: Parcel) -> dict[str, Any]:
     """Give the cell the variables of a snapshot. Return the other values of its parcel."""
     table = stay.table.fork()  # the notebook does not know the objects that the parcel adds
     with live.resuming():

@@ -11,8 +11,8 @@ from types import BuiltinFunctionType, EllipsisType, FunctionType
 from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis.primitives import ATOMS, PLAIN_TYPES
-from lakeshore.cells import environment, surroundings
 from lakeshore.cells.resume.process.addresses import Address
+from lakeshore.cells.settings import environment, process_settings
 from lakeshore.patching import Patches
 
 _LARGEST_BYTES: Final = 1024 * 1024
@@ -125,7 +125,7 @@ class Record:
     def digest_of(self, value: object) -> bytes | None:
         """Return the digest of a value, or None if it cannot be sent."""
         # This imports cloudpickle, which `%load_ext lakeshore` should not wait for.
-        from lakeshore.cells.picklers import digest_of
+        from lakeshore.cells.pickling.picklers import digest_of
 
         return digest_of([value], self.shell.user_ns, _LARGEST_BYTES)
 
@@ -179,13 +179,13 @@ class Record:
         new = self._new_calls(calls)
         if new:
             # A call may change a setting that was changed back later, and which is therefore not sent.
-            settings = surroundings.read()
-            settings.pop(surroundings.SET_UP, None)
+            settings = process_settings.read()
+            settings.pop(process_settings.SET_UP, None)
             for call in new:
                 self.add(call)
                 with self._applying(f"the effect of `{call.subject}`", call.subject):
                     self._run(call)
-            surroundings.write(settings)
+            process_settings.write(settings)
         for assignment in assignments:
             with self._applying(f"the value of `{assignment.address}`", assignment.address):
                 self._assign(assignment)

@@ -16,7 +16,7 @@ from lakeshore.analysis import bytecode, parsing, syntax
 from lakeshore.analysis.modules import namespace_of
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.analysis.side_effects import Dotted
-from lakeshore.cells import framework_settings, surroundings
+from lakeshore.cells import framework_settings
 from lakeshore.cells.resume.process.addresses import Address, address_of
 from lakeshore.cells.resume.process.user_code import Code, UserCode, home_of, ignoring_errors, is_users_module
 from lakeshore.cells.resume.rewrite import timed_magic
@@ -24,6 +24,7 @@ from lakeshore.cells.set_up import effects, statements
 from lakeshore.cells.set_up.effects import Probe
 from lakeshore.cells.set_up.record import current, is_same, package_of
 from lakeshore.cells.set_up.statements import DEFINITIONS, Arguments, Part
+from lakeshore.cells.settings import process_settings
 from lakeshore.patching import Patches, tolerating
 from lakeshore.text import some
 from lakeshore.tracking import accesses
@@ -72,7 +73,7 @@ def recording(shell: Any, *, is_kernel: bool) -> Iterator[None]:
     patches = Patches()
     patches.add(lambda: shell, "run_code", replace, on_top=True)
     try:
-        with surroundings.watching():
+        with process_settings.watching():
             yield
     finally:
         is_on = False  # our wrapper stays in use if another extension has wrapped it

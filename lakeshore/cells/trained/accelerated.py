@@ -12,7 +12,7 @@ import sys
 from typing import Any
 
 from lakeshore.cells import rebuild
-from lakeshore.cells.trained.reductions import Call, Reduction, with_state
+from lakeshore.cells.pickling.reductions import Call, Reduction, with_state
 
 
 def reduce_shared_state(state: Any) -> Reduction:

@@ -6,8 +6,8 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
+from lakeshore.cells.pickling.reductions import Reduction
 from lakeshore.cells.resume.obstacles import Obstacle
-from lakeshore.cells.trained.reductions import Reduction
 
 
 def reduce_matrix(matrix: Any) -> Reduction:

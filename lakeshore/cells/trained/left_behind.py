@@ -6,7 +6,7 @@ import weakref
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple, NoReturn
 
-from lakeshore.cells.trained.reductions import Call, Reduction
+from lakeshore.cells.pickling.reductions import Call, Reduction
 from lakeshore.errors import CaptureError
 
 _OPERATORS: Final = (

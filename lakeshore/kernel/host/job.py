@@ -16,7 +16,7 @@ from lakeshore import posix
 from lakeshore.context import run
 from lakeshore.kernel.host.keeper import Keeper
 from lakeshore.kernel.options import KEPT_SECONDS, KernelFolder, KernelOptions
-from lakeshore.worker.disturbance import watch
+from lakeshore.worker.sigterm_effects import watch
 
 _POLL_SECONDS: Final = 0.1
 _TOUCH_SECONDS: Final = 3600.0

@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 from lakeshore.kernel.host.ledger import Cell, Ledger
 from lakeshore.kernel.saving.head import Save
 from lakeshore.text import timestamp
-from lakeshore.worker.crashes import MOST_CRASHES
+from lakeshore.worker.children.crashes import MOST_CRASHES
 
 _LISTED: Final = 30
 

@@ -8,12 +8,12 @@ from lakeshore import settings
 from lakeshore.kernel.process.keeper_link import KeeperLink
 from lakeshore.patching import Patches
 from lakeshore.worker import os_process
-from lakeshore.worker.disturbance import watch
 from lakeshore.worker.patches import processes
+from lakeshore.worker.sigterm_effects import watch
 
 
 def outlast_termination(keeper: KeeperLink) -> None:
-    """In an allocation, treat the signal as a job does. See `lakeshore.worker.disturbance`."""
+    """In an allocation, treat the signal as a job does. See `lakeshore.worker.sigterm_effects`."""
     if settings.allocation():
         signal.signal(signal.SIGTERM, lambda *_: watch.note_signal())
         os_process.end_by_default()

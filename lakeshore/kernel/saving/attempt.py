@@ -16,12 +16,12 @@ from typing import Any, Final, TypeVar
 from ipykernel.iostream import OutStream
 
 from lakeshore.cells import generators
-from lakeshore.cells.devices import passes
-from lakeshore.cells.picklers import VariablePickler
+from lakeshore.cells.pickling import passes
+from lakeshore.cells.pickling.picklers import VariablePickler
+from lakeshore.cells.pickling.table import without_collections
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.cells.resume.session import described, ticking
-from lakeshore.cells.shown_warnings import keeping_shown
-from lakeshore.cells.table import without_collections
+from lakeshore.cells.settings.shown_warnings import keeping_shown
 from lakeshore.kernel.saving import background
 from lakeshore.kernel.saving.store import Store
 from lakeshore.metrics.memory import free_memory

@@ -11,8 +11,8 @@ from typing import Any
 
 from lakeshore.analysis import bytecode
 from lakeshore.analysis.primitives import ATOMS
-from lakeshore.cells import libraries
 from lakeshore.cells.resume.process.user_code import Code, UserCode, is_users, is_users_module
+from lakeshore.integrations import libraries
 
 
 def frames(running: Iterable[object] = ()) -> list[FrameType]:

@@ -15,7 +15,6 @@ from typing import Any, Final, NamedTuple, NoReturn, cast
 import msgpack
 
 from lakeshore.analysis import bytecode, dynamic
-from lakeshore.cells import libraries
 from lakeshore.cells.request import Cell
 from lakeshore.cells.resume import aspects, position, variables
 from lakeshore.cells.resume.files.contents import FileContents
@@ -29,6 +28,7 @@ from lakeshore.cells.resume.report import Report
 from lakeshore.cells.resume.session import ASPECTS, Session, described, ticking
 from lakeshore.cells.resume.snapshots import Checkpoint
 from lakeshore.errors import DispatchError
+from lakeshore.integrations import libraries
 from lakeshore.kernel.process.keeper_link import KeeperLink
 from lakeshore.kernel.saving import background
 from lakeshore.kernel.saving.attempt import Attempt, Interrupts, silenced, transient_pass
@@ -41,8 +41,8 @@ from lakeshore.operations.stored import SavingReport
 from lakeshore.tracking import accesses
 from lakeshore.tracking.reads import Reads
 from lakeshore.wire.parcel_records import Kind, label_of
-from lakeshore.worker.disturbance import watch
 from lakeshore.worker.os_process import process_token
+from lakeshore.worker.sigterm_effects import watch
 
 _FIRST_SECONDS: Final = 20.0
 """When the first snapshot is due if earlier cells are not saved."""

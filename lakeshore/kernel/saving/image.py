@@ -12,18 +12,19 @@ from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple, cast
 
 from lakeshore.analysis.primitives import ATOMS
-from lakeshore.cells import arrays, early_settings, module_origins, module_state
-from lakeshore.cells.devices import passes, records
-from lakeshore.cells.hashers import fast_hash, try_to_read
+from lakeshore.cells import arrays, module_state
+from lakeshore.cells.own_modules import module_origins
 from lakeshore.cells.parcel import Parcel, unpack
-from lakeshore.cells.picklers import Probe, can_pickle
-from lakeshore.cells.resident.stay import defining
+from lakeshore.cells.pickling import passes
+from lakeshore.cells.pickling.hashers import fast_hash, try_to_read
+from lakeshore.cells.pickling.picklers import Probe, can_pickle
+from lakeshore.cells.pickling.table import Table
+from lakeshore.cells.resident.job_variables import defining
 from lakeshore.cells.resume import live
 from lakeshore.cells.resume.aspects import Aspect, Session
 from lakeshore.cells.resume.files.handles import OpenFiles
 from lakeshore.cells.resume.files.log_handlers import LogHandlers
 from lakeshore.cells.resume.files.memory_maps import MemoryMaps
-from lakeshore.cells.resume.frameworks.keras_state import KerasObjects
 from lakeshore.cells.resume.iterators import Iterators
 from lakeshore.cells.resume.lossy import LossyPickles
 from lakeshore.cells.resume.modes import Modes
@@ -36,8 +37,10 @@ from lakeshore.cells.resume.process.library_settings import LibrarySettings
 from lakeshore.cells.resume.process.omissions import check_pickles
 from lakeshore.cells.resume.session import described
 from lakeshore.cells.resume.variables import name_of
+from lakeshore.cells.settings import early_settings
 from lakeshore.cells.shell import apply_settings, read_settings
-from lakeshore.cells.table import Table
+from lakeshore.integrations.keras.keras_state import KerasObjects
+from lakeshore.integrations.torch.devices import records
 from lakeshore.kernel.process.job_setup import AutoMode, DefaultPlane, lost_workers
 from lakeshore.kernel.saving import background
 from lakeshore.kernel.saving.leftovers import Leftovers

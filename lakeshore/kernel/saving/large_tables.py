@@ -5,9 +5,9 @@ from __future__ import annotations
 import pickle
 from typing import Any
 
-from lakeshore.cells import libraries
-from lakeshore.cells.devices import passes
-from lakeshore.cells.table import Table
+from lakeshore.cells.pickling import passes
+from lakeshore.cells.pickling.table import Table
+from lakeshore.integrations import libraries
 
 
 class LargeTables:

@@ -12,12 +12,13 @@ from pathlib import Path
 from types import FunctionType
 from typing import Any, Final
 
-from lakeshore.cells import arrays, libraries
-from lakeshore.cells.devices import passes
-from lakeshore.cells.hashers import NoHash
+from lakeshore.cells import arrays
 from lakeshore.cells.parcel import Packer, Parcel
+from lakeshore.cells.pickling import passes
+from lakeshore.cells.pickling.hashers import NoHash
+from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.resume.variables import reduce_with
-from lakeshore.cells.table import Table
+from lakeshore.integrations import libraries
 from lakeshore.kernel.saving.large_tables import LargeTables
 from lakeshore.kernel.saving.secrets import Secrets
 from lakeshore.wire.parcel_records import Kind

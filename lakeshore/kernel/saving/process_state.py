@@ -13,8 +13,9 @@ from pathlib import Path
 from types import CodeType
 from typing import Any, Final, TypedDict
 
-from lakeshore.cells import environment, module_origins, surroundings
+from lakeshore.cells.own_modules import module_origins
 from lakeshore.cells.request import CellSource
+from lakeshore.cells.settings import environment, process_settings
 from lakeshore.kernel.saving.secrets import Secrets
 from lakeshore.tracking import accesses
 
@@ -112,7 +113,7 @@ class ProcessState:
         finder = _SavedSources(facts["sources"])
         sys.meta_path.insert(0, finder)
         try:
-            surroundings.import_all(facts["modules"])
+            process_settings.import_all(facts["modules"])
         finally:
             sys.meta_path.remove(finder)
         environment.apply(facts["environment"])  # an import may have overwritten the user's later choice

@@ -16,7 +16,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Final
 
-from lakeshore.cells import libraries, module_origins
+from lakeshore.cells.own_modules import module_origins
 from lakeshore.cells.parcel import Parcel
 from lakeshore.cells.request import CellSource
 from lakeshore.cells.resume.modes import Modes
@@ -25,6 +25,7 @@ from lakeshore.cells.resume.pace import SHARE
 from lakeshore.cells.resume.process import trackers
 from lakeshore.cells.resume.rewrite import timed_magic
 from lakeshore.cells.set_up.recorder import recording
+from lakeshore.integrations import libraries
 from lakeshore.kernel.process.keeper_link import KeeperLink
 from lakeshore.kernel.saving.attempt import Attempt, Interrupts, silenced, transient_pass
 from lakeshore.kernel.saving.budget import Budget, chosen_interval

@@ -9,8 +9,8 @@ import re
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
-from lakeshore.cells import environment
-from lakeshore.cells.devices import passes
+from lakeshore.cells.pickling import passes
+from lakeshore.cells.settings import environment
 
 _DISTINCT_LENGTH: Final = 6
 """A shorter text occurs by chance, so it only counts as a whole string."""

@@ -10,8 +10,8 @@ from IPython.core.getipython import get_ipython
 
 from lakeshore.analysis.modules import loaded_class
 from lakeshore.analysis.primitives import ATOMS
-from lakeshore.cells import module_origins
 from lakeshore.cells.ending import generated_in
+from lakeshore.cells.own_modules import module_origins
 from lakeshore.cells.request import CellSource
 from lakeshore.cells.resume.aspects import Aspect, Rebuild, Session
 from lakeshore.cells.resume.process.user_code import is_users

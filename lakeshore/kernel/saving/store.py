@@ -16,8 +16,8 @@ from concurrent import futures
 from pathlib import Path
 from typing import Any, Final
 
-from lakeshore.cells.devices import passes
 from lakeshore.cells.parcel import Parcel
+from lakeshore.cells.pickling import passes
 from lakeshore.kernel.saving.head import SUFFIX, Head, Save, decode, encode, heads
 from lakeshore.planes.blobs import FULL, free_bytes, sync
 from lakeshore.planes.content.folder import ContentFolder

@@ -8,13 +8,13 @@ from typing import Any
 
 import psutil
 
-from lakeshore.cells.hashers import fast_digest
-from lakeshore.cells.input_digests import input_digest
 from lakeshore.cells.parcel import Parcel
+from lakeshore.cells.pickling.hashers import fast_digest
+from lakeshore.cells.pickling.input_digests import input_digest
+from lakeshore.cells.pickling.table import Table, without_collections
 from lakeshore.cells.resident.group_parcels import apply_group, read_parcel, table_of
 from lakeshore.cells.resident.mirror import MOST_OBJECTS
 from lakeshore.cells.resident.request import is_value_name
-from lakeshore.cells.table import Table, without_collections
 from lakeshore.errors import ContentError, PlaneUnavailable, TransportError, VariableTooLarge
 from lakeshore.metrics.memory import memory_limit
 from lakeshore.notebook.held.ledger import Claim, Fetched, Group, Ledger

@@ -9,9 +9,9 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
+from lakeshore.cells.pickling.table import MISSING
 from lakeshore.cells.resident.mirror import Mirror
 from lakeshore.cells.resident.request import is_value_name
-from lakeshore.cells.table import MISSING
 from lakeshore.errors import DispatchError, VariableGone
 from lakeshore.locks import RLock
 from lakeshore.notebook.held.placeholder import Placeholder, claim_of

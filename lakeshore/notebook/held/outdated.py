@@ -15,11 +15,11 @@ from typing import Any, Final
 from lakeshore.analysis.modules import loaded_class, loaded_own_modules, namespace_of
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells import arrays
-from lakeshore.cells.hashers import NoHash
-from lakeshore.cells.picklers import Probe
+from lakeshore.cells.pickling.hashers import NoHash
+from lakeshore.cells.pickling.picklers import Probe
+from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.reachable import parts_of
 from lakeshore.cells.resident.footprints import storage_of, tensors_among
-from lakeshore.cells.table import Table
 from lakeshore.notebook.held.ledger import Claim, Group, Ledger
 from lakeshore.notebook.held.placeholder import Placeholder, claim_of
 

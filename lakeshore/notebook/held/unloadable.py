@@ -12,10 +12,10 @@ from typing import Final
 
 from lakeshore.cells.ending import Applied
 from lakeshore.cells.parcel import Parcel
+from lakeshore.cells.pickling.table import MISSING, Table
 from lakeshore.cells.resident.group_parcels import Member, join, split_off
-from lakeshore.cells.table import MISSING, Table
 from lakeshore.errors import DispatchError
-from lakeshore.notebook.held.arrival import Arrival
+from lakeshore.notebook.held.job_results import JobResults
 from lakeshore.operations.stored import Ending
 from lakeshore.text import first_line
 from lakeshore.wire.content import Split
@@ -25,7 +25,7 @@ from lakeshore.wire.parcel_records import UPDATES
 _CHANGES: Final = ("outdated", "rebuilt", "unkept", "lost")
 
 
-def hold(arrival: Arrival, ending: Ending, parcel: Parcel, applied: Applied) -> Ending:
+def hold(arrival: JobResults, ending: Ending, parcel: Parcel, applied: Applied) -> Ending:
     """Return the ending that a job would have had if it had held the values which failed to load."""
     if "resided" not in ending or ending.get("is_partial"):
         return ending
@@ -86,7 +86,7 @@ def _references(parcel: Parcel) -> Iterator[int]:
         position += len(record.sizes)
 
 
-def _describe(arrival: Arrival, ending: Ending, failed: Parcel) -> HeldGroup:
+def _describe(arrival: JobResults, ending: Ending, failed: Parcel) -> HeldGroup:
     """Describe the failed records as a group. Its base includes the objects that they share."""
     resided = ending["resided"]
     count = arrival.cell["count"]

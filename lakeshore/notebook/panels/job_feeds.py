@@ -61,7 +61,7 @@ from lakeshore.planes.workers import absence, is_gone
 from lakeshore.queues.notice import text_of_ending
 from lakeshore.states import TERMINAL, State
 from lakeshore.text import timestamp
-from lakeshore.worker import checkpoints, positions
+from lakeshore.worker.reporting import checkpoints, positions
 
 POLL_SECONDS = 0.05
 """How long one poll spends on frames, unless fetching them is slow. See `Cursor.read`."""

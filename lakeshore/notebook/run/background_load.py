@@ -6,21 +6,21 @@ from collections.abc import Callable, Collection
 from typing import Any, Final
 
 from lakeshore import wire
-from lakeshore.cells import environment
 from lakeshore.cells.ending import variables_in
 from lakeshore.cells.request import FORMATS, cell_of
+from lakeshore.cells.settings import environment
 from lakeshore.cells.stored import Stored
 from lakeshore.errors import UnpackError
 from lakeshore.functions.transport import check_runtime
 from lakeshore.notebook.held.placeholder import Placeholder, claim_of
 from lakeshore.notebook.run import lookups
+from lakeshore.notebook.run.apply_result import ledger_of
 from lakeshore.notebook.run.in_place import InPlace
 from lakeshore.notebook.run.marks import edited_among, has_mark, mark_of
 from lakeshore.notebook.run.notes import listed
 from lakeshore.notebook.run.numbering import digests_of
 from lakeshore.notebook.run.resend import lacked_paths
 from lakeshore.notebook.run.session import session_of
-from lakeshore.notebook.run.taking import ledger_of
 from lakeshore.notebook.run.unloaded import LoadedMark, changed_by
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.space import check_variables

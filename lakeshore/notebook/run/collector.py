@@ -12,13 +12,13 @@ from lakeshore.analysis import bytecode, dynamic
 from lakeshore.analysis.module_source import modules_imported
 from lakeshore.analysis.parsing import WORD, compile_source
 from lakeshore.cells.ending import variables_in
-from lakeshore.cells.module_origins import Origin
+from lakeshore.cells.own_modules.module_origins import Origin
 from lakeshore.cells.parcel import Packer
+from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.request import Lookups
 from lakeshore.cells.resident.footprints import tensors_among
 from lakeshore.cells.shell import read_settings
-from lakeshore.cells.table import Table
-from lakeshore.notebook.held.departure import Departure, base_name
+from lakeshore.notebook.held.job_inputs import JobInputs, base_name
 from lakeshore.notebook.held.ledger import Group
 from lakeshore.notebook.held.placeholder import Placeholder, claim_of
 from lakeshore.notebook.run.code import Code
@@ -52,7 +52,7 @@ class Collector:
         For each held variable that the cell may read but cannot get, the reason.
     """
 
-    def __init__(self, shell: Any, table: Table, departure: Departure, origins: Mapping[str, Origin]) -> None:
+    def __init__(self, shell: Any, table: Table, departure: JobInputs, origins: Mapping[str, Origin]) -> None:
         self.departure = departure
         self.unavailable: dict[str, str] = {}
         self.packer = Packer(table)

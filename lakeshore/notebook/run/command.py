@@ -10,8 +10,8 @@ from IPython.core.error import UsageError
 
 from lakeshore import settings
 from lakeshore.analysis.parsing import WORD
-from lakeshore.cells import environment
 from lakeshore.cells.ending import Applied
+from lakeshore.cells.settings import environment
 from lakeshore.cells.stored import Stored
 from lakeshore.errors import (
     Detached,
@@ -26,6 +26,7 @@ from lakeshore.notebook.origin import origin
 from lakeshore.notebook.recorded_source import recorded
 from lakeshore.notebook.run import background, lookups, page_notice, resend
 from lakeshore.notebook.run import code as cell_code
+from lakeshore.notebook.run.apply_result import Result, ResultApplier, ledger_of
 from lakeshore.notebook.run.attach import Attachment
 from lakeshore.notebook.run.flags import mistaken_queue_notes
 from lakeshore.notebook.run.grid.command import GridRun
@@ -38,7 +39,6 @@ from lakeshore.notebook.run.outputs import Follower
 from lakeshore.notebook.run.session import session_of
 from lakeshore.notebook.run.status import Status
 from lakeshore.notebook.run.submission import Prepared, Submitter, waits_for_all
-from lakeshore.notebook.run.taking import Result, Taker, ledger_of
 from lakeshore.notebook.space import warn_if_low
 from lakeshore.notebook.submit.source import FUTURES
 from lakeshore.notebook.variables import require_consent
@@ -288,7 +288,7 @@ class Run:
         if result is None:
             return Applied()
         require_consent(shell, self._plane, row["id"], is_given=self._options.allow_pickled)
-        taker = Taker(shell, self._ledger.link(self._plane, self._queue), row["id"], self.notes)
+        taker = ResultApplier(shell, self._ledger.link(self._plane, self._queue), row["id"], self.notes)
         with self._ledger.revealed():
             applied = taker.take(result, inputs, earlier)
             if result.ending["has_value"]:

@@ -9,16 +9,17 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Any
 
-from lakeshore.cells import surroundings
-from lakeshore.cells.changes import names_holding
-from lakeshore.cells.input_digests import input_digest
 from lakeshore.cells.load import is_input
+from lakeshore.cells.pickling.changes import names_holding
+from lakeshore.cells.pickling.input_digests import input_digest
+from lakeshore.cells.pickling.table import without_collections
 from lakeshore.cells.request import Cell, GeneratorIdentity, sources_of
+from lakeshore.cells.settings import process_settings
 from lakeshore.cells.shell import register_sources
 from lakeshore.cells.stored import Stored
-from lakeshore.cells.table import without_collections
 from lakeshore.errors import CaptureError
 from lakeshore.notebook.run import code as cell_code
+from lakeshore.notebook.run.apply_result import Result, ResultApplier, ledger_of
 from lakeshore.notebook.run.holders import REPLACED, old_holders
 from lakeshore.notebook.run.inputs import Inputs, JobOptions, collect_reachable
 from lakeshore.notebook.run.interrupts import uninterrupted
@@ -26,7 +27,6 @@ from lakeshore.notebook.run.notes import listed
 from lakeshore.notebook.run.numbering import Numbering, digests_of, number_like
 from lakeshore.notebook.run.restore import restore_in_place
 from lakeshore.notebook.run.session import session_of
-from lakeshore.notebook.run.taking import Result, Taker, ledger_of
 from lakeshore.notebook.run.unloaded import changed_by
 from lakeshore.reuse.earlier_cells import Earlier
 from lakeshore.reuse.stale_files import Differences
@@ -53,11 +53,11 @@ class InPlace:
         self._ledger = ledger_of(shell)
         self._link = self._ledger.link(job.plane, job.row["queue"])
         self._notes: list[str] = []
-        self._taker = Taker(shell, self._link, job.row["id"], self._notes)
+        self._taker = ResultApplier(shell, self._link, job.row["id"], self._notes)
 
     def load(self) -> list[str] | None:
         """Update the notebook and return notes. Return None if only copies of all variables can be loaded."""
-        surroundings.import_all(self._job.cell["imports"])
+        process_settings.import_all(self._job.cell["imports"])
         with self._ledger.revealed():
             inputs = self._collect() if self._has_groups_as_then() else None
             is_loaded = inputs is not None and self._take(inputs)
@@ -203,5 +203,5 @@ def _advanced_generators(theirs: Cell, ours: Cell, *, is_own: bool) -> set[str]:
         was = GeneratorIdentity(*fields)
         now = GeneratorIdentity(*ours["identity"]["generators"].get(module, fields))
         if was.digest != now.digest and (is_own or now.is_seeded):
-            names.add(Kind.SETTING.name_for(surroundings.generator_label(module)))
+            names.add(Kind.SETTING.name_for(process_settings.generator_label(module)))
     return names

@@ -18,15 +18,15 @@ from typing import Any, Final, NamedTuple
 from lakeshore.analysis.bytecode import string_constants
 from lakeshore.analysis.modules import namespace_of
 from lakeshore.analysis.parsing import compile_tree, parse_source
-from lakeshore.cells import environment, unread
 from lakeshore.cells.ending import variables_in
 from lakeshore.cells.parcel import Packer, Parcel, references_digest
+from lakeshore.cells.pickling.table import Table, without_collections
 from lakeshore.cells.request import FORMAT, HELD_FORMAT, Cell, CellSource, VariableIdentity
-from lakeshore.cells.table import Table, without_collections
+from lakeshore.cells.settings import environment, unread
 from lakeshore.cells.trained.left_behind import left_behind_note
 from lakeshore.errors import CaptureError
 from lakeshore.functions.uses import imports_of
-from lakeshore.notebook.held.departure import Departure, base_name
+from lakeshore.notebook.held.job_inputs import JobInputs, base_name
 from lakeshore.notebook.held.ledger import Ledger, Link
 from lakeshore.notebook.held.placeholder import Placeholder
 from lakeshore.notebook.run.code import Code
@@ -139,7 +139,7 @@ class Inputs:
     shipment: Shipment | None
     used: set[str]
     references: dict[str, list[int]]
-    departure: Departure
+    departure: JobInputs
     last_changes: dict[str, LastChange]
     notes: list[str]
 
@@ -150,7 +150,7 @@ def collect_reachable(
     """Return a cell's inputs. Fetch the held groups that a job cannot get otherwise, or all that it needs."""
     lineage = session_of(ledger.shell).lineage
     while True:
-        departure = Departure(ledger, link, overwritten={*code.own, *code.deletes})
+        departure = JobInputs(ledger, link, overwritten={*code.own, *code.deletes})
         inputs = collect(ledger.shell, lineage, code, count, options, departure)
         has_fetched = departure.fetch_unreachable() or (fetches_all and departure.fetch_all())
         if not has_fetched:
@@ -159,7 +159,7 @@ def collect_reachable(
 
 @without_collections()
 def collect(
-    shell: Any, lineage: Lineage, code: Code, count: int, options: JobOptions, departure: Departure
+    shell: Any, lineage: Lineage, code: Code, count: int, options: JobOptions, departure: JobInputs
 ) -> Inputs:
     """Pack a cell's settings and the variables that it reads, directly or through the notebook's functions.
 

@@ -18,8 +18,8 @@ from lakeshore.analysis import dynamic, named_in_text
 from lakeshore.analysis.object_graph import is_text, reachable
 from lakeshore.analysis.parsing import WORD, compile_source
 from lakeshore.analysis.primitives import ATOMS
-from lakeshore.cells import environment
 from lakeshore.cells.request import Cell
+from lakeshore.cells.settings import environment
 from lakeshore.notebook.run.code import Code
 from lakeshore.reuse.earlier_cells import Earlier
 from lakeshore.shipping.hidden import HiddenFiles

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 
 from lakeshore.cells.ending import variables_in
-from lakeshore.cells.hashers import fast_digest
-from lakeshore.cells.input_digests import input_digest
+from lakeshore.cells.pickling.hashers import fast_digest
+from lakeshore.cells.pickling.input_digests import input_digest
 from lakeshore.notebook.held.download import held_digest_of
 from lakeshore.notebook.held.ledger import Ledger
 from lakeshore.notebook.held.placeholder import Placeholder, claim_of

@@ -17,12 +17,12 @@ from blake3 import blake3
 
 from lakeshore.analysis.module_source import digests_of
 from lakeshore.analysis.modules import is_own, is_own_source, loaded_own_modules, namespace_of
-from lakeshore.cells.module_origins import Origin, origin_of, source_of
 from lakeshore.cells.module_state import left_behind
+from lakeshore.cells.own_modules.module_origins import Origin, origin_of, source_of
 from lakeshore.cells.parcel import Packer
-from lakeshore.cells.picklers import can_pickle
+from lakeshore.cells.pickling.picklers import can_pickle
+from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.request import CellIdentity
-from lakeshore.cells.table import Table
 from lakeshore.notebook.run.code import Code
 from lakeshore.notebook.run.notes import listed
 from lakeshore.reuse.statement import digest_of_repr

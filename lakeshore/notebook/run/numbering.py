@@ -7,9 +7,9 @@ from typing import Any, NamedTuple
 
 from lakeshore.cells import rebuild
 from lakeshore.cells.parcel import references_digest, unpack
+from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.request import Cell
 from lakeshore.cells.stored import parcel_in
-from lakeshore.cells.table import Table
 from lakeshore.notebook.run.inputs import Inputs
 from lakeshore.reuse.earlier_cells import Earlier
 from lakeshore.wire.parcel_records import Kind, Record, label_of, records_from_stored

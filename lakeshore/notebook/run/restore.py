@@ -9,12 +9,12 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from typing import Any
 
-from lakeshore.cells.changes import Watch
 from lakeshore.cells.ending import apply, pack_changes, variables_in
 from lakeshore.cells.load import inputs_of, is_input
 from lakeshore.cells.parcel import Parcel
+from lakeshore.cells.pickling.changes import Watch
+from lakeshore.cells.pickling.table import MISSING, Table
 from lakeshore.cells.request import Cell
-from lakeshore.cells.table import MISSING, Table
 from lakeshore.notebook.held.placeholder import Placeholder, claim_of
 from lakeshore.notebook.run.holders import old_holders
 from lakeshore.notebook.run.inputs import Inputs

@@ -8,15 +8,15 @@ import sys
 from collections.abc import Collection, Iterator
 from typing import Any, NamedTuple
 
-from lakeshore.cells import early_settings, environment, loggers, surroundings
 from lakeshore.cells.ending import Applied, apply, variables_in
 from lakeshore.cells.parcel import PROGRESS_BAR, Parcel
+from lakeshore.cells.pickling.table import Table, without_collections
 from lakeshore.cells.reachable import parts_of
 from lakeshore.cells.resume.inspection import drop_live
+from lakeshore.cells.settings import early_settings, environment, loggers, process_settings
 from lakeshore.cells.shell import apply_settings
-from lakeshore.cells.table import Table, without_collections
 from lakeshore.notebook.held import unloadable
-from lakeshore.notebook.held.arrival import Arrival
+from lakeshore.notebook.held.job_results import JobResults
 from lakeshore.notebook.run.holders import old_holders
 from lakeshore.notebook.run.notes import listed
 from lakeshore.notebook.run.stale import stale_note
@@ -33,7 +33,7 @@ class Taken(NamedTuple):
 
 
 @without_collections()
-def take(arrival: Arrival, ending: Ending, parcel: Parcel) -> Taken:
+def take(arrival: JobResults, ending: Ending, parcel: Parcel) -> Taken:
     """Apply a job's changes to the notebook."""
     shell = arrival.ledger.shell
     table = arrival.table
@@ -75,7 +75,7 @@ def _take_surroundings(ending: Ending, imports: list[str]) -> None:
     if folder:
         with contextlib.suppress(OSError):  # it has been removed since
             os.chdir(folder)
-    surroundings.import_all([name for name in imports if name in ending["imported"]])
+    process_settings.import_all([name for name in imports if name in ending["imported"]])
     loggers.follow_log_files()
 
 

@@ -6,8 +6,8 @@ import contextlib
 from collections.abc import Collection, Mapping
 from typing import Any, Final
 
-from lakeshore.cells.changes import names_holding
-from lakeshore.cells.table import Table
+from lakeshore.cells.pickling.changes import names_holding
+from lakeshore.cells.pickling.table import Table
 from lakeshore.functions.capture import path_to
 from lakeshore.notebook.run.notes import listed
 

@@ -12,11 +12,11 @@ from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
 from lakeshore import settings, wire
-from lakeshore.cells import environment
 from lakeshore.cells.job import run_cell
 from lakeshore.cells.parameters import parameters_of
 from lakeshore.cells.parcel import Parcel
 from lakeshore.cells.request import Snapshots
+from lakeshore.cells.settings import environment
 from lakeshore.errors import (
     CaptureTooLarge,
     LakeshoreError,

@@ -23,7 +23,7 @@ from typing import Any
 from IPython.core.error import UsageError
 
 from lakeshore import settings, wire
-from lakeshore.cells.picklers import call_digest
+from lakeshore.cells.pickling.picklers import call_digest
 from lakeshore.errors import CaptureTooLarge
 from lakeshore.functions import transport
 from lakeshore.functions.arguments import read_calls

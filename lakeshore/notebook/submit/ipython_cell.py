@@ -17,9 +17,9 @@ from lakeshore.notebook import detached_workers, job_refs
 from lakeshore.notebook.arguments import Parser
 from lakeshore.notebook.panels.live_panel import show_jobs
 from lakeshore.notebook.panels.surface import shows_notices
+from lakeshore.notebook.run.apply_result import ledger_of
 from lakeshore.notebook.run.command import Run
 from lakeshore.notebook.run.flags import add_run
-from lakeshore.notebook.run.taking import ledger_of
 from lakeshore.notebook.submit.following import existing_key_note, follow, variables_hint
 from lakeshore.notebook.submit.planner import Plan
 from lakeshore.notebook.submit.whole_compiler import variables_assigned_last

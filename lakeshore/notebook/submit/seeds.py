@@ -6,7 +6,8 @@ from types import CodeType
 from typing import Any
 
 from lakeshore.analysis.bytecode import suspends
-from lakeshore.cells import generators, libraries
+from lakeshore.cells import generators
+from lakeshore.integrations import libraries
 from lakeshore.notebook.run.session import session_of
 
 

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import functools
 from collections.abc import Callable, Mapping
 from types import ModuleType
 from typing import Final
 
+from lakeshore.integrations.imports import Watch
 from lakeshore.locks import RLock
-from lakeshore.patching import ImportHook, Patches, tolerating
+from lakeshore.patching import Patches, tolerating
 from lakeshore.worker import os_process
-from lakeshore.worker.disturbance import watch
 from lakeshore.worker.patches import (
     gpus,
     ipython,
@@ -26,6 +25,7 @@ from lakeshore.worker.patches import (
     tqdm,
     transformers,
 )
+from lakeshore.worker.sigterm_effects import watch
 
 _Patch = Callable[[Patches, ModuleType], None]
 
@@ -54,7 +54,7 @@ _patches = Patches()
 _process_patches = Patches()
 _lock = RLock()
 _users: list[Installed] = []
-_import_hook: ImportHook | None = None
+_imports: Watch | None = None
 
 renew = _patches.renew
 
@@ -70,13 +70,13 @@ class Installed:
                 _install(shared=True)
 
     def __exit__(self, *exc_info: object) -> None:
-        global _import_hook
+        global _imports
         with _lock:
             _users.remove(self)
             if not _users:
-                if _import_hook is not None:
-                    _import_hook.stop()
-                    _import_hook = None
+                if _imports is not None:
+                    _imports.stop()
+                    _imports = None
                 _patches.restore()
                 _process_patches.restore()
                 with tolerating("restore the streams of logging handlers"):
@@ -90,8 +90,8 @@ def install_permanently() -> None:
 
 def install_for_cells() -> None:
     """Leave displays and figures to IPython, in a process that will only run cells."""
-    if _import_hook is not None:
-        _import_hook.stop()
+    if _imports is not None:
+        _imports.stop()
     _patches.restore()
     _process_patches.restore()
     ipython.disable_display()
@@ -106,7 +106,7 @@ def install_for_kernel() -> None:
     patches = Patches()  # never restored, since the kernel ends with the job
     gpus.patch(patches)
     by_module = {**_FOR_METRICS, **_FOR_GPUS, "tqdm.notebook": tqdm.patch_widget}
-    ImportHook({name: functools.partial(patch, patches) for name, patch in by_module.items()}).start()
+    Watch(patches, by_module).start()
 
 
 def _install(*, shared: bool) -> None:
@@ -127,6 +127,6 @@ def _install(*, shared: bool) -> None:
 
 
 def _patch_on_import(by_module: Mapping[str, _Patch]) -> None:
-    global _import_hook
-    _import_hook = ImportHook({name: functools.partial(patch, _patches) for name, patch in by_module.items()})
-    _import_hook.start()
+    global _imports
+    _imports = Watch(_patches, by_module)
+    _imports.start()

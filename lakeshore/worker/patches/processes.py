@@ -1,4 +1,4 @@
-"""Tell `lakeshore.worker.disturbance` how a job's subprocesses end, and when its handler of SIGTERM runs."""
+"""Tell `sigterm_effects` how a job's subprocesses end, and when its handler of SIGTERM runs."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from types import FrameType
 from typing import Any
 
 from lakeshore.patching import Patches
-from lakeshore.worker.disturbance import watch
+from lakeshore.worker.sigterm_effects import watch
 
 _Function = Callable[..., Any]
 

@@ -21,7 +21,7 @@ from lakeshore.operations.metrics import status_of
 from lakeshore.operations.summary import describe
 from lakeshore.server import Options, create_app
 from lakeshore.server.run import background
-from lakeshore.worker.small_parts import smaller_versions
+from lakeshore.worker.reporting.small_parts import smaller_versions
 
 pytestmark = [pytest.mark.usefixtures("home"), pytest.mark.filterwarnings("ignore:waiting for .* disk space")]
 

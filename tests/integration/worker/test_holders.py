@@ -23,7 +23,8 @@ from lakeshore.planes.store import holders as stored_holders
 from lakeshore.planes.workers import exists, traceable_id
 from lakeshore.server import Options, create_app
 from lakeshore.server.run import background
-from lakeshore.worker import keeper, launch, output, record
+from lakeshore.worker import launch, output, record
+from lakeshore.worker.children import keeper
 
 
 @pytest.fixture(params=["sqlite", "postgres", "http"])

@@ -23,7 +23,7 @@ from lakeshore.operations.summary import name_of
 from lakeshore.queues import notice
 from lakeshore.queues.batch import Batch
 from lakeshore.queues.job import submission
-from lakeshore.worker import notice as sending
+from lakeshore.worker.notifications import notice as sending
 
 SECRET = "T0KEN"
 

@@ -12,7 +12,8 @@ import pytest
 from waiting import wait_until
 
 from lakeshore import run, thunk
-from lakeshore.worker import checkpoints, time_limit
+from lakeshore.worker import time_limit
+from lakeshore.worker.reporting import checkpoints
 
 pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="needs signals")
 

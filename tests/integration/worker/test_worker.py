@@ -17,10 +17,11 @@ import pytest
 from waiting import wait_until
 
 from lakeshore import InvocationFailed, run, thunk
-from lakeshore.worker.log_buffer import LOG_LIMIT, LOG_TAIL
+from lakeshore.worker.reporting.log_buffer import LOG_LIMIT, LOG_TAIL
 
 IMPATIENT = """
-from lakeshore.worker import heartbeat, process
+from lakeshore.worker import heartbeat
+from lakeshore.worker.children import process
 heartbeat.RELEASE_AFTER = heartbeat.STOP_AGAIN_AFTER = process.KILL_AFTER = 0.2
 """
 """Setup code that shortens a worker's waits for a job that does not stop."""

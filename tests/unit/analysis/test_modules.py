@@ -11,7 +11,7 @@ import pytest
 
 from lakeshore import udf
 from lakeshore.analysis import modules
-from lakeshore.cells.picklers import digest_of
+from lakeshore.cells.pickling.picklers import digest_of
 from lakeshore.shipping.mentions import Mentions
 
 

@@ -8,8 +8,8 @@ from round_trips import Trip, same_as_plain
 
 from lakeshore.cells.arrays import Anchors
 from lakeshore.cells.parcel import Packer
-from lakeshore.cells.picklers import Probe
-from lakeshore.cells.table import Table
+from lakeshore.cells.pickling.picklers import Probe
+from lakeshore.cells.pickling.table import Table
 
 START = """
 import collections, dataclasses, datetime, math, typing

@@ -6,9 +6,9 @@ import pytest
 from round_trips import Trip, same_as_plain
 from tangles import notebook_for
 
-from lakeshore.cells import picklers
 from lakeshore.cells.bulks import reading
-from lakeshore.cells.input_digests import input_digest
+from lakeshore.cells.pickling import picklers
+from lakeshore.cells.pickling.input_digests import input_digest
 
 SEEDS = range(3000 if os.environ.get("LONG_TESTS") else 100)
 pytestmark = pytest.mark.slow

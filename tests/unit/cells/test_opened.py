@@ -11,8 +11,8 @@ import pytest
 from round_trips import Trip, carried, same_as_plain
 
 from lakeshore.cells.parcel import Packer, unpack
-from lakeshore.cells.picklers import digest_of, probe
-from lakeshore.cells.table import Table
+from lakeshore.cells.pickling.picklers import digest_of, probe
+from lakeshore.cells.pickling.table import Table
 
 pytestmark = [
     pytest.mark.slow,

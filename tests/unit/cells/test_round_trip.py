@@ -9,7 +9,7 @@ import pytest
 from round_trips import Trip, same_as_plain
 
 from lakeshore.cells.parcel import PROGRESS_BAR
-from lakeshore.cells.picklers import digest_of
+from lakeshore.cells.pickling.picklers import digest_of
 
 PYTHON = {
     "attribute": ("class M: w = 0\nm = M(); all_ = [m]", "m.w += 5", "all_[0].w, type(m) is M"),

@@ -9,10 +9,10 @@ import numpy as np
 import pandas as pd
 import pytest
 
-from lakeshore.cells.devices import passes
 from lakeshore.cells.parcel import unpack
+from lakeshore.cells.pickling import passes
+from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.resume.obstacles import Obstacle
-from lakeshore.cells.table import Table
 from lakeshore.kernel.saving.attempt import Attempt
 from lakeshore.kernel.saving.budget import Budget
 from lakeshore.kernel.saving.head import Save, heads, latest

@@ -20,7 +20,7 @@ from lakeshore.notebook.render.terminal import line_text
 from lakeshore.notebook.render.text import RECORD_ROWS
 from lakeshore.operations.status import PRESENT_SECONDS
 from lakeshore.planes.workers import traceable_id
-from lakeshore.worker.checkpoints import frames_of
+from lakeshore.worker.reporting.checkpoints import frames_of
 
 CHECKPOINT = next(frames_of(wire.pack_apart("after 1"), 1, 1, None))
 

@@ -23,7 +23,7 @@ from lakeshore import (
 )
 from lakeshore.planes import protocol
 from lakeshore.planes.contract import CHECKPOINT_SUFFIX
-from lakeshore.worker.checkpoints import stored
+from lakeshore.worker.reporting.checkpoints import stored
 
 NS = "/v1/namespaces/default"
 # method, path, body, permitted roles

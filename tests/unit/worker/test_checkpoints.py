@@ -18,8 +18,8 @@ from lakeshore.errors import PlaneUnavailable
 from lakeshore.planes.base import BasePlane
 from lakeshore.planes.contract import CHECKPOINT_SUFFIX
 from lakeshore.planes.store.jobs import Store
-from lakeshore.worker.checkpoints import Pace, read, stored
 from lakeshore.worker.output import COMMIT_BYTES
+from lakeshore.worker.reporting.checkpoints import Pace, read, stored
 
 
 @dataclass

@@ -6,7 +6,7 @@ import subprocess
 
 import pytest
 
-from lakeshore.cells import environment
+from lakeshore.cells.settings import environment
 from lakeshore.gpus import Assignment, with_assignment
 from lakeshore.gpus.assignment import VARIABLES
 from lakeshore.patching import Patches

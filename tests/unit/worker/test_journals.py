@@ -8,11 +8,11 @@ from waiting import wait_until
 
 from lakeshore import ClaimLost, Dispatch, PlaneUnavailable, WaitTimeout, wire
 from lakeshore.queues.stream import Stream
-from lakeshore.worker import log_buffer
 from lakeshore.worker.cancel import CancelScope
 from lakeshore.worker.heartbeat import RunningJob
-from lakeshore.worker.journals import Flusher, Journals
-from lakeshore.worker.log_buffer import LOG_FRAMES_A_SECOND, LOG_LIMIT, LOG_TAIL
+from lakeshore.worker.reporting import log_buffer
+from lakeshore.worker.reporting.journals import Flusher, Journals
+from lakeshore.worker.reporting.log_buffer import LOG_FRAMES_A_SECOND, LOG_LIMIT, LOG_TAIL
 
 
 @pytest.fixture

@@ -12,9 +12,11 @@ from lakeshore import HttpDispatch, SyncQueue, WaitTimeout, run, thunk, wire
 from lakeshore.errors import DispatchError, NotSupported
 from lakeshore.notebook.panels.job_feeds import JobFeed
 from lakeshore.operations.metrics import JobMetrics
-from lakeshore.worker import checkpoints, crashes, log_buffer, output
+from lakeshore.worker import output
+from lakeshore.worker.children import crashes
 from lakeshore.worker.heartbeat import RunningJob
-from lakeshore.worker.journals import Flusher, Journals
+from lakeshore.worker.reporting import checkpoints, log_buffer
+from lakeshore.worker.reporting.journals import Flusher, Journals
 
 
 def save(sink, value):

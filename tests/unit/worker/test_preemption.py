@@ -17,7 +17,7 @@ from waiting import wait_until
 
 from lakeshore import Dispatch, WorkerThread, run, thunk
 from lakeshore.planes.workers import id_prefix
-from lakeshore.worker.checkpoints import last_attempt
+from lakeshore.worker.reporting.checkpoints import last_attempt
 
 LONG = os.environ.get("LONG_TESTS") == "1"
 JOBS, KILLS, EPOCHS, WORKERS = (50, 200, 700, 3) if LONG else (2, 2, 40, 1)

@@ -15,11 +15,12 @@ from waiting import wait_until, within
 from lakeshore import Dispatch, SyncQueue, run_worker, thunk, wire
 from lakeshore.operations.metrics import status_of
 from lakeshore.planes.contract import Claimed
-from lakeshore.worker import inline, process
+from lakeshore.worker import inline
+from lakeshore.worker.children import process
+from lakeshore.worker.children.process import ChildCancelHandle, _Conversation
 from lakeshore.worker.heartbeat import RunningJob
-from lakeshore.worker.journals import Flusher, Journals
 from lakeshore.worker.outcome import Done, Failed, Stopped
-from lakeshore.worker.process import ChildCancelHandle, _Conversation
+from lakeshore.worker.reporting.journals import Flusher, Journals
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 

@@ -11,11 +11,11 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from lakeshore.cells import libraries
 from lakeshore.cells.resume.aspects import Aspect, Rebuild, Session
 from lakeshore.cells.resume.files import csv_chunks, csv_files, paths, temporary, tensorboard, text_files
 from lakeshore.cells.resume.files.writers import descriptor_of
 from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
+from lakeshore.integrations import libraries
 
 _STREAMS: Final = ("stdin", "stdout", "stderr")
 _CREATING: Final = os.O_CREAT | os.O_EXCL | os.O_TRUNC

@@ -11,8 +11,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from lakeshore.cells import libraries
 from lakeshore.cells.resume.aspects import Rebuild
+from lakeshore.integrations import libraries
 
 
 def reduce(obj: Any) -> Rebuild | None:

@@ -9,7 +9,6 @@ from collections.abc import Callable, Iterator
 from types import MethodType, ModuleType
 from typing import Any, Final, NamedTuple
 
-from lakeshore.cells import libraries
 from lakeshore.cells.resume.aspects import Aspect, Session
 from lakeshore.cells.resume.flow import Point
 from lakeshore.cells.resume.frameworks.keras import KerasTraining
@@ -17,7 +16,9 @@ from lakeshore.cells.resume.frameworks.lightning import LightningTraining
 from lakeshore.cells.resume.frameworks.saver import Saver
 from lakeshore.cells.resume.frameworks.training import Invocation, Saved, Training
 from lakeshore.cells.resume.frameworks.transformers import TransformersTraining
-from lakeshore.patching import ImportHook, Patches
+from lakeshore.integrations import libraries
+from lakeshore.integrations.imports import patched
+from lakeshore.patching import Patches
 
 _KINDS: Final = (TransformersTraining, LightningTraining, KerasTraining)
 _METHODS: Final = frozenset(kind.METHOD for kind in _KINDS)
@@ -51,19 +52,12 @@ class Frameworks(Aspect):
     @contextlib.contextmanager
     def watching(self) -> Iterator[None]:
         """Replace the training method of each framework once it is imported."""
-        patches = Patches()
-        actions = {
-            name: functools.partial(self._patch, patches, kind) for kind in _KINDS for name in kind.MODULES
-        }
-        hook = ImportHook(actions)
-        hook.start()
-        try:
+        with patched(
+            {name: functools.partial(self._patch, kind) for kind in _KINDS for name in kind.MODULES}
+        ):
             yield
-        finally:
-            hook.stop()
-            patches.restore()
 
-    def _patch(self, patches: Patches, kind: type[Training], module: ModuleType) -> None:
+    def _patch(self, kind: type[Training], patches: Patches, module: ModuleType) -> None:
         def replace(original: Callable[..., Any]) -> Callable[..., Any]:
             @functools.wraps(original)
             def method(owner: Any, /, *args: Any, **kwargs: Any) -> Any:

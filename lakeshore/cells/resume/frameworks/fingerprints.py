@@ -7,7 +7,7 @@ import functools
 from typing import Any, Final
 
 from lakeshore.cells import arrays
-from lakeshore.cells.picklers import digest_of
+from lakeshore.cells.pickling.picklers import digest_of
 from lakeshore.cells.resume.frameworks.training import Training
 
 _SAMPLE: Final = 16

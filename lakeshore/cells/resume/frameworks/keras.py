@@ -12,7 +12,6 @@ import sys
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
-from lakeshore.cells.resume.frameworks import keras_objects
 from lakeshore.cells.resume.frameworks.training import (
     Invocation,
     Listener,
@@ -22,6 +21,7 @@ from lakeshore.cells.resume.frameworks.training import (
     replaced,
     set_plain_attributes,
 )
+from lakeshore.integrations.keras import keras_objects
 
 _REPEATABLE_ADAPTERS: Final = ("ArrayDataAdapter", "PyDatasetAdapter", "TorchDataLoaderAdapter")
 """The adapters whose order depends only on their epoch, the saved dataset and the global generators."""

@@ -17,7 +17,6 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from lakeshore.cells import libraries
 from lakeshore.cells.resume.frameworks.training import (
     Invocation,
     Listener,
@@ -27,6 +26,7 @@ from lakeshore.cells.resume.frameworks.training import (
     library_class,
     replaced,
 )
+from lakeshore.integrations import libraries
 
 
 class Progress(NamedTuple):

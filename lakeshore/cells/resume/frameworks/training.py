@@ -8,7 +8,8 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any, ClassVar, Final, NamedTuple, Protocol
 
 from lakeshore.analysis.primitives import ATOMS
-from lakeshore.cells import arrays, generators, libraries
+from lakeshore.cells import arrays, generators
+from lakeshore.integrations import libraries
 from lakeshore.patching import Patches
 
 _ABSENT: Final = object()

@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 import contextlib
-import functools
 from collections.abc import Callable, Iterator
 from types import GeneratorType
 from typing import Any, Final
 
 from lakeshore.analysis.modules import loaded_class
-from lakeshore.cells import libraries
 from lakeshore.cells.resume.aspects import Aspect, Rebuild
 from lakeshore.cells.resume.iterators import bars, containers, counted, frames, loaders, structs, wrappers
 from lakeshore.cells.resume.obstacles import Obstacle
-from lakeshore.patching import ImportHook, Patches
+from lakeshore.integrations import libraries
+from lakeshore.integrations.imports import patched
+from lakeshore.patching import Patches
 
 _BY_TYPE: Final[dict[type, Callable[[Any], Rebuild | None]]] = {
     **containers.REDUCERS,
@@ -30,16 +30,16 @@ class Iterators(Aspect):
     @contextlib.contextmanager
     def watching(self) -> Iterator[None]:
         """Record what cannot be read later: the work of loaders' workers, and positions in Arrow data."""
-        patches = Patches()
-        hook = ImportHook(
-            {loaders.MODULE: functools.partial(loaders.patch, patches), **counted.actions(patches)}
-        )
-        hook.start()
         try:
-            yield
+            with patched(
+                {loaders.MODULE: loaders.patch},
+                dict.fromkeys(
+                    counted.actions(Patches()),
+                    lambda patches, module: counted.actions(patches)[module.__name__](module),
+                ),
+            ):
+                yield
         finally:
-            hook.stop()
-            patches.restore()
             loaders.forget()
 
     def objects(self) -> list[tuple[Any, Any]]:

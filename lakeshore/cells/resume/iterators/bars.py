@@ -11,9 +11,9 @@ from collections.abc import Iterator
 from typing import Any
 
 from lakeshore.analysis import suspended
-from lakeshore.cells import libraries
 from lakeshore.cells.resume.aspects import Rebuild
 from lakeshore.cells.resume.iterators.wrappers import advanced
+from lakeshore.integrations import libraries
 
 
 def reduce_bar(bar: Any) -> Rebuild:

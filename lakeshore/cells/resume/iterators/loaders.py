@@ -20,10 +20,10 @@ from dataclasses import dataclass, field
 from types import ModuleType
 from typing import Any, Final, NamedTuple
 
-from lakeshore.cells import libraries
 from lakeshore.cells.resume.aspects import Rebuild
 from lakeshore.cells.resume.iterators.batches import checksum
 from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
+from lakeshore.integrations import libraries
 from lakeshore.patching import Patches, tolerating
 
 MODULE: Final = "torch.utils.data.dataloader"

@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 import contextlib
-import functools
 import importlib
 import sys
 from collections.abc import Callable, Iterator
 from typing import Any, Final, NamedTuple
 
-from lakeshore.cells import libraries
 from lakeshore.cells.resume.aspects import Aspect, Rebuild, Session
 from lakeshore.cells.resume.modes import pytorch, reducers
-from lakeshore.patching import ImportHook, Patches
+from lakeshore.integrations import libraries
+from lakeshore.integrations.imports import patched
 
 _STREAMS: Final = ("stdout", "stderr")
 
@@ -40,14 +39,10 @@ class Modes(Aspect):
     def watching(self) -> Iterator[None]:
         """Note the job's own streams, and record the blocks of PyTorch's inference mode."""
         self._streams = {name: getattr(sys, name) for name in _STREAMS}
-        patches = Patches()
-        hook = ImportHook({pytorch.MODULE: functools.partial(pytorch.patch, patches)})
-        hook.start()
         try:
-            yield
+            with patched({pytorch.MODULE: pytorch.patch}):
+                yield
         finally:
-            hook.stop()
-            patches.restore()
             pytorch.forget()
 
     def objects(self) -> _Saved:

@@ -11,8 +11,8 @@ from collections.abc import Callable
 from types import ModuleType
 from typing import Any, Final, NamedTuple
 
-from lakeshore.cells import libraries
 from lakeshore.cells.resume.obstacles import Obstacle
+from lakeshore.integrations import libraries
 from lakeshore.patching import Patches, tolerating
 
 MODULE: Final = "torch.autograd.grad_mode"

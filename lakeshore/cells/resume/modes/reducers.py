@@ -9,8 +9,8 @@ import warnings
 from collections.abc import Callable
 from typing import Any, Final
 
-from lakeshore.cells import libraries
 from lakeshore.cells.resume.aspects import Rebuild
+from lakeshore.integrations import libraries
 
 
 def _reduce_inference_mode(manager: Any) -> Rebuild:

@@ -15,10 +15,10 @@ from types import FrameType
 from typing import Any, Final
 
 from lakeshore.analysis.modules import is_standard_or_ours
-from lakeshore.cells import libraries
 from lakeshore.cells.resume.aspects import Aspect, Session
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.cells.resume.process.user_code import ignoring_errors, is_users, is_users_module
+from lakeshore.integrations import libraries
 from lakeshore.patching import Patches
 
 _OURS: Final = "lakeshore."

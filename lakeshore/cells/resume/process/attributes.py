@@ -13,22 +13,24 @@ from lakeshore.analysis import imports
 from lakeshore.analysis.modules import MAIN_MODULES, is_own, namespace_of
 from lakeshore.analysis.primitives import PLAIN_TYPES
 from lakeshore.analysis.side_effects import Dotted
-from lakeshore.cells import environment, libraries, rebuild
+from lakeshore.cells import rebuild
 from lakeshore.cells.arrays import Anchors
 from lakeshore.cells.ending import variables_in
-from lakeshore.cells.hashers import NoHash, try_to_read
 from lakeshore.cells.parcel import Packer, Parcel, unpack
-from lakeshore.cells.picklers import Probe
+from lakeshore.cells.pickling.hashers import NoHash, try_to_read
+from lakeshore.cells.pickling.picklers import Probe
+from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.resume.aspects import Aspect, Rebuild, Session
 from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
 from lakeshore.cells.resume.process import own_modules
 from lakeshore.cells.resume.process.addresses import ABSENT, Address, address_of
 from lakeshore.cells.resume.process.survey import Finding, Survey, signature_of
 from lakeshore.cells.resume.process.user_code import Code, UserCode, home_of, ignoring_errors, is_users
-from lakeshore.cells.table import Table
+from lakeshore.cells.settings import environment
 from lakeshore.cells.updates import set_items
 from lakeshore.functions.capture import type_name
 from lakeshore.functions.reference import reference_of
+from lakeshore.integrations import libraries
 from lakeshore.text import some
 
 _STREAMS: Final = ("stdout", "stderr")

@@ -15,11 +15,11 @@ from lakeshore.analysis import bytecode
 from lakeshore.analysis.modules import is_own
 from lakeshore.analysis.primitives import ATOMS, PLAIN_TYPES
 from lakeshore.analysis.side_effects import BareCall
-from lakeshore.cells import libraries
 from lakeshore.cells.resume.aspects import Aspect, Session
 from lakeshore.cells.resume.process.addresses import address_of
 from lakeshore.cells.resume.process.user_code import Code, UserCode, home_of, ignoring_errors, is_users
 from lakeshore.cells.set_up.record import current
+from lakeshore.integrations import libraries
 from lakeshore.text import duration, some
 
 _WITHOUT_LOST_STATE: Final = (

@@ -5,8 +5,8 @@ from __future__ import annotations
 import importlib
 from typing import Any, NamedTuple
 
-from lakeshore.cells import libraries
 from lakeshore.cells.resume.aspects import Aspect
+from lakeshore.integrations import libraries
 
 
 class _Open(NamedTuple):

@@ -11,10 +11,11 @@ from itertools import islice
 from typing import Any, Final
 
 from lakeshore.analysis.modules import loaded_class
-from lakeshore.cells import arrays, lost_graphs
+from lakeshore.cells import arrays
 from lakeshore.cells.resume.aspects import Aspect, Session
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.cells.resume.process.user_code import ignoring_errors
+from lakeshore.integrations.torch import lost_graphs
 from lakeshore.patching import Patches
 
 _RECENT_NODES: Final = 8

@@ -13,10 +13,11 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from lakeshore.analysis.primitives import ATOMS
-from lakeshore.cells import libraries, unread
 from lakeshore.cells.resume.aspects import Aspect
 from lakeshore.cells.resume.obstacles import CannotResume
-from lakeshore.cells.surroundings import Setting, not_applied
+from lakeshore.cells.settings import unread
+from lakeshore.cells.settings.process_settings import Setting, not_applied
+from lakeshore.integrations import libraries
 
 _DENORMAL: Final = sys.float_info.min / 2
 

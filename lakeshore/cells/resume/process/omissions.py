@@ -10,14 +10,15 @@ from typing import Any, Final
 
 from lakeshore.analysis import bytecode
 from lakeshore.analysis.primitives import ATOMS, PLAIN_TYPES
-from lakeshore.cells import arrays, libraries
-from lakeshore.cells.devices import passes
+from lakeshore.cells import arrays
 from lakeshore.cells.ending import variables_in
+from lakeshore.cells.pickling import passes
+from lakeshore.cells.pickling.reducers import reducer_for
 from lakeshore.cells.resume.aspects import Aspect
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.cells.resume.process.user_code import Code, UserCode, ignoring_errors, is_users, layers_of
-from lakeshore.cells.trained.reducers import reducer_for
 from lakeshore.functions.capture import type_name
+from lakeshore.integrations import libraries
 
 _GENERATORS: Final = (
     ("random", "Random"),

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from lakeshore.analysis.modules import is_own_source, loaded_own_modules
-from lakeshore.cells.module_origins import recorded_origins
+from lakeshore.cells.own_modules.module_origins import recorded_origins
 from lakeshore.shipping.manifest import SentModule, modules_in
 from lakeshore.shipping.module_sources import sources_of
 from lakeshore.tracking import accesses

@@ -8,11 +8,11 @@ from pathlib import Path
 from typing import Any, Final, TypedDict
 
 from lakeshore.analysis import imports
-from lakeshore.cells import environment, surroundings
 from lakeshore.cells.ending import variables_in
 from lakeshore.cells.resume.aspects import Aspect, Session
 from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
 from lakeshore.cells.resume.process.user_code import UserCode
+from lakeshore.cells.settings import environment, process_settings
 
 _OF_A_SERVICE: Final = ("WANDB_SERVICE",)
 """Variables with the address of a program that ends with this process."""
@@ -50,7 +50,7 @@ class Surroundings(Aspect):
 
     def objects(self) -> Any:
         """Return the settings, which include the random states."""
-        return surroundings.read()
+        return process_settings.read()
 
     def facts(self) -> _Facts:
         """Return the other changes."""
@@ -104,7 +104,7 @@ class Surroundings(Aspect):
         if facts["folder"] is not None:
             os.chdir(facts["folder"])
         before = environment.current()
-        surroundings.import_all(facts["modules"])
+        process_settings.import_all(facts["modules"])
         # Like those of the first attempt, these changes do not return to the notebook.
         by_imports = environment.changes(before, facts["environment"])
         self.session.reads.set_by_imports.update(by_imports)
@@ -115,5 +115,5 @@ class Surroundings(Aspect):
         for name, source in self._private.items():
             if "variable" in source:
                 os.environ[name] = self.session.namespace[source["variable"]]
-        for problem in surroundings.write(objects):
+        for problem in process_settings.write(objects):
             raise CannotResume(problem)

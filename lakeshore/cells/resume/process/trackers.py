@@ -7,10 +7,10 @@ import sys
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
 
-from lakeshore.cells import libraries
 from lakeshore.cells.resume.aspects import Aspect, Rebuild
 from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
 from lakeshore.cells.resume.process.user_code import UserCode, ignoring_errors
+from lakeshore.integrations import libraries
 
 _Run = dict[str, Any]
 """The arguments that continue a run. They contain no credentials."""

@@ -18,7 +18,7 @@ from lakeshore.analysis import bytecode, dynamic, imports, parsing
 from lakeshore.analysis.modules import MAIN_MODULES, is_own, namespace_of
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.analysis.side_effects import Dotted, SideEffects, side_effects_of
-from lakeshore.cells import libraries
+from lakeshore.integrations import libraries
 
 if TYPE_CHECKING:  # it imports cloudpickle, which `%load_ext lakeshore` should not wait for
     from lakeshore.cells.resume.aspects import Session

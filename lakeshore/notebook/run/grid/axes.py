@@ -16,8 +16,8 @@ from lakeshore.analysis.modules import loaded_class
 from lakeshore.analysis.parsing import parse_source
 from lakeshore.analysis.scopes import bindings
 from lakeshore.analysis.top_values import Path, TopValue, name_of, path_of, starts_with, top_values
-from lakeshore.cells.input_digests import input_digest
 from lakeshore.cells.parameters import NOT_SMALL, is_credential, small_value
+from lakeshore.cells.pickling.input_digests import input_digest
 from lakeshore.functions.arguments import read_calls
 from lakeshore.notebook.held.placeholder import Placeholder, claim_of
 from lakeshore.notebook.run import code as cell_code

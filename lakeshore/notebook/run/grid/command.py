@@ -15,9 +15,11 @@ from IPython.core.error import UsageError
 
 from lakeshore import wire
 from lakeshore.analysis.top_values import name_of
-from lakeshore.cells import generators, surroundings
+from lakeshore.cells import generators
 from lakeshore.cells.parameters import parameters_of
+from lakeshore.cells.settings import process_settings
 from lakeshore.notebook.run import background
+from lakeshore.notebook.run.apply_result import ledger_of
 from lakeshore.notebook.run.grid.axes import JOB_LIMIT, MOST_JOBS, Grid, Point
 from lakeshore.notebook.run.grid.earlier import Reuse
 from lakeshore.notebook.run.grid.loading import Swept
@@ -25,7 +27,6 @@ from lakeshore.notebook.run.inputs import Inputs
 from lakeshore.notebook.run.notes import listed
 from lakeshore.notebook.run.session import session_of
 from lakeshore.notebook.run.submission import Prepared, Submitter
-from lakeshore.notebook.run.taking import ledger_of
 from lakeshore.operations import summary
 from lakeshore.operations.members import Members
 from lakeshore.planes.contract import Plane
@@ -193,7 +194,9 @@ def _fingerprint(inputs: Inputs) -> str:
 def _import_generators(imports: list[str]) -> None:
     """Import the libraries with random generators that a cell may use, so that all jobs get one state."""
     packages = {name.partition(".")[0] for name in imports} | sys.modules.keys()  # NumPy loads its own lazily
-    surroundings.import_all([name for name in generators.GENERATORS if name.partition(".")[0] in packages])
+    process_settings.import_all(
+        [name for name in generators.GENERATORS if name.partition(".")[0] in packages]
+    )
 
 
 def _check_stored(inputs: Inputs) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import copy
 from typing import Any
 
-from lakeshore.cells.table import without_collections
+from lakeshore.cells.pickling.table import without_collections
 from lakeshore.notebook.panels.surface import can_ask
 from lakeshore.notebook.run.inputs import Inputs
 from lakeshore.notebook.run.interrupts import uninterrupted

@@ -13,10 +13,10 @@ from generated_loops import RESULT, START, generate
 
 from lakeshore.cells.ending import variables_in
 from lakeshore.cells.parcel import Packer, unpack
+from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.resume import position
 from lakeshore.cells.resume.flow import Flow
 from lakeshore.cells.resume.pace import DEPTHS
-from lakeshore.cells.table import Table
 
 _files = (f"<generated cell {n}>" for n in itertools.count())
 

@@ -11,6 +11,7 @@ import pytest
 
 from lakeshore import wire
 from lakeshore.cells.parcel import Packer, unpack
+from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.cells.resume.process.activity import Activity
 from lakeshore.cells.resume.process.attributes import Attributes
@@ -18,7 +19,6 @@ from lakeshore.cells.resume.process.caveats import Caveats
 from lakeshore.cells.resume.process.graphs import Graphs
 from lakeshore.cells.resume.process.omissions import Omissions
 from lakeshore.cells.resume.process.surroundings import Surroundings
-from lakeshore.cells.table import Table
 from lakeshore.cells.updates import set_tensor
 
 

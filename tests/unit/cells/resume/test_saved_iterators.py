@@ -16,10 +16,10 @@ import pytest
 
 from lakeshore.cells import generators
 from lakeshore.cells.parcel import Packer, Parcel, unpack
+from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.resume import live
 from lakeshore.cells.resume.iterators import Iterators, loaders
 from lakeshore.cells.resume.obstacles import CannotResume
-from lakeshore.cells.table import Table
 
 needs_fork = pytest.mark.skipif(not hasattr(os, "fork"), reason="workers would have to import this module")
 

@@ -1,0 +1,69 @@
+"""What a cell's code and variables show about the inputs that its job cannot be observed to use."""
+
+from __future__ import annotations
+
+import os
+import re
+from dataclasses import dataclass, field
+from itertools import islice
+from types import CodeType, ModuleType
+from typing import Any, Final
+
+from lakeshore.analysis import bytecode, modules
+from lakeshore.analysis.object_graph import is_text, reachable
+from lakeshore.cells.ending import variables_in
+from lakeshore.cells.request import Cell
+from lakeshore.tracking import network
+from lakeshore.tracking.accesses import LONGEST_PATH
+from lakeshore.tracking.places import Places
+
+_MOST_OBJECTS: Final = 3000
+_SCRIPT: Final = re.compile(r"run_cell_magic\('(bash|sh|script)'")
+_TIMES: Final = re.compile(r"\bst_([mc]time|size)|\bls +-\w*t")
+"""Code that asks for the times or sizes of files, other than through `os.path`."""
+_PARENT: Final = re.compile(r"\b(cwd|getcwd|resolve|absolute)\(\)\.parent|\bpardir\b|dirname\(os\.getcwd")
+"""Code that leaves the project without naming the directory above it."""
+
+
+@dataclass(slots=True)
+class InferredInputs:
+    """The result of `clues_of`.
+
+    Attributes
+    ----------
+    hosts : set of str
+        The hosts of the URLs in the cell's own code and variables, which C code may read.
+    uses_times : bool
+        Whether the code asks for the times or sizes of files.
+    """
+
+    places: Places
+    hosts: set[str] = field(default_factory=set)
+    uses_times: bool = False
+
+
+def clues_of(cell: Cell, namespace: dict[str, Any]) -> InferredInputs:
+    """Search a cell's strings, and the start of its variables, functions and modules."""
+    clues = InferredInputs(Places(os.getcwd(), tuple(cell.get("own_files", ()))))  # noqa: PTH109 - a string is needed
+    clues.places.add(cell["texts"])
+    clues.hosts = network.data_hosts_in(cell["texts"])
+    if _SCRIPT.search(cell["code"]):  # its shell gets it on standard input
+        clues.hosts |= network.hosts_of_script(cell["texts"])
+    clues.uses_times = bool(_TIMES.search(cell["code"]))
+    texts = {os.pardir} if _PARENT.search(cell["code"]) else set()
+    variables = variables_in(namespace)
+    variables.pop("_dh", None)  # IPython's history of directories, which would add the project's parent
+    for value in islice(reachable(variables.values()), _MOST_OBJECTS):
+        if is_text(value):
+            texts.add(str(value))
+        elif type(value) is CodeType:
+            texts |= bytecode.string_literals(value)
+            clues.uses_times |= any(map(_TIMES.match, bytecode.identifiers(value)))
+        elif issubclass(type(value), ModuleType) and modules.is_own(value):
+            names = modules.namespace_of(value)
+            texts.update(
+                str(names[name]) for name in list(names) if name[:2] != "__" and is_text(names[name])
+            )
+    # Most of these are data, such as the names of images, so only their directories are looked up.
+    clues.places.add_folders(sorted(text for text in texts if len(text) < LONGEST_PATH))
+    return clues

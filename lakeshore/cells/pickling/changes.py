@@ -1,0 +1,206 @@
+"""Detect which objects of a table have changed, and build updates for their copies in the other process."""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import copy
+import warnings
+from collections.abc import Collection, Iterable, Mapping
+from typing import Any, Final, NamedTuple
+
+from lakeshore.cells import arrays
+from lakeshore.cells.bulks.watching import Batch, batches_of
+from lakeshore.cells.pickling.picklers import Probe
+from lakeshore.cells.pickling.states import Differ, State, can_change, is_same
+from lakeshore.cells.pickling.table import Table
+from lakeshore.cells.updates import Update
+
+_UNREAD: Final = b""
+"""The content of an object that is known to differ from its copy, so that reading it is not needed."""
+
+
+class Changes(NamedTuple):
+    """The changes to the objects of a table.
+
+    Attributes
+    ----------
+    updates : list
+        Updates for the objects that can be changed in place, in the order in which to apply them.
+    replaced : list of int
+        The numbers of the other changed objects. They are removed from the table, so that the objects that
+        refer to them get new copies.
+    lost : list of int
+        The numbers of objects that can no longer be pickled.
+    """
+
+    updates: list[Update]
+    replaced: list[int]
+    lost: list[int]
+
+
+class Watch:
+    """A snapshot of all objects of a table, for detecting changes later.
+
+    Parameters
+    ----------
+    portable : bool
+        Record only digests, so that the snapshot can be compared with the objects of another table.
+    outdated : collection of int
+        The objects whose copies are already outdated. They count as changed once they are passed to `resend`.
+    """
+
+    def __init__(self, table: Table, *, portable: bool = False, outdated: Collection[int] = ()) -> None:
+        self._portable = portable
+        self._differ = Differ(table, portable=portable)
+        self._outdated = frozenset(outdated)
+        self._changed: dict[int, Update | None] = {}
+        self._lost: list[int] = []
+        self._before: dict[int, State] = {}
+        self._batches: list[Batch] = []
+        numbers: Iterable[int] = range(len(table.objects))
+        if not portable:
+            for bulk in table.bulks:
+                self._batches += batches_of(table.objects, bulk)
+            containers = {bulk.start for bulk in table.bulks}
+            numbers = (n for n in table.without_parts() if n not in containers)
+        with warnings.catch_warnings(action="ignore"):
+            for n in self._outdated:
+                self._before[n] = self._unread_state(table.objects[n])
+            for n in numbers:
+                obj = table.objects[n]
+                # Number 0 is the namespace, which is compared by name.
+                if n > 0 and n not in self._outdated and can_change(obj):
+                    self._before[n] = self._differ.state(obj)
+
+    def fork(self, table: Table) -> Watch:
+        """Return a watch for a fork of the table, which can be asked for changes while this one goes on."""
+        watch = copy.copy(self)
+        watch._differ = copy.copy(self._differ)
+        watch._differ.table = table
+        watch._before = dict(self._before)
+        watch._changed = dict(self._changed)
+        watch._lost = list(self._lost)
+        return watch
+
+    def note_replaced(self, numbers: Iterable[int]) -> None:
+        """Record that these objects have changed, although only copies of them show that."""
+        self._changed.update(dict.fromkeys(numbers))
+
+    def changes(self, table: Table | None = None) -> Changes:
+        """Compare the snapshot with the current objects, or with the same numbers in another `table`."""
+        own = self._differ.table
+        if table is None:
+            table = own
+        self._differ = Differ(table, portable=self._portable)
+        with warnings.catch_warnings(action="ignore"):
+            for batch in self._batches:
+                for n in batch.changed():
+                    self._before.setdefault(n, _unread_part(batch.kind))
+            for n, before in self._before.items():
+                obj = table.objects[n]
+                is_shared = table is not own and obj is own.objects[n]  # such as a module
+                if is_shared or n in self._outdated:
+                    continue
+                now = self._differ.state(obj)
+                if not is_same(before.content, now.content):
+                    self._note(n, now)
+            differing = {*self._changed, *self._lost, *self._outdated}
+            arrays.note_unchanged(table.objects[n] for n in self._before.keys() - differing)
+            return self._with_holders()
+
+    def resend(self, numbers: Iterable[int], rebuilt: Collection[int]) -> Changes:
+        """Return the result of `changes` with updates for these outdated objects.
+
+        Those that are `rebuilt` already differed from their copies in their form.
+        """
+        with warnings.catch_warnings(action="ignore"):
+            for n in numbers:
+                if n in rebuilt:
+                    self._before[n] = State(_UNREAD, form=object())
+                self._note(n, self._unread_state(self._differ.table.objects[n]))
+            return self._with_holders()
+
+    def _unread_state(self, obj: object) -> State:
+        try:
+            return State(_UNREAD, self._differ.form(obj))
+        except Exception:  # noqa: BLE001 - a user's object may raise anything when pickled
+            return State(None)
+
+    def _note(self, number: int, now: State) -> None:
+        if now.content is None:
+            self._lost.append(number)
+        else:
+            obj = self._differ.table.objects[number]
+            self._changed[number] = self._differ.update(obj, self._before[number], now)
+
+    def _with_holders(self) -> Changes:
+        self._add_holders()
+        objects = self._differ.table.objects
+        in_place = {n: update for n, update in self._changed.items() if update is not None}
+        order = in_update_order({n: objects[n] for n in in_place})
+        replaced = sorted(self._changed.keys() - in_place.keys())
+        return Changes([in_place[n] for n in order], replaced, list(self._lost))
+
+    def _add_holders(self) -> None:
+        """Add the objects that refer to a replaced object, and remove replaced objects from the table."""
+        differ = self._differ
+        table = differ.table
+        replaced = {n for n, update in self._changed.items() if update is None}
+        todo = [n for n in replaced if id(table.objects[n]) in table.numbers]
+        if not todo:
+            return
+        holders = self.holders()
+        while todo:
+            number = todo.pop()
+            obj = table.objects[number]
+            table.numbers.pop(id(obj), None)
+            if arrays.is_array(obj):  # its views can no longer refer to it
+                differ.anchors = table.anchors()
+            for n in holders[number] - replaced - set(self._lost):
+                holder = table.objects[n]
+                before = self._before.get(n) or _unread_part(type(holder))
+                self._changed[n] = differ.update(holder, before, differ.state(holder))
+                if self._changed[n] is None:
+                    replaced.add(n)
+                    todo.append(n)
+
+    def holders(self) -> dict[int, set[int]]:
+        """Map each object's number to the numbers of the objects that refer to it directly."""
+        holders: dict[int, set[int]] = collections.defaultdict(set)
+        for n in set(self._before).union(*(batch.numbers for batch in self._batches)):
+            for part in self._differ.parts(self._differ.table.objects[n]):
+                holders[part].add(n)
+        return holders
+
+
+def _unread_part(kind: type) -> State:
+    """Return the former state of an object of a bulk that had this type."""
+    return State(_UNREAD, None if kind is collections.OrderedDict else kind)
+
+
+def in_update_order(objects: Mapping[int, object]) -> list[int]:
+    """Return the numbers of these objects in the order in which to update them."""
+    # Update arrays first, since they have no parts. Parts usually have higher numbers than their owner.
+    return sorted(objects, key=lambda n: (not arrays.is_array(objects[n]), -n))
+
+
+def names_holding(numbers: Collection[int], variables: Mapping[str, Any], table: Table) -> list[str]:
+    """Return the names of the variables that contain one of the numbered objects, at any depth."""
+    found = set(numbers)
+    todo = list(numbers)
+    if not found:
+        return []
+    holders = Watch(table).holders()
+    while todo:
+        new = holders[todo.pop()] - found
+        found |= new
+        todo += new
+    names = []
+    for name, value in variables.items():
+        reader = Probe(table, table.anchors())
+        with contextlib.suppress(Exception):  # keep the parts that were found before pickling failed
+            reader.dump(value)
+        if reader.numbered & found:
+            names.append(name)
+    return names

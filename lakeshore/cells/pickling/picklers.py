@@ -1,0 +1,607 @@
+"""Pickle variables for the other process, and compute content digests that are equal across processes.
+
+Unlike a by-value function, a notebook function is pickled without its globals: it is bound to the namespace
+of the process that loads it. That process imports the user's modules and restores their global variables.
+"""
+
+from __future__ import annotations
+
+import _thread
+import builtins
+import gc
+import math
+import operator
+import sys
+import threading
+import weakref
+from collections import OrderedDict
+from collections.abc import Callable
+from types import BuiltinFunctionType, CellType, CodeType, FunctionType, ModuleType
+from typing import Any, Final, Protocol
+
+from blake3 import blake3
+
+from lakeshore.analysis.code_objects import function_content
+from lakeshore.analysis.modules import is_own, loaded_class, names_installed_module
+from lakeshore.analysis.primitives import ATOMS
+from lakeshore.cells import arrays, rebuild, views
+from lakeshore.cells.bulks import slices
+from lakeshore.cells.bulks.reading import LEAST_ITEMS, ROOTS, Bulk, Seen, read_bulk
+from lakeshore.cells.bulks.transfer import reduce_bulk
+from lakeshore.cells.module_state import imported_function, reduce_module
+from lakeshore.cells.opened import reducers as opened
+from lakeshore.cells.own_modules.module_globals import reduce_with_globals
+from lakeshore.cells.own_modules.module_origins import is_as_imported, is_replacement
+from lakeshore.cells.pickling import passes
+from lakeshore.cells.pickling.reducers import reducer_for
+from lakeshore.cells.pickling.reductions import Call
+from lakeshore.cells.pickling.table import LONG_TEXT, LONG_TUPLE, Table, named_nans
+from lakeshore.cells.trained.left_behind import LeftBehind, Unsent
+from lakeshore.functions import capture
+from lakeshore.functions.pickler import Culprit, Pickler
+from lakeshore.functions.reference import is_installed_global, reference_of
+from lakeshore.functions.source import annotations_of
+from lakeshore.functions.uses import module_of
+from lakeshore.integrations import libraries
+from lakeshore.integrations.keras import keras_objects
+from lakeshore.integrations.torch import compiled, modules
+from lakeshore.integrations.torch.devices import reducers as device_reducers
+
+CLASS_CACHES: Final = frozenset({"__slotnames__", "__firstlineno__", "__annotations_cache__"})
+"""Class attributes that do not affect the behavior of the class."""
+_LOCKS: Final = (_thread.LockType, _thread.RLock)
+_DISPLAYS: Final = ("IPython.core.display", "IPython.lib.display", "IPython.utils.")
+"""IPython modules whose objects are plain values rather than parts of a kernel."""
+_VIEWS: Final[tuple[type, ...]] = (type({}.keys()), type({}.values()), type({}.items()))
+_HEAP_TYPE: Final = 1 << 9
+_STATE_HOOKS: Final = frozenset(
+    {"__reduce__", "__reduce_ex__", "__getstate__", "__setstate__", "__slots__", "__new__"}
+)
+
+
+class TooLarge(Exception):
+    """A value has more bytes than the caller allows."""
+
+
+class Copy:
+    """Pickles as a shallow copy of a numbered object, whose parts are still referred to by number."""
+
+    def __init__(self, original: object) -> None:
+        self.original = original
+
+
+class VariablePickler(Pickler):
+    """Pickles one value, and refers to the objects of a table by number.
+
+    Attributes
+    ----------
+    codes : set of CodeType
+        The code of the notebook's functions in the value.
+    modules : set of str
+        The user's own modules that it refers to.
+    files : set of str
+        The files that it has open or maps into memory.
+    by_value : set of int
+        The `id` of each function, class and module that is pickled by value rather than by name.
+    left_behind : set of str
+        The labels of the attributes and hooks of PyTorch modules that it omits since they cannot be pickled.
+    bulks : dict
+        The large containers that it pickles in one call, by `id`.
+    references : list of int
+        The numbers by which it has referred to objects of the table, in order.
+    """
+
+    def __init__(
+        self, file: Any, table: Table, anchors: arrays.Anchors, buffer_callback: Callable[[Any], object]
+    ) -> None:
+        super().__init__(file, "", buffer_callback)
+        self.table = table
+        self.anchors = anchors
+        self.codes: set[CodeType] = set()
+        self.modules: set[str] = set()
+        self.files: set[str] = set()
+        self.by_value: set[int] = set()
+        self.left_behind: set[str] = set()
+        self.bulks: dict[int, Bulk] = {}
+        self.references: list[int] = []
+        self._root: object = None
+        self._tried: dict[int, tuple[object, bool]] = {}
+
+    def dump(self, obj: object) -> None:
+        """Pickle a value."""
+        self._root = obj
+        super().dump(obj)
+
+    def persistent_id(self, obj: object) -> object:
+        """Return the number of an object of the table, or a bulk; called by the pickler for each object."""
+        kind = type(obj)
+        if kind is float:  # a NaN is only ever found by its identity
+            return None if obj == obj or self.table.is_for_old_kernel else _module_of_nan(obj)
+        if kind is int:
+            return None
+        key = id(obj)
+        number = self.table.numbers.get(key)
+        if number is None:
+            return self.bulks.get(key)
+        self.references.append(number)
+        return number
+
+    def reduction(self, obj: Any) -> Any:
+        """Return what an object is pickled as, in the form of ``__reduce__``."""
+        if type(obj) is OrderedDict and not vars(obj):
+            return self._reduce_ordered(obj, reserves_ids=True)
+        reduced = self.reducer_override(obj)
+        if reduced is not NotImplemented:
+            return reduced
+        reduce = self.dispatch_table.get(type(obj))
+        return obj.__reduce_ex__(5) if reduce is None else reduce(obj)
+
+    def reducer_override(self, obj: Any) -> Any:
+        """Return how to pickle `obj`. The pickler calls this for every object but plain containers."""
+        kind = type(obj)
+        if kind in self.table.ordinary:
+            return obj.__reduce_ex__(5)
+        if kind is OrderedDict and not vars(obj):
+            return self._reduce_ordered(obj, reserves_ids=True)
+        if kind is Call:
+            return obj.function, obj.arguments
+        if kind is Bulk:
+            return slices.reduce(obj) if obj.slices else reduce_bulk(obj)
+        if kind is Unsent:
+            self.left_behind.add(obj.label)
+            return LeftBehind, tuple(obj)
+        passes.step()
+        known = None if obj is self._root else self.table.self_pickled
+        if known is not None and id(obj) in known:  # many variables may lead to one figure
+            self.last = obj
+            return NotImplemented
+        self.used.add(module_of(obj))
+        if kind is BuiltinFunctionType:
+            live = self.table.reduce_live and self.table.reduce_live(obj)
+            return live or NotImplemented
+        if kind is Copy:
+            reduced = self.reduction(obj.original)
+            # The pickler would check the class of `obj` against the first argument of ``__newobj__``.
+            return (
+                (str, (reduced,))
+                if isinstance(reduced, str)
+                else (operator.call, (reduced[0], *reduced[1]), *reduced[2:])
+            )
+        if kind is FunctionType:
+            return self._reduce_function(obj)
+        if kind is CellType:
+            try:
+                return rebuild.cell, (), [obj.cell_contents], None, None, rebuild.set_cell
+            except ValueError:  # the variable is not set
+                return rebuild.cell, ()
+        if kind in weakref.ProxyTypes:  # before `isinstance`, which asks the target
+            return rebuild.weak, (obj.__repr__.__self__, True)
+        if isinstance(obj, type):
+            return self._reduce_class(obj)
+        if isinstance(obj, ModuleType):
+            return self._reduce_named_module(obj)
+        reduce_live = self.table.reduce_live
+        if reduce_live is not None and arrays.writes_to_file(obj) and id(obj) not in self.table.numbers:
+            return reduce_live(obj)
+        if arrays.is_array(obj):
+            return arrays.reduce_array(
+                obj, arrays.Anchors() if id(obj) in self.table.unshared else self.anchors
+            )
+        if self.table.sliced is not None and (sliced := slices.reduce_array(obj, self.table.sliced)):
+            return sliced
+        if self.table.shares_files and arrays.is_mapped(obj):
+            self.files.add(str(obj.filename))
+            return arrays.reduce_mapped(obj)
+        if kind in _VIEWS:
+            return operator.methodcaller(kind.__name__.removeprefix("dict_")), tuple(gc.get_referents(obj))
+        if arrays.is_tensor(obj):
+            return self._reduce_tensor(obj)
+        reduced = self._reduce_instance(obj, kind)
+        if known is not None and reduced is NotImplemented:
+            known[id(obj)] = obj
+        return reduced
+
+    def _reduce_tensor(self, tensor: Any) -> Any:
+        make, arguments, (grad, attributes, hooks), *rest = arrays.reduce_tensor(tensor)
+        attributes |= modules.stand_ins(tensor, attributes, self._can_send)
+        return make, arguments, (grad, attributes, hooks), *rest
+
+    def _reduce_ordered(self, obj: OrderedDict[Any, Any], *, reserves_ids: bool) -> Any:
+        """Reduce an `OrderedDict` as it would itself, only faster, since each PyTorch module has a dozen."""
+        if not modules.is_hook_table(obj):
+            return OrderedDict, (), None, None, iter(obj.items())
+        items: Any = modules.hook_items(obj, self._can_send)
+        if reserves_ids:
+            items = ((Call(modules.hook_id, (key,)), hook) for key, hook in items)
+        return OrderedDict, (), None, None, items
+
+    def _can_send(self, value: object) -> bool:
+        """Return whether a part that may stay behind, such as a hook of a PyTorch module, can be pickled."""
+        key = id(value)
+        if key in self.table.numbers:
+            return True
+        if key not in self._tried:  # all layers of a model may share one configuration
+            self._tried[key] = value, _Trial(self.table).passes(value)
+        _, passes = self._tried[key]
+        return passes
+
+    def _is_standard_stream(self, obj: object) -> bool:
+        # While a cell runs, `redirect_stdout` may have put one of its variables there.
+        return self.table.reduce_live is None and super()._is_standard_stream(obj)
+
+    def _traveling_file(self, file: str) -> str:
+        return file
+
+    def _is_local(self, obj: Any) -> bool:
+        """Record the user's module that defines a function or class, which is then pickled by name."""
+        name = obj.__module__
+        if isinstance(name, str) and is_own(sys.modules.get(name)):
+            self.modules.add(name)
+        return False
+
+    def _reduce_function(self, function: FunctionType) -> Any:
+        # After `functools.wraps`, a patch has the name that means the original in the other process.
+        is_notebooks = function.__globals__ is self.table.namespace
+        if not is_notebooks and is_installed_global(function):
+            return NotImplemented
+        self._is_local(function)
+        if self.table.has_module_places and is_as_imported(function):
+            return imported_function, (function.__module__, function.__qualname__)
+        if not is_notebooks and reference_of(function) is not None and not is_replacement(function):
+            return super().reducer_override(function)
+        self.by_value.add(id(function))
+        if (reduced := compiled.reduce_function(function)) is not None:
+            return reduced
+        names: Any = function.__globals__
+        if names is self.table.namespace:
+            self.codes.add(function.__code__)
+        else:
+            home = sys.modules.get(names.get("__name__"))
+            if home is None or vars(home) is not names or home.__name__ == "__main__":
+                return super().reducer_override(function)  # with a copy of the globals that it reads
+            names = home.__name__
+            if is_own(home):  # after `functools.wraps`, it is not the function's ``__module__``
+                self.modules.add(names)
+        made = function.__code__, names, function.__name__, function.__closure__
+        state = {name: getattr(function, name) for name in rebuild.FUNCTION_ATTRIBUTES}
+        state["__annotations__"] = dict(annotations_of(function))
+        state["__dict__"] = self.table.attributes_of(function)
+        return rebuild.function, made, state, None, None, rebuild.set_attributes
+
+    def _reduce_class(self, cls: type) -> Any:
+        if _is_renamed(cls):
+            return rebuild.module_global, (cls.__module__, cls.__name__, type(cls).__name__)
+        home = _module_that_exports(cls)
+        if home is not None:
+            return rebuild.module_global, (home, cls.__name__, type(cls).__name__)
+        reduced = super().reducer_override(cls)
+        if isinstance(reduced, tuple) and len(reduced) > 2:
+            self.by_value.add(id(cls))
+            make, args, (attributes, *state), *rest = reduced
+            attributes = {name: value for name, value in attributes.items() if name not in CLASS_CACHES}
+            # The second to last argument is a random id, by which cloudpickle would look up the class.
+            return make, (*args[:-2], None, args[-1]), (attributes, *state), *rest
+        return reduced
+
+    def _reduce_named_module(self, module: ModuleType) -> Any:
+        if is_own(module):
+            self.by_value.add(id(module))
+            self.modules.add(module.__name__)
+            if not self.table.has_module_places:
+                return reduce_with_globals(module, self._can_send)
+        reduced = reduce_module(module, self._can_send, is_near=self.table.shares_files)
+        return reduced or super().reducer_override(module)
+
+    def _reduce_instance(self, obj: Any, kind: type) -> Any:
+        self.last = obj
+        if self.table.reduce_live is not None and (live := self.table.reduce_live(obj)) is not None:
+            return live
+        is_of_package = names_installed_module(kind.__module__)
+        if is_of_package and not self.table.is_constant(kind):
+            # A library's own instance, such as a sentinel, stands for the one in the other process.
+            home = sys.modules[kind.__module__]
+            if "<locals>" in kind.__qualname__ and not self.table.name_in(home, obj):  # as for `sympy.test`
+                home = sys.modules.get(kind.__module__.partition(".")[0], home)
+            if name := self.table.name_in(home, obj):
+                return rebuild.module_global, (home.__name__, name, kind.__name__)
+        of_keras = keras_objects.reduce(obj, self.table.namespace, is_root=obj is self._root)
+        if of_keras is not None:
+            return of_keras
+        # This also prepares the tensors of a module or an optimizer, so it comes before their reducers.
+        on_device = device_reducers.reduce(obj)
+        if on_device is not None:
+            return on_device
+        if modules.is_module(kind) and kind not in self.dispatch_table:
+            return modules.reduce_module(obj, self._can_send)
+        reduce = reducer_for(kind)
+        if reduce is not None and kind not in self.dispatch_table:
+            return reduce(obj)
+        if issubclass(kind, dict) and id(libraries.attributes_of(obj)) == id(obj):
+            return rebuild.attribute_dict, (kind,), None, None, iter(dict.items(obj))
+        name = self.table.shared_attributes(obj)
+        if name is not None:
+            return rebuild.sharing_instance, (kind, name), dict(vars(obj))
+        exact = views.reduce(obj) or opened.reduce(obj, self.files, shares_files=self.table.shares_files)
+        if exact is not None:
+            return exact
+        if kind is weakref.ref:
+            return rebuild.weak, (obj(),)
+        if kind in _LOCKS:
+            # A lock in a variable is for threads that stay in this process. One within an object is rebuilt.
+            if obj is self._root or not _is_free(obj):
+                raise Culprit(f"a {capture.type_name(obj)} cannot be sent to another process")
+            return rebuild.lock, (kind is _thread.RLock,)
+        if kind is threading.local:
+            return rebuild.thread_local, (dict(vars(obj)),)
+        if kind.__module__.startswith(_DISPLAYS):
+            return NotImplemented
+        reduced = super().reducer_override(obj)
+        if (
+            reduced is NotImplemented
+            and not is_of_package
+            and _has_plain_state(kind)
+            and kind not in self.dispatch_table
+        ):
+            self.table.ordinary.add(kind)
+        return reduced
+
+
+def _module_of_nan(value: object) -> str | None:
+    """Return the module whose ``nan`` is this very object, or None."""
+    return next((module for module, nan in named_nans().items() if nan is value), None)
+
+
+class _Discard:
+    """A file that discards what is written to it."""
+
+    def write(self, data: object) -> None:
+        passes.step()
+
+
+class _Trial(VariablePickler):
+    """Finds out whether a value can be pickled, without reading the data of arrays and tensors."""
+
+    def __init__(self, table: Table) -> None:
+        sink = _Discard()
+        super().__init__(sink, table, arrays.Anchors(), sink.write)
+
+    def passes(self, value: object) -> bool:
+        try:
+            self.dump([value])
+        except Exception:  # noqa: BLE001 - a user's object may raise anything
+            return False
+        return True
+
+    def reducer_override(self, obj: Any) -> Any:
+        kind = type(obj)
+        # Modules, tensors and tables of hooks try their own parts when they are pickled.
+        has_own_trials = modules.is_module(kind) or (kind is OrderedDict and modules.is_hook_table(obj))
+        if has_own_trials or is_own(obj) or arrays.is_array(obj) or arrays.is_tensor(obj):
+            return tuple, ()
+        if libraries.is_active_bar(obj) and self.table.reduce_live is None:
+            raise Culprit("a progress bar cannot be loaded")
+        return super().reducer_override(obj)
+
+
+def _is_renamed(cls: type) -> bool:
+    """Return whether a library exports a class only under a new ``__name__``, like PyTorch's `SDPBackend`."""
+    if "." in cls.__qualname__ or cls.__qualname__ == cls.__name__:
+        return False
+    if loaded_class(cls.__module__, cls.__qualname__) is cls:
+        return False
+    return loaded_class(cls.__module__, cls.__name__) is cls and names_installed_module(cls.__module__)
+
+
+def _module_that_exports(cls: type) -> str | None:
+    """Find an extension class that declares no module, like `safetensors.safe_open`."""
+    if cls.__module__ != "builtins" or not cls.__flags__ & _HEAP_TYPE or hasattr(builtins, cls.__name__):
+        return None
+    homes = [name for name in list(sys.modules) if loaded_class(name, cls.__name__) is cls]
+    return min(filter(names_installed_module, homes), key=len, default=None)
+
+
+def _has_plain_state(kind: type) -> bool:
+    """Return whether the ``__dict__`` is all the state of an instance, and all that its pickle contains."""
+    own = {name for owner in kind.__mro__[:-1] for name in vars(owner)}
+    is_python = all(owner.__flags__ & _HEAP_TYPE for owner in kind.__mro__[:-1])
+    return is_python and "__dict__" in own and own.isdisjoint(_STATE_HOOKS)
+
+
+def _is_free(lock: Any) -> bool:
+    if getattr(lock, "_is_owned", bool)() or not lock.acquire(blocking=False):
+        return False
+    lock.release()
+    return True
+
+
+def _is_plain(value: object) -> bool:
+    return type(value) in ATOMS or (type(value) is tuple and all(map(_is_plain, value)))
+
+
+class Hasher(Protocol):
+    """The part of the interface of `hashlib` that a `Probe` uses."""
+
+    def update(self, data: Any, /) -> object:
+        """Add bytes."""
+        ...
+
+    def digest(self) -> bytes:
+        """Return the digest."""
+        ...
+
+
+class _Hash:
+    """A file that hashes and counts what is written to it."""
+
+    def __init__(self, limit: float, hasher: Hasher) -> None:
+        self.hash = hasher
+        self.size = 0
+        self._limit = limit
+
+    def write(self, data: Any) -> None:
+        view = data.raw() if hasattr(data, "raw") else memoryview(data)
+        passes.step()
+        self.count(view.nbytes)
+        self.hash.update(view)
+
+    def count(self, size_bytes: int) -> None:
+        self.size += size_bytes
+        if self.size > self._limit:
+            raise TooLarge
+
+
+class Probe(VariablePickler):
+    """Traverse a value as pickling would, to find its digest, size and parts without storing any bytes.
+
+    The digest does not depend on the order of a set of plain values, on which strings are interned, or on
+    the file and the line of a function.
+
+    Parameters
+    ----------
+    limit : float
+        Raise `TooLarge` if the value exceeds this number of bytes.
+    hasher : Hasher, optional
+        Used instead of BLAKE3. The probe then reads large containers as bulks, so its digest can only be
+        compared with another one that had a `hasher`.
+
+    Attributes
+    ----------
+    seen : dict
+        The objects in the value whose identity matters and that are not numbered, by `id`, each after an
+        index. The parts of a bulk have the index 0, and the `Bulk` in place of the object.
+    arrays : list
+        The arrays among them, and the memory of tensors.
+    numbered : set of int
+        The numbers of the table's objects that it holds.
+    """
+
+    has_outlines = False
+
+    def __init__(
+        self, table: Table, anchors: arrays.Anchors, limit: float = math.inf, hasher: Hasher | None = None
+    ) -> None:
+        self._hash = _Hash(limit, hasher or blake3())
+        super().__init__(self._hash, table, anchors, self._hash.write)
+        self.fast = True  # no memo: `persistent_id` detects repeated objects
+        self.seen: Seen = {}
+        self.arrays: list[Any] = []
+        self.numbered: set[int] = set()
+        self._attributes: set[int] = set()
+        self._reads_bulks = hasher is not None and not table.is_for_old_kernel
+
+    @property
+    def digest(self) -> bytes:
+        """The digest of everything that was read."""
+        return self._hash.hash.digest()[:16]
+
+    @property
+    def size(self) -> int:
+        """The size of everything that was read, in bytes."""
+        return self._hash.size
+
+    def persistent_id(self, obj: Any) -> object:
+        """Return a placeholder for an object that is numbered or was seen before."""
+        kind = type(obj)
+        if kind is str or kind is bytes:
+            if len(obj) < LONG_TEXT:
+                return None
+        elif kind in ATOMS:
+            return None
+        key = id(obj)
+        if (number := self.table.numbers.get(key)) is not None:
+            self.numbered.add(number)
+            return number
+        if (seen := self.seen.get(key)) is not None:
+            return self._seen_again(key, *seen)
+        if kind is tuple and len(obj) <= LONG_TUPLE:
+            return None
+        is_long = kind is tuple or kind in ATOMS
+        if key not in self._attributes:
+            if is_long or not self.table.is_constant(kind):
+                self.seen[key] = len(self.seen) + 1, obj
+            if kind in ROOTS and len(obj) >= LEAST_ITEMS and (bulk := self.read_bulk(obj)) is not None:
+                return bulk.summary
+        if (kind is set or kind is frozenset) and all(map(_is_plain, obj)):
+            return kind.__name__, *sorted(obj, key=repr)
+        return None
+
+    def _seen_again(self, key: int, index: int, found: Any) -> object:
+        if index == 0:
+            found.is_shared = True
+            return found.root, found.positions[key]
+        bulk = self.bulks.get(key)
+        if bulk is not None and not bulk.is_shared:  # one of the objects outside may lead back to it
+            bulk.is_shared = bool(bulk.outside)
+        return -index
+
+    def read_bulk(self, container: Any) -> Bulk | None:
+        """Read a container as a bulk, apart from `Bulk.summary`. Return None if it is not one."""
+        if not self._reads_bulks:
+            return None
+        key = id(container)
+        self.seen.setdefault(key, (len(self.seen) + 1, container))
+        bulk = None if self.table.sliced is None else slices.read(container, self.table.sliced)
+        bulk = bulk or read_bulk(container, self.seen, self.table.numbers, self._is_ordinary)
+        if bulk is not None:
+            self.bulks[key] = bulk
+            self._hash.count(bulk.size_bytes)
+        return bulk
+
+    def _is_ordinary(self, obj: object) -> bool:
+        kind = type(obj)
+        if not names_installed_module(kind.__module__) and _has_plain_state(kind):
+            self.reducer_override(obj)  # it finds out
+        return kind in self.table.ordinary
+
+    def reducer_override(self, obj: Any) -> Any:
+        """Return the parts of `obj` that the digest covers."""
+        if type(obj) is OrderedDict and not vars(obj):
+            return self._reduce_ordered(obj, reserves_ids=False)  # stored digests contain the plain ids
+        if type(obj) is CodeType:
+            return rebuild.cell, function_content(obj)
+        if type(obj) not in self.table.ordinary and arrays.is_array(obj):
+            if id(obj) not in self.table.unshared:
+                self.arrays.append(obj)
+        elif type(obj).__dictoffset__ and not isinstance(obj, type):
+            # The other process copies the attributes into a dict of its own.
+            try:  # noqa: SIM105 - for each object, and `suppress` costs more than the call
+                self._attributes.add(id(object.__getattribute__(obj, "__dict__")))
+            except (AttributeError, TypeError):
+                pass
+        return super().reducer_override(obj)
+
+
+def probe(
+    value: object, table: Table, anchors: arrays.Anchors | None = None, limit: float = math.inf
+) -> Probe:
+    """Probe a value. Raises the same errors as pickling it would."""
+    reader = Probe(table, anchors or arrays.Anchors(), limit)
+    reader.dump(value)
+    return reader
+
+
+def can_pickle(value: object, table: Table) -> bool:
+    """Return whether a value can be pickled."""
+    try:
+        probe([value], table)
+    except Exception:  # noqa: BLE001 - a user's object may raise anything
+        return False
+    return True
+
+
+def digest_of(value: object, namespace: dict[str, Any], limit: float = math.inf) -> bytes | None:
+    """Return the digest of a value, or None if it cannot be pickled or is larger than `limit` bytes."""
+    try:
+        return probe(value, Table(namespace), limit=limit).digest
+    except Exception:  # noqa: BLE001 - as above
+        return None
+
+
+def call_digest(part: object, namespace: dict[str, Any]) -> bytes | None:
+    """Return `digest_of` a part of a call. Such digests are stored, so modules keep their earlier form."""
+    table = Table(namespace)
+    table.has_module_places = False
+    try:
+        return probe(part, table).digest
+    except Exception:  # noqa: BLE001 - as above
+        return None

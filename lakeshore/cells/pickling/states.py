@@ -1,0 +1,282 @@
+"""The shallow state of a numbered object, and the update that gives it to the copy in another process."""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import copyreg
+import operator
+import struct
+from collections.abc import Collection, Iterable
+from itertools import chain
+from types import CellType, FunctionType, ModuleType
+from typing import Any, Final, NamedTuple
+
+from lakeshore.analysis.modules import is_own
+from lakeshore.analysis.primitives import ATOMS
+from lakeshore.cells import arrays, rebuild, updates
+from lakeshore.cells.opened import reducers as opened
+from lakeshore.cells.pickling.picklers import CLASS_CACHES, Copy, Probe, can_pickle, probe
+from lakeshore.cells.pickling.table import MISSING, Table
+from lakeshore.cells.updates import Update
+from lakeshore.functions import registries
+from lakeshore.integrations import libraries
+from lakeshore.integrations.keras.keras_objects import fill_container
+
+_CONTAINERS: Final = (list, dict, set, bytearray)
+"""The built-in types whose items are all of their state."""
+NAMESPACES: Final = (type, ModuleType)
+_BLANK_MAKERS: Final = (copyreg.__newobj__, copyreg._reconstructor)  # type: ignore[attr-defined]
+_REPEATABLE_SETTERS: Final = (rebuild.set_dict, opened.seek, fill_container)
+_POINTER: Final = struct.calcsize("P")
+_BINDINGS: Final = ("pybind11", "nanobind")
+"""Binding libraries whose classes ignore ``__setstate__`` on an object that is already initialized."""
+
+
+class State(NamedTuple):
+    """A shallow snapshot of an object. Numbered objects within it are recorded by reference.
+
+    Attributes
+    ----------
+    content : list or bytes or None
+        The object's parts if comparing them by identity is enough, otherwise a digest of them. None if the
+        object cannot be pickled.
+    form : object
+        The properties that an in-place update cannot change, such as the constructor's arguments.
+    """
+
+    content: list[Any] | bytes | None
+    form: object = None
+
+
+class Reduction(NamedTuple):
+    """The result of ``__reduce__``."""
+
+    make: Any
+    arguments: tuple[Any, ...]
+    state: Any = None
+    list_items: Iterable[Any] | None = None
+    dict_items: Iterable[Any] | None = None
+    setter: Any = None
+
+
+class Differ:
+    """Reads the states of a table's objects, and builds their updates.
+
+    Parameters
+    ----------
+    portable : bool
+        Record only digests, so that a state can be compared with that of an object in another table.
+
+    Attributes
+    ----------
+    anchors : Anchors
+        The table's anchors. Assign them again after removing an array from the table.
+    """
+
+    def __init__(self, table: Table, *, portable: bool = False) -> None:
+        self.table = table
+        self.anchors = table.anchors()
+        self._portable = portable
+
+    def parts(self, obj: Any) -> Iterable[int]:
+        """Return the numbers of the objects that an object refers to directly."""
+        numbers = self.table.numbers
+        items = self._known_items(obj)
+        if items is not None:
+            return {numbers[key] for key in map(id, items) if key in numbers}
+        reader = Probe(self.table, self.anchors)
+        with contextlib.suppress(Exception):  # keep the parts that were found before pickling failed
+            reader.dump(content_of(obj))
+        return reader.numbered
+
+    def _known_items(self, obj: Any) -> list[Any] | None:
+        """Return the parts of an object if all of them are numbered or constant, otherwise None."""
+        kind = type(obj)
+        if kind is list or kind is set:
+            items = list(obj)
+        elif kind is dict or (kind is collections.OrderedDict and not vars(obj)):
+            items = [*obj, *obj.values()]
+        elif kind in self.table.ordinary:
+            attributes = vars(obj)
+            if not self._are_known(attributes.values()):
+                return None
+            return [kind, *attributes, *attributes.values()]
+        elif issubclass(kind, type):
+            registered = dict.fromkeys(registries.entries_of(obj))
+            return list(chain.from_iterable((names_of(obj) | registered).items()))
+        else:
+            return None
+        return items if self._are_known(items) else None
+
+    def _are_known(self, items: Collection[Any]) -> bool:
+        if ATOMS.issuperset(map(type, items)):  # much faster for a long list of numbers
+            return True
+        numbers = self.table.numbers
+        return all(type(each) in ATOMS or id(each) in numbers for each in items)
+
+    def state(self, obj: Any) -> State:
+        """Return the present state of an object."""
+        try:
+            items = None if self._portable else self._known_items(obj)
+            if items is None:
+                was_ordinary = type(obj) in self.table.ordinary
+                digest = probe(content_of(obj), self.table, self.anchors).digest
+                if not was_ordinary and type(obj) in self.table.ordinary:  # later states have that form too
+                    return self.state(obj)
+                return State(digest, self.form(obj))
+        except Exception:  # noqa: BLE001 - a user's object may raise anything when pickled
+            return State(None)
+        kind = type(obj)
+        return State(items, kind if kind in self.table.ordinary else None)
+
+    def form(self, obj: Any) -> object:
+        """Return `State.form`."""
+        kind = type(obj)
+        if _is_any_array(obj):
+            return obj.size, obj.dtype
+        if kind in _CONTAINERS or kind is collections.OrderedDict or arrays.is_tensor(obj):
+            return None
+        if issubclass(kind, (*NAMESPACES, bytearray)):
+            return None
+        reduced = self.reduction(obj)
+        if isinstance(reduced, str):
+            return reduced
+        is_only_class = reduced.make is copyreg.__newobj__ and len(reduced.arguments) == 1  # type: ignore[attr-defined]
+        if is_only_class and not self._portable:  # the same form as an ordinary object has, without a probe
+            return reduced.arguments[0]
+        return probe((reduced.make, reduced.arguments), self.table, self.anchors).digest
+
+    def reduction(self, obj: object) -> Reduction | str:
+        """Return how an object is pickled. A string is the name of a global."""
+        reduced = Probe(self.table, self.anchors).reduction(obj)
+        return reduced if isinstance(reduced, str) else Reduction(*reduced)
+
+    def update(self, obj: Any, before: State, now: State) -> Update | None:
+        """Return the update for the other process's copy, or None if it cannot be changed in place."""
+        kind = type(obj)
+        if kind in _CONTAINERS:
+            return updates.set_items, obj, content_of(obj)
+        if kind in self.table.ordinary and before.form is kind:
+            return updates.set_vars, obj, dict(vars(obj))
+        if issubclass(kind, type):
+            return self._update_names(obj, before)
+        if arrays.is_tensor(obj):
+            return updates.set_tensor, obj, Copy(obj)
+        if not _is_any_array(obj):
+            return self._update_by_reduction(obj, before, now)
+        # In a job, a read-only array can only have changed because the cell has locked it.
+        can_write = obj.flags.writeable or not self._portable
+        if can_write and now.form == before.form:
+            return updates.set_array, obj, Copy(obj)
+        return None
+
+    def _update_by_reduction(self, obj: Any, before: State, now: State) -> Update | None:
+        kind = type(obj)
+        try:
+            reduced = self.reduction(obj)
+        except Exception:  # noqa: BLE001 - a user's object may raise anything when pickled
+            return None
+        if isinstance(reduced, str):
+            return None
+        if kind is CellType:
+            return rebuild.set_cell, obj, reduced.state or []
+        if now.form != before.form or _needs_constructor(obj, reduced):
+            if _is_python_object(kind):
+                return updates.take_over, obj, Copy(obj)
+            return None
+        if reduced.setter is not None:
+            # Any other setter may expect a blank object.
+            if kind is FunctionType or is_own(obj) or reduced.setter in _REPEATABLE_SETTERS:
+                return reduced.setter, obj, reduced.state
+            return None
+        if type(kind).__module__.startswith(_BINDINGS):
+            return None
+        items = reduced.dict_items if reduced.list_items is None else reduced.list_items
+        if items is not None:
+            if not issubclass(kind, updates.CONTAINERS):  # its old items cannot be removed
+                return None
+            items = list(items)
+        return updates.set_state, obj, reduced.state, items, reduced.make in _BLANK_MAKERS
+
+    def _update_names(self, owner: Any, before: State) -> Update:
+        """Return the update of a class, which sets only the attributes that may have changed."""
+        old = {}
+        if isinstance(before.content, list):  # names and values alternate
+            old = dict(zip(before.content[::2], before.content[1::2], strict=True))
+        changed = {}
+        for name, value in names_of(owner).items():
+            is_rebound = old.get(name, MISSING) is not value
+            may_hold_replaced = type(value) not in ATOMS and id(value) not in self.table.numbers
+            # Python sets most special attributes itself, so they are only sent if the cell certainly has.
+            if name.startswith("__") and not (is_rebound and old):
+                continue
+            if (is_rebound or may_hold_replaced) and can_pickle(value, self.table):
+                changed[name] = value
+        entries = registries.entries_of(owner)
+        deleted = sorted(old.keys() - vars(owner).keys() - entries.keys())
+        if entries.keys() - old.keys():
+            return updates.set_registered, owner, changed, deleted, entries
+        return updates.set_names, owner, changed, deleted
+
+
+def can_change(obj: object) -> bool:
+    """Return whether an object of a table is mutable."""
+    return obj is not MISSING and type(obj) not in ATOMS and type(obj) is not tuple
+
+
+def is_same(before: list[Any] | bytes | None, now: list[Any] | bytes | None) -> bool:
+    """Return whether two values of `State.content` show that an object is unchanged."""
+    if isinstance(before, list) and isinstance(now, list):
+        return len(before) == len(now) and all(map(operator.is_, before, now))
+    return isinstance(before, bytes) and before == now
+
+
+def content_of(obj: Any) -> Any:
+    """Return a shallow copy of a numbered object, which is pickled by value instead of by number."""
+    kind = type(obj)
+    if kind in _CONTAINERS:
+        return kind(obj)
+    if issubclass(kind, type):
+        # Its pickle has these objects too, so a process must keep them for as long as it keeps the class.
+        annotations = {"__annotations__": vars(obj).get("__annotations__") or None}
+        return names_of(obj) | annotations | registries.entries_of(obj)
+    return Copy(obj)
+
+
+def names_of(owner: type) -> dict[str, Any]:
+    """Return the attributes that are the state of a class."""
+    hidden = (*CLASS_CACHES, "__dict__", "__weakref__", "__annotations__", "_abc_impl")
+    return {name: value for name, value in vars(owner).items() if name not in hidden}
+
+
+def _needs_constructor(obj: object, reduced: Reduction) -> bool:
+    """Return whether an object has attributes that `updates.set_state` would remove and not restore.
+
+    Loading its pickle would get them from the constructor's arguments, as a Keras model does from its file.
+    """
+    kind = type(obj)
+    if reduced.make in _BLANK_MAKERS or reduced.setter is not None or hasattr(kind, "__setstate__"):
+        return False
+    if reduced.make is rebuild.attribute_dict:  # its items are its attributes
+        return False
+    present = set(libraries.attributes_of(obj))
+    for slot in updates.slots_of(kind):
+        with contextlib.suppress(AttributeError):  # it is not set
+            slot.__get__(obj)
+            present.add(slot.__name__)
+    states = reduced.state if type(reduced.state) is tuple else (reduced.state,)
+    return bool(present.difference(*(state for state in states if isinstance(state, dict))))
+
+
+def _is_any_array(obj: object) -> bool:
+    return libraries.is_instance(obj, "numpy", "ndarray")
+
+
+def _is_python_object(kind: type) -> bool:
+    """Return whether all state of an instance is in its attributes or in a built-in container's items."""
+    bases = (collections.defaultdict, *updates.CONTAINERS, object)
+    base = next(base for base in bases if issubclass(kind, base))
+    # Besides its slots, an instance may have a pointer to its dict and one to its weak references.
+    pointers = len(updates.slots_of(kind)) + (kind.__dictoffset__ > 0) + (kind.__weakrefoffset__ > 0)
+    return kind.__basicsize__ <= base.__basicsize__ + pointers * _POINTER and not kind.__itemsize__

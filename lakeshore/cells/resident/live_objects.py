@@ -1,0 +1,118 @@
+"""What a worker's process keeps of a notebook between its cells."""
+
+from __future__ import annotations
+
+import gc
+from collections.abc import Collection
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+from lakeshore.cells.pickling.states import content_of
+from lakeshore.cells.pickling.table import Table
+from lakeshore.cells.resident.live_groups import LiveGroup, pack_group
+from lakeshore.cells.resident.own_modules import OwnModules
+from lakeshore.cells.resident.request import Residency, from_runs
+from lakeshore.cells.settings.environment import Changes
+from lakeshore.wire.held_records import HeldGroup
+
+
+class Returned(NamedTuple):
+    """The variables that a job has returned, and the serials of its objects by their numbers."""
+
+    values: dict[str, Any]
+    serials: dict[int, int]
+
+
+@dataclass(slots=True)
+class LiveObjects:
+    """The live objects of one notebook.
+
+    Attributes
+    ----------
+    last_job : str or None
+        The job after which `objects` were the same as the kernel's, or None if that is not known.
+    objects : dict
+        The mirrored objects, by serial.
+    groups : dict
+        The held groups, by version.
+    credentials : dict
+        The environment variables that cells have set, but that are not stored.
+    returned : Returned or None
+        The results of `last_job`, until the next job tells whether the kernel could load them.
+    """
+
+    last_job: str | None = None
+    objects: dict[int, Any] = field(default_factory=dict)
+    groups: dict[str, LiveGroup] = field(default_factory=dict)
+    modules: OwnModules = field(default_factory=OwnModules)
+    credentials: Changes = field(default_factory=dict)
+    returned: Returned | None = None
+
+    def release(self) -> None:
+        """Free all objects."""
+        self.forget_objects()
+        self.groups.clear()
+        self.modules.clear()
+        self.credentials.clear()
+        gc.collect()
+
+    def forget_objects(self) -> None:
+        """Free the mirrored objects."""
+        self.last_job = None
+        self.returned = None
+        self.objects.clear()
+
+    def forget_own_code(self) -> None:
+        """Free the groups that refer to the user's modules, if they can be loaded again."""
+        for version, group in list(self.groups.items()):
+            if group.has_own_code and group.stored == group.values.keys():
+                del self.groups[version]
+
+    def follow(self, request: Residency, like: Table) -> None:
+        """Catch up with what the notebook has fetched, assigned and deleted since the last job."""
+        if self.last_job is None or request["after"] != self.last_job:
+            self.forget_objects()
+        if "unloadable" in request:
+            self._hold_returned(request["unloadable"], like)
+        self.returned = None
+        for version, first_serial in request["fetched"].items():
+            if version in self.groups:
+                self.objects.update(enumerate(self.groups[version].hand_over(like), first_serial))
+        alive = from_runs(request["alive"])
+        self.objects = {serial: self.objects[serial] for serial in alive if serial in self.objects}
+        if self._drop_variables(request["held"]):
+            gc.collect()  # a model has cycles, and the next one may need its memory
+
+    def _hold_returned(self, group: HeldGroup, like: Table) -> None:
+        """Give a group that the kernel has made its live objects. Otherwise, jobs load it from the store."""
+        if self.returned is None:
+            return
+        try:
+            base = [self.objects[self.returned.serials[number]] for number in group["base"]]
+        except KeyError:  # the job had too many objects to mirror them
+            return
+        at_hand = dict(self.returned.values)
+        for version in self.groups.keys() & group["absorbed"]:
+            at_hand |= self.groups.pop(version).values
+        variables = group["variables"]
+        values = {name: value for name, value in at_hand.items() if name in variables}
+        stored = {name: value for name, value in values.items() if variables[name]["why_not_stored"] is None}
+        outdated = [(content_of(base[index]),) for index in group["outdated"]]
+        table = pack_group(base, stored, outdated, like).table  # this finds the group's objects
+        self.groups[group["version"]] = LiveGroup(group, base, values, table, layout=b"")
+
+    def _drop_variables(self, held: dict[str, list[str]]) -> bool:
+        """Free the held variables that the notebook no longer has. Return whether there were any."""
+        has_dropped = False
+        for version, group in list(self.groups.items()):
+            names: Collection[str] = held.get(version, ())
+            for name in group.values.keys() - names:
+                has_dropped |= name in group.stored
+                group.drop(name)
+            if version not in held:
+                del self.groups[version]
+        return has_dropped
+
+
+current = LiveObjects()
+"""The residence of this process. A process runs the cells of only one kernel."""

@@ -1,0 +1,277 @@
+"""Decide which of a cell's results return to the notebook at once, and which form held groups.
+
+Each variable is a *result*, and so are the updates of each input. Results return, the smallest first, until
+their total size reaches a limit. All others are held, and so is whatever shares much memory with a large
+result, such as one layer of a model. Held results that share any object or memory form one group.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Collection, Hashable, Iterable, Mapping
+from dataclasses import dataclass, field
+from types import FunctionType, ModuleType
+from typing import Any, Final
+
+from lakeshore.cells import arrays
+from lakeshore.cells.parcel import Packer
+from lakeshore.cells.pickling.hashers import NoHash, try_to_read
+from lakeshore.cells.pickling.picklers import Probe
+from lakeshore.cells.pickling.table import Table
+from lakeshore.cells.reachable import referents
+from lakeshore.cells.resident.footprints import Footprint, Surveyor
+from lakeshore.cells.updates import Update, target_of
+
+NOT_KEPT: Final = "--keep excluded it"
+_SHARED_FRACTION: Final = 32
+"""A result is held with a large one if they share more than the limit divided by this number."""
+_DEFINITIONS: Final = (ModuleType, type, FunctionType)
+
+Keep = Collection[str] | int | None
+
+
+@dataclass(slots=True, eq=False)
+class Piece:
+    """A variable's value, an update, or an input that can no longer be pickled.
+
+    Attributes
+    ----------
+    name : str or None
+        The variable, if it is one.
+    footprint : Footprint
+        Its objects, apart from the job's inputs.
+    why_not_stored : str or None
+        The reason, if it will exist only in this process.
+    memory : dict
+        The size of each new block of memory that it has a view of, by the `id` of an array of that block.
+    """
+
+    name: str | None
+    value: Any
+    footprint: Footprint
+    size_bytes: int = 0
+    why_not_stored: str | None = None
+    is_update: bool = False
+    memory: dict[int, int] = field(default_factory=dict)
+
+    @property
+    def target(self) -> Any:
+        """The input that the piece is about, or None for a variable."""
+        if self.name is not None:
+            return None
+        return target_of(self.value) if self.is_update else self.value
+
+
+@dataclass(slots=True)
+class _Result:
+    """Pieces that are returned or held together, and the variable that the user knows them by."""
+
+    name: str | None
+    pieces: list[Piece]
+
+    @property
+    def size_bytes(self) -> int:
+        memory = self.memory()
+        return max(sum(piece.size_bytes for piece in self.pieces), sum(memory.values()))
+
+    def memory(self) -> dict[int, int]:
+        return {key: size for piece in self.pieces for key, size in piece.memory.items()}
+
+
+class Pieces:
+    """Collects the pieces of a cell's outcome.
+
+    Attributes
+    ----------
+    all : list of Piece
+        The pieces so far.
+    """
+
+    def __init__(self, table: Table) -> None:
+        self.all: list[Piece] = []
+        self.surveyor = Surveyor(table.namespace)
+        self._table = table
+
+    def add_variables(self, values: Mapping[str, Any]) -> None:
+        """Add variables."""
+        packer = Packer(self._table, hasher=NoHash)
+        for name, value in values.items():
+            probe = packer.add(name, value)
+            if probe is None:
+                footprint = self.surveyor.references([value], self._table.numbers)
+                self.all.append(Piece(name, value, footprint, why_not_stored=packer.refused[name]))
+            else:
+                self.all.append(Piece(name, value, self.surveyor.of_probe(probe), probe.size))
+
+    def add_changes(self, updates: Iterable[Update], lost: Iterable[Any]) -> None:
+        """Add the updates of inputs, and the inputs that can no longer be pickled."""
+        anchors = self._table.anchors()
+        lost = list(lost)
+        for update in updates:
+            reader = Probe(self._table, anchors, hasher=NoHash())
+            if try_to_read(reader, update):
+                self.all.append(
+                    Piece(None, update, self.surveyor.of_probe(reader), reader.size, is_update=True)
+                )
+            else:
+                lost.append(target_of(update))
+        for obj in lost:
+            footprint = self.surveyor.references(referents(obj), self._table.numbers)
+            self.all.append(Piece(None, obj, footprint, why_not_stored="it can no longer be pickled"))
+
+    def add_if_large(self, name: str, value: object, least_bytes: int) -> None:
+        """Add a variable if it can be pickled, and if its pickle has at least this size."""
+        probe = Packer(self._table, hasher=NoHash).add(name, value)
+        if probe is not None and probe.size >= least_bytes:
+            self.all.append(Piece(name, value, self.surveyor.of_probe(probe), probe.size))
+
+
+@dataclass(slots=True)
+class ResultSplit:
+    """The pieces that return to the notebook, and the pieces of each held group."""
+
+    returned: list[Piece]
+    groups: list[list[Piece]]
+
+
+def divide(
+    pieces: Pieces, table: Table, inputs: Mapping[str, Any], large_bytes: int, keep: Keep
+) -> ResultSplit:
+    """Divide the pieces of a cell whose other variables are `inputs`."""
+    _find_memory(pieces.all, table)
+    results = _results(pieces, table, inputs, large_bytes if keep is None else 0)
+    results.sort(key=lambda result: result.size_bytes)
+    if keep is not None:
+        results = _kept(results, keep)
+    large = [result for result in results if result.size_bytes >= large_bytes]
+    of_held = {key for result in large for key in result.memory()}
+
+    returned = _fitting(results, of_held, large_bytes)
+    # A view that returned without the held array that it is of would be a copy.
+    while not (viewed := _only_viewed(pieces.all, returned)) <= of_held:
+        of_held |= viewed
+        returned = _fitting(results, of_held, large_bytes)
+    held = [piece for piece in pieces.all if piece not in returned]
+    in_order = [piece for piece in pieces.all if piece in returned]
+    return ResultSplit(in_order, _groups(held, in_order, results, table))
+
+
+def _fitting(results: list[_Result], of_held: set[int], large_bytes: int) -> set[Piece]:
+    """Return the pieces of the first results that fit the limit, and that have little memory `of_held`."""
+    returned: set[Piece] = set()
+    room = large_bytes
+    for result in results:
+        shared = sum(size for key, size in result.memory().items() if key in of_held)
+        new = _Result(result.name, [piece for piece in result.pieces if piece not in returned])
+        if new.size_bytes < room and shared * _SHARED_FRACTION < large_bytes:
+            room -= new.size_bytes
+            returned.update(new.pieces)
+    return returned
+
+
+def _only_viewed(pieces: list[Piece], returned: set[Piece]) -> set[int]:
+    """Return the blocks of memory of held pieces, of which the returned pieces have only views."""
+    of_held = {key for piece in pieces if piece not in returned for key in piece.memory}
+    viewed = {key for piece in returned for key in piece.memory}
+    whole = {id(array) for piece in returned for array in piece.footprint.arrays}
+    return (of_held & viewed) - whole
+
+
+def _find_memory(pieces: list[Piece], table: Table) -> None:
+    """Fill in `Piece.memory`. A small view of a large new array is as large as that array."""
+    known = table.anchors()
+    anchors = known.extended(array for piece in pieces for array in piece.footprint.arrays)
+    for piece in pieces:
+        for array in piece.footprint.arrays:
+            if known.around(array) is None and arrays.original_of(array, known) is None:
+                anchor = anchors.around(array)
+                block = array if anchor is None else anchor
+                piece.memory[id(block)] = block.nbytes
+
+
+def _results(pieces: Pieces, table: Table, inputs: Mapping[str, Any], large_bytes: int) -> list[_Result]:
+    """Return the results that can be stored."""
+    storable = [piece for piece in pieces.all if piece.why_not_stored is None]
+    results = [_Result(piece.name, [piece]) for piece in storable if piece.name is not None]
+    updates = {id(piece.target): piece for piece in storable if piece.is_update}
+    if not updates:
+        return results
+    unowned = dict(updates)
+    if _Result(None, list(updates.values())).size_bytes * _SHARED_FRACTION >= large_bytes:
+        anchors = table.anchors()
+        values = {**inputs, **{piece.name: piece.value for piece in storable if piece.name is not None}}
+        for name, value in values.items():
+            footprint = pieces.surveyor.footprint(value)
+            keys = {*footprint.objects, *(id(anchors.around(array)) for array in footprint.arrays)}
+            owned = [piece for key, piece in updates.items() if key in keys]
+            if owned:
+                results.append(_Result(name, owned))
+            for piece in owned:
+                unowned.pop(id(piece.target), None)
+    if unowned:
+        results.append(_Result(None, list(unowned.values())))
+    return results
+
+
+def _kept(results: list[_Result], keep: Collection[str] | int) -> list[_Result]:
+    """Return those of the ordered results that ``--keep`` allows, and mark the pieces of the others."""
+    room = keep if isinstance(keep, int) else math.inf
+    kept = []
+    for result in results:
+        is_definition = all(issubclass(type(piece.value), _DEFINITIONS) for piece in result.pieces)
+        is_named = isinstance(keep, int) or result.name in keep
+        if is_definition or (is_named and result.size_bytes <= room):
+            kept.append(result)
+            room -= result.size_bytes
+    allowed = {piece for result in kept for piece in result.pieces}
+    for result in results:
+        for piece in result.pieces:
+            if piece not in allowed:
+                piece.why_not_stored = NOT_KEPT
+    return kept
+
+
+def _groups(
+    held: list[Piece], returned: list[Piece], results: list[_Result], table: Table
+) -> list[list[Piece]]:
+    """Group the held pieces that share an object, memory or a result."""
+    if not held:
+        return []
+    # What the notebook has becomes the base of each group that refers to it, and does not join groups.
+    in_notebook: set[Hashable] = set(table.numbers)
+    for piece in returned:
+        in_notebook.update(_keys(piece))
+    in_notebook -= _only_viewed([*held, *returned], set(returned))
+    keys = {piece: set(_keys(piece)) - in_notebook for piece in held}
+    for result in results:
+        for piece in result.pieces:
+            if piece in keys:
+                keys[piece].add(("result", result.name))
+
+    group_of: dict[Hashable, list[Piece]] = {}
+    keys_of: dict[int, set[Hashable]] = {}
+    for piece in held:
+        others = {id(group_of[key]): group_of[key] for key in keys[piece] if key in group_of}
+        group = max(others.values(), key=len, default=[])
+        joined = keys[piece] | {piece}
+        for other in others.values():
+            if other is not group:
+                group += other
+                joined |= keys_of.pop(id(other))
+        group.append(piece)
+        keys_of.setdefault(id(group), set()).update(joined)
+        group_of.update(dict.fromkeys(joined, group))
+    position = {piece: index for index, piece in enumerate(held)}
+    groups = {id(group_of[piece]): group_of[piece] for piece in held}
+    return [sorted(group, key=position.__getitem__) for group in groups.values()]
+
+
+def _keys(piece: Piece) -> Iterable[Hashable]:
+    """Return what identifies the objects and the memory of a piece."""
+    footprint = piece.footprint
+    objects = (key for key, obj in footprint.objects.items() if not _is_temporary(obj))
+    return [*objects, *piece.memory, *footprint.storages]
+
+
+def _is_temporary(obj: Any) -> bool:
+    return arrays.is_array(obj) and type(obj.base) is arrays.Span

@@ -1,0 +1,111 @@
+"""Read and apply the set-up of `logging`: the levels of loggers, and their standard handlers."""
+
+from __future__ import annotations
+
+import contextlib
+import importlib
+import os
+import sys
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from lakeshore.functions.logs import KERNEL_LOGGERS
+from lakeshore.integrations import libraries
+from lakeshore.patching import tolerating
+
+
+class _Handler(NamedTuple):
+    """A standard handler of `logging`. `target` is "stdout", "stderr" or the path of a file."""
+
+    target: str
+    level: int
+    format: str | None
+    date_format: str | None
+    style: str
+
+
+_OF_ONE_RUN: Final = "wandb"
+"""This logger has a handler for each active run, whose format only works with that handler's filter."""
+
+_Loggers = dict[str, tuple[int, bool, list[tuple[Any, ...]]]]
+"""The level, the propagation flag and each `_Handler` as a plain tuple, by the name of the logger."""
+
+
+def _loggers(logging: Any) -> dict[str, Any]:
+    known = {"": logging.root, **logging.root.manager.loggerDict}
+    return {name: each for name, each in known.items() if issubclass(type(each), logging.Logger)}
+
+
+def read(logging: Any) -> _Loggers:
+    """Return the loggers that have a level or a handler."""
+    configured: _Loggers = {}
+    for name, logger in _loggers(logging).items():
+        if (logger.level or logger.handlers) and name not in KERNEL_LOGGERS and name != _OF_ONE_RUN:
+            forms = [_form_of(logging, handler) for handler in logger.handlers]
+            configured[name] = (logger.level, logger.propagate, [tuple(form) for form in forms if form])
+    return configured
+
+
+def _form_of(logging: Any, handler: Any) -> _Handler | None:
+    """Describe a standard handler. Return None for any other, since a library sets up its own subclasses."""
+    if type(handler) is logging.FileHandler:
+        target = handler.baseFilename
+    elif type(handler) is logging.StreamHandler:
+        target = "stdout" if handler.stream is sys.stdout else "stderr"
+    else:
+        return None
+    formatter = handler.formatter
+    if "_style" not in libraries.attributes_of(formatter):  # None, or any object with a method `format`
+        formatter = logging.Formatter()
+    styles = {logging.StrFormatStyle: "{", logging.StringTemplateStyle: "$"}
+    style = styles.get(type(formatter._style), "%")
+    return _Handler(target, handler.level, formatter._fmt, formatter.datefmt, style)
+
+
+def write(logging: Any, loggers: _Loggers) -> None:
+    """Configure the loggers."""
+    for name, (level, propagates, forms) in loggers.items():
+        logger = logging.getLogger(name)
+        if logger.level != level:  # setting it clears the caches of all loggers
+            logger.setLevel(level)
+        logger.propagate = propagates
+        _put_handlers(logging, logger, [_Handler(*form) for form in forms])
+
+
+def _put_handlers(logging: Any, logger: Any, wanted: list[_Handler]) -> None:
+    """Give a logger these standard handlers. One that it already has for a target is kept and adjusted."""
+    own = {}
+    for handler in logger.handlers:
+        form = _form_of(logging, handler)
+        if form is not None:
+            own[form.target] = handler
+    for target in own.keys() - {form.target for form in wanted}:
+        logger.removeHandler(own[target])
+    for form in wanted:
+        handler = own.get(form.target) or _new_handler(logging, form.target)
+        if handler is None:
+            continue
+        if _form_of(logging, handler) != form:
+            handler.setLevel(form.level)
+            handler.setFormatter(logging.Formatter(form.format, form.date_format, form.style))
+        logger.addHandler(handler)
+
+
+def _new_handler(logging: Any, target: str) -> Any:
+    """Return a handler for a target, or None if this machine lacks the directory of its file."""
+    if target in ("stdout", "stderr"):
+        return logging.StreamHandler(getattr(sys, target))
+    if Path(target).parent.is_dir():
+        return logging.FileHandler(target, delay=True)
+    return None
+
+
+def follow_log_files() -> None:
+    """Seek the file handlers of `logging` to the end, since a job may have appended to their files."""
+    logging = importlib.import_module("logging")
+    with tolerating("follow the files of logging"):
+        for logger in _loggers(logging).values():
+            for handler in logger.handlers:
+                if type(handler) is logging.FileHandler and handler.stream is not None:
+                    with contextlib.suppress(OSError, ValueError):  # it is closed, or not a regular file
+                        handler.stream.seek(0, os.SEEK_END)

@@ -1,0 +1,5 @@
+"""The integration of DuckDB."""
+
+from lakeshore.integrations.base import Integration, Trait
+
+INTEGRATION = Integration(traits={Trait.IS_FILE_DATABASE})

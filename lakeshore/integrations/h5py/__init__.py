@@ -1,0 +1,1 @@
+"""The integration of h5py."""

@@ -1,0 +1,90 @@
+"""Pickle a model or a layer of Keras with what its saved file lacks: its code, seeds and history."""
+
+from __future__ import annotations
+
+import importlib
+import random  # noqa: TID251 - to undo the draws of Keras from the global generator
+from collections.abc import Callable
+from typing import Any, Final
+
+from lakeshore.integrations import libraries
+from lakeshore.integrations.keras import keras_parts
+from lakeshore.integrations.stored_names import stored_as
+
+_HISTORY: Final = "keras.src.callbacks.history"
+
+
+def reduce_layer(layer: Any) -> Any:
+    """Reduce a layer. Without its seeds, a loaded `Dropout` would draw other numbers in each process."""
+    reduced = layer.__reduce_ex__(5)
+    if len(reduced) != 2:  # a subclass may have its own format
+        return reduced
+    custom = keras_parts.custom_code(keras_parts.parts_of([layer]).values())
+    seeds = {place: each.seed for place, each in _initializers_of(layer).items()}
+    if custom or seeds:
+        reduced = load_custom, (*reduced, custom, seeds)
+    states = [generator.state.numpy().tolist() for generator in _generators_of(layer)]
+    history = _history_of(layer)
+    if not (states or history):
+        return reduced
+    return load_layer, (*reduced, states, history)
+
+
+def _history_of(layer: Any) -> dict[str, Any]:
+    """Return the data of the `History` that `fit` has left. The object itself refers back to its model."""
+    history = vars(layer).get("history")
+    if not libraries.is_instance(history, _HISTORY, "History"):
+        return {}
+    return {name: value for name, value in vars(history).items() if name in ("history", "epoch", "params")}
+
+
+@stored_as("cells.trained.seeds")
+def load_layer(
+    load: Callable[..., Any], arguments: tuple[Any, ...], states: list[list[int]], history: dict[str, Any]
+) -> Any:
+    """Load a layer, and give it its seeds and its history."""
+    before = random.getstate()
+    try:
+        layer = load(*arguments)
+    finally:
+        random.setstate(before)  # each new generator draws its seed from it
+    generators = _generators_of(layer)
+    if len(generators) == len(states):  # another version of Keras may have other generators
+        for generator, state in zip(generators, states, strict=True):
+            generator.state.assign(state)
+    if history:
+        layer.history = importlib.import_module(_HISTORY).History()
+        layer.history.set_model(layer)
+        vars(layer.history).update(history)
+    return layer
+
+
+@stored_as("cells.trained.seeds")
+def load_custom(
+    load: Callable[..., Any], arguments: tuple[Any, ...], custom: list[Any], seeds: dict[tuple[int, str], int]
+) -> Any:
+    """Load a layer that has the user's classes or functions, or whose weights have not been drawn yet."""
+    saving = importlib.import_module("keras").saving
+    by_name = {name: code for code in custom for name in (code.__name__, saving.get_registered_name(code))}
+    with saving.custom_object_scope(by_name):
+        layer = load_layer(load, arguments, [], {})
+    for place, initializer in _initializers_of(layer).items():
+        initializer.seed = seeds.get(place, initializer.seed)
+    return layer
+
+
+def _initializers_of(layer: Any) -> dict[tuple[int, str], Any]:
+    """Return the random initializers of the layers that are not built, by layer and attribute."""
+    found = {}
+    for index, each in enumerate(layer._flatten_layers()):
+        if each.built:
+            continue
+        for name, value in vars(each).items():
+            is_initializer = libraries.is_instance(value, "keras.initializers", "Initializer")
+            if is_initializer and type(vars(value).get("seed")) is int:
+                found[index, name] = value
+    return found
+
+
+def _generators_of(layer: Any) -> list[Any]:
+    return [generator for each in layer._flatten_layers() for generator in each._seed_generators]

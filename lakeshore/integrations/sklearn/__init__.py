@@ -1,0 +1,5 @@
+"""The integration of scikit-learn."""
+
+from lakeshore.integrations.base import Integration, Trait
+
+INTEGRATION = Integration(traits={Trait.PICKLES_CHEAPLY})

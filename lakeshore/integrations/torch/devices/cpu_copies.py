@@ -1,0 +1,188 @@
+"""Shadows: each storage on a device has one copy in the CPU's memory, whose address never changes.
+
+A tensor on a device is pickled as if it were a view of its shadow. Anchors therefore work as for CPU tensors:
+a storage is sent once, its views stay views, and a change to its data is an update of an array.
+"""
+
+from __future__ import annotations
+
+import bisect
+import contextlib
+import importlib
+import sys
+import weakref
+from collections.abc import Iterable
+from typing import Any, Final
+
+from lakeshore.cells.pickling import passes
+from lakeshore.integrations.torch.devices.backends import CPU, type_of
+from lakeshore.integrations.torch.devices.checksum import checksum
+
+_COPIED_BYTES: Final = 16 << 20
+_WITHOUT_SHADOW: Final = (CPU, "xla", "lazy", "maia", "mtia")
+"""The CPU, and the devices whose tensors have no storage (see ``Tensor._reduce_ex_internal``)."""
+
+
+def is_needed(device: str) -> bool:
+    """Return whether the storages of a device have shadows."""
+    return type_of(device) not in _WITHOUT_SHADOW
+
+
+def view_of(storage: Any, dtype: Any, offset: int, shape: tuple[int, ...], strides: tuple[int, ...]) -> Any:
+    """Return a new tensor in a storage. The offset and the strides count items."""
+    torch = sys.modules["torch"]
+    tensor = torch.empty(0, dtype=dtype, device=storage.device)
+    try:
+        return tensor.set_(storage, offset, shape, strides)
+    except RuntimeError:
+        # A backend that is written in Python may lack `set_`. The CPU's kernel only sets the tensor's fields.
+        set_fields = torch.ops.aten.set_.source_Storage_storage_offset.redispatch
+        cpu_kernel = torch._C.DispatchKeySet(torch._C.DispatchKey.CPU)
+        return set_fields(cpu_kernel, tensor, storage, offset, shape, strides)
+
+
+def bytes_of(storage: Any) -> Any:
+    """Return all of a storage as a tensor of bytes."""
+    return view_of(storage, sys.modules["torch"].uint8, 0, (storage.nbytes(),), (1,))
+
+
+class CpuCopy:
+    """The copy of one storage. It does not keep the storage alive.
+
+    Attributes
+    ----------
+    array : numpy.ndarray
+        The bytes.
+    low : int
+        Their address.
+    device : str
+        The device of the storage.
+    """
+
+    def __init__(self, storage: Any, array: Any, device: str) -> None:
+        self.array = array
+        self.low: int = array.__array_interface__["data"][0]
+        self.device = device
+        # PyTorch keeps the Python object of a storage for as long as any tensor uses the storage.
+        self._storage = weakref.ref(storage)
+        self._checksum: list[int] | None = None
+        _by_storage[storage] = self
+        _by_address.add(self)
+        self._is_transient = passes.if_transient(_by_storage.pop, storage, None)
+
+    def storage(self) -> Any:
+        """Return the storage, or None if it was freed or resized."""
+        storage = self._storage()
+        if storage is None or storage.nbytes() != self.array.nbytes:
+            return None
+        return storage
+
+    def refresh(self) -> None:
+        """Copy the storage into the shadow, unless it is unchanged."""
+        this_pass = passes.current()
+        if this_pass is not None and id(self) in this_pass.refreshed:
+            return
+        storage = self.storage()
+        if storage is None:
+            return
+        memory = bytes_of(storage)
+        now = None if self._is_transient else checksum(memory)
+        if now is None or now != self._checksum:
+            self._checksum = None  # in case the copy is interrupted
+            for start in range(0, len(memory), _COPIED_BYTES):
+                passes.step()
+                part = slice(start, start + _COPIED_BYTES)
+                sys.modules["torch"].from_numpy(self.array[part]).copy_(memory[part])
+            self._checksum = now
+        if this_pass is not None:
+            this_pass.refreshed[id(self)] = self
+
+    def push(self, low: int, high: int) -> None:
+        """Copy the bytes between two addresses of the shadow into the storage."""
+        storage = self.storage()
+        if storage is None:
+            return
+        memory = bytes_of(storage)
+        part = slice(low - self.low, high - self.low)
+        self._checksum = None
+        memory[part].copy_(sys.modules["torch"].from_numpy(self.array[part]))
+        if high - low == self.array.nbytes:  # otherwise the rest of the shadow may be outdated
+            self.note_equal()
+
+    def note_equal(self) -> None:
+        """Record that the storage has the same bytes as the shadow."""
+        if not self._is_transient:
+            self._checksum = checksum(bytes_of(self.storage()))
+
+
+class _Addresses:
+    """The shadows whose storages are alive, by the address of their bytes."""
+
+    def __init__(self) -> None:
+        self._shadows: weakref.WeakValueDictionary[int, CpuCopy] = weakref.WeakValueDictionary()
+        self._lows: list[int] = []
+
+    def add(self, shadow: CpuCopy) -> None:
+        if len(self._lows) > 2 * len(self._shadows):
+            self._lows = sorted(self._shadows)
+        self._shadows[shadow.low] = shadow
+        bisect.insort(self._lows, shadow.low)
+
+    def at(self, address: int) -> CpuCopy | None:
+        """Return the shadow that contains an address, or None."""
+        for index in reversed(range(bisect.bisect_right(self._lows, address))):
+            shadow = self._shadows.get(self._lows[index])
+            if shadow is not None and shadow.storage() is not None:
+                return shadow if address < shadow.low + shadow.array.nbytes else None
+        return None
+
+
+_by_storage: Final[weakref.WeakKeyDictionary[Any, CpuCopy]] = weakref.WeakKeyDictionary()
+_by_address: Final = _Addresses()
+
+
+def at(address: int) -> CpuCopy | None:
+    """Return the shadow that contains an address, or None."""
+    return _by_address.at(address)
+
+
+def of(tensor: Any) -> CpuCopy:
+    """Return the shadow of a tensor's storage, with its current bytes."""
+    storage = tensor.untyped_storage()
+    shadow = _by_storage.get(storage)
+    if shadow is None or shadow.storage() is None:
+        passes.step(storage.nbytes())
+        array = importlib.import_module("numpy").empty(storage.nbytes(), "u1")
+        shadow = CpuCopy(storage, array, str(tensor.device))
+    shadow.refresh()
+    return shadow
+
+
+def address_of(tensor: Any) -> int | None:
+    """Return the address of a tensor's first item in the CPU's memory, or None if it has no shadow yet."""
+    if tensor.device.type == CPU:
+        return int(tensor.data_ptr())
+    if not is_needed(str(tensor.device)):
+        return None
+    shadow = _by_storage.get(tensor.untyped_storage())
+    if shadow is None:
+        return None
+    return int(shadow.low + tensor.storage_offset() * tensor.element_size())
+
+
+def upload(array: Any, device: str) -> Any:
+    """Copy an array of bytes into a new storage, and return the storage. The array becomes its shadow."""
+    storage = sys.modules["torch"].from_numpy(array).to(device).untyped_storage()
+    CpuCopy(storage, array, device).note_equal()
+    return storage
+
+
+def refresh(addresses: Iterable[int]) -> None:
+    """Refresh the shadows that contain these addresses."""
+    if not _by_storage:
+        return
+    for shadow in filter(None, map(at, addresses)):
+        # After an error such as a device-side assertion, CUDA raises for every call. Pickling the tensors
+        # then raises too, which reports them as lost and spares the other variables.
+        with contextlib.suppress(RuntimeError):
+            shadow.refresh()

@@ -1,0 +1,145 @@
+"""Pickle a `torch.nn.Module` with all that it needs, and without the attributes that cannot be pickled."""
+
+from __future__ import annotations
+
+import collections
+import importlib
+import sys
+from collections.abc import Callable, Iterator
+from typing import Any, Final
+
+from lakeshore.analysis.modules import loaded_class
+from lakeshore.analysis.primitives import ATOMS
+from lakeshore.cells.pickling.reductions import NEW_OBJECT, Call, by_attributes, state_of, with_state
+from lakeshore.cells.trained.left_behind import LeftBehind, Unsent, going_back
+from lakeshore.functions.capture import type_name
+from lakeshore.integrations import libraries
+from lakeshore.integrations.keras import seeds
+from lakeshore.integrations.stored_names import stored_as
+from lakeshore.integrations.torch import compiled
+
+CanSend = Callable[[object], bool]
+"""Returns whether a value can be pickled, assuming that the modules within it can."""
+
+_WEIGHTS: Final = frozenset({"_parameters", "_buffers", "_modules"})
+"""The attributes that are never left behind. If one of them cannot be pickled, neither can the module."""
+_OMITTED: Final = ("_compiled_call_impl", "_trainer")
+"""What `Module.compile` and Lightning's `Trainer` attach, and the module's own pickle leaves out."""
+_CONTAINERS: Final = (collections.OrderedDict, dict, list, set, tuple)
+
+
+def is_module(kind: type) -> bool:
+    """Return whether a class is `torch.nn.Module` or derives from it."""
+    base = loaded_class("torch.nn.modules.module", "Module")
+    return base is not None and issubclass(kind, base)
+
+
+def sends_all_attributes(kind: type) -> bool:
+    """Return whether a class is a module whose state has an entry for each of its attributes."""
+    if not is_module(kind):
+        return False
+    base = sys.modules["torch.nn.modules.module"].Module
+    return kind.__getstate__ is base.__getstate__ or _is_parametrized(kind)
+
+
+def _is_parametrized(kind: type) -> bool:
+    return getattr(kind.__getstate__, "__module__", None) == "torch.nn.utils.parametrize"
+
+
+def reduce_module(module: Any, can_send: CanSend) -> Any:
+    """Return how to pickle a module."""
+    if libraries.is_instance(module, "torch.jit._script", "ScriptModule"):
+        return compiled.reduce_script(module)
+    reduced = _whole(module)
+    state = state_of(reduced)
+    if not state or reduced[0] is not NEW_OBJECT:  # the class has its own format
+        return reduced
+    attributes = vars(module)
+    changed: dict[str, Any] = {}
+    if libraries.is_instance(module, "torch.nn.parallel.data_parallel", "DataParallel"):
+        changed |= _parallel_devices(state)
+    if state.get("_metric_attributes"):  # Lightning's cache of the names of metrics, by their addresses
+        changed["_metric_attributes"] = None
+    for name in _OMITTED:
+        value = attributes.get(name)
+        if value is not None and state.get(name) is None and can_send(value):
+            changed[name] = value
+    return with_state(reduced, changed | stand_ins(module, state, can_send))
+
+
+def stand_ins(owner: object, attributes: dict[str, Any], can_send: CanSend) -> dict[str, Any]:
+    """Return what to pickle in place of those attributes of a module or a tensor that cannot be sent."""
+    changed: dict[str, Any] = {}
+    for name, value in attributes.items():
+        kind = type(value)
+        if kind in ATOMS or (kind in _CONTAINERS and not value) or name in _WEIGHTS:
+            continue
+        if kind is LeftBehind:
+            changed[name] = going_back(value, owner, name)
+        elif not can_send(value):
+            label = f"the attribute `{type(owner).__name__}.{name}` (a {type_name(value)})"
+            changed[name] = Unsent(label, owner, name)
+    return changed
+
+
+def _whole(module: Any) -> Any:
+    """Return the reduction of a module before any attribute is left behind."""
+    if libraries.is_instance(module, "torch._dynamo.eval_frame", "OptimizedModule"):
+        return compiled.reduce_optimized(module)
+    if libraries.is_instance(module, "keras.src.layers.layer", "Layer"):  # with PyTorch as its backend
+        return seeds.reduce_layer(module)
+    if _is_parametrized(type(module)):
+        # PyTorch refuses because it generates a class for each such module. That class is pickled by value.
+        return by_attributes(module)
+    return module.__reduce_ex__(5)
+
+
+@stored_as("cells.trained.modules")
+class AbsentDevices(list[int]):
+    """The GPUs of a `DataParallel` on a machine without them. It is false, so the module is called as is."""
+
+    def __bool__(self) -> bool:
+        return False
+
+
+def _parallel_devices(state: dict[str, Any]) -> dict[str, Call]:
+    if "src_device_obj" not in state:  # it was created on a machine without a GPU
+        return {}
+    return {"device_ids": Call(device_ids, (state["src_device_obj"].type, tuple(state["device_ids"])))}
+
+
+@stored_as("cells.trained.modules")
+def device_ids(device_type: str, ids: tuple[int, ...]) -> list[int]:
+    """Return the `device_ids` of a `DataParallel` for this machine."""
+    backend = getattr(importlib.import_module("torch"), device_type)
+    if backend.is_available() and max(ids, default=0) < backend.device_count():
+        return list(ids)
+    return AbsentDevices(ids)
+
+
+def is_hook_table(table: collections.OrderedDict[Any, Any]) -> bool:
+    """Return whether a dict is like those in which PyTorch keeps the hooks of modules and tensors."""
+    if not table or "torch.utils.hooks" not in sys.modules:
+        return False
+    return all(type(key) is int and callable(hook) for key, hook in table.items())
+
+
+def hook_items(table: collections.OrderedDict[int, Any], can_send: CanSend) -> Iterator[tuple[int, Any]]:
+    """Yield the items of a table of hooks, with a stand-in for each hook that cannot be pickled."""
+    for key, hook in table.items():
+        if type(hook) is LeftBehind:
+            yield key, going_back(hook, table, key)
+        elif can_send(hook):
+            yield key, hook
+        else:
+            name = getattr(hook, "__name__", type(hook).__name__)
+            yield key, Unsent(f"the hook `{name}`", table, key)
+
+
+@stored_as("cells.trained.modules")
+def hook_id(key: int) -> int:
+    """Reserve the id of a hook. Each process counts from 0, so a new hook could otherwise replace it."""
+    handles: Any = loaded_class("torch.utils.hooks", "RemovableHandle")
+    if handles is not None:
+        handles.next_id = max(handles.next_id, key + 1)
+    return key

@@ -1,0 +1,5 @@
+"""The integration of tqdm."""
+
+from lakeshore.integrations.base import Integration, Role
+
+INTEGRATION = Integration(classes={Role.PROGRESS_BAR: "tqdm.std:tqdm"})

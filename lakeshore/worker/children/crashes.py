@@ -1,0 +1,39 @@
+"""Let a cell resume after a crash of its process alone, as it does after a crash of its worker.
+
+Only an attempt that has stored a snapshot gets this chance. A crash that repeats comes before the next
+snapshot, so it fails the job.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Any, Final
+
+from lakeshore import wire
+from lakeshore.errors import ClaimLost, DispatchError
+
+if TYPE_CHECKING:
+    from lakeshore.worker.reporting.journals import Journals
+
+MOST_CRASHES: Final = 10
+"""How many crashes one job may resume from. A loop can store snapshots without ever getting further."""
+_KEY: Final = "crash"
+
+
+def forgive(journals: Journals, how: str) -> bool:
+    """Remember how the process has ended, and return True, unless the job must fail instead."""
+    try:
+        earlier = crashes_in(map(wire.unpack, journals.remembered_packed()))
+        if len(earlier) >= MOST_CRASHES:
+            return False
+        journals.remember_packed(wire.pack({_KEY: how}))
+    except ClaimLost:
+        raise
+    except DispatchError:
+        return False
+    return True
+
+
+def crashes_in(remembered: Iterable[Any]) -> list[str]:
+    """Return how the process has ended in each crash, given the values of earlier attempts."""
+    return [value[_KEY] for value in remembered if type(value) is dict and _KEY in value]

@@ -1,0 +1,1 @@
+"""Tell the user that jobs have finished."""
