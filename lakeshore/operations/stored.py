@@ -62,7 +62,7 @@ class Resided(TypedDict):
 
 
 class Ending(TypedDict, total=False):
-    """The summary of what a cell did. Objects are identified by their numbers in `lakeshore.cells.pickling.table`.
+    """The summary of what a cell did. Objects are identified by their numbers in its `Table`.
 
     A cell under ``%%lakeshore submit`` writes only the first five keys.
 
