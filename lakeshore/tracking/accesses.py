@@ -73,6 +73,8 @@ _UNREPORTED: Final = frozenset(
 _ALL_EVENTS: Final = frozenset({"open", "os.putenv", *_OUTSIDE, *COMMANDS, *_READS, *_CHANGES, *_UNREPORTED})
 _IMPORTERS: Final = ("importlib", "_frozen_importlib", "pkgutil", "pkg_resources")
 """Modules that list the directories of `sys.path` to find packages. These reads are not data inputs."""
+_IMPORTLIB: Final = vars(sys.modules["_frozen_importlib"])
+_LOADERS: Final = vars(sys.modules["_frozen_importlib_external"])
 _WRITING: Final = os.O_WRONLY | os.O_RDWR
 _WITHOUT_OLD_CONTENT: Final = os.O_WRONLY | os.O_TRUNC | os.O_EXCL
 _OF_FOLDER: Final = getattr(os, "O_DIRECTORY", 0)
@@ -87,6 +89,7 @@ class _Pause:
 
 _listeners: list[Listener] = []
 _event_listeners: list[EventListener] = []
+_wanting_reads: list[Listener | EventListener] = []
 _set_by_imports: dict[str, str] = {}
 """The environment variables that still have the value which an import gave them."""
 _pause: ContextVar[_Pause | None] = ContextVar("lakeshore_unobserved", default=None)
@@ -114,12 +117,23 @@ def watching_events(listener: EventListener) -> contextlib.AbstractContextManage
 @contextlib.contextmanager
 def _listed(listener: Any, listeners: list[Any]) -> Iterator[None]:
     _install()
+    _wanting_reads.append(listener)
     listeners.append(listener)
     try:
         yield
     finally:
         with contextlib.suppress(ValueError):  # in a forked process
             listeners.remove(listener)
+        skip_reads(listener)
+
+
+def skip_reads(listener: Listener | EventListener) -> None:
+    """Declare that a listener needs no further reads, except those of imports. It may still get them.
+
+    Reporting a read takes longer than reading a small file, and a data set may have millions of them.
+    """
+    if listener in _wanting_reads:
+        _wanting_reads.remove(listener)
 
 
 @contextlib.contextmanager
@@ -162,12 +176,14 @@ def is_tracking_itself(caller: FrameType) -> bool:
     return caller.f_globals is globals() or caller.f_globals is vars(stamps)
 
 
-def audit(event: str, arguments: tuple[Any, ...]) -> None:
+def audit(event: str, arguments: tuple[Any, ...], events: frozenset[str] = _ALL_EVENTS) -> None:
     """Report an audit event to the listeners. This is the hook for `sys.addaudithook`."""
-    # In this order: at exit, Python sets all three to None.
-    if not (_listeners or _event_listeners) or event not in _ALL_EVENTS:
+    # Every call of `id` gets here. `events` is a parameter because Python sets the globals to None at exit.
+    if event not in events or not (_listeners or _event_listeners):
         return
-    with contextlib.suppress(Exception):  # an error here would be raised by the user's call
+    try:
+        if event == "open" and not (_wanting_reads or arguments[2] & _WRITING or is_importing()):
+            return
         caller = sys._getframe(1)
         if is_tracking_itself(caller) or not is_watched():
             return
@@ -188,6 +204,8 @@ def audit(event: str, arguments: tuple[Any, ...]) -> None:
         elif _listeners:
             is_import = str(caller.f_globals.get("__name__")).startswith(_IMPORTERS)
             _report_file(event, arguments, is_import=is_import)
+    except Exception:  # noqa: BLE001 - it would be raised by the user's call, and `suppress` is too slow
+        return
 
 
 def _report_setting(name: str, value: str) -> None:
@@ -296,7 +314,8 @@ def is_in_background() -> bool:
 def is_importing() -> bool:
     """Return whether this thread is importing a module."""
     frame = sys._getframe().f_back
-    while frame is not None and not frame.f_code.co_filename.startswith("<frozen importlib"):
+    # Reading `f_code` instead would raise an audit event for each frame.
+    while frame is not None and frame.f_globals is not _IMPORTLIB and frame.f_globals is not _LOADERS:
         frame = frame.f_back
     return frame is not None
 

@@ -71,8 +71,11 @@ class Activity:
         if accesses.is_importing():
             if access == "read" and len(self.imported) < _MOST_FILES:
                 self.imported[subject] = stamp_of(subject, hashed_bytes=_HASHED_BYTES)
-        elif access == "outside" or len(self.read) >= _MOST_FILES:
+        elif access == "outside":
             self.has_unknown_inputs = True
+        elif len(self.read) >= _MOST_FILES:
+            self.has_unknown_inputs = True
+            accesses.skip_reads(self.note)
         else:
             self.read[subject] = stamp_of(subject, hashed_bytes=_HASHED_BYTES)
 
