@@ -24,7 +24,8 @@ from lakeshore.cells.own_modules.module_origins import Origin, Place, is_same, o
 from lakeshore.cells.own_modules.module_places import ABSENT, is_data, put, survives_copying
 from lakeshore.cells.pickling.reductions import Call
 from lakeshore.cells.settings import environment
-from lakeshore.integrations import libraries
+from lakeshore.integrations import registry
+from lakeshore.integrations.base import Role
 from lakeshore.shipping.moved_paths import moved
 
 CanSend = Callable[[object], bool]
@@ -114,7 +115,7 @@ def _is_of_machine(value: object) -> bool:
         return True
     if type(value) is str:
         return _DEVICE.fullmatch(value) is not None
-    return libraries.is_instance(value, "torch", "device")
+    return registry.has_role(type(value), Role.DEVICE)
 
 
 def _is_absolute(value: object) -> bool:

@@ -17,12 +17,15 @@ from types import FunctionType, GetSetDescriptorType, MemberDescriptorType, Modu
 from typing import Any, Final
 
 from lakeshore.analysis.cell_names import timed_body
-from lakeshore.analysis.modules import loaded_class, namespace_of
+from lakeshore.analysis.modules import namespace_of
 from lakeshore.analysis.parsing import parse_cell
 from lakeshore.analysis.scopes import bindings
 from lakeshore.analysis.top_values import Path, constant_of, name_of, path_of, starts_with, top_values
 from lakeshore.cells.request import Cell
 from lakeshore.cells.settings.environment import is_private
+from lakeshore.integrations import registry
+from lakeshore.integrations.base import Role
+from lakeshore.integrations.features import Feature
 from lakeshore.patching import tolerating
 
 MOST_PARAMETERS: Final = 200
@@ -43,6 +46,8 @@ _NAMES_TEXT: Final = re.compile(r"tokens|keys|session|\w+(token|key)", re.IGNORE
 """Words that may name a credential if the value is text, but not if it is a number."""
 _REPOSITORY: Final = re.compile(r"(?=.*/)(?=.*[-_.])[A-Za-z0-9]{1,12}([-_./][A-Za-z0-9]{1,12})+")
 """A relative path or a model's name, such as ``Qwen/Qwen2.5-0.5B``, which consists of short words."""
+OPTIMIZER_GROUPS: Final = Feature[str]("sweeps")
+"""By class, the attribute of an optimizer that has a dict of settings for each group of weights."""
 _OF_OPTIMIZER: Final = ("lr", "initial_lr", "momentum", "weight_decay")
 """A scheduler keeps the rate that the optimizer was created with as ``initial_lr``."""
 NOT_SMALL: Final = object()
@@ -86,14 +91,12 @@ def _growing(tree: ast.Module) -> set[Path | None]:
 
 
 def _of_optimizer(name: str, value: Any, tree: ast.Module) -> Iterator[tuple[Path, Any]]:
-    """Yield the settings of a PyTorch optimizer, except those that the cell may set, as in ``g["lr"] = x``.
+    """Yield the settings of an optimizer, except those that the cell may set, as in ``g["lr"] = x``.
 
     They can differ from the variables that it was created from. Groups that differ give a tuple.
     """
-    optimizer = loaded_class("torch.optim", "Optimizer")
-    if optimizer is None or not issubclass(type(value), optimizer):
-        return
-    groups = attributes_of(value).get("param_groups")
+    attribute = OPTIMIZER_GROUPS.for_class(type(value))
+    groups = attribute and attributes_of(value).get(attribute)
     if type(groups) is not list or any(type(group) is not dict for group in groups):
         return
     assigned = set()
@@ -185,10 +188,9 @@ def _scalar(value: Any) -> Any:
         return _scalar(attributes_of(value).get("_name_"))
     if issubclass(kind, PurePath) and kind.__module__.startswith("pathlib"):
         return _scalar(str(value))
-    if kind is loaded_class("torch", "device") or kind is loaded_class("torch", "dtype"):
-        return str(value)
-    generic = loaded_class("numpy", "generic")
-    if generic is not None and issubclass(kind, generic) and value.dtype.kind in "biufU":
+    if registry.has_role(kind, Role.DEVICE) or registry.has_role(kind, Role.DTYPE):
+        return _scalar(str(value))
+    if registry.has_role(kind, Role.SCALAR) and value.dtype.kind in "biufU":
         item = value.item()
         return NOT_SMALL if type(item) is kind else _scalar(item)
     return NOT_SMALL

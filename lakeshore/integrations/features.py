@@ -13,6 +13,8 @@ from lakeshore.patching import report_once
 
 T = TypeVar("T")
 
+_HEAP_TYPE = 1 << 9
+
 
 class _Entry(NamedTuple, Generic[T]):
     module: str
@@ -105,7 +107,11 @@ class Feature(Generic[T]):
 
     def _search(self, kind: type) -> T | None:
         for base in kind.__mro__[:-1]:
-            for entry in self._entries_of(registry.package_of(getattr(base, "__module__", ""))):
-                if entry.is_for(base) and entry.is_supported():
-                    return entry.value
+            home = registry.package_of(getattr(base, "__module__", ""))
+            # An extension class that declares no module claims to be built in.
+            is_homeless = home == "builtins" and base.__flags__ & _HEAP_TYPE
+            for package in registry.imported() if is_homeless else [home]:
+                for entry in self._entries_of(package):
+                    if entry.is_for(base) and entry.is_supported():
+                        return entry.value
         return None

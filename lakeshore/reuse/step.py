@@ -27,8 +27,9 @@ from lakeshore.reuse.read_files import FileSet, files_listed_in, named_files, st
 from lakeshore.reuse.statement import Statement, Trait, digest_of_repr
 from lakeshore.reuse.survey import CODE, content_of, home_of, shape_of, survey
 from lakeshore.tracking.activity import Activity
+from lakeshore.tracking.network import is_remote
 
-_URL: Final = re.compile(r"(?!sqlite|file|duckdb)[\w+]+://")
+_URL: Final = re.compile(r"([\w+]+)://")
 _CHECKS_FOR_FILES: Final = frozenset({"exists", "isfile", "is_file", "isdir", "is_dir"})
 _HAS_RANDOM_HASHES: Final = os.environ.get("PYTHONHASHSEED", "random") in ("", "random")
 
@@ -266,8 +267,8 @@ class Step:
         if "getpid" in reach.words or any(found.is_connected for found in reach.surveys):
             return True
         # C code may download a URL. If a file was read, the URL is only where that file once came from.
-        urls = (text for text in reach.literals | self._plain_texts() if _URL.match(text))
-        if not any(each.stamps for each in files.values()) and any(urls):
+        urls = filter(None, map(_URL.match, reach.literals | self._plain_texts()))
+        if not any(each.stamps for each in files.values()) and any(is_remote(url[1]) for url in urls):
             return True
         if clock.WORDS.isdisjoint(reach.words):
             return False

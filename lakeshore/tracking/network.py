@@ -12,13 +12,13 @@ from typing import Any, Final
 
 import psutil
 
+from lakeshore.integrations import registry
+from lakeshore.integrations.base import Trait
 from lakeshore.tracking import accesses
 from lakeshore.tracking.stamps import open_descriptors
 
-_URL: Final = re.compile(
-    r"\b(?!file:|sqlite:|duckdb:)[a-z][a-z0-9+]+://(?:[^\s'\"]*@)?([\w-]+(?:\.[\w-]+)*)(?![^\s'\"]*@)"
-)
-"""A URL. The group is its host, without the credentials, which must not be stored."""
+_URL: Final = re.compile(r"\b([a-z][a-z0-9+]+)://(?:[^\s'\"]*@)?([\w-]+(?:\.[\w-]+)*)(?![^\s'\"]*@)")
+"""A URL. The groups are its scheme and its host, without the credentials, which must not be stored."""
 _QUOTED: Final = re.compile(r"""['"]([a-z][a-z0-9+]+://[^\s'"]*)(?=['"])""")
 _SCRIPT_BYTES: Final = 64 * 1024
 
@@ -30,7 +30,14 @@ def phrase_for(host: str) -> str:
 
 def _hosts_in(texts: Iterable[str]) -> set[str]:
     """Return the hosts of the URLs in some strings."""
-    return {host for text in texts if "://" in text for host in _URL.findall(text)}
+    urls = (url for text in texts if "://" in text for url in _URL.findall(text))
+    return {host for scheme, host in urls if is_remote(scheme)}
+
+
+def is_remote(scheme: str) -> bool:
+    """Return whether the URLs of a scheme, such as ``sqlite+pysqlite``, refer to other than local files."""
+    name = scheme.partition("+")[0]
+    return not name.startswith(("file", "sqlite")) and not registry.has_trait(name, Trait.IS_FILE_DATABASE)
 
 
 def data_hosts_in(texts: Iterable[str]) -> set[str]:

@@ -12,13 +12,14 @@ from typing import Any, Final, NamedTuple
 from IPython.core.error import UsageError
 
 from lakeshore.analysis.cell_names import timed_body
-from lakeshore.analysis.modules import loaded_class
 from lakeshore.analysis.parsing import parse_source
 from lakeshore.analysis.scopes import bindings
 from lakeshore.analysis.top_values import Path, TopValue, name_of, path_of, starts_with, top_values
 from lakeshore.cells.parameters import NOT_SMALL, is_credential, small_value
 from lakeshore.cells.pickling.input_digests import input_digest
 from lakeshore.functions.arguments import read_calls
+from lakeshore.integrations import registry
+from lakeshore.integrations.base import Role
 from lakeshore.notebook.held.placeholder import Placeholder, claim_of
 from lakeshore.notebook.run import code as cell_code
 from lakeshore.notebook.run.grid import places
@@ -243,7 +244,7 @@ def _values_of(name: str, source: str, namespace: dict[str, Any]) -> list[Value]
     values: dict[bytes, Value] = {}
     for number, call in enumerate(calls, 1):
         value = call[name]
-        if type(value) in (loaded_class("numpy", "float64"), loaded_class("numpy", "int64")):
+        if registry.has_role(type(value), Role.SCALAR) and type(value).__name__ in ("float64", "int64"):
             value = value.item()  # such as the items of `np.logspace`
         digest = input_digest(value, namespace)
         if digest is None:

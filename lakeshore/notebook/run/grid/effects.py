@@ -6,19 +6,17 @@ The check refuses what it can prove to be useless, and accepts code that it cann
 from __future__ import annotations
 
 import ast
-import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from types import ModuleType
 from typing import Any, Final, NoReturn
 
 from IPython.core.error import UsageError
 
-from lakeshore.analysis.modules import loaded_class
 from lakeshore.analysis.parsing import parse_cell
 from lakeshore.analysis.scopes import DEFINITIONS, as_module, bindings, loads, own_nodes
 from lakeshore.analysis.syntax import Function, functions_of, parents_in
 from lakeshore.analysis.top_values import Path, TopValue, assigned_values, name_of, top_values
-from lakeshore.cells.parameters import attributes_of
+from lakeshore.integrations.features import Feature
 from lakeshore.notebook.run.code import names_in
 from lakeshore.notebook.run.grid import places
 from lakeshore.notebook.run.grid.reach import Reach
@@ -27,7 +25,8 @@ from lakeshore.notebook.run.notes import listed
 from lakeshore.text import nearest
 
 _CONDITIONAL: Final = (ast.If, ast.Try, ast.TryStar, ast.Match, *DEFINITIONS)
-_OPTIMIZER_SETTING: Final = re.compile(r"learning_rate|weight_decay|optim(_args)?|adam_\w+")
+FIXED_PARTS: Final = Feature[Callable[[object, str], str | None]]("sweeps")
+"""By class, a function that names the part which an object has already built from a setting, if any."""
 
 
 class Effect:
@@ -78,23 +77,21 @@ class Effect:
         if kinds == {Kind.PRINTS}:
             return f"the cell only prints `{self._name}`, so its value does not change any variable"
         if not users:
-            return self._trainer_warning()
+            return self._fixed_part_warning()
         return (
             f"an earlier cell created {listed(users)} from the notebook's `{self._name}`, and the sweep does "
             f"not repeat that. If it should, move that line into this cell"
         )
 
-    def _trainer_warning(self) -> str | None:
-        """Warn if a Hugging Face ``Trainer`` has already created its optimizer, which it never does again."""
-        trainer_class = loaded_class("transformers.trainer", "Trainer")
-        if trainer_class is None or not _OPTIMIZER_SETTING.fullmatch(str(self._path[-1])):
-            return None
+    def _fixed_part_warning(self) -> str | None:
+        """Warn if an object that the cell reads has already used the setting, and will not read it again."""
         for name in sorted(self._reach.reads):
-            value = self._shell.user_ns[name]
-            own = attributes_of(value) if issubclass(type(value), trainer_class) else {}
-            if own.get("optimizer") is not None and own.get("model_init") is None:
+            value = self._shell.user_ns.get(name)
+            find = FIXED_PARTS.for_class(type(value))
+            part = find and find(value, str(self._path[-1]))
+            if part:
                 return (
-                    f"`{name}` already has an optimizer, which ignores `{self._name}`, so all jobs may do "
+                    f"`{name}` already has {part}, which ignores `{self._name}`, so all jobs may do "
                     f"the same. Create `{name}` in this cell"
                 )
         return None
