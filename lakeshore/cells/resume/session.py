@@ -63,9 +63,30 @@ ASPECTS: Final[tuple[type[Aspect], ...]] = (
     Frameworks,
 )
 """They are prepared in this order, and restored in the reverse order, so that the random states come last."""
+_LASTING: Final = {
+    Modes: "the modes of PyTorch and the redirected output",
+    Iterators: "the workers of data loaders",
+    OpenFiles: "the open files",
+    LogHandlers: "the log files",
+    LibrarySettings: "the settings of libraries",
+    Activity: "the alarms and signal handlers",
+    Figures: "the open figures",
+    LossyPickles: "the proxies",
+    KerasObjects: "the global state of Keras",
+}
 _TICK_SECONDS: Final = 0.1
 _OVERDUE_SECONDS: Final = 15.0
 """How long a cell may fail to reach a save point before the user is told."""
+
+
+def all_aspects() -> list[type[Aspect]]:
+    """Return the aspects in their order, including those of libraries that are not imported yet."""
+    return list(ASPECTS)
+
+
+def lasting_aspects() -> dict[type[Aspect], str]:
+    """Return the aspects that are not about one cell, with what messages call them."""
+    return dict(_LASTING)
 
 
 class Session(abc.ABC):

@@ -16,6 +16,7 @@ from lakeshore.cells.pickling import passes
 from lakeshore.cells.pickling.reducers import reducer_for
 from lakeshore.cells.resume.aspects import Aspect
 from lakeshore.cells.resume.obstacles import Obstacle
+from lakeshore.cells.resume.process import graphs
 from lakeshore.cells.resume.process.user_code import Code, UserCode, ignoring_errors, is_users, layers_of
 from lakeshore.functions.capture import type_name
 from lakeshore.integrations import libraries
@@ -58,6 +59,11 @@ class Omissions(Aspect):
                 "a variable contains the `id()` of an object, which is different in another process. Use the "
                 "object itself or its name instead"
             )
+
+
+def has_graph(objects: Sequence[Any]) -> bool:
+    """Return whether one of the objects has a graph for computing gradients, which no pickle contains."""
+    return graphs.has_graph(objects)
 
 
 def check_pickles(objects: Iterable[Any]) -> None:
