@@ -21,6 +21,7 @@ from lakeshore.notebook.arguments import HelpWanted
 from lakeshore.notebook.auto.mode import Redirect, auto_of
 from lakeshore.notebook.debugging import restore_debugger, watch_debugger
 from lakeshore.notebook.line_commands import LineCommands
+from lakeshore.notebook.lost_interrupts import repeating_lost_interrupts
 from lakeshore.notebook.planes import TAB_SECONDS, impatient, plane_of
 from lakeshore.notebook.run.session import session_of
 from lakeshore.notebook.syntax_errors import restore_syntax_errors, show_syntax_error
@@ -46,7 +47,8 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
     ) -> Any:
         __tracebackhide__ = True
         try:
-            value = self._run(line, cell, local_ns)
+            with repeating_lost_interrupts():
+                value = self._run(line, cell, local_ns)
         except (LakeshoreError, ValueError) as error:
             frames = traceback.walk_tb(error.__traceback__)
             if any(frame.f_globals is self.shell.user_ns for frame, _ in frames):

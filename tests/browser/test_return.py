@@ -36,6 +36,9 @@ for epoch in range(9):
     print(f"epoch {epoch}: loss {losses[-1]:.4f}")
 best.update(HTML("<b>the best costs $5</b>"))
 """
+IMPATIENT = """const wait = window.setTimeout
+window.setTimeout = (call, delay, ...rest) => wait(call, delay === 4000 ? 0 : delay, ...rest)"""
+"""Makes the page give up its first request for the widgets' state, as it does on a busy machine."""
 EDIT = """([index, source]) => {
     window.jupyterapp.shell.currentWidget.content.model.cells.get(index).sharedModel.setSource(source) }"""
 
@@ -53,14 +56,9 @@ def leave(project: Project) -> None:
 def come_back(project: Project, index: int) -> Any:
     """Open the notebook again, and return the cell's output."""
     lab = project.front
-    for _ in range(5):  # on a busy machine, the page may give up waiting for the state of the widgets
-        lab.open(lab.name, kernel=False)
-        try:
-            expect(lab.output(index).locator(MIRROR)).to_be_visible(timeout=30_000)
-            return lab.output(index)
-        except AssertionError:
-            continue
-    raise AssertionError(lab.output(index).inner_text())
+    lab.open(lab.name, kernel=False)
+    lab.output(index).locator(MIRROR).wait_for()
+    return lab.output(index)
 
 
 def epochs_in(output: Any) -> list[int]:
@@ -89,6 +87,8 @@ def test_a_reopened_page_shows_the_job_while_it_runs_and_after_its_end(
     save_with_widget(project, 2)
     leave(project)
     (tmp_path / "go-3").touch()
+    if app == "notebook":
+        lab.page.add_init_script(IMPATIENT)
 
     output = come_back(project, 2)
     mirror = output.locator(MIRROR)

@@ -1,7 +1,5 @@
 """Stop, edit, run: a cell knows its unfinished jobs, and a waiting job names the job that it waits for."""
 
-import contextlib
-import queue
 import re
 
 import pytest
@@ -41,17 +39,9 @@ def stop_at(k, code, text, *, cell_id=None, answer=None):
         k.client.input(answer)
     while text not in seen.text:
         seen.note(k.client.get_iopub_msg(timeout=120))
-    assert interrupt(k)["content"]["ename"] == "Detached"
+    k.manager.interrupt_kernel()
+    assert k.client.get_shell_msg(timeout=90)["content"]["ename"] == "Detached"
     return k.ok("str(_lakeshore)").strip("'"), seen.text
-
-
-def interrupt(k):
-    """Interrupt the cell. Python ignores an interrupt that arrives in a finalizer, so it may take another."""
-    for _ in range(6):
-        k.manager.interrupt_kernel()
-        with contextlib.suppress(queue.Empty):
-            return k.client.get_shell_msg(timeout=20)
-    raise AssertionError("the cell did not stop")
 
 
 def reopen(k):

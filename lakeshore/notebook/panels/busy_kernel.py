@@ -3,6 +3,9 @@
 JupyterLab sends both on the shell channel, where they wait for the cell. A new page would use a subshell, but
 only learns that there are any from a request that waits too. Since version 7, ipykernel receives all requests
 in a separate thread. This module answers from there, and passes each request on.
+
+A page asks for the state of all widgets at once. If it has not processed the answer within four seconds, it
+lists the widgets and asks each of them: see ``_loadFromKernel`` in ipywidgets' ``manager-base.ts``.
 """
 
 from __future__ import annotations
@@ -48,26 +51,39 @@ def listen(kernel: Any) -> None:
     async def answer_and_receive(frames: list[Any]) -> None:
         # This relies on the internals of two libraries. If it fails, the page waits for the cell as usual.
         with contextlib.suppress(Exception):
-            _answer(kernel.session, frames)
+            _answer(kernel, frames)
         await kernel.shell_channel_thread_main(frames)
 
     kernel.shell_channel_thread.io_loop.add_callback(kernel.shell_stream.on_recv, answer_and_receive, False)
 
 
-def _answer(session: Any, frames: list[Any]) -> None:
-    _, parts = session.feed_identities(frames, copy=False)
+def _answer(kernel: Any, frames: list[Any]) -> None:
+    session = kernel.session
+    sender, parts = session.feed_identities(frames, copy=False)
     # This checks the signature. Reading the content here too would make the kernel reject it as a replay.
     message = session.deserialize(parts, content=False, copy=False)
-    if message["msg_type"] != "comm_msg":
+    if message["msg_type"] not in ("comm_msg", "comm_info_request"):
         return
     import comm
-    from ipywidgets import Widget
+    from ipywidgets.widgets import widget
     from lakeshore_widgets.button import click_early
 
     content = session.unpack(message["content"])
-    is_new_page = content["data"].get("method") == "request_states"
-    if content["data"].get("content") == {"event": "click"}:
+    data = content.get("data", {})
+    if data.get("content") == {"event": "click"}:
         click_early(content["comm_id"], message["msg_id"])
-    elif is_new_page and _answers_new_pages and not message["header"].get("subshell_id"):
-        Widget._control_comm = comm.create_comm(comm_id=content["comm_id"], primary=False)
-        Widget._handle_control_comm_msg({"content": content})
+    if not _answers_new_pages or message["header"].get("subshell_id"):
+        return
+    if data.get("method") == "request_states":
+        widget.Widget._control_comm = comm.create_comm(comm_id=content["comm_id"], primary=False)
+        widget.Widget._handle_control_comm_msg({"content": content})
+    elif content.get("target_name") == "jupyter.widget":
+        reply = {"status": "ok", "comms": dict.fromkeys(widget._instances, content)}
+        session.send(kernel.shell_stream, "comm_info_reply", reply, message, sender)
+        # The page takes the reply only after the first status. The second tells it that a cell still runs.
+        for status in ("idle", "busy"):
+            session.send(kernel.iopub_socket, "status", {"execution_state": status}, message)
+    elif data.get("method") == "request_state":
+        state, paths, buffers = widget._remove_buffers(widget._instances[content["comm_id"]].get_state())
+        update = {"method": "update", "state": state, "buffer_paths": paths}
+        session.send(kernel.iopub_socket, "comm_msg", content | {"data": update}, message, buffers=buffers)

@@ -1,0 +1,48 @@
+"""Repeat an interrupt that Python has discarded because it arrived while a finalizer was running.
+
+See https://docs.python.org/3/library/sys.html#sys.unraisablehook.
+"""
+
+from __future__ import annotations
+
+import _thread
+import contextlib
+import functools
+import signal
+import sys
+import threading
+import time
+from collections.abc import Iterator
+
+_DELAY_SECONDS = 0.05
+"""Lets the main thread leave the finalizer. If it is in another one by then, the interrupt is repeated."""
+
+
+@contextlib.contextmanager
+def repeating_lost_interrupts() -> Iterator[None]:
+    """Make one interrupt enough to end the block."""
+    if threading.current_thread() is not threading.main_thread():
+        yield
+        return
+    original = sys.unraisablehook
+    interrupt = functools.partial(_thread.interrupt_main)
+    if hasattr(signal, "pthread_kill"):  # only a real signal ends a blocking call
+        interrupt = functools.partial(signal.pthread_kill, threading.get_ident(), signal.SIGINT)
+
+    def repeat() -> None:
+        time.sleep(_DELAY_SECONDS)
+        if sys.unraisablehook is on_discarded:
+            interrupt()
+
+    def on_discarded(error: sys.UnraisableHookArgs) -> None:
+        if error.exc_type is KeyboardInterrupt:
+            _thread.start_new_thread(repeat, ())  # `threading` takes locks that this thread may hold
+        else:
+            original(error)
+
+    try:
+        sys.unraisablehook = on_discarded
+        yield
+    finally:
+        if sys.unraisablehook is on_discarded:
+            sys.unraisablehook = original
