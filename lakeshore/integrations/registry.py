@@ -22,7 +22,7 @@ _LIBRARIES: Final = (
     "numpy", "pandas", "matplotlib", "torch", "jax", "keras", "polars", "sklearn", "sympy", "mpmath",
     "accelerate", "clearml", "cupy", "cv2", "datasets", "duckdb", "flax", "h5py", "lightgbm", "lightning",
     "mlflow", "numba", "plotly", "pyarrow", "rich", "safetensors", "scipy", "seaborn", "tensorflow",
-    "threadpoolctl", "torchvision", "tqdm", "transformers", "wandb", "xarray", "xgboost",
+    "threadpoolctl", "torchvision", "tqdm", "transformers", "wandb", "xarray", "xgboost", "comet_ml",
 )  # fmt: skip
 _OTHER_PACKAGES: Final = {
     "PIL": "pillow",
