@@ -1,9 +1,10 @@
-"""Pickle NumPy arrays and PyTorch tensors so that those that share memory still share it after loading.
+"""Pickle arrays so that those that share memory still share it after loading.
 
 An *anchor* is a contiguous array whose bytes are stored in the pickle. Every array or tensor within an
-anchor's memory is pickled as a view of it. For a tensor on a device, that memory is its shadow (see
-`lakeshore.integrations.torch.devices.cpu_copies`). Pickling imports neither library unless it is already
-loaded.
+anchor's memory is pickled as a view of it. For a tensor on a device, that memory is a copy in main memory.
+
+NumPy's arrays are how lakeshore itself represents memory, so this module is not an integration. It imports
+NumPy only for a value that needs it.
 """
 
 from __future__ import annotations
@@ -14,14 +15,16 @@ import mmap
 import operator
 import pickle
 import sys
-from collections.abc import Iterable
-from typing import Any, Final, NamedTuple
+from collections.abc import Callable, Iterable
+from typing import Any, Final, NamedTuple, Protocol
 
 from lakeshore.analysis.modules import loaded_class
 from lakeshore.cells.pickling import passes
 from lakeshore.integrations import libraries
-from lakeshore.integrations.torch import lost_graphs
-from lakeshore.integrations.torch.devices import backends, cpu_copies, records
+from lakeshore.integrations.features import Feature
+from lakeshore.integrations.stored_names import aliases
+
+__getattr__ = aliases({"torch.tensors": "fill_tensor make_tensor"})
 
 _COPIED_BYTES: Final = 1 << 20
 """Arrays below this size are copied out of the buffer, so that they own their data like new arrays."""
@@ -41,16 +44,63 @@ def _is_exactly(obj: object, name: str) -> bool:
     return kind.__name__ == name and kind is loaded_class("numpy", name)
 
 
+def is_any_array(obj: object) -> bool:
+    """Return whether `obj` is a NumPy array of any class, size and dtype."""
+    return libraries.is_instance(obj, "numpy", "ndarray")
+
+
+def constant_classes() -> Iterable[type]:
+    """Return the classes of NumPy's scalars and dtypes, which are immutable."""
+    return filter(None, (loaded_class("numpy", "generic"), loaded_class("numpy", "dtype")))
+
+
+def named_nans() -> dict[str, float]:
+    """Return the ``nan`` of each module that has one. Code finds these by identity, as in ``x is np.nan``."""
+    nans = {name: libraries.attributes_of(sys.modules.get(name)).get("nan") for name in ("math", "numpy")}
+    return {name: nan for name, nan in nans.items() if type(nan) is float}
+
+
+class Tensors(Protocol):
+    """A library's tensors, which are pickled as views of arrays of bytes."""
+
+    def is_dense(self, tensor: Any) -> bool:
+        """Return whether the other methods apply to a tensor."""
+
+    def reduce_tensor(self, tensor: Any, can_send: Callable[[object], bool]) -> tuple[Any, ...]:
+        """Return how to pickle a tensor, without the attributes that cannot be sent."""
+
+    def set_tensor(self, target: Any, new: Any) -> None:
+        """Update a tensor in place. Pickles refer to this function."""
+
+    def address_of(self, tensor: Any) -> int | None:
+        """Return the address of a tensor's first item in main memory, if it has one."""
+
+    def read_devices(self, addresses: Iterable[int]) -> None:
+        """Refresh any copies of a device's memory that contain these addresses."""
+
+    def write_to_device(self, array: Any) -> None:
+        """If an array is a copy of a device's memory, write it back."""
+
+
+TENSORS: Final = Feature[Tensors]("pickling")
+"""The base classes of tensors."""
+
+
+def tensors_like(obj: object) -> Tensors | None:
+    """Return what handles a dense tensor, or None for any other object."""
+    tensors = TENSORS.for_class(type(obj))
+    return tensors if tensors is not None and tensors.is_dense(obj) else None
+
+
 def is_tensor(obj: object) -> bool:
-    """Return whether `obj` is a plain, dense PyTorch tensor or parameter."""
-    kind = type(obj)
-    if kind.__module__ not in ("torch", "torch.nn.parameter"):
-        return False
-    torch = sys.modules["torch"]
-    if kind is not torch.Tensor and kind is not torch.nn.Parameter:
-        return False
-    tensor: Any = obj
-    return tensor.layout is torch.strided and not (tensor.is_quantized or tensor.is_nested or tensor.is_meta)
+    """Return whether `obj` is a dense tensor or parameter."""
+    return tensors_like(obj) is not None
+
+
+def address_of_tensor(obj: object) -> int | None:
+    """Return the address of a dense tensor in main memory. Return None if `obj` has no such address."""
+    tensors = tensors_like(obj)
+    return None if tensors is None else tensors.address_of(obj)
 
 
 def address_of(array: Any) -> int:
@@ -70,11 +120,14 @@ def bounds(array: Any) -> tuple[int, int]:
     return low, high + array.itemsize
 
 
-class _Movable(NamedTuple):
-    """A storage of PyTorch and its address, which ``resize_`` and ``share_memory_`` change."""
+class Movable(Protocol):
+    """The storage of a tensor, which its library may move to another address."""
 
-    storage: Any
-    address: int
+    def moved_bytes(self, low: int, high: int) -> bytes | None:
+        """Return the present content of what was between two addresses, or None if it is still there."""
+
+    def pin(self) -> None:
+        """Forbid resizing the storage, because an array is a view of it."""
 
 
 class Span:
@@ -84,14 +137,14 @@ class Span:
     ----------
     former : int or None
         The address from which a change of device may have copied these bytes.
-    movable : _Movable or None
+    movable : Movable or None
         The storage that the range is a part of, if it is the memory of a tensor on the CPU.
     """
 
     def __init__(self, low: int, high: int, owner: object, *, writable: bool) -> None:
         self.owner = owner
         self.former: int | None = None
-        self.movable: _Movable | None = None
+        self.movable: Movable | None = None
         self.__array_interface__ = {
             "version": 3,
             "shape": (high - low,),
@@ -104,7 +157,7 @@ class Span:
         return importlib.import_module("numpy").asarray(self)
 
 
-def _movable_of(array: Any) -> _Movable | None:
+def _movable_of(array: Any) -> Movable | None:
     span = array.base
     return span.movable if type(span) is Span else None
 
@@ -112,20 +165,10 @@ def _movable_of(array: Any) -> _Movable | None:
 def leave_freed_memory(array: Any) -> None:
     """If an array stands for memory that a tensor has left, give it a copy of the tensor's present bytes."""
     movable = _movable_of(array)
-    if movable is None or movable.storage.data_ptr() == movable.address:
-        return
-    start = address_of(array) - movable.address
-    present = cpu_copies.bytes_of(movable.storage)[start : start + array.nbytes].clone().numpy()
-    content = present.tobytes().ljust(array.nbytes, b"\0")  # the storage may have shrunk
-    # Tables refer to this very object, and only unpickling can give an existing array other memory.
-    array.__setstate__((array.shape, array.dtype, False, content))
-
-
-def _pin(anchor: Any) -> None:
-    """Forbid resizing the storage that an anchor stands for, as PyTorch does once NumPy has a view of it."""
-    movable = _movable_of(anchor)
-    if movable is not None:
-        cpu_copies.bytes_of(movable.storage)[:0].numpy()
+    content = None if movable is None else movable.moved_bytes(*bounds(array))
+    if content is not None:
+        # Tables refer to this very object, and only unpickling can give an existing array other memory.
+        array.__setstate__((array.shape, array.dtype, False, content))
 
 
 class _Extent(NamedTuple):
@@ -263,11 +306,32 @@ def make_view(
     anchor: Any, offset: int, shape: tuple[int, ...], strides: tuple[int, ...], dtype: Any, writable: bool
 ) -> Any:
     """Rebuild a view of an anchor."""
-    _pin(anchor)
+    movable = _movable_of(anchor)
+    if movable is not None:
+        movable.pin()
     view = importlib.import_module("numpy").ndarray(shape, dtype, raw(anchor), offset, strides)
     if not writable:
         view.flags.writeable = False
     return view
+
+
+def copy_into(target: Any, new: Any) -> None:
+    """Copy an array's data into the memory of `target`, so that views of `target` see it too."""
+    numpy = sys.modules["numpy"]
+    if target.shape != new.shape:
+        target.shape = new.shape
+    plain = numpy.asarray(target)
+    content = numpy.asarray(new)
+    if address_of(plain) != address_of(content):  # a view gets its data from the update of its anchor
+        numpy.copyto(plain, content, casting="equiv")
+        for tensors in TENSORS.active():
+            tensors.write_to_device(plain)
+    if not new.flags.writeable:
+        target.flags.writeable = False
+    if isinstance(target, numpy.ma.MaskedArray):
+        target.mask = new.mask
+    elif hasattr(target, "__dict__") and not isinstance(target, numpy.memmap):
+        vars(target).update(vars(new))
 
 
 def is_mapped(obj: Any) -> bool:
@@ -325,121 +389,3 @@ def make_mapped(
     view = numpy.ndarray.__new__(numpy.memmap, shape, dtype, span, offset, strides)
     vars(view).update(vars(span))
     return view
-
-
-def reduce_tensor(tensor: Any) -> tuple[Any, ...]:
-    """Return how to pickle a tensor: its memory as an array of bytes, its gradient and its attributes."""
-    torch = sys.modules["torch"]
-    devices = records.to_send(tensor)
-    plain = tensor.detach().resolve_conj().resolve_neg()
-    if plain.device.type != backends.CPU and not cpu_copies.is_needed(str(plain.device)):
-        plain = plain.cpu()
-    is_parameter = type(tensor) is torch.nn.Parameter
-    span = _memory_of(plain)
-    if is_parameter:
-        former = records.note_parameter(tensor, devices, cpu_copies.address_of(plain))
-        if span is not None:
-            span.former = former
-    data = None if span is None else span.array()
-    form = (plain.dtype, tuple(plain.shape), plain.stride(), ",".join(devices))
-    step = None
-    if tensor.grad_fn is not None:
-        step = type(tensor.grad_fn).__name__
-    grad = tensor.grad if tensor.is_leaf else None  # PyTorch warns about reading that of another tensor
-    if grad is not None and records.can_have(grad) and grad.device == tensor.device:
-        records.put(grad, devices)
-    state = (grad, dict(vars(tensor)), hooks_of(tensor))
-    arguments = (data, *form, is_parameter, tensor.requires_grad, step)
-    return make_tensor, arguments, state, None, None, fill_tensor
-
-
-def _memory_of(tensor: Any) -> Span | None:
-    """Return the bytes from a tensor's first item to its last, or None if it is empty."""
-    if not tensor.numel():
-        return None
-    owner = tensor if tensor.device.type == backends.CPU else cpu_copies.of(tensor).array
-    low = cpu_copies.address_of(tensor)
-    assert low is not None
-    last = sum((length - 1) * stride for length, stride in zip(tensor.shape, tensor.stride(), strict=True))
-    span = Span(low, low + (last + 1) * tensor.element_size(), owner, writable=True)
-    if owner is tensor:
-        storage = tensor.untyped_storage()
-        span.movable = _Movable(storage, storage.data_ptr())
-    return span
-
-
-def hooks_of(tensor: Any) -> dict[str, Any]:
-    """Return the hooks on a tensor's gradient, by the attribute that holds them."""
-    if not tensor.is_leaf:
-        return {}
-    hooks = {name: getattr(tensor, name, None) for name in ("_backward_hooks", "_post_accumulate_grad_hooks")}
-    return {name: functions for name, functions in hooks.items() if functions is not None}
-
-
-def make_tensor(
-    data: Any,
-    dtype: Any,
-    shape: tuple[int, ...],
-    strides: tuple[int, ...],
-    device: str,
-    is_parameter: bool,
-    requires_grad: bool,
-    step: str | None,
-) -> Any:
-    """Rebuild a tensor. `device` is its record (see `records`), joined by commas."""
-    torch = importlib.import_module("torch")
-    devices = tuple(device.split(","))
-    here = backends.choose(devices, dtype)
-    if data is not None and not data.flags.writeable:  # PyTorch has no read-only tensors
-        data = data.copy()
-    if data is None:
-        tensor = torch.empty(shape, dtype=dtype, device="cpu").to(here)
-    elif cpu_copies.is_needed(here):
-        storage, offset = _storage_for(data, here, dtype.itemsize)
-        tensor = cpu_copies.view_of(storage, dtype, offset, shape, strides)
-    else:
-        tensor = cpu_copies.view_of(torch.from_numpy(data).untyped_storage(), dtype, 0, shape, strides)
-        if here != backends.CPU:
-            tensor = tensor.to(here)
-    records.put(tensor, devices)
-    if is_parameter:
-        parameter = torch.nn.Parameter(tensor, requires_grad)
-        records.note_parameter(parameter, devices, cpu_copies.address_of(tensor))
-        return parameter
-    if step is None:
-        return tensor.requires_grad_(requires_grad)
-    return lost_graphs.attach(tensor, step)
-
-
-def _storage_for(data: Any, device: str, item_bytes: int) -> tuple[Any, int]:
-    """Return a storage on a device that contains these bytes, and their offset in items.
-
-    The first view of an anchor uploads all of it, and the others share that storage.
-    """
-    address = address_of(data)
-    shadow = cpu_copies.at(address)
-    if shadow is None:
-        anchor = data
-        while _is_exactly(anchor.base, "ndarray") and anchor.base.flags.writeable:
-            anchor = anchor.base
-        low, high = bounds(anchor)
-        storage = cpu_copies.upload(Span(low, high, anchor, writable=True).array(), device)
-    elif shadow.device == device:
-        low = shadow.low
-        storage = shadow.storage()
-    else:  # tensors on two devices cannot share their memory
-        return cpu_copies.upload(data.copy(), device), 0
-    offset, misaligned = divmod(address - low, item_bytes)
-    if misaligned:
-        raise pickle.UnpicklingError("the tensor overlaps another one, and is not aligned in their memory")
-    return storage, offset
-
-
-def fill_tensor(tensor: Any, state: tuple[Any, dict[str, Any], dict[str, Any]]) -> None:
-    """Set the gradient, the attributes and the hooks of a rebuilt tensor."""
-    grad, attributes, hooks = state
-    for name, functions in hooks.items():
-        setattr(tensor, name, functions)
-    if grad is not None:
-        tensor.grad = grad if grad.device == tensor.device else grad.to(tensor.device)
-    vars(tensor).update(attributes)

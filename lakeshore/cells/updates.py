@@ -7,18 +7,18 @@ from __future__ import annotations
 
 import collections
 import contextlib
-import sys
 from types import MemberDescriptorType
 from typing import Any
 
 from lakeshore.analysis.primitives import ATOMS
-from lakeshore.cells.arrays import address_of, bounds, hooks_of
+from lakeshore.cells import arrays
 from lakeshore.cells.pickling.picklers import can_pickle
+from lakeshore.cells.pickling.reducers import MODELS
 from lakeshore.cells.pickling.table import Table
 from lakeshore.functions import registries
-from lakeshore.integrations.torch import lost_graphs
-from lakeshore.integrations.torch.devices import cpu_copies, records
-from lakeshore.integrations.torch.modules import sends_all_attributes
+from lakeshore.integrations.stored_names import aliases
+
+__getattr__ = aliases({"torch.tensors": "set_tensor"})
 
 Update = tuple[Any, ...]
 """``(function, target, *arguments)``. It is pickled, and earlier releases know no class for it."""
@@ -52,55 +52,8 @@ def set_items(target: Any, items: Any) -> None:
 
 
 def set_array(target: Any, new: Any) -> None:
-    """Copy an array's data into the memory of `target`, so that views of `target` see it too."""
-    numpy = sys.modules["numpy"]
-    if target.shape != new.shape:
-        target.shape = new.shape
-    plain = numpy.asarray(target)
-    content = numpy.asarray(new)
-    if address_of(plain) != address_of(content):  # a view gets its data from the update of its anchor
-        numpy.copyto(plain, content, casting="equiv")
-        shadow = cpu_copies.at(address_of(plain))
-        if shadow is not None:
-            shadow.push(*bounds(plain))
-    if not new.flags.writeable:
-        target.flags.writeable = False
-    if isinstance(target, numpy.ma.MaskedArray):
-        target.mask = new.mask
-    elif hasattr(target, "__dict__") and not isinstance(target, numpy.memmap):
-        vars(target).update(vars(new))
-
-
-def set_tensor(target: Any, new: Any) -> None:
-    """Give a tensor the memory, the gradient and the attributes of another."""
-    torch = sys.modules["torch"]
-    if torch.nn.parameter.is_lazy(target):  # as `materialize` does on a lazy module's first forward pass
-        target.data = new.data
-        target.__class__ = type(new)
-    has_same_form = _form_of(target) == _form_of(new)
-    if target.is_leaf:
-        # PyTorch refuses another shape or dtype for a tensor that has or requires a gradient.
-        target.grad = None
-        target.requires_grad_(False)
-    if not has_same_form or target.data_ptr() != new.data_ptr():  # otherwise its anchor has the update
-        target.data = new.data
-    devices = records.to_send(new)
-    records.put(target, devices)
-    if type(target) is torch.nn.Parameter:
-        records.note_parameter(target, devices, cpu_copies.address_of(target))
-    if target.is_leaf and not new.is_leaf and lost_graphs.is_guarding():  # as after ``total += loss``
-        lost_graphs.attach(target, type(new.grad_fn).__name__)
-    if target.is_leaf:
-        target.requires_grad_(new.requires_grad)
-        target.grad = new.grad if new.is_leaf else None
-        for name, hooks in hooks_of(new).items():
-            if getattr(target, name) is not hooks:
-                setattr(target, name, hooks)
-    set_vars(target, vars(new))
-
-
-def _form_of(tensor: Any) -> tuple[Any, ...]:
-    return tensor.shape, tensor.stride(), tensor.dtype, tensor.device
+    """Update an array. Pickles refer to this name."""
+    arrays.copy_into(target, new)
 
 
 def set_vars(target: object, attributes: dict[str, Any]) -> None:
@@ -154,13 +107,15 @@ def set_state(target: Any, state: Any, items: list[Any] | None, is_blank: bool) 
             set_vars(target, before)
         raise
     chooses_its_state = any("__getstate__" in vars(each) for each in type(target).__mro__[:-1])
-    if (restore is not None or chooses_its_state) and not sends_all_attributes(type(target)):
+    models = MODELS.for_class(type(target))
+    is_complete = models is not None and models.sends_all_attributes(type(target))
+    if (restore is not None or chooses_its_state) and not is_complete:
         for name, value in before.items():
-            if vars(target).get(name) is None and type(value) not in ATOMS and _stayed_here(value):
+            if vars(target).get(name) is None and type(value) not in ATOMS and _is_usually_omitted(value):
                 vars(target)[name] = value
 
 
-def _stayed_here(value: object) -> bool:
+def _is_usually_omitted(value: object) -> bool:
     """Return whether an attribute is of a kind that classes leave out of their state, such as a lock."""
     return (
         hasattr(value, "__wrapped__") or not can_pickle(value, Table({})) or hasattr(type(value), "acquire")

@@ -79,8 +79,7 @@ def test_training_gives_the_plain_weights(k, case):
         assert k.ok(RESULT) == expected
         if case == "standard":  # it travels as a file, which any version and backend can load
             assert (
-                k.ok("from lakeshore.integrations.keras.keras_parts import is_exact", "is_exact(model)")
-                == "False"
+                k.ok("from lakeshore.integrations.keras.parts import is_exact", "is_exact(model)") == "False"
             )
 
 

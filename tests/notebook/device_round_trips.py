@@ -16,7 +16,6 @@ import torch
 from torch.testing._internal.two_tensor import TwoTensor
 
 from lakeshore.cells import generators
-from lakeshore.cells.arrays import make_tensor, reduce_tensor
 from lakeshore.cells.ending import apply, pack_changes, variables_in
 from lakeshore.cells.parcel import Packer, Parcel, unpack
 from lakeshore.cells.pickling.changes import Watch
@@ -24,6 +23,7 @@ from lakeshore.cells.pickling.picklers import digest_of
 from lakeshore.cells.pickling.table import Table, without_collections
 from lakeshore.cells.settings import process_settings
 from lakeshore.integrations.torch.devices import checksum, cpu_copies, idle_gpu, records, reducers
+from lakeshore.integrations.torch.tensors import make_tensor, reduce_tensor
 
 CPU = {"STANDIN_KERNEL_ONLY": "1"}
 GPU = {}
@@ -147,7 +147,7 @@ def test_a_gpu_that_a_machine_lacks_is_replaced_by_its_first():
     tensor = make_tensor(
         torch.ones(2).numpy().view("u1"), torch.float32, (2,), (1,), "gpu:3", False, False, None
     )
-    assert (str(tensor.device), reduce_tensor(tensor)[1][4]) == ("gpu:0", "gpu:3")
+    assert (str(tensor.device), reduce_tensor(tensor, bool)[1][4]) == ("gpu:0", "gpu:3")
 
 
 def test_parts_of_a_model_keep_different_devices(far):
@@ -327,11 +327,11 @@ def test_a_generator_keeps_its_state_on_a_machine_without_its_device():
     generator.__setstate__(state)
     notebook = Notebook(CPU, CPU)
     notebook.names["g"] = generator
-    _, arguments, sent = reducers.reduce(notebook.run("g"))
+    _, arguments, sent = reducers.reduce_generator(notebook.run("g"), None)
     assert (arguments, sent[:2], sent[2].tolist()) == (("xpu:0", None), (5, 8), list(range(16)))
     draw = "torch.rand(2, generator=g).tolist()"
     assert notebook.run(draw) != notebook.run(draw)
-    assert reducers.reduce(notebook.plain("g.manual_seed(5)"))[1] == ("xpu:0", 5)
+    assert reducers.reduce_generator(notebook.plain("g.manual_seed(5)"), None)[1] == ("xpu:0", 5)
 
 
 def test_the_random_state_of_a_gpu_outlasts_a_machine_without_it():

@@ -8,10 +8,7 @@ from __future__ import annotations
 
 import datetime
 import enum
-import io
 import math
-import re
-import zipfile
 from collections.abc import Callable, Iterator
 from typing import Any, Final, NamedTuple
 
@@ -24,17 +21,20 @@ from lakeshore.cells.bulks.scalars import is_scalar
 from lakeshore.cells.pickling.hashers import try_to_read
 from lakeshore.cells.pickling.picklers import Probe
 from lakeshore.cells.pickling.table import Table
+from lakeshore.integrations.features import Feature
 
 _ADDRESSES: Final = range(1 << 32, 1 << 56, 8)
-_TIMINGS: Final = ("mean_fit_time", "std_fit_time", "mean_score_time", "std_score_time")
-_KERAS_ADDRESS: Final = re.compile(rb'"shared_object_id": \d+')
 
 
-class _Noise(NamedTuple):
+class Noise(NamedTuple):
     """An object in a reduction, and what the digest covers instead."""
 
     obj: object
     rest: object = None
+
+
+NOISE: Final = Feature[Callable[[Any, Any], Iterator[Noise]]]("pickling")
+"""By class, a function that yields the noise in an instance and its reduction. Anything else counts."""
 
 
 class InputProbe(Probe):
@@ -42,8 +42,7 @@ class InputProbe(Probe):
 
     def __init__(self, table: Table, anchors: arrays.Anchors, limit: float = math.inf) -> None:
         super().__init__(table, anchors, limit, blake3())
-        self._noise: dict[int, _Noise] = {}
-        self._finders: dict[type, _Finder | None] = {}
+        self._noise: dict[int, Noise] = {}
         self._large_numbers: list[int] = []
 
     @property
@@ -82,10 +81,7 @@ class InputProbe(Probe):
     def reducer_override(self, obj: Any) -> Any:
         """Return the parts of `obj`, and note the noise among them."""
         reduced = super().reducer_override(obj)
-        kind = type(obj)
-        if kind not in self._finders:
-            self._finders[kind] = _finder_for(kind)
-        find = self._finders[kind]
+        find = NOISE.for_class(type(obj))
         if find is None:
             return reduced
         if reduced is NotImplemented:
@@ -127,59 +123,3 @@ def _in_order(items: set[Any] | frozenset[Any]) -> tuple[Any, ...] | None:
     if len(own_classes) > 1:
         return None
     return type(items).__name__, *ordered
-
-
-def _of_vectorizer(vectorizer: Any, _: Any) -> Iterator[_Noise]:
-    """Yield the address by which it remembers that it has checked its stop words."""
-    address = vars(vectorizer).get("_stop_words_id")
-    if address is not None:
-        yield _Noise(address)
-
-
-def _of_search(search: Any, _: Any) -> Iterator[_Noise]:
-    attributes = vars(search)
-    results = attributes.get("cv_results_", {})
-    yield from (_Noise(results[name]) for name in _TIMINGS if name in results)
-    if "refit_time_" in attributes:
-        yield _Noise(attributes["refit_time_"])
-
-
-def _of_keras(_: Any, reduced: Any) -> Iterator[_Noise]:
-    """Yield the archive among a reduction's arguments, which has addresses and the time of its saving."""
-    arguments = list(reduced[1]) if isinstance(reduced, tuple) else []
-    for argument in arguments:
-        if type(argument) is tuple:
-            arguments += argument
-        elif type(argument) is io.BytesIO and zipfile.is_zipfile(argument):
-            yield _Noise(argument, _members_of_keras(argument))
-
-
-def _members_of_keras(file: io.BytesIO) -> tuple[tuple[str, bytes], ...]:
-    """Read a saved object: https://keras.io/guides/serialization_and_saving/#how-to-save-and-load-a-model."""
-    with zipfile.ZipFile(file) as archive:
-        members = {name: archive.read(name) for name in archive.namelist()}
-    members.pop("metadata.json", None)  # the version and the date
-    indexes: dict[bytes, int] = {}
-
-    def index_of(address: re.Match[bytes]) -> bytes:
-        return b"%d" % indexes.setdefault(address[0], len(indexes))
-
-    members["config.json"] = _KERAS_ADDRESS.sub(index_of, members["config.json"])
-    return tuple(members.items())
-
-
-_Finder = Callable[[Any, Any], Iterator[_Noise]]
-_BY_CLASS: Final[dict[tuple[str, str], _Finder]] = {
-    ("keras", "KerasSaveable"): _of_keras,
-    ("sklearn", "BaseSearchCV"): _of_search,
-    ("sklearn", "_VectorizerMixin"): _of_vectorizer,
-}
-"""What is known to be noise in the instances of a library's class. In any other class, it counts."""
-
-
-def _finder_for(kind: type) -> _Finder | None:
-    for base in kind.__mro__:
-        find = _BY_CLASS.get((str(base.__module__).partition(".")[0], base.__name__))
-        if find is not None:
-            return find
-    return None

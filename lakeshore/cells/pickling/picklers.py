@@ -24,7 +24,7 @@ from blake3 import blake3
 from lakeshore.analysis.code_objects import function_content
 from lakeshore.analysis.modules import is_own, loaded_class, names_installed_module
 from lakeshore.analysis.primitives import ATOMS
-from lakeshore.cells import arrays, rebuild, views
+from lakeshore.cells import arrays, rebuild
 from lakeshore.cells.bulks import slices
 from lakeshore.cells.bulks.reading import LEAST_ITEMS, ROOTS, Bulk, Seen, read_bulk
 from lakeshore.cells.bulks.transfer import reduce_bulk
@@ -33,19 +33,16 @@ from lakeshore.cells.opened import reducers as opened
 from lakeshore.cells.own_modules.module_globals import reduce_with_globals
 from lakeshore.cells.own_modules.module_origins import is_as_imported, is_replacement
 from lakeshore.cells.pickling import passes
-from lakeshore.cells.pickling.reducers import reducer_for
+from lakeshore.cells.pickling.reducers import FUNCTION_REDUCERS, MODELS, REDUCERS
 from lakeshore.cells.pickling.reductions import Call
-from lakeshore.cells.pickling.table import LONG_TEXT, LONG_TUPLE, Table, named_nans
-from lakeshore.cells.trained.left_behind import LeftBehind, Unsent
+from lakeshore.cells.pickling.table import LONG_TEXT, LONG_TUPLE, Table
+from lakeshore.cells.trained.left_behind import LeftBehind, Unsent, hook_items, is_hook_table
 from lakeshore.functions import capture
 from lakeshore.functions.pickler import Culprit, Pickler
 from lakeshore.functions.reference import is_installed_global, reference_of
 from lakeshore.functions.source import annotations_of
 from lakeshore.functions.uses import module_of
 from lakeshore.integrations import libraries
-from lakeshore.integrations.keras import keras_objects
-from lakeshore.integrations.torch import compiled, modules
-from lakeshore.integrations.torch.devices import reducers as device_reducers
 
 CLASS_CACHES: Final = frozenset({"__slotnames__", "__firstlineno__", "__annotations_cache__"})
 """Class attributes that do not affect the behavior of the class."""
@@ -75,6 +72,8 @@ class VariablePickler(Pickler):
 
     Attributes
     ----------
+    root : object
+        The value.
     codes : set of CodeType
         The code of the notebook's functions in the value.
     modules : set of str
@@ -104,12 +103,12 @@ class VariablePickler(Pickler):
         self.left_behind: set[str] = set()
         self.bulks: dict[int, Bulk] = {}
         self.references: list[int] = []
-        self._root: object = None
+        self.root: object = None
         self._tried: dict[int, tuple[object, bool]] = {}
 
     def dump(self, obj: object) -> None:
         """Pickle a value."""
-        self._root = obj
+        self.root = obj
         super().dump(obj)
 
     def persistent_id(self, obj: object) -> object:
@@ -151,7 +150,7 @@ class VariablePickler(Pickler):
             self.left_behind.add(obj.label)
             return LeftBehind, tuple(obj)
         passes.step()
-        known = None if obj is self._root else self.table.self_pickled
+        known = None if obj is self.root else self.table.self_pickled
         if known is not None and id(obj) in known:  # many variables may lead to one figure
             self.last = obj
             return NotImplemented
@@ -194,28 +193,24 @@ class VariablePickler(Pickler):
             return arrays.reduce_mapped(obj)
         if kind in _VIEWS:
             return operator.methodcaller(kind.__name__.removeprefix("dict_")), tuple(gc.get_referents(obj))
-        if arrays.is_tensor(obj):
-            return self._reduce_tensor(obj)
+        if (tensors := arrays.tensors_like(obj)) is not None:
+            return tensors.reduce_tensor(obj, self.can_send)
         reduced = self._reduce_instance(obj, kind)
         if known is not None and reduced is NotImplemented:
             known[id(obj)] = obj
         return reduced
 
-    def _reduce_tensor(self, tensor: Any) -> Any:
-        make, arguments, (grad, attributes, hooks), *rest = arrays.reduce_tensor(tensor)
-        attributes |= modules.stand_ins(tensor, attributes, self._can_send)
-        return make, arguments, (grad, attributes, hooks), *rest
-
     def _reduce_ordered(self, obj: OrderedDict[Any, Any], *, reserves_ids: bool) -> Any:
         """Reduce an `OrderedDict` as it would itself, only faster, since each PyTorch module has a dozen."""
-        if not modules.is_hook_table(obj):
+        if not is_hook_table(obj):
             return OrderedDict, (), None, None, iter(obj.items())
-        items: Any = modules.hook_items(obj, self._can_send)
+        items: Any = hook_items(obj, self.can_send)
         if reserves_ids:
-            items = ((Call(modules.hook_id, (key,)), hook) for key, hook in items)
+            for models in MODELS.active():
+                items = iter([(Call(models.reserve_hook_id, (key,)), hook) for key, hook in items])
         return OrderedDict, (), None, None, items
 
-    def _can_send(self, value: object) -> bool:
+    def can_send(self, value: object) -> bool:
         """Return whether a part that may stay behind, such as a hook of a PyTorch module, can be pickled."""
         key = id(value)
         if key in self.table.numbers:
@@ -250,9 +245,10 @@ class VariablePickler(Pickler):
         if not is_notebooks and reference_of(function) is not None and not is_replacement(function):
             return super().reducer_override(function)
         self.by_value.add(id(function))
-        if (reduced := compiled.reduce_function(function)) is not None:
-            return reduced
         names: Any = function.__globals__
+        for reduce in FUNCTION_REDUCERS.for_module(names.get("__name__")):
+            if (reduced := reduce(function, self)) is not None:
+                return reduced
         if names is self.table.namespace:
             self.codes.add(function.__code__)
         else:
@@ -288,8 +284,8 @@ class VariablePickler(Pickler):
             self.by_value.add(id(module))
             self.modules.add(module.__name__)
             if not self.table.has_module_places:
-                return reduce_with_globals(module, self._can_send)
-        reduced = reduce_module(module, self._can_send, is_near=self.table.shares_files)
+                return reduce_with_globals(module, self.can_send)
+        reduced = reduce_module(module, self.can_send, is_near=self.table.shares_files)
         return reduced or super().reducer_override(module)
 
     def _reduce_instance(self, obj: Any, kind: type) -> Any:
@@ -304,31 +300,20 @@ class VariablePickler(Pickler):
                 home = sys.modules.get(kind.__module__.partition(".")[0], home)
             if name := self.table.name_in(home, obj):
                 return rebuild.module_global, (home.__name__, name, kind.__name__)
-        of_keras = keras_objects.reduce(obj, self.table.namespace, is_root=obj is self._root)
-        if of_keras is not None:
-            return of_keras
-        # This also prepares the tensors of a module or an optimizer, so it comes before their reducers.
-        on_device = device_reducers.reduce(obj)
-        if on_device is not None:
-            return on_device
-        if modules.is_module(kind) and kind not in self.dispatch_table:
-            return modules.reduce_module(obj, self._can_send)
-        reduce = reducer_for(kind)
-        if reduce is not None and kind not in self.dispatch_table:
-            return reduce(obj)
+        reduce = None if kind in self.dispatch_table else REDUCERS.for_class(kind)
+        reduce = reduce or opened.standard_reducer(kind)
+        if reduce is not None and (reduced := reduce(obj, self)) is not None:
+            return reduced
         if issubclass(kind, dict) and id(libraries.attributes_of(obj)) == id(obj):
             return rebuild.attribute_dict, (kind,), None, None, iter(dict.items(obj))
         name = self.table.shared_attributes(obj)
         if name is not None:
             return rebuild.sharing_instance, (kind, name), dict(vars(obj))
-        exact = views.reduce(obj) or opened.reduce(obj, self.files, shares_files=self.table.shares_files)
-        if exact is not None:
-            return exact
         if kind is weakref.ref:
             return rebuild.weak, (obj(),)
         if kind in _LOCKS:
             # A lock in a variable is for threads that stay in this process. One within an object is rebuilt.
-            if obj is self._root or not _is_free(obj):
+            if obj is self.root or not _is_free(obj):
                 raise Culprit(f"a {capture.type_name(obj)} cannot be sent to another process")
             return rebuild.lock, (kind is _thread.RLock,)
         if kind is threading.local:
@@ -338,6 +323,7 @@ class VariablePickler(Pickler):
         reduced = super().reducer_override(obj)
         if (
             reduced is NotImplemented
+            and reduce is None
             and not is_of_package
             and _has_plain_state(kind)
             and kind not in self.dispatch_table
@@ -348,7 +334,7 @@ class VariablePickler(Pickler):
 
 def _module_of_nan(value: object) -> str | None:
     """Return the module whose ``nan`` is this very object, or None."""
-    return next((module for module, nan in named_nans().items() if nan is value), None)
+    return next((module for module, nan in arrays.named_nans().items() if nan is value), None)
 
 
 class _Discard:
@@ -375,7 +361,7 @@ class _Trial(VariablePickler):
     def reducer_override(self, obj: Any) -> Any:
         kind = type(obj)
         # Modules, tensors and tables of hooks try their own parts when they are pickled.
-        has_own_trials = modules.is_module(kind) or (kind is OrderedDict and modules.is_hook_table(obj))
+        has_own_trials = MODELS.for_class(kind) or (kind is OrderedDict and is_hook_table(obj))
         if has_own_trials or is_own(obj) or arrays.is_array(obj) or arrays.is_tensor(obj):
             return tuple, ()
         if libraries.is_active_bar(obj) and self.table.reduce_live is None:

@@ -1,37 +1,58 @@
-"""Which reducer of this package pickles the instances of a library's class and of its subclasses."""
+"""How an integration changes the way that its library's objects are pickled as variables."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any, Final, NamedTuple, Protocol
 
-from lakeshore.cells.pickling.reductions import by_attributes
-from lakeshore.cells.trained import accelerated, boosting
-from lakeshore.integrations.keras import seeds
-from lakeshore.integrations.torch import compiled, loops
-
-_BY_CLASS: Final[dict[tuple[str, str], Callable[[Any], Any]]] = {
-    ("accelerate.data_loader", "DataLoaderAdapter"): accelerated.reduce_prepared_loader,
-    ("accelerate.state", "AcceleratorState"): accelerated.reduce_shared_state,
-    ("accelerate.state", "PartialState"): accelerated.reduce_shared_state,
-    # It refuses to be pickled because it wraps a local function, which is no obstacle here.
-    ("accelerate.utils.operations", "ConvertOutputsToFp32"): by_attributes,
-    ("keras.src.layers.layer", "Layer"): seeds.reduce_layer,
-    ("torch._dynamo.eval_frame", "OptimizeContext"): compiled.reduce_context,
-    ("torch.amp.grad_scaler", "GradScaler"): loops.reduce_scaler,
-    ("torch.jit", "ScriptFunction"): compiled.reduce_script_function,
-    ("torch.optim.optimizer", "Optimizer"): loops.reduce_optimizer,
-    ("torch.utils.data.dataloader", "DataLoader"): loops.reduce_loader,
-    ("transformers.trainer_callback", "ProgressCallback"): accelerated.reduce_progress,
-    ("transformers.training_args", "TrainingArguments"): accelerated.reduce_arguments,
-    ("xgboost.core", "DMatrix"): boosting.reduce_matrix,
-}
+from lakeshore.cells.pickling.table import Table
+from lakeshore.integrations.features import Feature
 
 
-def reducer_for(kind: type) -> Callable[[Any], Any] | None:
-    """Return the function that reduces the instances of a class, or None if they need none."""
-    for base in kind.__mro__[:-1]:
-        reduce = _BY_CLASS.get((base.__module__, base.__name__))
-        if reduce is not None:
-            return reduce
-    return None
+class Pickler(Protocol):
+    """What a reducer can use of the `VariablePickler` that calls it. Most reducers need none of it."""
+
+    table: Table
+    root: object
+    files: set[str]
+
+    def can_send(self, value: object) -> bool:
+        """Return whether a value can be pickled, assuming that the models and tensors within it can."""
+
+
+Reducer = Callable[[Any, Pickler], Any]
+
+REDUCERS: Final = Feature[Reducer]("pickling")
+"""The reducers of classes whose own pickles fail or lose something. They also apply to subclasses.
+
+After ``REDUCERS.add("package:Class", reduce)``, lakeshore calls ``reduce(obj, pickler)``. It returns the same
+as ``__reduce__``, or None to use the object's own pickle. The result must be equal for an unchanged object,
+since changes are detected by it. A reducer that is registered with `copyreg.pickle` takes precedence.
+"""
+
+FUNCTION_REDUCERS: Final = Feature[Reducer]("pickling")
+"""The reducers of the functions that a library creates at run time, by the module of their globals."""
+
+
+class Models(NamedTuple):
+    """A library's models, which are sent even if some attributes or hooks must be left behind.
+
+    Attributes
+    ----------
+    sends_all_attributes : callable
+        Returns whether the pickles of a subclass have an entry for each attribute.
+    reserve_hook_id : callable
+        Receives the id of each hook that is loaded, and returns it.
+    """
+
+    sends_all_attributes: Callable[[type], bool]
+    reserve_hook_id: Callable[[int], int]
+
+
+MODELS: Final = Feature[Models]("pickling")
+"""The base classes of models. Their reducers use `lakeshore.cells.trained.left_behind`."""
+
+
+def reducer_for(kind: type) -> Reducer | None:
+    """Return the reducer of a class other than a model."""
+    return None if MODELS.for_class(kind) else REDUCERS.for_class(kind)

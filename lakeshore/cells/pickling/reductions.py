@@ -1,4 +1,4 @@
-"""What the reducers of this package share: deferred values, and pickles that consist of attributes."""
+"""What reducers share: deferred values, and pickles that consist of attributes."""
 
 from __future__ import annotations
 
@@ -6,9 +6,13 @@ import copyreg
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
 
+from lakeshore.cells import rebuild
+
 Reduction = tuple[Any, ...]
 """A result of ``__reduce__``."""
 NEW_OBJECT: Final = copyreg.__newobj__  # type: ignore[attr-defined]
+REPEATABLE_SETTERS: Final[list[Callable[[Any, Any], None]]] = [rebuild.set_dict]
+"""The state setters that can also update a used object. Any other setter may expect a blank one."""
 
 
 class Call(NamedTuple):

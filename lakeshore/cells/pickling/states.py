@@ -15,19 +15,17 @@ from typing import Any, Final, NamedTuple
 from lakeshore.analysis.modules import is_own
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells import arrays, rebuild, updates
-from lakeshore.cells.opened import reducers as opened
 from lakeshore.cells.pickling.picklers import CLASS_CACHES, Copy, Probe, can_pickle, probe
+from lakeshore.cells.pickling.reductions import REPEATABLE_SETTERS
 from lakeshore.cells.pickling.table import MISSING, Table
 from lakeshore.cells.updates import Update
 from lakeshore.functions import registries
 from lakeshore.integrations import libraries
-from lakeshore.integrations.keras.keras_objects import fill_container
 
 _CONTAINERS: Final = (list, dict, set, bytearray)
 """The built-in types whose items are all of their state."""
 NAMESPACES: Final = (type, ModuleType)
 _BLANK_MAKERS: Final = (copyreg.__newobj__, copyreg._reconstructor)  # type: ignore[attr-defined]
-_REPEATABLE_SETTERS: Final = (rebuild.set_dict, opened.seek, fill_container)
 _POINTER: Final = struct.calcsize("P")
 _BINDINGS: Final = ("pybind11", "nanobind")
 """Binding libraries whose classes ignore ``__setstate__`` on an object that is already initialized."""
@@ -133,7 +131,7 @@ class Differ:
     def form(self, obj: Any) -> object:
         """Return `State.form`."""
         kind = type(obj)
-        if _is_any_array(obj):
+        if arrays.is_any_array(obj):
             return obj.size, obj.dtype
         if kind in _CONTAINERS or kind is collections.OrderedDict or arrays.is_tensor(obj):
             return None
@@ -161,9 +159,9 @@ class Differ:
             return updates.set_vars, obj, dict(vars(obj))
         if issubclass(kind, type):
             return self._update_names(obj, before)
-        if arrays.is_tensor(obj):
-            return updates.set_tensor, obj, Copy(obj)
-        if not _is_any_array(obj):
+        if (tensors := arrays.tensors_like(obj)) is not None:
+            return tensors.set_tensor, obj, Copy(obj)
+        if not arrays.is_any_array(obj):
             return self._update_by_reduction(obj, before, now)
         # In a job, a read-only array can only have changed because the cell has locked it.
         can_write = obj.flags.writeable or not self._portable
@@ -186,8 +184,7 @@ class Differ:
                 return updates.take_over, obj, Copy(obj)
             return None
         if reduced.setter is not None:
-            # Any other setter may expect a blank object.
-            if kind is FunctionType or is_own(obj) or reduced.setter in _REPEATABLE_SETTERS:
+            if kind is FunctionType or is_own(obj) or reduced.setter in REPEATABLE_SETTERS:
                 return reduced.setter, obj, reduced.state
             return None
         if type(kind).__module__.startswith(_BINDINGS):
@@ -267,10 +264,6 @@ def _needs_constructor(obj: object, reduced: Reduction) -> bool:
             present.add(slot.__name__)
     states = reduced.state if type(reduced.state) is tuple else (reduced.state,)
     return bool(present.difference(*(state for state in states if isinstance(state, dict))))
-
-
-def _is_any_array(obj: object) -> bool:
-    return libraries.is_instance(obj, "numpy", "ndarray")
 
 
 def _is_python_object(kind: type) -> bool:

@@ -12,19 +12,17 @@ import gc
 import pathlib
 import pickle
 import re
-import sys
 import types
 import weakref
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain, count
 from typing import Any, Final
 
-from lakeshore.analysis.modules import loaded_class
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells import arrays
 from lakeshore.cells.pickling import passes
-from lakeshore.integrations import libraries
-from lakeshore.integrations.torch.devices import cpu_copies
+
+named_nans = arrays.named_nans
 
 LONG_TEXT: Final = 64 * 1024
 """Strings and bytes of at least this length are numbered too, so that they are sent only once."""
@@ -55,12 +53,6 @@ def without_collections() -> Iterator[None]:
     finally:
         if was_on:
             gc.enable()
-
-
-def named_nans() -> dict[str, float]:
-    """Return the ``nan`` of each module that has one. Code finds these by identity, as in ``x is np.nan``."""
-    nans = {name: libraries.attributes_of(sys.modules.get(name)).get("nan") for name in ("math", "numpy")}
-    return {name: nan for name, nan in nans.items() if type(nan) is float}
 
 
 class Table:
@@ -161,15 +153,16 @@ class Table:
         for array in found:
             arrays.leave_freed_memory(array)
         anchors = arrays.Anchors(found)
-        cpu_copies.refresh(map(arrays.address_of, anchors))
+        if found:
+            for tensors in arrays.TENSORS.active():
+                tensors.read_devices(map(arrays.address_of, anchors))
         return anchors
 
     def is_constant(self, kind: type) -> bool:
         """Return whether instances of a type are immutable, so that nothing depends on their identity."""
         known = self._constant.get(kind)
         if known is None:
-            scalars = filter(None, (loaded_class("numpy", "generic"), loaded_class("numpy", "dtype")))
-            known = kind in ATOMS or issubclass(kind, (*_CONSTANT, *scalars))
+            known = kind in ATOMS or issubclass(kind, (*_CONSTANT, *arrays.constant_classes()))
             self._constant[kind] = known
         return known
 

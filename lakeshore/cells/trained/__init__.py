@@ -1,1 +1,1 @@
-"""Pickle the objects of PyTorch and of training libraries whose own pickles fail or lose something."""
+"""The parts of models that cannot be pickled, and modules that stored pickles refer to."""

@@ -2,13 +2,21 @@
 
 from __future__ import annotations
 
+import collections
 import weakref
-from collections.abc import Mapping
+from collections.abc import Callable, Container, Iterator, Mapping
 from typing import Any, Final, NamedTuple, NoReturn
 
+from lakeshore.analysis.primitives import ATOMS
+from lakeshore.cells.pickling.reducers import MODELS
 from lakeshore.cells.pickling.reductions import Call, Reduction
 from lakeshore.errors import CaptureError
+from lakeshore.functions.capture import type_name
 
+CanSend = Callable[[object], bool]
+"""Returns whether a value can be pickled, assuming that the modules within it can."""
+
+_CONTAINERS: Final = (collections.OrderedDict, dict, list, set, tuple)
 _OPERATORS: Final = (
     "call", "bool", "len", "iter", "next", "contains", "getitem", "setitem", "delitem", "setattr", "delattr",
     "enter", "exit", "int", "float", "index", "lt", "le", "gt", "ge", "add", "radd", "sub", "rsub", "mul",
@@ -70,7 +78,42 @@ for _operator in _OPERATORS:
     setattr(LeftBehind, f"__{_operator}__", LeftBehind._refuse)
 
 
-def going_back(stand_in: LeftBehind, owner: object, key: object) -> Call:
+def stand_ins(
+    owner: object, attributes: dict[str, Any], can_send: CanSend, required: Container[str] = ()
+) -> dict[str, Any]:
+    """Return what to pickle in place of those attributes of a module or a tensor that cannot be sent."""
+    changed: dict[str, Any] = {}
+    for name, value in attributes.items():
+        kind = type(value)
+        if kind in ATOMS or (kind in _CONTAINERS and not value) or name in required:
+            continue
+        if kind is LeftBehind:
+            changed[name] = _going_back(value, owner, name)
+        elif not can_send(value):
+            label = f"the attribute `{type(owner).__name__}.{name}` (a {type_name(value)})"
+            changed[name] = Unsent(label, owner, name)
+    return changed
+
+
+def is_hook_table(table: collections.OrderedDict[Any, Any]) -> bool:
+    """Return whether a dict is like those in which PyTorch keeps the hooks of modules and tensors."""
+    has_hooks = table and all(type(key) is int and callable(hook) for key, hook in table.items())
+    return bool(has_hooks and MODELS.active())
+
+
+def hook_items(table: collections.OrderedDict[int, Any], can_send: CanSend) -> Iterator[tuple[int, Any]]:
+    """Yield the items of a table of hooks, with a stand-in for each hook that cannot be pickled."""
+    for key, hook in table.items():
+        if type(hook) is LeftBehind:
+            yield key, _going_back(hook, table, key)
+        elif can_send(hook):
+            yield key, hook
+        else:
+            name = getattr(hook, "__name__", type(hook).__name__)
+            yield key, Unsent(f"the hook `{name}`", table, key)
+
+
+def _going_back(stand_in: LeftBehind, owner: object, key: object) -> Call:
     """Return what a stand-in is pickled as. If it is still in its place, its owner keeps the real value."""
     is_in_place = stand_in._owner is not None and stand_in._owner() is owner and stand_in._key == key
     if is_in_place:

@@ -15,16 +15,16 @@ from typing import Any, Final
 
 from lakeshore.analysis import bytecode
 from lakeshore.cells import rebuild
+from lakeshore.cells.pickling.reducers import Pickler
 from lakeshore.cells.pickling.reductions import Call, Reduction, by_attributes
 from lakeshore.integrations import libraries
 from lakeshore.integrations.stored_names import stored_as
 
 _FRAMES: Final = "torch._dynamo.eval_frame"
-_UTILITIES: Final = "torch._dynamo.external_utils"
 _WRAPPER_METHODS: Final = ("get_compiler_config", "aot_compile")
 
 
-def reduce_context(context: Any) -> Reduction:
+def reduce_context(context: Any, _: Pickler) -> Reduction:
     """Reduce the decorator that `torch.compile` applies to the arguments of that call."""
     backend = context.callback
     # PyTorch 2.8 and earlier use the second name.
@@ -56,11 +56,8 @@ def make_context(options: dict[str, Any]) -> Any:
     return sample.dynamo_ctx
 
 
-def reduce_function(function: FunctionType) -> Reduction | None:
+def reduce_function(function: FunctionType, _: Pickler) -> Reduction | None:
     """Return how to pickle a function that `torch.compile` has created, or None for any other function."""
-    home = function.__globals__.get("__name__")
-    if home not in (_FRAMES, _UTILITIES):
-        return None
     closure = dict(
         zip(bytecode.closure_variables(function.__code__), function.__closure__ or (), strict=True)
     )
@@ -68,7 +65,7 @@ def reduce_function(function: FunctionType) -> Reduction | None:
         # Its attributes are an outdated copy of those of the module that it wraps.
         return function.__globals__["wrap_inline"], (closure["fn"].cell_contents,)
     inner = vars(function).get("_torchdynamo_orig_callable")
-    if home != _FRAMES or inner is None or "self" not in closure:
+    if function.__globals__["__name__"] != _FRAMES or inner is None or "self" not in closure:
         return None
     inherited = {*libraries.attributes_of(inner), *_WRAPPER_METHODS}
     added = {
@@ -101,7 +98,7 @@ def reduce_script(module: Any) -> Reduction:
     return make_script, (_archive_of(module), dict(itertools.chain(parameters, buffers)))
 
 
-def reduce_script_function(function: Any) -> Reduction:
+def reduce_script_function(function: Any, _: Pickler) -> Reduction:
     """Reduce a TorchScript function. PyTorch loads it as a module, which is called in the same way."""
     return make_script, (_archive_of(function), {})
 

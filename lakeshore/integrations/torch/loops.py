@@ -8,20 +8,23 @@ import importlib
 import sys
 from typing import Any
 
+from lakeshore.cells.pickling.reducers import Pickler
 from lakeshore.cells.pickling.reductions import Call, by_attributes, with_state
 from lakeshore.integrations import libraries
 from lakeshore.integrations.stored_names import stored_as
+from lakeshore.integrations.torch.devices import companions
 
 
-def reduce_optimizer(optimizer: Any) -> Any:
+def reduce_optimizer(optimizer: Any, _: Pickler) -> Any:
     """Reduce an optimizer. Its own state omits hooks, what a scheduler adds, and a subclass's attributes."""
+    companions.align_optimizer(optimizer)
     base = sys.modules["torch.optim.optimizer"].Optimizer
     if type(optimizer).__getstate__ is base.__getstate__:
         return by_attributes(optimizer)
     return optimizer.__reduce_ex__(5)
 
 
-def reduce_scaler(scaler: Any) -> Any:
+def reduce_scaler(scaler: Any, _: Pickler) -> Any:
     """Reduce a `GradScaler`. Its own state is only valid between iterations, but a cell may end in one."""
     if vars(scaler).get("_scale") is None:
         return scaler.__reduce_ex__(5)
@@ -41,7 +44,7 @@ def _optimizers_with(ids: set[int]) -> list[Any]:
     return [obj for obj in candidates if libraries.is_instance(obj, "torch.optim.optimizer", "Optimizer")]
 
 
-def reduce_loader(loader: Any) -> Any:
+def reduce_loader(loader: Any, _: Pickler) -> Any:
     """Reduce a `DataLoader` without the processes of its persistent workers."""
     iterator: Any = vars(loader).get("_iterator")
     changed = {}

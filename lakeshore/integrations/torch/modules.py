@@ -2,42 +2,27 @@
 
 from __future__ import annotations
 
-import collections
 import importlib
 import sys
-from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from lakeshore.analysis.modules import loaded_class
-from lakeshore.analysis.primitives import ATOMS
+from lakeshore.cells.pickling.reducers import Pickler
 from lakeshore.cells.pickling.reductions import NEW_OBJECT, Call, by_attributes, state_of, with_state
-from lakeshore.cells.trained.left_behind import LeftBehind, Unsent, going_back
-from lakeshore.functions.capture import type_name
+from lakeshore.cells.trained.left_behind import stand_ins
 from lakeshore.integrations import libraries
-from lakeshore.integrations.keras import seeds
 from lakeshore.integrations.stored_names import stored_as
 from lakeshore.integrations.torch import compiled
-
-CanSend = Callable[[object], bool]
-"""Returns whether a value can be pickled, assuming that the modules within it can."""
+from lakeshore.integrations.torch.devices import companions
 
 _WEIGHTS: Final = frozenset({"_parameters", "_buffers", "_modules"})
 """The attributes that are never left behind. If one of them cannot be pickled, neither can the module."""
 _OMITTED: Final = ("_compiled_call_impl", "_trainer")
 """What `Module.compile` and Lightning's `Trainer` attach, and the module's own pickle leaves out."""
-_CONTAINERS: Final = (collections.OrderedDict, dict, list, set, tuple)
-
-
-def is_module(kind: type) -> bool:
-    """Return whether a class is `torch.nn.Module` or derives from it."""
-    base = loaded_class("torch.nn.modules.module", "Module")
-    return base is not None and issubclass(kind, base)
 
 
 def sends_all_attributes(kind: type) -> bool:
-    """Return whether a class is a module whose state has an entry for each of its attributes."""
-    if not is_module(kind):
-        return False
+    """Return whether the state of a class of modules has an entry for each of its attributes."""
     base = sys.modules["torch.nn.modules.module"].Module
     return kind.__getstate__ is base.__getstate__ or _is_parametrized(kind)
 
@@ -46,8 +31,9 @@ def _is_parametrized(kind: type) -> bool:
     return getattr(kind.__getstate__, "__module__", None) == "torch.nn.utils.parametrize"
 
 
-def reduce_module(module: Any, can_send: CanSend) -> Any:
+def reduce_module(module: Any, pickler: Pickler) -> Any:
     """Return how to pickle a module."""
+    companions.align_module(module)
     if libraries.is_instance(module, "torch.jit._script", "ScriptModule"):
         return compiled.reduce_script(module)
     reduced = _whole(module)
@@ -62,32 +48,15 @@ def reduce_module(module: Any, can_send: CanSend) -> Any:
         changed["_metric_attributes"] = None
     for name in _OMITTED:
         value = attributes.get(name)
-        if value is not None and state.get(name) is None and can_send(value):
+        if value is not None and state.get(name) is None and pickler.can_send(value):
             changed[name] = value
-    return with_state(reduced, changed | stand_ins(module, state, can_send))
-
-
-def stand_ins(owner: object, attributes: dict[str, Any], can_send: CanSend) -> dict[str, Any]:
-    """Return what to pickle in place of those attributes of a module or a tensor that cannot be sent."""
-    changed: dict[str, Any] = {}
-    for name, value in attributes.items():
-        kind = type(value)
-        if kind in ATOMS or (kind in _CONTAINERS and not value) or name in _WEIGHTS:
-            continue
-        if kind is LeftBehind:
-            changed[name] = going_back(value, owner, name)
-        elif not can_send(value):
-            label = f"the attribute `{type(owner).__name__}.{name}` (a {type_name(value)})"
-            changed[name] = Unsent(label, owner, name)
-    return changed
+    return with_state(reduced, changed | stand_ins(module, state, pickler.can_send, _WEIGHTS))
 
 
 def _whole(module: Any) -> Any:
     """Return the reduction of a module before any attribute is left behind."""
     if libraries.is_instance(module, "torch._dynamo.eval_frame", "OptimizedModule"):
         return compiled.reduce_optimized(module)
-    if libraries.is_instance(module, "keras.src.layers.layer", "Layer"):  # with PyTorch as its backend
-        return seeds.reduce_layer(module)
     if _is_parametrized(type(module)):
         # PyTorch refuses because it generates a class for each such module. That class is pickled by value.
         return by_attributes(module)
@@ -115,25 +84,6 @@ def device_ids(device_type: str, ids: tuple[int, ...]) -> list[int]:
     if backend.is_available() and max(ids, default=0) < backend.device_count():
         return list(ids)
     return AbsentDevices(ids)
-
-
-def is_hook_table(table: collections.OrderedDict[Any, Any]) -> bool:
-    """Return whether a dict is like those in which PyTorch keeps the hooks of modules and tensors."""
-    if not table or "torch.utils.hooks" not in sys.modules:
-        return False
-    return all(type(key) is int and callable(hook) for key, hook in table.items())
-
-
-def hook_items(table: collections.OrderedDict[int, Any], can_send: CanSend) -> Iterator[tuple[int, Any]]:
-    """Yield the items of a table of hooks, with a stand-in for each hook that cannot be pickled."""
-    for key, hook in table.items():
-        if type(hook) is LeftBehind:
-            yield key, going_back(hook, table, key)
-        elif can_send(hook):
-            yield key, hook
-        else:
-            name = getattr(hook, "__name__", type(hook).__name__)
-            yield key, Unsent(f"the hook `{name}`", table, key)
 
 
 @stored_as("cells.trained.modules")

@@ -14,18 +14,10 @@ from lakeshore.integrations import libraries
 from lakeshore.integrations.torch.devices import records
 
 
-def align(obj: object) -> None:
-    """Give records to the new tensors of a module or an optimizer. Other objects are ignored."""
+def align_module(module: object) -> None:
+    """Let each new tensor follow the module's other tensors on its device, if those all agree."""
     if not records.any_from_elsewhere():
         return
-    if libraries.is_instance(obj, "torch.nn.modules.module", "Module"):
-        _align_module(obj)
-    elif libraries.is_instance(obj, "torch.optim.optimizer", "Optimizer"):
-        _align_optimizer(obj)
-
-
-def _align_module(module: object) -> None:
-    """Let each new tensor follow the module's other tensors on its device, if those all agree."""
     new = []
     found: dict[Any, set[records.Devices]] = {}
     for tensor in filter(records.can_have, _members_of(module, set())):
@@ -55,8 +47,10 @@ def _dict_in(owner: object, name: str) -> dict[Any, Any]:
     return value if isinstance(value, dict) else {}
 
 
-def _align_optimizer(optimizer: object) -> None:
+def align_optimizer(optimizer: object) -> None:
     """Let the state follow its parameters, by the rule of ``Optimizer.load_state_dict``."""
+    if not records.any_from_elsewhere():
+        return
     states = _dict_in(optimizer, "state")
     for group in libraries.attributes_of(optimizer).get("param_groups", ()):
         is_step_on_cpu = not (group.get("fused") or group.get("capturable"))

@@ -9,38 +9,24 @@ from typing import Any
 
 from blake3 import blake3
 
+from lakeshore.cells.pickling.reducers import Pickler
+from lakeshore.cells.pickling.reductions import Reduction
 from lakeshore.integrations import libraries
 from lakeshore.integrations.stored_names import stored_as
-from lakeshore.integrations.torch.devices import backends, companions, cpu_copies, records
+from lakeshore.integrations.torch.devices import backends, cpu_copies, records
 from lakeshore.integrations.torch.devices.backends import CPU
-
-_Reduction = tuple[Any, ...]
-
-
-def reduce(obj: Any) -> _Reduction | None:
-    """Return how to pickle an object that belongs on a device, or None for any other object.
-
-    Call this for a module or an optimizer before its tensors are pickled.
-    """
-    if "torch" not in sys.modules:
-        return None
-    companions.align(obj)
-    if libraries.is_instance(obj, "torch", "Tensor"):
-        return _reduce_subclass(obj)
-    if libraries.is_instance(obj, "torch", "Generator"):
-        return _reduce_generator(obj)
-    if libraries.is_instance(obj, "torch", "TypedStorage"):
-        return _reduce_storage(obj._untyped_storage, obj.dtype)
-    if libraries.is_instance(obj, "torch", "UntypedStorage"):
-        return _reduce_storage(obj, None)
-    return None
 
 
 def _devices_of(tensor: Any) -> records.Devices:
     return records.known(tensor) or (str(tensor.device),)
 
 
-def _reduce_storage(storage: Any, dtype: Any) -> _Reduction | None:
+def reduce_storage(storage: Any, _: Pickler) -> Reduction | None:
+    """Reduce a typed or an untyped storage that belongs on a device."""
+    dtype = None
+    if libraries.is_instance(storage, "torch", "TypedStorage"):
+        dtype = storage.dtype
+        storage = storage._untyped_storage
     if storage.device.type == "meta":
         return None
     memory = cpu_copies.bytes_of(storage)
@@ -62,7 +48,7 @@ def make_storage(memory: Any, dtype: Any) -> Any:
     return sys.modules["torch"].TypedStorage(wrap_storage=storage, dtype=dtype, _internal=True)
 
 
-def _reduce_subclass(tensor: Any) -> _Reduction | None:
+def reduce_subclass(tensor: Any, _pickler: Pickler) -> Reduction | None:
     """Adjust PyTorch's reduction of a subclass. That of a sparse tensor consists of plain tensors already."""
     torch = sys.modules["torch"]
     kind = type(tensor)
@@ -73,7 +59,7 @@ def _reduce_subclass(tensor: Any) -> _Reduction | None:
     wrapped_devices = _devices_of(next(inner, tensor))
     if wrapped_devices == (CPU,) and _devices_of(tensor) == (CPU,):
         return None
-    reduced: _Reduction = tensor.__reduce_ex__(5)
+    reduced: Reduction = tensor.__reduce_ex__(5)
     if reduced[0] is not torch._tensor._rebuild_from_type_v2:
         return reduced
     make, _, arguments, state = reduced[1]
@@ -94,7 +80,7 @@ class _Device:
     def __init__(self, devices: records.Devices) -> None:
         self._devices = devices
 
-    def __reduce__(self) -> _Reduction:
+    def __reduce__(self) -> Reduction:
         return make_device, (self._devices,)
 
 
@@ -104,9 +90,10 @@ def make_device(devices: records.Devices) -> Any:
     return importlib.import_module("torch").device(backends.choose(devices))
 
 
-def _reduce_generator(generator: Any) -> _Reduction | None:
+def reduce_generator(generator: Any, _pickler: Pickler) -> Reduction | None:
+    """Reduce a random generator that belongs on a device."""
     if type(generator) is _substitute_class():
-        reduced: _Reduction = generator.reduction()
+        reduced: Reduction = generator.reduction()
         return reduced
     if generator.device.type == CPU or type(generator) is not sys.modules["torch"].Generator:
         return None
@@ -150,10 +137,10 @@ def _substitute_class() -> Any:
             self.manual_seed(_seed_from(bytes_on_device))
             self._unused = self.get_state()
 
-        def __reduce__(self) -> _Reduction:  # for `copy` and for the user's own pickles
+        def __reduce__(self) -> Reduction:  # for `copy` and for the user's own pickles
             return base, (), super().__reduce__()[2]
 
-        def reduction(self) -> _Reduction:
+        def reduction(self) -> Reduction:
             """Return how to pickle the generator that this one stands for."""
             now = self.get_state()
             if self._state is not None and now.equal(self._unused):

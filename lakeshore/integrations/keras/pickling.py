@@ -1,25 +1,39 @@
-"""Pickle a model or a layer of Keras with what its saved file lacks: its code, seeds and history."""
+"""Pickle a model of Keras as its saved file, with what that lacks: its code, seeds and history.
+
+`lakeshore.integrations.keras.attributes` pickles the objects for which a file is not enough.
+"""
 
 from __future__ import annotations
 
 import importlib
+import io
 import random  # noqa: TID251 - to undo the draws of Keras from the global generator
-from collections.abc import Callable
+import re
+import zipfile
+from collections.abc import Callable, Iterator
 from typing import Any, Final
 
+from lakeshore.cells.pickling.input_digests import NOISE, Noise
+from lakeshore.cells.pickling.reducers import REDUCERS, Pickler
+from lakeshore.cells.pickling.reductions import REPEATABLE_SETTERS
 from lakeshore.integrations import libraries
-from lakeshore.integrations.keras import keras_parts
+from lakeshore.integrations.base import Needs
+from lakeshore.integrations.keras import attributes, parts
 from lakeshore.integrations.stored_names import stored_as
 
+_ADDRESS: Final = re.compile(rb'"shared_object_id": \d+')
 _HISTORY: Final = "keras.src.callbacks.history"
 
 
-def reduce_layer(layer: Any) -> Any:
+def _reduce_layer(layer: Any, pickler: Pickler) -> Any:
     """Reduce a layer. Without its seeds, a loaded `Dropout` would draw other numbers in each process."""
+    exact = attributes.reduce_saveable(layer, pickler)
+    if exact is not None:
+        return exact
     reduced = layer.__reduce_ex__(5)
     if len(reduced) != 2:  # a subclass may have its own format
         return reduced
-    custom = keras_parts.custom_code(keras_parts.parts_of([layer]).values())
+    custom = parts.custom_code(parts.parts_of([layer]).values())
     seeds = {place: each.seed for place, each in _initializers_of(layer).items()}
     if custom or seeds:
         reduced = load_custom, (*reduced, custom, seeds)
@@ -88,3 +102,42 @@ def _initializers_of(layer: Any) -> dict[tuple[int, str], Any]:
 
 def _generators_of(layer: Any) -> list[Any]:
     return [generator for each in layer._flatten_layers() for generator in each._seed_generators]
+
+
+def _noise_in(_: Any, reduced: Any) -> Iterator[Noise]:
+    """Yield the archive among a reduction's arguments, which has addresses and the time of its saving."""
+    arguments = list(reduced[1]) if isinstance(reduced, tuple) else []
+    for argument in arguments:
+        if type(argument) is tuple:
+            arguments += argument
+        elif type(argument) is io.BytesIO and zipfile.is_zipfile(argument):
+            yield Noise(argument, _members_of(argument))
+
+
+def _members_of(file: io.BytesIO) -> tuple[tuple[str, bytes], ...]:
+    """Read a saved object: https://keras.io/guides/serialization_and_saving/#how-to-save-and-load-a-model."""
+    with zipfile.ZipFile(file) as archive:
+        members = {name: archive.read(name) for name in archive.namelist()}
+    members.pop("metadata.json", None)  # the version and the date
+    indexes: dict[bytes, int] = {}
+
+    def index_of(address: re.Match[bytes]) -> bytes:
+        return b"%d" % indexes.setdefault(address[0], len(indexes))
+
+    members["config.json"] = _ADDRESS.sub(index_of, members["config.json"])
+    return tuple(members.items())
+
+
+_GRAPHS: Final = Needs(
+    "send the seeds and the shared layers of models",
+    ["keras.src.ops.function:make_node_key", "keras.src.layers.layer:Layer._flatten_layers"],
+)
+REDUCERS.add("keras.src.layers.layer:Layer", _reduce_layer, _GRAPHS)
+REDUCERS.add("keras.src:KerasSaveable", attributes.reduce_saveable, _GRAPHS)
+REDUCERS.add("keras.src.backend:KerasTensor", attributes.reduce_symbol)
+REDUCERS.add("keras.src.backend:Variable", attributes.reduce_variable)
+REDUCERS.add("keras.src.utils.tracking:Tracker", attributes.reduce_tracker)
+for _name in ("TrackedDict", "TrackedList", "TrackedOrderedDict", "TrackedSet"):
+    REDUCERS.add(f"keras.src.utils.tracking:{_name}", attributes.reduce_container)
+REPEATABLE_SETTERS.append(attributes.fill_container)
+NOISE.add("keras:KerasSaveable", _noise_in)

@@ -1,0 +1,35 @@
+"""Pickle each table with its own memory."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from lakeshore.cells import arrays
+from lakeshore.cells.pickling.reducers import REDUCERS, Pickler
+from lakeshore.integrations.base import Needs
+
+
+def _reduce(table: Any, _: Pickler) -> Any:
+    """Copy a table, because pandas lets tables share memory until one is changed, and a pickle cannot say so.
+
+    ``copy(deep=True)`` would merge the blocks and reorder their memory. Those decide whether ``to_numpy``
+    returns a writable copy or a read-only view: https://pandas.pydata.org/docs/user_guide/copy_on_write.html
+    """
+    copy = table.copy(deep=False)
+    manager = copy._mgr
+    manager.blocks = tuple(map(_copy_of_block, manager.blocks))
+    return copy.__reduce_ex__(5)
+
+
+def _copy_of_block(block: Any) -> Any:
+    if arrays.is_any_array(block.values):
+        return block.make_block_same_class(block.values.copy(order="K"))
+    return block.copy(deep=True)
+
+
+_BLOCKS: Final = Needs(
+    "keep the memory layout of tables", ["pandas.core.internals.blocks:Block.make_block_same_class"]
+)
+for _target in ("pandas:DataFrame", "pandas:Series"):
+    REDUCERS.add(_target, _reduce, _BLOCKS)
+    REDUCERS.add(_target, lambda table, _: table.copy().__reduce_ex__(5))  # if that one is not supported

@@ -1,0 +1,34 @@
+"""How the objects of PyTorch are pickled as variables."""
+
+from lakeshore.cells.arrays import TENSORS
+from lakeshore.cells.pickling.reducers import FUNCTION_REDUCERS, MODELS, REDUCERS, Models
+from lakeshore.integrations.base import Needs
+from lakeshore.integrations.torch import compiled, loops, modules, tensors
+from lakeshore.integrations.torch.devices import reducers
+
+_SUBCLASSES = Needs(
+    "send subclasses of Tensor between devices",
+    [
+        "torch._tensor:_rebuild_from_type_v2",
+        "torch._utils:_rebuild_wrapper_subclass",
+        "torch._utils:_rebuild_tensor_v3",
+    ],
+)
+_WORKERS = Needs("send a DataLoader with persistent workers", ["torch.utils.data:DataLoader._get_iterator"])
+_COMPILED = Needs("send compiled models", ["torch._dynamo.backends.registry:_COMPILER_FNS"])
+
+TENSORS.add("torch:Tensor", tensors)
+MODELS.add("torch.nn:Module", Models(modules.sends_all_attributes, modules.hook_id))
+
+REDUCERS.add("torch:Tensor", reducers.reduce_subclass, _SUBCLASSES)
+REDUCERS.add("torch:Generator", reducers.reduce_generator)
+REDUCERS.add("torch:TypedStorage", reducers.reduce_storage)
+REDUCERS.add("torch:UntypedStorage", reducers.reduce_storage)
+REDUCERS.add("torch.nn:Module", modules.reduce_module)
+REDUCERS.add("torch.optim:Optimizer", loops.reduce_optimizer)
+REDUCERS.add("torch.amp:GradScaler", loops.reduce_scaler)
+REDUCERS.add("torch.utils.data:DataLoader", loops.reduce_loader, _WORKERS)
+REDUCERS.add("torch.jit:ScriptFunction", compiled.reduce_script_function)
+REDUCERS.add("torch._dynamo.eval_frame:OptimizeContext", compiled.reduce_context, _COMPILED)
+FUNCTION_REDUCERS.add("torch._dynamo.eval_frame", compiled.reduce_function)
+FUNCTION_REDUCERS.add("torch._dynamo.external_utils", compiled.reduce_function)
