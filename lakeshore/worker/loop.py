@@ -18,10 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal
 from lakeshore import settings
 from lakeshore.errors import ClaimLost, DispatchError, PlaneUnavailable
 from lakeshore.planes.base import capabilities
-from lakeshore.planes.contract import (
-    ClaimSpec,
-    Plane,
-)
+from lakeshore.planes.contract import ClaimSpec, Plane
 from lakeshore.planes.default import require_own_workers
 from lakeshore.planes.holders import Holder
 from lakeshore.planes.workers import Share, has_died, id_prefix, traceable_id
@@ -31,7 +28,7 @@ from lakeshore.worker.children.keeper import Keeper
 from lakeshore.worker.heartbeat import Heartbeat, RunningJob
 from lakeshore.worker.options import Event, Rules, WorkerOptions
 from lakeshore.worker.reporting.journals import Flusher
-from lakeshore.worker.slot import CLAIM_WAIT, Runner, Slot
+from lakeshore.worker.slot import CLAIM_WAIT, Runner, Shared, Slot
 
 if TYPE_CHECKING:
     from lakeshore.planes.remote import RemotePlane
@@ -204,12 +201,12 @@ class Worker:
         on_idle: Callable[[Worker], object] | None = None,
         claim_wait: float = CLAIM_WAIT,
     ) -> None:
-        self.queue, self.options, self.claim_wait = q, options, claim_wait
+        self.queue, self.options = q, options
         self.plane: Plane = q.plane
         self.tee, self.on_idle = tee, on_idle
         self._spawned = spawned
         self._keep = settings.read().keep
-        self.remote = remote = capabilities(self.plane).remote
+        remote = capabilities(self.plane).remote
         require_own_workers(self.plane)
         trusted = self.plane.trusted
         self.rules = Rules(
@@ -224,7 +221,6 @@ class Worker:
             is_automatic=share is not None and share.environment is not None,
             remote=None if remote is None else _remote_files(remote, code_mounts=options.code_mounts),
         )
-        self.spec = ClaimSpec(q.name, q.kind, q.temperature, options.lease)
         self.flusher = Flusher()
         quick = self.plane if remote is None else remote.with_timeout(max(2.0, options.lease / 3))
         self.heartbeat = Heartbeat(quick, options.lease, self._time_left, on_stuck)
@@ -232,7 +228,22 @@ class Worker:
         if share is None and os_process.shell() is not None:
             share = Share()
         self.id = traceable_id(share if is_file or self.rules.is_automatic else None)
-        self.slots = [Slot(self, self.id if n == 0 else f"{self.id}.{n}") for n in range(options.concurrency)]
+        shared = Shared(
+            plane=self.plane,
+            spec=ClaimSpec(q.name, q.kind, q.temperature, options.lease),
+            options=options,
+            claim_wait=claim_wait,
+            heartbeat=self.heartbeat,
+            flusher=self.flusher,
+            is_draining=self._is_draining,
+            is_drain_requested=lambda: self.drain_requested,
+            before_claim=self._expire_leases,
+            on_idle=self._use_idle_time,
+            report=self._report,
+            end_with=self._end_with,
+        )
+        ids = [self.id, *(f"{self.id}.{n}" for n in range(1, options.concurrency))]
+        self.slots = [Slot(shared, id, is_automatic=self.rules.is_automatic) for id in ids]
         self.drain_requested = False
         self._draining_since: float | None = None
         self._at_once = False
@@ -282,12 +293,11 @@ class Worker:
         """Release all jobs without waiting for their functions, because the process is about to exit."""
         for job in self.running:
             self.heartbeat.release(job)
-        for (
-            slot
-        ) in self.slots:  # a job may be about to start, or the heartbeat may be midway through a release
+        # A job may be about to start, or the heartbeat may be midway through a release.
+        for slot in self.slots:
             slot.release_claims()
 
-    def is_draining(self) -> bool:
+    def _is_draining(self) -> bool:
         """Return whether the worker has stopped taking new jobs. This also checks the `stop` callback."""
         stop = self.options.stop
         if self._draining_since is None and stop is not None and self._call(stop):
@@ -295,12 +305,12 @@ class Worker:
         return self._draining_since is not None
 
     def _time_left(self) -> float | None:
-        if not self.is_draining():
+        if not self._is_draining():
             return None
         assert self._draining_since is not None
         return -math.inf if self._at_once else self._draining_since + self.options.grace - time.monotonic()
 
-    def report(self, event: Event) -> None:
+    def _report(self, event: Event) -> None:
         """Call `on_event`. An exception from it is logged and otherwise ignored."""
         if self.options.on_event is not None:
             try:
@@ -330,7 +340,7 @@ class Worker:
         try:
             for thread in (self.flusher, self.heartbeat, *others):
                 thread.start()
-            self.slots[0].work()
+            self.slots[0].work(self._make_runner(self.slots[0].keeper, self._spawned))
         finally:
             self.drain()
             for thread in others:
@@ -344,11 +354,11 @@ class Worker:
 
     def _work_beside(self, slot: Slot) -> None:
         try:
-            slot.work()
+            slot.work(self._make_runner(slot.keeper))
         except BaseException as exc:  # noqa: BLE001 - `run` raises it, once the other slots have drained
-            self.end_with(exc)
+            self._end_with(exc)
 
-    def end_with(self, error: BaseException) -> None:
+    def _end_with(self, error: BaseException) -> None:
         """Drain the worker, and make `run` raise this error from another thread."""
         self._error = error
         self.drain()
@@ -385,7 +395,7 @@ class Worker:
             raise KeyboardInterrupt
         return executed
 
-    def make_runner(self, keeper: Keeper, *, first: bool) -> Runner:
+    def _make_runner(self, keeper: Keeper, spawned: Spawned | None = None) -> Runner:
         """Create the runner for one slot. Each runner class is imported only if it is needed."""
         if self.options.isolation == "process":
             from lakeshore.worker.children.process import ChildRunner
@@ -398,14 +408,14 @@ class Worker:
                 tee=self.tee,
                 once=self.options.once,
                 most_jobs=self.options.jobs_per_process,
-                spawned=self._spawned if first else None,
+                spawned=spawned,
                 concurrency=1 if self.options.once else self.options.concurrency,
             )
         from lakeshore.worker.inline import InlineRunner
 
         return InlineRunner(self.plane, self.rules, self.flusher, keeper, tee=self.tee)
 
-    def expire_leases(self) -> None:
+    def _expire_leases(self) -> None:
         """On a SQLite store, expire the leases of dead processes, so that their jobs rerun immediately."""
         if time.monotonic() >= self._expire_at:
             self._expire_at = time.monotonic() + EXPIRE_EVERY
@@ -414,14 +424,16 @@ class Worker:
                     "the worker process that was running job %s has died, so the job will run again", id
                 )
 
-    def prune(self) -> None:
-        """Delete jobs that are older than ``LAKESHORE_KEEP``. This is called while the worker is idle."""
+    def _use_idle_time(self) -> None:
+        """Delete jobs that are older than ``LAKESHORE_KEEP``, and call `on_idle`."""
         if self._keep is not None and time.monotonic() >= self._prune_at:
             self._prune_at = time.monotonic() + PRUNE_EVERY
             try:
                 self.plane.prune(older_than=self._keep, limit=1000)
             except PlaneUnavailable as exc:
                 _log.warning("could not prune old jobs, will retry: %s", exc)
+        if self.on_idle is not None:
+            self.on_idle(self)
 
 
 def _remote_files(plane: RemotePlane, *, code_mounts: bool) -> RemoteFiles:

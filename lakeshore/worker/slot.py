@@ -9,28 +9,23 @@ import contextlib
 import logging
 import time
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from lakeshore import settings, wire
 from lakeshore.errors import ClaimLost, DispatchError, PlaneUnavailable
 from lakeshore.locks import Lock
 from lakeshore.planes.base import capabilities, end_each
-from lakeshore.planes.contract import (
-    CHECKPOINT_SUFFIX,
-    Claimed,
-    ClaimSpec,
-    Ended,
-    Ending,
-)
+from lakeshore.planes.contract import CHECKPOINT_SUFFIX, Claimed, ClaimSpec, Ended, Ending, Plane
 from lakeshore.retry import Backoff
 from lakeshore.states import State
 from lakeshore.worker import time_limit
 from lakeshore.worker.children.keeper import Keeper
-from lakeshore.worker.heartbeat import RunningJob, is_permanent, retry_while_unavailable
+from lakeshore.worker.heartbeat import Heartbeat, RunningJob, is_permanent, retry_while_unavailable
 from lakeshore.worker.inventory import InventoryReport
-from lakeshore.worker.options import Event
+from lakeshore.worker.options import Event, WorkerOptions
 from lakeshore.worker.outcome import (
     NO_OPTIONS,
     CannotRun,
@@ -43,11 +38,7 @@ from lakeshore.worker.outcome import (
     read_job,
 )
 from lakeshore.worker.reporting import positions
-from lakeshore.worker.reporting.journals import write_result
-
-if TYPE_CHECKING:
-    from lakeshore.wire import Envelope
-    from lakeshore.worker.loop import Worker
+from lakeshore.worker.reporting.journals import Flusher, write_result
 
 CLAIM_WAIT: Final = 0.5
 """Seconds that an idle worker waits for a job before it checks `stop` again."""
@@ -64,7 +55,7 @@ _log = logging.getLogger("lakeshore.worker")
 class Runner(Protocol):
     """Runs the job functions of one slot, either in this process or in a child process."""
 
-    def run(self, job: RunningJob, envelope: Envelope) -> Outcome:
+    def run(self, job: RunningJob, envelope: wire.Envelope) -> Outcome:
         """Run one job function and return its outcome.
 
         Raises
@@ -99,6 +90,24 @@ class Runner(Protocol):
         ...
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Shared:
+    """What the slots of a worker share, and the callbacks by which they reach it."""
+
+    plane: Plane
+    spec: ClaimSpec
+    options: WorkerOptions
+    claim_wait: float
+    heartbeat: Heartbeat
+    flusher: Flusher
+    is_draining: Callable[[], bool]
+    is_drain_requested: Callable[[], bool]  # unlike `is_draining`, it ignores the `stop` callback
+    before_claim: Callable[[], None]
+    on_idle: Callable[[], None]
+    report: Callable[[Event], None]
+    end_with: Callable[[BaseException], None]
+
+
 class _Finished(NamedTuple):
     """A job that has run, and the completion to send to the plane."""
 
@@ -124,34 +133,15 @@ class Slot:
         Keeps the process of a notebook's cells between them.
     """
 
-    __slots__ = (
-        "__weakref__",
-        "_began_at",
-        "_begun",
-        "_finished",
-        "_inventory",
-        "_lock",
-        "_runner",
-        "_size",
-        "_taken_at",
-        "_together",
-        "_unmarked",
-        "_waiting",
-        "executed",
-        "keeper",
-        "running",
-        "worker",
-        "worker_id",
-    )
     _runner: Runner
 
-    def __init__(self, worker: Worker, worker_id: str) -> None:
-        self.worker, self.worker_id = worker, worker_id
+    def __init__(self, shared: Shared, worker_id: str, *, is_automatic: bool) -> None:
+        self._shared = shared
+        self._remote = capabilities(shared.plane).remote
+        self.worker_id = worker_id
         self.executed = 0
-        self._inventory = InventoryReport(worker.plane, worker_id)
-        self.keeper = Keeper(
-            worker.plane, worker.spec.queue, worker_id, is_automatic=worker.rules.is_automatic
-        )
+        self._inventory = InventoryReport(shared.plane, worker_id)
+        self.keeper = Keeper(shared.plane, shared.spec.queue, worker_id, is_automatic=is_automatic)
         self.running: RunningJob | None = None
         self._lock = Lock()  # guards the waiting and finished jobs; held while they are sent
         self._waiting: deque[Claimed] = deque()
@@ -162,17 +152,17 @@ class Slot:
         self._together = False  # whether the waiting jobs were claimed as a batch
         self._unmarked = False  # whether the plane has yet to learn that the running job has started
 
-    def work(self) -> None:
+    def work(self, runner: Runner) -> None:
         """Run jobs until the worker drains. With `once`, run at most one."""
-        worker = self.worker
-        self._runner = worker.make_runner(self.keeper, first=self is worker.slots[0])
+        shared = self._shared
+        self._runner = runner
         try:
             while True:
                 if not self._waiting:
-                    if worker.is_draining():
+                    if shared.is_draining():
                         return
                     self._claim()
-                if worker.drain_requested:  # possibly during the claim
+                if shared.is_drain_requested():  # possibly during the claim
                     self._send(release=True)
                 claimed = self._begin_next()
                 if claimed is not None:
@@ -180,7 +170,7 @@ class Slot:
                     self._begun = claimed
                     self._finish(self._run_job(claimed))
                     self._begun = None
-                if worker.options.once:
+                if shared.options.once:
                     return
         finally:
             self._send(release=True, retrying=False)
@@ -193,18 +183,18 @@ class Slot:
             self._inventory.close()
             self.keeper.end("the worker is stopping")
             self._runner.close()
-            if worker.remote is not None:
-                worker.remote.hand_back(worker.spec.queue, self.worker_id)
+            if self._remote is not None:
+                self._remote.hand_back(shared.spec.queue, self.worker_id)
 
     def _claim(self) -> None:
         """Wait for one job."""
-        worker, spec = self.worker, self.worker.spec
-        wait = 0.0 if worker.options.once else worker.claim_wait
+        shared, spec = self._shared, self._shared.spec
+        wait = 0.0 if shared.options.once else shared.claim_wait
         began = time.monotonic()
         try:
-            worker.expire_leases()
+            shared.before_claim()
             self._inventory.update()
-            claimed = worker.plane.claim(
+            claimed = shared.plane.claim(
                 spec.queue,
                 self.worker_id,
                 kind=spec.kind,
@@ -223,10 +213,8 @@ class Slot:
         elif wait:
             self.keeper.note_idle()
             self._runner.warm_up()
-            worker.prune()
-            if worker.on_idle is not None:
-                worker.on_idle(worker)
-            early = worker.options.poll - (time.monotonic() - began)
+            shared.on_idle()
+            early = shared.options.poll - (time.monotonic() - began)
             if early > 0:  # the plane returned without waiting
                 time.sleep(min(early, CLAIM_WAIT))
 
@@ -239,7 +227,7 @@ class Slot:
         """Release all claims from another thread, even of running jobs, before the process exits."""
         for claimed in filter(None, (self._begun, *self._waiting.copy())):
             with contextlib.suppress(ClaimLost, DispatchError):  # already completed, or left to expire
-                self.worker.plane.release(claimed.id, self.worker_id, fence=claimed.fence)
+                self._shared.plane.release(claimed.id, self.worker_id, fence=claimed.fence)
 
     def _begin_next(self) -> Claimed | None:
         with self._lock:
@@ -248,19 +236,19 @@ class Slot:
                 return None
             claimed, self._unmarked = self._waiting.popleft(), self._together
             if self._together:
-                self.worker.flusher.at(self, self._began_at + GATHER)
+                self._shared.flusher.at(self, self._began_at + GATHER)
             return claimed
 
     def _wait_for_plane(self, exc: PlaneUnavailable) -> None:
-        worker = self.worker
-        if worker.options.once or is_permanent(exc):
+        shared = self._shared
+        if shared.options.once or is_permanent(exc):
             raise exc
-        worker.report(Event("plane_away", queue=worker.queue.name, detail=str(exc)))
-        plane = worker.plane if worker.remote is None else worker.remote.with_timeout(_PROBE_SECONDS)
+        shared.report(Event("plane_away", queue=shared.spec.queue, detail=str(exc)))
+        plane = shared.plane if self._remote is None else self._remote.with_timeout(_PROBE_SECONDS)
         backoff = Backoff(0.5, 30.0)
-        while not worker.is_draining():
+        while not shared.is_draining():
             until = time.monotonic() + backoff.next_pause()
-            while time.monotonic() < until and not worker.is_draining():
+            while time.monotonic() < until and not shared.is_draining():
                 time.sleep(min(CLAIM_WAIT, max(0.0, until - time.monotonic())))
             try:
                 plane.get("probe")  # the only read that every control plane supports
@@ -269,12 +257,12 @@ class Slot:
                     raise
                 _log.debug("the store or control plane is still unavailable: %s", again)
             else:
-                worker.report(Event("plane_back", queue=worker.queue.name))
+                shared.report(Event("plane_back", queue=shared.spec.queue))
                 return
 
     def _run_job(self, claimed: Claimed) -> _Finished:
         """Run a claimed job, and decide how to complete it."""
-        worker, options = self.worker, self.worker.options
+        shared, options = self._shared, self._shared.options
         began = time.monotonic()
         job_options, losses, name = NO_OPTIONS, 0, ""
         try:
@@ -286,7 +274,7 @@ class Slot:
                 envelope, job_options = job
                 log = options.log and job_options.log
                 outcome = None
-                if envelope.content and capabilities(worker.plane).content_store is None:
+                if envelope.content and capabilities(shared.plane).content_store is None:
                     reason = "this worker's plane has no content store, so the job waits for another worker"
                     outcome = Failed("ContentError", reason, is_left=True)
                 elif claimed.attempt > 1:
@@ -295,12 +283,12 @@ class Slot:
                     name = envelope.name[:200]
                 if outcome is None:
                     if options.on_event is not None:
-                        worker.report(Event("started", claimed.id, claimed.queue, claimed.attempt, name))
+                        shared.report(Event("started", claimed.id, claimed.queue, claimed.attempt, name))
                     self.keeper.make_room(envelope)
                     self.running = RunningJob(
                         claimed, self.worker_id, options.lease, timeout=job_options.timeout, log=log
                     )
-                    worker.heartbeat.watch(self.running)
+                    shared.heartbeat.watch(self.running)
                     outcome = self._runner.run(self.running, envelope)
                     if self.running.is_at_time_limit:
                         outcome = _at_time_limit(self.running, outcome)
@@ -308,7 +296,7 @@ class Slot:
             outcome = Stopped("lost")
         except CannotRun:
             self._forget_running()
-            worker.plane.release(claimed.id, self.worker_id, fence=claimed.fence)
+            shared.plane.release(claimed.id, self.worker_id, fence=claimed.fence)
             raise
         except Exception as exc:  # noqa: BLE001 - an internal error fails the job, not the worker
             _log.exception("internal error while running job %s", claimed.id)
@@ -323,7 +311,7 @@ class Slot:
 
     def _check_earlier_attempts(self, claimed: Claimed, *, log: bool) -> tuple[int, Failed | None]:
         """Count the attempts whose worker died, and start the log with a summary of the earlier attempts."""
-        plane, what = self.worker.plane, f"starting job {claimed.id}"
+        plane, what = self._shared.plane, f"starting job {claimed.id}"
         earlier = retry_while_unavailable(
             partial(earlier_attempts, plane, claimed), what, self._give_up_reason
         )
@@ -344,13 +332,13 @@ class Slot:
 
     def _finish(self, finished: _Finished) -> None:
         """Add a completion to the batch. If the batch is complete or due, send it and claim more jobs."""
-        worker, now = self.worker, time.monotonic()
+        shared, now = self._shared, time.monotonic()
         with self._lock:
             self._finished.append(finished)
             self._unmarked = False
         took, age = now - self._began_at, now - self._taken_at
         is_long = took >= GATHER
-        if worker.is_draining() or worker.options.once:
+        if shared.is_draining() or shared.options.once:
             self._send(release=True)
         elif age >= GATHER or not self._waiting:
             is_late = is_long or bool(self._waiting)
@@ -358,7 +346,7 @@ class Slot:
                 self._size = 1 if took >= 4 * GATHER else max(1, self._size // 2)
             if took >= CLAIM_WAIT:  # a worker that is never idle also notices new packages
                 self._inventory.update()
-            self._send(release=is_long, next=worker.spec)
+            self._send(release=is_long, next=shared.spec)
             if not is_late:
                 self._size = min(2 * self._size, MOST_TOGETHER)
 
@@ -370,16 +358,16 @@ class Slot:
             if is_long and self._unmarked and running is not None:
                 self._unmarked = False
                 running.renew_at = 0.0
-                self.worker.heartbeat.wake()
+                self._shared.heartbeat.wake()
             is_due = is_long or now - self._taken_at >= GATHER
             sent = self._exchange(release=is_long, retrying=False) if is_due else []
             if self._unmarked or self._finished:
                 due = now if is_long else min(self._taken_at, self._began_at)
-                self.worker.flusher.at(self, due + GATHER)
+                self._shared.flusher.at(self, due + GATHER)
         try:
             self._report(sent)
         except BaseException as exc:  # noqa: BLE001 - SystemExit from `on_event` stops the worker
-            self.worker.end_with(exc)
+            self._shared.end_with(exc)
 
     def _send(self, *, release: bool = False, next: ClaimSpec | None = None, retrying: bool = True) -> None:
         with self._lock:
@@ -425,16 +413,16 @@ class Slot:
             end = done.end if refusal is None else self._after_refusal(done, refusal)
             if done.has_checkpoint and end.verb == "ack":
                 with contextlib.suppress(DispatchError):  # otherwise it is deleted with the job
-                    self.worker.plane.journal_trim(done.claimed.id + CHECKPOINT_SUFFIX)
-            if self.worker.options.on_event is not None:
+                    self._shared.plane.journal_trim(done.claimed.id + CHECKPOINT_SUFFIX)
+            if self._shared.options.on_event is not None:
                 is_cancelled = end.verb == "drop" and self._was_cancelled(done.claimed)
-                self.worker.report(_ended(done, end, cancelled=is_cancelled))
+                self._shared.report(_ended(done, end, cancelled=is_cancelled))
 
     def _deliver(
         self, items: list[tuple[Claimed, Ending]], next: ClaimSpec | None, n: int, *, retrying: bool
     ) -> Ended:
         """Send completions. Unless `retrying`, raise `PlaneUnavailable` if the plane is unavailable."""
-        plane = self.worker.plane
+        plane = self._shared.plane
         call = partial(capabilities(plane).end_many, self.worker_id, items, next=next, n=n)
         if len(items) == n == 1:
             call = partial(end_each, plane, self.worker_id, items, next)
@@ -464,7 +452,7 @@ class Slot:
         if refusal.too_large and end.result is not None:
             with contextlib.suppress(DispatchError):  # on failure, report the original rejection
                 result = write_result(
-                    self.worker.plane, claimed, self.worker_id, end.result, self._give_up_reason
+                    self._shared.plane, claimed, self.worker_id, end.result, self._give_up_reason
                 )
                 smaller = [(claimed, end._replace(result=result))]
                 if not self._deliver(smaller, None, 1, retrying=True).refused:
@@ -493,15 +481,15 @@ class Slot:
     def _forget_running(self) -> bool:
         """Remove the running job from the heartbeat. Return False if it has already been released."""
         job, self.running = self.running, None
-        return job is None or self.worker.heartbeat.forget(job)
+        return job is None or self._shared.heartbeat.forget(job)
 
     def _give_up_reason(self) -> str | None:
-        left = self.worker.heartbeat.time_left()
+        left = self._shared.heartbeat.time_left()
         return None if left is None or left > 0 else "this worker is shutting down"
 
     def _was_cancelled(self, claimed: Claimed) -> bool:
         try:
-            row = self.worker.plane.get(claimed.id)
+            row = self._shared.plane.get(claimed.id)
         except DispatchError:
             return False
         return row is not None and row["state"] == State.CANCELLED
