@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import ast
 import contextlib
-import importlib
 import linecache
-import os
 import sys
 import warnings
 from collections.abc import Callable, Iterator, Mapping
@@ -185,9 +183,8 @@ def job_shell() -> JobShell:
         patches.install_for_cells()
         JobShell.instance(config=config, **kinds)
         sys.modules["__main__"] = main  # a new shell installs its own
-    os.environ["MPLBACKEND"] = (
-        process_settings.INLINE_BACKEND
-    )  # the worker restores the environment after each job
+    for plotting in display.PLOTTING.declared():
+        plotting.draw_inline()  # the worker restores the environment after each job
     shell: JobShell = JobShell.instance()
     return shell
 
@@ -282,8 +279,9 @@ def _configure(shell: Any, settings: _ShellSettings) -> None:
         with contextlib.suppress(ImportError):  # its magics are then reported as unknown
             shell.extension_manager.load_extension(name)
     kinds = {kind for printers in settings["printers"].values() for kind in printers}
-    if any(kind.__module__ == "matplotlib.figure" for kind in kinds):
-        importlib.import_module("matplotlib_inline.backend_inline")  # later it would replace these printers
+    for kind in kinds:
+        for plotting in display.PLOTTING.for_module(kind.__module__):
+            plotting.add_printers()  # later, they would replace the kernel's
     for mime, formatter in formatters.items():
         printers = _printers_of(formatter)
         for kind in kinds:  # a class that has a printer there is shown only in the formats that it has there

@@ -6,61 +6,68 @@ pickles refer to `fill_objects` and `load_atoms` by name.
 
 from __future__ import annotations
 
-import contextlib
 import functools
 import importlib
 import operator
 import pickle
-import sys
-from itertools import chain, compress, count, repeat
-from typing import Any, Final
+from collections.abc import Callable
+from itertools import compress, count, repeat
+from typing import Any, Final, NamedTuple
 
+from lakeshore.integrations import registry
+from lakeshore.integrations.base import Role
+from lakeshore.integrations.features import Feature
+from lakeshore.integrations.stored_names import aliases
 from lakeshore.wire.large import LARGE
 
 _LEAST_OBJECTS: Final = 256
-_NAN_MODULES: Final = ("math", "numpy")
+
+__getattr__ = aliases({"numpy.functions": "fill_objects"})
+
+
+class ObjectArrays(NamedTuple):
+    """How to pickle a library's arrays of Python objects."""
+
+    reduce: Callable[[Any, list[Any]], tuple[Any, ...]]
+    nan_module: str  # its ``nan`` stands for a missing item
+
+
+OBJECT_ARRAYS: Final = Feature[ObjectArrays]("functions")
+"""The arrays that can have objects, by class."""
 
 
 class Columns:
     """The addresses at which the columns of large blocks start."""
 
     def __init__(self) -> None:
-        self._starts: list[int] = []
-
-    def note(self, manager: Any) -> None:
-        """Record the columns of a pandas `BlockManager`."""
-        with contextlib.suppress(AttributeError):  # it is not public, and without it a block stays whole
-            for block in manager.blocks:
-                values = getattr(block.values, "_ndarray", block.values)  # that of dates and times
-                if _is_array(values) and values.nbytes >= LARGE and values.flags.c_contiguous:
-                    low = values.__array_interface__["data"][0]
-                    self._starts += range(low, low + values.nbytes, values.nbytes // len(values))
+        self.starts: list[int] = []
 
     def view_of(self, buffer: pickle.PickleBuffer) -> memoryview:
         """Return the bytes of a buffer. If they have several columns, their owner has these as `cuts`."""
         view = buffer.raw()
         owner: Any = view.obj
-        if not self._starts or view.nbytes < LARGE or not _is_array(owner):
+        if not self.starts or view.nbytes < LARGE or not is_array(owner):
             return view
         low = owner.__array_interface__["data"][0]
-        marked = owner.view(_marked_class())
-        marked.cuts = [start - low for start in self._starts if low < start < low + view.nbytes]
+        marked = owner.view(_marked_class(type(owner)))
+        marked.cuts = [start - low for start in self.starts if low < start < low + view.nbytes]
         return pickle.PickleBuffer(marked).raw()
 
 
 @functools.cache
-def _marked_class() -> type:
-    return type("Columns", (sys.modules["numpy"].ndarray,), {})
+def _marked_class(kind: type) -> type:
+    return type("Columns", (kind,), {})
 
 
-def _is_array(obj: object) -> bool:
+def is_array(obj: object) -> bool:
+    """Return whether `obj` is an array, and not of a subclass. This is fast for any other object."""
     kind = type(obj)
-    return kind.__name__ == "ndarray" and kind is getattr(sys.modules.get("numpy"), "ndarray", None)
+    return OBJECT_ARRAYS.for_class(kind) is not None and registry.has_role(kind, Role.ARRAY, exactly=True)
 
 
 def has_objects(obj: Any) -> bool:
     """Return whether `obj` is a long NumPy array of Python objects."""
-    return _is_array(obj) and obj.dtype.kind == "O" and obj.size >= _LEAST_OBJECTS
+    return is_array(obj) and obj.dtype.kind == "O" and obj.size >= _LEAST_OBJECTS
 
 
 def lines_of(array: Any) -> list[list[Any]]:
@@ -72,27 +79,15 @@ def lines_of(array: Any) -> list[list[Any]]:
 
 def reduce_objects(array: Any, lines: list[Any]) -> tuple[Any, ...]:
     """Return how to pickle an array of objects, given what loads as its `lines_of`."""
-    order = "F" if array.flags.fnc else "C"
-    return (
-        sys.modules["numpy"].empty,
-        (array.shape, array.dtype, order),
-        tuple(lines),
-        None,
-        None,
-        fill_objects,
-    )
-
-
-def fill_objects(array: Any, lines: tuple[list[Any], ...]) -> None:
-    """Put the items into an array of objects."""
-    items = sys.modules["numpy"].fromiter(chain.from_iterable(lines), object, array.size)
-    array[...] = items.reshape(array.shape)
+    library = OBJECT_ARRAYS.for_class(type(array))
+    assert library is not None
+    return library.reduce(array, lines)
 
 
 def reduce_atoms(line: list[Any]) -> tuple[Any, ...]:
     """Return how to pickle a list of `ATOMS` as a buffer, so that ``item is np.nan`` still holds."""
     nans = {}
-    for module in _NAN_MODULES:
+    for module in ("math", *(library.nan_module for library in OBJECT_ARRAYS.active())):
         nan = importlib.import_module(module).nan
         nans[module] = list(compress(count(), map(operator.is_, line, repeat(nan))))
     return load_atoms, (pickle.PickleBuffer(pickle.dumps((line, nans), 5)),)

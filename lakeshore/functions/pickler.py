@@ -23,10 +23,13 @@ from lakeshore.functions import bundles, capture, outlines, reducers, registries
 from lakeshore.functions.body import BodyWrapper
 from lakeshore.functions.branches import heavy_branches
 from lakeshore.functions.columns import Columns
+from lakeshore.functions.layouts import LAYOUTS
 from lakeshore.functions.reference import by_reference
 from lakeshore.functions.separate import Entangled, SeparatingPickler
 from lakeshore.functions.source import Block, annotations_of, block_of, extra_globals, traveling_file
 from lakeshore.functions.uses import module_of
+from lakeshore.integrations import registry
+from lakeshore.integrations.base import Trait
 from lakeshore.wire.large import LARGE
 from lakeshore.wire.memo import Memo
 
@@ -38,11 +41,15 @@ _BUNDLED_BYTES = 2048
 """Arrays below this size stay inside the pickle."""
 
 _PLAIN_MODULES = frozenset((
-    "builtins", "numpy", "pandas", "torch", "polars", "pyarrow", "scipy", "types", "functools", "collections",
-    "datetime", "decimal", "fractions", "pathlib", "re", "enum", "uuid", "logging", "operator",
-    "itertools",
+    "builtins", "types", "functools", "collections", "datetime", "decimal", "fractions", "pathlib", "re",
+    "enum", "uuid", "logging", "operator", "itertools",
 ))  # fmt: skip
-"""Top-level modules whose instances always unpickle, so they need no trial load."""
+
+
+@functools.cache
+def _always_loads(module: str) -> bool:
+    """Return whether the instances of a module's classes always unpickle, so they need no trial load."""
+    return registry.package_of(module) in _PLAIN_MODULES or registry.has_trait(module, Trait.ALWAYS_LOADS)
 
 
 class Culprit(Exception):
@@ -165,18 +172,17 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
                 return copyreg.__newobj__, (kind, *obj.args), vars(obj)  # type: ignore[attr-defined]
             if (kind.__module__, kind.__name__) == ("sqlite3", "Row"):
                 return reducers.make_row, (obj.keys(), tuple(obj))
-            if kind.__name__ == "BlockManager" and kind.__module__.startswith("pandas."):
-                self.columns.note(obj)
             self.last = obj
             if capture.is_refused(kind):
                 raise Culprit(f"a {capture.type_name(obj)} cannot be sent to another process")
-            self.risky = self.risky or kind.__module__.partition(".")[0] not in _PLAIN_MODULES
-            if (
-                self._splits is not None
-                and (reduce := reducers.as_buffer(obj, self._least_bytes)) is not None
-                and self._splits()
-            ):
-                return reduce()
+            self.risky = self.risky or not _always_loads(kind.__module__)
+            layout = LAYOUTS.for_class(kind)
+            if layout is not None:
+                self.columns.starts += layout.column_starts(obj)
+                if self._splits is not None:
+                    reduce = layout.as_buffer(obj, self._least_bytes)
+                    if reduce is not None and self._splits():
+                        return reduce()
             return NotImplemented
         return super().reducer_override(obj)
 

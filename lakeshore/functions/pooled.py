@@ -6,16 +6,16 @@ Such a job has a ``pooled`` entry in the envelope's `fn`. Workers of earlier rel
 from __future__ import annotations
 
 import os
-import sys
 from collections.abc import AsyncGenerator, Awaitable, Callable, Generator
 from contextlib import aclosing, suppress
 from typing import Any, Final
 
 from lakeshore import wire
-from lakeshore.analysis.primitives import ATOMS
+from lakeshore.analysis.primitives import ATOMS, PLAIN_TYPES
 from lakeshore.context import current
 from lakeshore.errors import ClaimLost, JobCancelled, PackError
 from lakeshore.functions import exceptions
+from lakeshore.functions.columns import is_array
 from lakeshore.functions.results import pickled
 from lakeshore.queues.stream import STREAMED
 
@@ -28,13 +28,12 @@ _NOT_THE_CALLS: Final = (JobCancelled, ClaimLost, GeneratorExit)
 
 def needs_pickle(value: object) -> bool:
     """Return whether `wire.pack` would lose a shared mutable object or an array's Fortran order."""
-    array = getattr(sys.modules.get("numpy"), "ndarray", None)
     seen: set[int] = set()
     left: list[Any] = [value]
     while left:
         kind = type(each := left.pop())
         if kind.__hash__ is None:
-            if id(each) in seen or (kind is array and each.flags.fnc):
+            if id(each) in seen or (kind not in PLAIN_TYPES and is_array(each) and each.flags.fnc):
                 return True
             seen.add(id(each))
         items = each.values() if kind is dict else each if kind in (list, tuple) else ()

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import pickle
-import sys
 import types
 import typing
 import weakref
@@ -17,6 +15,9 @@ from cloudpickle import cloudpickle as engine
 
 from lakeshore.analysis.modules import names_installed_module
 from lakeshore.functions.reference import by_reference
+from lakeshore.integrations.stored_names import aliases
+
+__getattr__ = aliases({"torch.functions": "make_tensor"})
 
 
 def _lru_cache(cached: Any) -> Any:
@@ -69,32 +70,6 @@ BY_TYPE: dict[type, Callable[[Any], Any]] = {
     typing.TypeVarTuple: _named_type,
     _TYPE_ALIAS: _named_type,
 }
-
-
-def as_buffer(obj: Any, least_bytes: int) -> Callable[[], tuple[Any, ...]] | None:
-    """Return an out-of-band reducer for a large array or tensor that would otherwise be copied, or None."""
-    kind = type(obj)
-    if kind.__name__ == "ndarray" and kind is getattr(sys.modules.get("numpy"), "ndarray", None):
-        if obj.nbytes >= least_bytes and obj.dtype.kind in "mM":  # these dtypes have no buffer format
-            return lambda: (kind.view, (obj.view("i8"), obj.dtype))
-        if obj.nbytes >= least_bytes and not (obj.flags.forc or obj.dtype.hasobject):
-            return lambda: obj.copy().__reduce_ex__(5)
-    elif kind.__name__ == "Tensor" and kind is getattr(sys.modules.get("torch"), "Tensor", None):
-        from lakeshore.wire import codecs_tensors
-
-        if codecs_tensors.is_plain(obj) and obj.numel() * obj.element_size() >= least_bytes:
-            memory = pickle.PickleBuffer(codecs_tensors.memory_of(obj))
-            return lambda: (make_tensor, (memory, obj.dtype, tuple(obj.shape), obj.requires_grad))
-    return None
-
-
-def make_tensor(memory: Any, dtype: Any, shape: tuple[int, ...], requires_grad: bool) -> Any:
-    """Return a tensor backed by `memory`. Stored pickles refer to this function by name."""
-    import torch
-
-    if memoryview(memory).readonly:  # a trial load at submit time; torch would ignore the read-only flag
-        memory = bytearray(memory)
-    return torch.frombuffer(memory, dtype=dtype).view(shape).detach().requires_grad_(requires_grad)
 
 
 def make_row(names: list[str], values: tuple[Any, ...]) -> Any:

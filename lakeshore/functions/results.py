@@ -18,6 +18,8 @@ from typing import Any, Final
 from lakeshore.errors import PackError
 from lakeshore.functions.capture import path_to
 from lakeshore.functions.pickler import PROTOCOL, Pickler, SmallFile, dumps, loads
+from lakeshore.integrations import registry
+from lakeshore.integrations.base import Role
 from lakeshore.metrics.numbers import numbers_in
 from lakeshore.wire import Pickled, pack_apart
 
@@ -128,7 +130,7 @@ def _start_of(value: Any, levels: int) -> Any:
         if levels and len(items) <= _REPR.maxlist:
             items = [_start_of(item, levels - 1) for item in items]
         return dict(zip(value, items, strict=False)) if kind is dict else kind(items)
-    is_table = kind.__name__ == "DataFrame" and kind.__module__.partition(".")[0] in ("pandas", "polars")
+    is_table = hasattr(kind, "columns") and registry.has_role(kind, Role.TABLE, exactly=True)
     return bytes(_TEXT_CHARACTERS) if is_table and len(value) > _TEXT_CHARACTERS else value
 
 

@@ -23,7 +23,7 @@ from lakeshore.analysis.parsing import compile_source
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.inventory import Inventory, canonical, current_inventory, distributions_in
 from lakeshore.planes.requirements import Package
-from lakeshore.wire.registry import CODEC_PACKAGES
+from lakeshore.wire.registry import CODECS
 
 _EVERYWHERE: Final = frozenset({"", "__main__", "lakeshore_widgets", "cloudpickle"})
 """Top-level names that no worker lacks, besides the standard library and lakeshore."""
@@ -84,7 +84,7 @@ def codec_modules(values: Iterable[object], depth: int = _DEPTH) -> set[str]:
                 found |= codec_modules(items.values() if kind is dict else items, depth - 1)
             continue
         top = module_of(value).partition(".")[0]
-        if top in CODEC_PACKAGES:
+        if CODECS.declared([top]):
             found.add(top)
     return found
 

@@ -44,8 +44,8 @@ class Bar(NamedTuple):
     rest: str = ""
 
 
-def tqdm_bar(line: str) -> Bar | None:
-    """Parse a line such as ``train:  45%|███  | 45/100 [00:03<00:04, 12.1it/s, loss=0.41]``."""
+def loop_bar(line: str) -> Bar | None:
+    """Parse tqdm's ``train:  45%|███  | 45/100 [00:03<00:04, 12.1it/s, loss=0.41]``."""
     times = _TQDM.search(line)
     if times is None:
         return None
@@ -72,8 +72,8 @@ def tqdm_bar(line: str) -> Bar | None:
     return Bar(done, total, _seconds(times["left"]), description, postfix, line[times.end() :].strip())
 
 
-def keras_bar(line: str) -> Bar | None:
-    """Parse a line such as ``12/32 ━━━━━━ 3s 5ms/step - loss: 0.41``."""
+def epoch_bar(line: str) -> Bar | None:
+    """Parse a line of Keras, such as ``12/32 ━━━━━━ 3s 5ms/step - loss: 0.41``."""
     found = _KERAS.match(line)
     if found is None:
         return None

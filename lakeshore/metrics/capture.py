@@ -9,7 +9,7 @@ from itertools import pairwise
 from typing import Any, Final, NamedTuple, NotRequired, TypedDict
 
 from lakeshore.metrics.advance import Advance, AdvanceState
-from lakeshore.metrics.bars import Bar, html_bar, html_rows, keras_bar, tqdm_bar
+from lakeshore.metrics.bars import Bar, epoch_bar, html_bar, html_rows, loop_bar
 from lakeshore.metrics.curves import Curves
 from lakeshore.metrics.hints import Unplotted
 from lakeshore.metrics.labels import Labels, settings_label
@@ -31,7 +31,7 @@ _MOST_DOUBTED: Final = 100
 """The number of values that are held back for a key that may not be a metric."""
 _LEAST_UNNAMED: Final = 3
 """The number of lines in which an unnamed number must rise before it counts as their counter."""
-_KERAS_SUMMARY: Final = re.compile(r" - \d+s - ")
+_EPOCH_SUMMARY: Final = re.compile(r" - \d+s - ")  # of Keras
 """Matches the line for each epoch that Keras 2 prints instead of a bar."""
 
 _Point = tuple[float, str, float]
@@ -136,9 +136,9 @@ class Capture:
         may_be_nested = stream.follows_bar and breaks == "\n\r" and _UP not in last
         line = _CONTROL.sub("", last[:LONGEST_LINE]).rstrip()
         if line.endswith("]") and not may_be_nested:
-            bar = tqdm_bar(line)
+            bar = loop_bar(line)
             if bar is not None:
-                self._tqdm(bar, last.count(_UP))
+                self._loop_bar(bar, last.count(_UP))
 
     def finish(self) -> None:
         """Read the last line of each stream, even without a line break."""
@@ -152,15 +152,15 @@ class Capture:
             depth = line.count(_UP)
             line = _CONTROL.sub("", line)
         if "/" in line and len(line) <= LONGEST_LINE:  # every bar has a slash, and most other lines do not
-            if (bar := tqdm_bar(line)) is not None:
-                self._tqdm(bar, depth)
+            if (bar := loop_bar(line)) is not None:
+                self._loop_bar(bar, depth)
                 line = bar.rest
                 stream.follows_bar = True
-            elif (bar := keras_bar(line)) is not None:
-                self._keras(stream, bar)
+            elif (bar := epoch_bar(line)) is not None:
+                self._epoch_bar(stream, bar)
                 return
 
-        if stream.epoch is not None and not stream.has_summaries and _KERAS_SUMMARY.match(line):
+        if stream.epoch is not None and not stream.has_summaries and _EPOCH_SUMMARY.match(line):
             stream.has_summaries = True
             for key, _, _ in stream.drawn:
                 self._curves.clear(key)
@@ -303,7 +303,7 @@ class Capture:
         self._doubted[key] = points
         return []
 
-    def _tqdm(self, bar: Bar, depth: int) -> None:
+    def _loop_bar(self, bar: Bar, depth: int) -> None:
         """Read a tqdm bar. `depth` is the number of bars around it."""
         described = _read_description(bar.description)
         split = described.split
@@ -333,7 +333,7 @@ class Capture:
         for key, point in loop.new_points(bar, values).items():
             self._add(self._runs.key_in_bar(key, f"{depth} {bar.total}", axis), point.text, axis, point.place)
 
-    def _keras(self, stream: Stream, bar: Bar) -> None:
+    def _epoch_bar(self, stream: Stream, bar: Bar) -> None:
         self.advance.bar(bar)
         if bar.total is None or stream.has_summaries:
             return

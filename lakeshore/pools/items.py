@@ -9,13 +9,13 @@ from __future__ import annotations
 import io
 import itertools
 import pickle
-import sys
 from collections.abc import Iterable, Iterator, Sequence
 from types import FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells import arrays
+from lakeshore.functions.layouts import LAYOUTS
 from lakeshore.wire import ResultOf
 
 Arguments = list[Any]
@@ -119,10 +119,8 @@ class _Recorder(pickle.Pickler):
         if isinstance(obj, (type, FunctionType, ModuleType, ResultOf)) or arrays.mapping_of(obj) is not None:
             self.kept.append(obj)
             return _kept, (len(self.kept) - 1,)
-        if arrays.is_tensor(obj) and type(obj).__name__ == "Tensor":
-            # The pickle of a tensor's row would contain the whole tensor.
-            return _tensor, (obj.detach().cpu().numpy(), str(obj.device), obj.requires_grad)
-        return NotImplemented
+        layout = LAYOUTS.for_class(type(obj))
+        return NotImplemented if layout is None else layout.reduce_alone(obj)
 
 
 class _Loader(pickle.Unpickler):
@@ -139,7 +137,3 @@ class _Loader(pickle.Unpickler):
 def _kept(index: int) -> object:
     """Stand in a pickle for the lookup in `_State.kept`."""
     raise NotImplementedError
-
-
-def _tensor(array: Any, device: str, requires_grad: bool) -> Any:
-    return sys.modules["torch"].from_numpy(array).to(device).requires_grad_(requires_grad)

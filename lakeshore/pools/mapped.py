@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import sys
 from collections.abc import Callable
 from pathlib import Path
 from types import BuiltinFunctionType, FunctionType, ModuleType
@@ -14,6 +13,8 @@ from lakeshore.cells import arrays
 from lakeshore.errors import TransportError
 from lakeshore.functions import capture
 from lakeshore.functions.pickler import Pickler, SmallFile
+from lakeshore.integrations import registry
+from lakeshore.integrations.base import Role
 from lakeshore.planes.place import machine_id
 from lakeshore.wire import Pickled
 
@@ -40,13 +41,13 @@ def open_mapped(machine: str, inode: int, kind: type, file: str, *place: Any) ->
     """Map the caller's file on the worker. Stored pickles refer to this function by name."""
     if machine != machine_id():
         raise TransportError(
-            f"writes to the numpy.memmap of {file!r} would be lost, because the file and this worker are on "
+            f"writes to the NumPy memmap of {file!r} would be lost, because the file and this worker are on "
             "different machines. Open the file with mode='r' and return the results instead of writing "
             "them. If you need to write to the file, use a worker on the machine that has the file."
         )
     if not Path(file).is_file() or Path(file).stat().st_ino != inode:
         raise TransportError(
-            f"the numpy.memmap file {file!r} was removed or replaced after the call was submitted. Keep the "
+            f"the NumPy memmap file {file!r} was removed or replaced after the call was submitted. Keep the "
             "file until the call has finished."
         )
     array = arrays.make_mapped(file, *place)
@@ -98,7 +99,7 @@ def _is_simple_function(value: object) -> bool:
 
 def has_mapped(value: object) -> bool:
     """Return whether a value or a by-value function contains a memory map or a view of one."""
-    if "numpy" not in sys.modules or _is_simple_function(value):
+    if not registry.classes_with(Role.ARRAY) or _is_simple_function(value):
         return False
     with Path(os.devnull).open("wb") as nowhere:
         finder = _Finder(nowhere, "")

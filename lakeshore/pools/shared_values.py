@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import copy
-import sys
 from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any, Final
 
+from lakeshore.functions.layouts import LAYOUTS, Layout
 from lakeshore.functions.pickler import loads
 from lakeshore.locks import Lock
 
@@ -40,10 +39,8 @@ def for_task(argument: Any) -> Any:
     """Return the value that a task receives for an argument of a loaded batch."""
     if type(argument) is not _Writable:
         return argument
-    value, pandas = argument.value, sys.modules.get("pandas")
-    if pandas is not None and isinstance(value, (pandas.DataFrame, pandas.Series)):
-        return value.copy(deep=int(pandas.__version__.partition(".")[0]) < 3)  # pandas 3 copies on write
-    return copy.deepcopy(value)
+    layout = LAYOUTS.for_class(type(argument.value)) or Layout()
+    return layout.copy(argument.value)
 
 
 def shared_value(id: str) -> Any:

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import os
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Any, Final, NamedTuple, TypedDict
 
 from lakeshore.cells.settings import environment
+from lakeshore.integrations.features import Feature
+from lakeshore.integrations.registry import package_of
 from lakeshore.planes.contract import JobRow
 from lakeshore.planes.place import machine_id, working_folder
 from lakeshore.queues.sync import SyncQueue
@@ -19,10 +21,17 @@ from lakeshore.tracking.stamps import FileUse
 Task = tuple[Callable[..., Any], tuple[Any, ...], dict[str, Any]]
 """A function with its arguments, as joblib passes them."""
 
-_NOT_IN_DIGEST: Final = frozenset(
-    ("verbose", "split_progress", "candidate_progress", "caller", "callback_ctx")
-)
-"""Arguments of scikit-learn's fits that do not affect the result. Some of them change with the grid."""
+
+class LibraryTasks(NamedTuple):
+    """How a library passes its tasks to joblib."""
+
+    function_of: Callable[[Any], Any]  # returns the function in one of its wrappers
+    settings_of: Callable[[Any], tuple[Any, list[str]]]  # the wrapper's configuration and warning filters
+    ignored: Collection[str]  # the arguments of the library's own functions that do not affect a result
+
+
+TASKS: Final = Feature[LibraryTasks]("studies")
+"""The libraries that use joblib, by the module that defines their wrappers."""
 
 
 class Instructions(TypedDict):
@@ -127,14 +136,10 @@ class StudyCall:
         return differences == Differences()
 
 
-def _is_of_scikit_learn(fn: object) -> bool:
-    return type(fn).__module__ == "sklearn.utils.parallel"
-
-
 def function_of(fn: Any) -> Any:
-    """Return a task's function without scikit-learn's wrapper."""
-    if _is_of_scikit_learn(fn):
-        return fn.function
+    """Return a task's function without a library's wrapper."""
+    for library in TASKS.for_module(type(fn).__module__):
+        fn = library.function_of(fn)
     return fn
 
 
@@ -142,13 +147,11 @@ def _identifying(task: Task) -> tuple[Any, ...]:
     """Return the parts of a task on which its result can depend. Stored keys cover these plain tuples."""
     fn, args, kwargs = task
     settings = None
-    if _is_of_scikit_learn(fn):
-        # Of the warning filters, only those that raise an error can change a result.
-        errors = [each for each in getattr(fn, "warning_filters", ()) if each[0] == "error"]
-        settings = (getattr(fn, "config", None), sorted(map(repr, errors)))
-        fn = function_of(fn)
-    if str(getattr(fn, "__module__", "")).startswith("sklearn."):
-        kwargs = {name: value for name, value in kwargs.items() if name not in _NOT_IN_DIGEST}
+    for library in TASKS.for_module(type(fn).__module__):
+        settings = library.settings_of(fn)
+        fn = library.function_of(fn)
+    for library in TASKS.declared([package_of(getattr(fn, "__module__", ""))]):
+        kwargs = {name: value for name, value in kwargs.items() if name not in library.ignored}
     return fn, settings, args, kwargs
 
 

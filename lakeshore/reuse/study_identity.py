@@ -170,7 +170,7 @@ class _TaskProbe(Probe):
         if arrays.mapping_of(obj) is not None:
             if arrays.writes_to_file(obj):
                 raise Unidentified(
-                    "the task uses a writable numpy.memmap, and reusing its result would skip any writes to "
+                    "the task uses a writable NumPy memmap, and reusing its result would skip any writes to "
                     "the file"
                 )
             return rebuild.cell, (type(obj), arrays.unmapped(obj))

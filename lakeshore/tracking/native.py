@@ -5,33 +5,38 @@ from __future__ import annotations
 import contextlib
 import functools
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from types import ModuleType
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
-from lakeshore.integrations.imports import patched
+from lakeshore.integrations.base import Needs
+from lakeshore.integrations.features import Feature
+from lakeshore.integrations.imports import Patch, patched
 from lakeshore.patching import Patches
 from lakeshore.tracking import accesses
 
 _Event = tuple[str, tuple[Any, ...]]
-_OVERWRITE: Final = os.O_WRONLY | os.O_CREAT | os.O_TRUNC
-_HDF5_FLAGS: Final = {"w": _OVERWRITE, "r": os.O_RDONLY, "r+": os.O_RDWR, "a": os.O_RDWR | os.O_CREAT}
+OVERWRITE: Final = os.O_WRONLY | os.O_CREAT | os.O_TRUNC
+
+_OPENERS: Final = Feature[Patch]("tracking")
 
 
-def _opening(path: Any, flags: int) -> _Event:
-    return "open", (os.fspath(path), None, flags)
+def add_opener(target: str, opens: Callable[..., tuple[Any, int]]) -> None:
+    """Declare a library's ``"module:function"`` that opens a file in native code.
 
+    Choose an inner function, since a cell may have imported the public one by name. `opens` has the same
+    parameters, and returns the path and the flags of `os.open`.
+    """
+    module_name, _, name = target.partition(":")
 
-def _torch_save(name_or_buffer: Any) -> _Event:
-    return _opening(name_or_buffer, _OVERWRITE)
+    def describe(*args: Any, **kwargs: Any) -> _Event:
+        path, flags = opens(*args, **kwargs)
+        return "open", (os.fspath(path), None, flags)
 
+    def patch(patches: Patches, module: ModuleType) -> None:
+        patches.add(lambda: module, name, functools.partial(_before, describe))
 
-def _safetensors_save(tensor_dict: Any, filename: Any, *_: Any, **__: Any) -> _Event:
-    return _opening(filename, _OVERWRITE)
-
-
-def _hdf5_open(name: Any, mode: str, *_: Any, **__: Any) -> _Event:
-    return _opening(name, _HDF5_FLAGS.get(mode, os.O_RDWR | os.O_CREAT | os.O_EXCL))
+    _OPENERS.add(module_name, patch, Needs("record all files that a cell opens", [target]))
 
 
 def _spawn(child: Any, command: str, args: Any = (), *_: Any, **__: Any) -> _Event:
@@ -63,34 +68,16 @@ def _after_exit(original: Any) -> Any:
     return replacement
 
 
-class _Site(NamedTuple):
-    """A function to wrap. It is an inner one, since the cell may have imported the public one by name."""
-
-    name: str
-    wrap: Callable[[Any], Any]
-    class_name: str | None = None
+def _patch_pexpect(patches: Patches, module: ModuleType) -> None:
+    """Patch what runs IPython's ``!command``."""
+    patches.add(lambda: module.spawn, "_spawn", functools.partial(_before, _spawn))
+    patches.add(lambda: module.spawn, "isalive", _after_exit)
 
 
-_SITES: Final = {
-    "torch.serialization": [_Site("_open_zipfile_writer", functools.partial(_before, _torch_save))],
-    "safetensors.torch": [_Site("serialize_file", functools.partial(_before, _safetensors_save))],
-    "safetensors.numpy": [_Site("serialize_file", functools.partial(_before, _safetensors_save))],
-    "h5py._hl.files": [_Site("make_fid", functools.partial(_before, _hdf5_open))],
-    "pexpect.pty_spawn": [  # IPython's `!command`
-        _Site("_spawn", functools.partial(_before, _spawn), class_name="spawn"),
-        _Site("isalive", _after_exit, class_name="spawn"),
-    ],
-    "subprocess": [_Site("_handle_exitstatus", _after_exit, class_name="Popen")],
-}
+def _patch_subprocess(patches: Patches, module: ModuleType) -> None:
+    patches.add(lambda: module.Popen, "_handle_exitstatus", _after_exit)
 
 
-@contextlib.contextmanager
-def reporting() -> Iterator[None]:
+def reporting() -> contextlib.AbstractContextManager[None]:
     """Report each call of these functions in the block as if it had raised an audit event."""
-
-    def patch(site: _Site, patches: Patches, module: ModuleType) -> None:
-        owner = module if site.class_name is None else getattr(module, site.class_name)
-        patches.add(lambda: owner, site.name, site.wrap)
-
-    with patched(*({name: functools.partial(patch, site)} for name in _SITES for site in _SITES[name])):
-        yield
+    return patched(_OPENERS, {"pexpect.pty_spawn": _patch_pexpect, "subprocess": _patch_subprocess})

@@ -27,7 +27,7 @@ WHOLE: Final = -2
 VIEW: Final = -3
 """The code of a `Stored` whose content is the bytes of a `Buffer`."""
 COLUMNS: Final = -4
-"""The code of a `Stored` whose content is encoded by `codecs_columns`."""
+"""The code of a `Stored` whose content is encoded by `registry.column_codec`."""
 TRANSPOSED: Final = -5
 """The code of a `Stored` for an array in Fortran order. Its content is the transposed array."""
 ASSEMBLED: Final = -6

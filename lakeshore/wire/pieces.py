@@ -19,7 +19,7 @@ from typing import Any, Final
 import msgpack
 
 from lakeshore.wire import patches
-from lakeshore.wire.codecs_tables import buffer_offsets
+from lakeshore.wire.arrow_streams import buffer_offsets
 from lakeshore.wire.large import LARGE, Source
 
 Piece = bytes | list[str]

@@ -5,13 +5,16 @@ Packing considers only packages that are already imported. Unpacking imports the
 
 from __future__ import annotations
 
+import functools
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from importlib import import_module
-from typing import Any
+from typing import Any, Final, NamedTuple
 
 from lakeshore.errors import CodecError, UnpackError
+from lakeshore.integrations.features import Feature
+from lakeshore.integrations.registry import package_of, packages
 from lakeshore.locks import Lock
 from lakeshore.wire import codecs
 from lakeshore.wire.large import Parts
@@ -19,27 +22,21 @@ from lakeshore.wire.large import Parts
 USER_CODES = range(64, 128)
 _Encoder = tuple[int, Callable[[Any], bytes | Parts]]
 
-CODEC_PACKAGES = {
-    "numpy": "codecs_arrays",
-    "torch": "codecs_tensors",
-    "PIL": "codecs_images",
-    "pandas": "codecs_pandas",
-    "polars": "codecs_tables",
-    "pyarrow": "codecs_tables",
-}
-"""Maps each package to the module in `lakeshore.wire` that contains its codecs."""
-_COLUMNS = "codecs_columns"
-"""Imported lazily, like the modules above, because it needs pandas and itself calls `pack`."""
-_PACKAGE_CODES = {
-    1: ("numpy", "decode_array"),
-    2: ("torch", "decode_tensor"),
-    3: ("PIL", "decode_image"),
-    17: ("numpy", "decode_scalar"),
-    19: ("pandas", "decode_pandas"),
-    20: ("polars", "decode_polars"),
-    21: ("pyarrow", "decode_arrow"),
-}
-_INSTALL = {"PIL": "pillow"}
+_LIBRARY_CODES = frozenset({1, 2, 3, 17, 19, 20, 21})
+"""The codes that the format assigns to the types of libraries."""
+
+
+class LibraryCodecs(NamedTuple):
+    """Where to find the codecs of a library. Their modules may import it."""
+
+    distribution: str
+    module: str  # its ``encoder(kind)`` is like the one below
+    decoders: Mapping[int, str]  # the module's function for each code
+    columns: str = ""  # the module with ``encode_columns`` and ``decode_columns``, for large tables
+
+
+CODECS: Final = Feature[LibraryCodecs]("codecs")
+"""The codecs of each package."""
 
 
 @dataclass(frozen=True)
@@ -125,19 +122,30 @@ def encoder(kind: type) -> _Encoder | None:
     known = _encoders.get(kind)
     if known is not None:
         return known
-    module = getattr(kind, "__module__", "")
-    package = module.partition(".")[0] if isinstance(module, str) else ""
-    if package not in CODEC_PACKAGES or package not in sys.modules:
-        return None
-    codec: _Encoder | None = import_module(f"lakeshore.wire.{CODEC_PACKAGES[package]}").encoder(kind)
-    if codec is not None:
-        _encoders[kind] = codec
-    return codec
+    package = package_of(getattr(kind, "__module__", ""))
+    if package in sys.modules:
+        for library in CODECS.for_module(package):
+            codec: _Encoder | None = import_module(library.module).encoder(kind)
+            if codec is not None:
+                _encoders[kind] = codec
+                return codec
+    return None
 
 
-def column_codec() -> Any:
-    """Return the module that stores the columns of a large DataFrame; it imports pandas."""
-    return import_module(f"lakeshore.wire.{_COLUMNS}")
+@functools.cache
+def _library_with(code: int) -> tuple[str, LibraryCodecs]:
+    """Return the package that decodes a code, and its codecs. Later integrations are not loaded."""
+    for package in packages():
+        for library in CODECS.declared([package]):
+            if code in library.decoders:
+                return package, library
+    raise UnpackError(f"cannot unpack a value with the type code {code}: its integration failed to load")
+
+
+def column_codec(code: int) -> Any:
+    """Return the module that stores the columns of the large tables with this code."""
+    _, library = _library_with(code)
+    return import_module(library.columns)
 
 
 def user_encoder(value: object) -> Codec | None:
@@ -162,15 +170,13 @@ def decoder(code: int) -> Callable[[bytes], Any] | None:
     UnpackError
         If the package is not installed.
     """
-    if code in _decoders or code not in _PACKAGE_CODES:
+    if code in _decoders or code not in _LIBRARY_CODES:
         return _decoders.get(code)
-    package, name = _PACKAGE_CODES[code]
+    package, library = _library_with(code)
     try:
-        decode: Callable[[bytes], Any] = getattr(
-            import_module(f"lakeshore.wire.{CODEC_PACKAGES[package]}"), name
-        )
+        decode: Callable[[bytes], Any] = getattr(import_module(library.module), library.decoders[code])
     except ImportError as error:
-        pip = _INSTALL.get(package, package)
+        pip = library.distribution
         raise UnpackError(
             f"cannot unpack a {package} value: {package} cannot be imported ({error}). Run: pip install {pip}"
         ) from error

@@ -36,7 +36,7 @@ from lakeshore.wire.pieces import Assembled, Recipe
 MAX_DEPTH = 512
 _FAST_EXTS = 4  # the nesting depth of ExtTypes at which Python takes over, as each level uses C stack
 _TUPLE, _SET, _FROZENSET, _SCALAR, _SLICE = 5, 15, 16, 17, 23
-_ARRAY, _PANDAS, _PICKLED, _STORED, _RESULT_OF = 1, 19, 26, 27, 28
+_ARRAY, _TABLE, _PICKLED, _STORED, _RESULT_OF = 1, 19, 26, 27, 28
 _READS_VIEWS = frozenset({19, 21})
 """The ext codes of tables, whose decoders can read from a view without copying."""
 _MOST_SPLIT = 1000
@@ -278,8 +278,8 @@ def _encoded(
 ) -> tuple[int, bytes | large.Parts]:
     """Return the code and body of a leaf, or of its `Stored` placeholder if the leaf is large."""
     stored = None if split is None else split.known(value)
-    if stored is None and split is not None and code == _PANDAS:
-        columns = registry.column_codec().encode_columns(value)
+    if stored is None and split is not None and code == _TABLE:
+        columns = registry.column_codec(_TABLE).encode_columns(value)
         if columns is not None and split.is_possible():
             stored = split.leaf(value, content.COLUMNS, columns)
     if stored is None:
@@ -540,7 +540,7 @@ def _load_stored(stored: Any) -> Any:
         pickle = head or bytes(views.pop(0))
         return Pickled(stored.type, stored.text, pickle, stored.numbers, tuple(views))
     if code == content.COLUMNS:
-        return registry.column_codec().decode_columns(load(head, ExtType), data[0])
+        return registry.column_codec(_TABLE).decode_columns(load(head, ExtType), data[0])
     return _part_of(code, head, data[0].whole())
 
 

@@ -6,16 +6,15 @@ This module never imports IPython, but uses its formatters if IPython is already
 from __future__ import annotations
 
 import base64
-import io
 import json
 import re
 import reprlib
-import sys
-from collections.abc import Mapping
-from typing import Any, Final
+from collections.abc import Callable, Mapping
+from typing import Any, Final, NamedTuple
 
 from lakeshore import wire
 from lakeshore.errors import WireError
+from lakeshore.integrations.features import Feature
 from lakeshore.worker.os_process import shell
 
 DISPLAY_LIMIT: Final = 1024 * 1024
@@ -36,6 +35,22 @@ _DEFAULT_REPR: Final = re.compile(r"<[\w.]+ object(?: at 0x[0-9a-fA-F]+)?>")
 _COLOUR: Final = re.compile(r"\x1b\[[0-9;:]*m")
 _WIDGET: Final = "application/vnd.jupyter.widget-view+json"
 _PLAIN: Final = (str, bytes, bytearray, list, tuple, dict, set, frozenset)
+
+
+class Plotting(NamedTuple):
+    """How to display the figures of a library."""
+
+    to_png: Callable[[Any], bytes]
+    avoid_windows: Callable[[], None]  # called in a process for functions, before the library is imported
+    draw_inline: Callable[[], None]  # called before each cell, even if the library is not imported
+    add_printers: Callable[[], None]  # makes the library register its own printers with IPython now
+    advice: str  # for a job that returns one of the library's objects
+
+
+PLOTTING: Final = Feature[Plotting]("displays")
+"""The plotting libraries, by the class of their figures."""
+IMAGE_SCALERS: Final = Feature[Callable[[str, str, int], tuple[str, str]]]("displays")
+"""Functions that fit an image, given as a MIME type and base64 data, into a number of characters."""
 
 
 def bundle(obj: object) -> dict[str, Any]:
@@ -64,7 +79,8 @@ def bounded(data: dict[str, Any]) -> dict[str, Any]:
         if isinstance(value, bytes):
             value = value.decode() if mime.startswith("text/") else base64.b64encode(value).decode()
         if mime in ("image/png", "image/jpeg") and len(value) > room:
-            mime, value = _smaller(mime, value, room)
+            for scale in IMAGE_SCALERS.declared():
+                mime, value = scale(mime, value, room)
         try:
             size = len(wire.pack(value))
         except WireError:
@@ -118,26 +134,8 @@ def _formatted(obj: object) -> dict[str, Any]:
             value = method() if mime not in found and callable(method) else None
             if value is not None:
                 found[mime] = value[0] if isinstance(value, tuple) else value
-    figure = getattr(sys.modules.get("matplotlib.figure"), "Figure", None)
-    if "image/png" not in found and figure is not None and isinstance(obj, figure):
-        target = io.BytesIO()
-        obj.savefig(target, format="png", bbox_inches="tight")
-        found["image/png"] = target.getvalue()
+    plotting = PLOTTING.for_class(type(obj))
+    if plotting is not None and "image/png" not in found:
+        found["image/png"] = plotting.to_png(obj)
     found.setdefault("text/plain", repr(obj))
     return found
-
-
-def _smaller(mime: str, data: str, room: int) -> tuple[str, str]:
-    try:
-        from PIL import Image
-    except ImportError:
-        return mime, data
-    image = Image.open(io.BytesIO(base64.b64decode(data))).convert("RGB")
-    quality = 85
-    while True:
-        target = io.BytesIO()
-        image.save(target, "JPEG", quality=quality)
-        smaller = base64.b64encode(target.getvalue()).decode()
-        if len(smaller) <= room or min(image.size) < 32:
-            return "image/jpeg", smaller
-        image = image.resize((max(1, image.width * 2 // 3), max(1, image.height * 2 // 3)))

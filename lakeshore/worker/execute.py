@@ -35,6 +35,7 @@ from lakeshore.functions import transport
 from lakeshore.functions.body import BodyWrapper, run_body
 from lakeshore.functions.logs import logs_as
 from lakeshore.functions.yields import Yields, is_key_manifest
+from lakeshore.integrations.registry import package_of
 from lakeshore.keys import join, strings
 from lakeshore.locks import Lock
 from lakeshore.metrics.logged import Logger
@@ -734,11 +735,9 @@ def _hint(value: Any) -> str:
     parts = [value, *value[:_ITEMS_CHECKED]] if isinstance(value, (list, tuple)) else [value]
     if isinstance(value, dict):
         parts += list(value.values())[:_ITEMS_CHECKED]
-    if any(type(part).__module__.startswith("matplotlib.") for part in parts):
-        return (
-            ". Figures are displayed in the job's log automatically, so do not return them. To save one as a "
-            "file, call fig.savefig(run.write('fig.png')) and return 'fig.png'"
-        )
+    plotting = display.PLOTTING.declared(package_of(type(part).__module__) for part in parts)
+    if plotting:
+        return f". {plotting[0].advice}"
     if type(value).__module__ in ("builtins", "collections"):
         return ""
     return ". To save the object, pickle it to run.write('it.pkl') and return 'it.pkl'"

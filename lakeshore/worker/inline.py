@@ -24,7 +24,6 @@ from lakeshore.worker.sigterm_effects import watch
 if TYPE_CHECKING:
     from lakeshore.wire import Envelope
     from lakeshore.worker.children.process import ChildRunner
-    from lakeshore.worker.patches.matplotlib import Figures
 
 
 class InlineRunner:
@@ -131,7 +130,7 @@ class _InlineJournals(Journals):
     """The sink of a job that runs in this process: its journals, plus the formatting of displayed objects."""
 
     process: ProcessToken
-    figures: Figures | None = None
+    figures: Any = None
     is_automatic = False
 
     @property

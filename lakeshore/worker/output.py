@@ -39,8 +39,8 @@ class Sink(Observer, Protocol):
     ----------
     process : tuple
         The process in which the function runs. Processes forked from it are not part of the job.
-    figures : Figures or None
-        The job's open matplotlib figures.
+    figures : object or None
+        The job's open figures, which an integration sets. Their ``show_unseen()`` is called at the end.
     is_automatic : bool
         Whether the job runs in an automatic worker.
     has_own_checkpoints : bool

@@ -269,7 +269,7 @@ def test_a_trainer_that_ran_on_the_cpu_moves_its_model_to_the_workers_device(boo
     book.plain(TRANSFORMERS + "trainer = make_trainer(model)\ntrainer.evaluate()")
     cell = """
         from lakeshore.patching import Patches
-        from lakeshore.worker.patches.transformers import patch
+        from lakeshore.integrations.transformers.patches import patch
         patches = Patches()
         patch(patches, transformers.trainer)
         seen = trainer._wrap_model(model).device.type  # the meta device cannot train

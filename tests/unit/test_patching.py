@@ -13,12 +13,14 @@ import pytest
 from job_logs import joined
 
 from lakeshore import Dispatch, SyncQueue, patching, run, thunk
+from lakeshore.integrations import registry
 from lakeshore.integrations.imports import patched
 from lakeshore.patching import Patches
 from lakeshore.worker import patches
 from lakeshore.worker.patches import install
 
-PATCHED_MODULES = [*install._FOR_ALL_JOBS, "matplotlib.pyplot", "IPython.display"]
+OF_LIBRARIES = [name for package in registry.packages() for name in install.IN_FUNCTIONS.modules(package)]
+PATCHED_MODULES = [*install._FOR_ALL_JOBS, *OF_LIBRARIES, "IPython.display"]
 
 
 class Hostile:
@@ -124,12 +126,15 @@ def test_the_replaced_stream_can_be_copied(monkeypatch):
 @pytest.mark.parametrize("make", [Hostile, lambda: None, lambda: types.ModuleType("stub")])
 def test_a_worker_runs_whatever_stands_in_for_a_patched_module(q, make, monkeypatch):
     for name in PATCHED_MODULES:
+        if (package := registry.package_of(name)) not in sys.modules:
+            monkeypatch.setitem(sys.modules, package, make())
         monkeypatch.setitem(sys.modules, name, make())
     assert "hello" in str(printed_by(q, greet))
 
 
 def test_a_library_of_another_shape_can_be_imported_in_a_job(q, tmp_path, monkeypatch, caplog):
     (tmp_path / "lightgbm").mkdir()
+    (tmp_path / "lightgbm" / "__init__.py").touch()
     (tmp_path / "lightgbm" / "basic.py").write_text("def __getattr__(name):\n    raise KeyError(name)\n")
     monkeypatch.syspath_prepend(tmp_path)
     try:

@@ -1,8 +1,8 @@
 """Redirect a job's output, displays and bars to its log, report the metrics of libraries, and reject prompts.
 
-There is one module for each patched library. `lakeshore.patching` replaces and restores attributes, and
-`install` decides which patches apply. No third-party library is imported here: each is patched once other
-code has loaded it, and only while a worker is running. Calls from outside a job reach the original.
+These modules patch the standard library and Jupyter. The patches of users' libraries are in `integrations`,
+and `install` decides which apply. No third-party library is imported here: each is patched once other code
+has loaded it, and only while a worker is running. Calls from outside a job reach the original.
 
 Stored pickles can refer to `OutputStream` and `_clear` in this module, so both must stay importable from it.
 """

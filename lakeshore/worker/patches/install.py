@@ -2,48 +2,32 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from types import ModuleType
+from collections.abc import Mapping
 from typing import Final
 
-from lakeshore.integrations.imports import Watch
+from lakeshore.integrations.base import Needs
+from lakeshore.integrations.features import Feature
+from lakeshore.integrations.imports import Patch, Source, Watch
 from lakeshore.locks import RLock
 from lakeshore.patching import Patches, tolerating
-from lakeshore.worker import os_process
-from lakeshore.worker.patches import (
-    gpus,
-    ipython,
-    ipywidgets,
-    lightgbm,
-    lightning,
-    matplotlib,
-    multiprocessing,
-    processes,
-    prompts,
-    rich,
-    streams,
-    tqdm,
-    transformers,
-)
+from lakeshore.worker import display, os_process
+from lakeshore.worker.patches import gpus, ipython, ipywidgets, multiprocessing, processes, prompts, streams
 from lakeshore.worker.sigterm_effects import watch
 
-_Patch = Callable[[Patches, ModuleType], None]
+IN_FUNCTIONS: Final = Feature[Patch]("patches")
+"""The patches of users' libraries in a process that runs job functions."""
+IN_CELLS: Final = Feature[Patch]("patches")
+"""Those in a process that runs cells."""
+IN_KERNELS: Final = Feature[Patch]("patches")
+"""Those in a kernel that runs as a job."""
 
-_FOR_METRICS: Final[Mapping[str, _Patch]] = {
-    lightgbm.MODULE: lightgbm.patch,
-    rich.MODULE: rich.patch,
-    **dict.fromkeys(lightning.MODULES, lightning.patch),
-}
-"""The patches of libraries whose metrics or progress are not in their output."""
-_FOR_GPUS: Final[Mapping[str, _Patch]] = {
+_FOR_GPUS: Final[Mapping[str, Patch]] = {
     **dict.fromkeys(gpus.SHELL_MODULES, gpus.patch_system),
     gpus.SCRIPT_MODULE: gpus.patch_scripts,
 }
 """The patches of the functions with which IPython runs shell commands."""
-_FOR_ALL_JOBS: Final[Mapping[str, _Patch]] = {
-    **_FOR_METRICS,
+_FOR_ALL_JOBS: Final[Mapping[str, Patch]] = {
     **_FOR_GPUS,
-    "tqdm.notebook": tqdm.patch,
     ipython.OUTPUT_WIDGET_MODULE: ipywidgets.patch,
     "multiprocessing.reduction": multiprocessing.patch,
     "joblib.pool": multiprocessing.patch_joblib,
@@ -57,6 +41,12 @@ _users: list[Installed] = []
 _imports: Watch | None = None
 
 renew = _patches.renew
+
+
+def add_everywhere(module: str, patch: Patch, needs: Needs | None = None) -> None:
+    """Provide a patch for all three kinds of process, such as one that reports a library's metrics."""
+    for feature in (IN_FUNCTIONS, IN_CELLS, IN_KERNELS):
+        feature.add(module, patch, needs)
 
 
 class Installed:
@@ -98,15 +88,14 @@ def install_for_cells() -> None:
     prompts.patch(_patches, None)
     gpus.patch(_patches)
     processes.patch(_process_patches)
-    _patch_on_import({**_FOR_ALL_JOBS, transformers.MODULE: transformers.patch})
+    _patch_on_import(_FOR_ALL_JOBS, IN_CELLS)
 
 
 def install_for_kernel() -> None:
     """Report metrics from a kernel that runs as a job, and keep it on its GPUs. Leave the rest to it."""
     patches = Patches()  # never restored, since the kernel ends with the job
     gpus.patch(patches)
-    by_module = {**_FOR_METRICS, **_FOR_GPUS, "tqdm.notebook": tqdm.patch_widget}
-    Watch(patches, by_module).start()
+    Watch(patches, _FOR_GPUS, IN_KERNELS).start()
 
 
 def _install(*, shared: bool) -> None:
@@ -115,18 +104,19 @@ def _install(*, shared: bool) -> None:
     gpus.patch(_patches)
     if not shared or watch.handler is not None:  # a worker within another program does not handle SIGTERM
         processes.patch(_process_patches)
-    by_module = {"matplotlib.pyplot": matplotlib.patch, **_FOR_ALL_JOBS}
+    by_module = dict(_FOR_ALL_JOBS)
     if shell is not None:
         ipython.patch_shell(_patches, shell)
     else:
         by_module[ipython.DISPLAY_MODULE] = ipython.patch_display
         ipython.patch_builtins(_patches)
         if not shared:
-            matplotlib.default_to_agg()
-    _patch_on_import(by_module)
+            for plotting in display.PLOTTING.declared():
+                plotting.avoid_windows()
+    _patch_on_import(by_module, IN_FUNCTIONS)
 
 
-def _patch_on_import(by_module: Mapping[str, _Patch]) -> None:
+def _patch_on_import(*sources: Source) -> None:
     global _imports
-    _imports = Watch(_patches, by_module)
+    _imports = Watch(_patches, *sources)
     _imports.start()

@@ -134,7 +134,7 @@ def test_a_writable_memmap_is_refused_on_another_machine(
     q: SyncQueue, spread: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(mapped, "machine_id", lambda: threading.current_thread().name)
-    with pytest.raises(TransportError, match="numpy.memmap .*/out'.*mode='r'"):
+    with pytest.raises(TransportError, match="memmap .*/out'.*mode='r'"):
         spread(q, fill, (np.memmap(tmp_path / "out", "f8", "w+", shape=2), 0))
 
 

@@ -215,7 +215,7 @@ def test_what_cannot_be_identified_runs_each_time(
         assert out[0] == 1
     assert q.count("succeeded") == 4
     printed = capsys.readouterr().err
-    assert re.search("1 of 2 .*numpy.memmap", printed)
+    assert re.search("1 of 2 .*memmap", printed)
     assert re.search("1 of 2 .*import_module", printed)
 
 

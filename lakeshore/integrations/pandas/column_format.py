@@ -2,7 +2,7 @@
 
 The head is packed [rows, runs, sizes]. A run is [dtype, count] for adjacent columns of one NumPy dtype; the
 dtype is empty for columns of any other kind. The content starts with the raw runs, column by column, each run
-padded to 64 bytes. Two `codecs_pandas` bodies of the given `sizes` follow: a DataFrame of the other columns,
+padded to 64 bytes. Two `wire_format` bodies of the given `sizes` follow: a DataFrame of the other columns,
 and the column labels.
 """
 
@@ -15,9 +15,9 @@ from typing import Any, Final
 import numpy as np
 import pandas as pd
 
+from lakeshore.integrations.numpy.wire_format import blocks, decode_array
+from lakeshore.integrations.pandas.wire_format import decode_pandas, encode_pandas
 from lakeshore.wire.codecs import Refused, plain_packb
-from lakeshore.wire.codecs_arrays import blocks, decode_array
-from lakeshore.wire.codecs_pandas import decode_pandas, encode_pandas
 from lakeshore.wire.large import LARGE, Fields, Parts, Source
 from lakeshore.wire.pieces import Assembled, joined, source_of
 

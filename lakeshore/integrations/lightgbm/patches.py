@@ -11,8 +11,8 @@ from typing import Any
 from lakeshore.metrics.logged import numbers_of
 from lakeshore.patching import Patches, tolerating
 from lakeshore.worker import output
+from lakeshore.worker.patches.install import add_everywhere
 
-MODULE = "lightgbm.basic"
 _TRAIN = ("lightgbm.engine", "train")
 
 
@@ -38,3 +38,6 @@ def patch(patches: Patches, module: ModuleType) -> None:
 
     for name in ("eval_train", "eval_valid"):
         patches.add(lambda: getattr(module, "Booster", None), name, replace)
+
+
+add_everywhere("lightgbm.basic", patch)

@@ -9,6 +9,7 @@ from typing import Any
 
 from lakeshore.patching import Patches, tolerating
 from lakeshore.worker import output
+from lakeshore.worker.patches.install import IN_CELLS, IN_FUNCTIONS, IN_KERNELS
 
 _UP = "\x1b[A"
 """What tqdm prints after a bar, once for each bar around it."""
@@ -53,3 +54,8 @@ def patch_widget(patches: Patches, module: ModuleType) -> None:
         return display
 
     patches.add(lambda: getattr(module, "tqdm_notebook", None), "display", replace)
+
+
+IN_FUNCTIONS.add("tqdm.notebook", patch)
+IN_CELLS.add("tqdm.notebook", patch)
+IN_KERNELS.add("tqdm.notebook", patch_widget)

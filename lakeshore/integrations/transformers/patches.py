@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import functools
 from types import ModuleType
-from typing import Any, Final
+from typing import Any
 
+from lakeshore.integrations.base import Needs
 from lakeshore.patching import Patches
-
-MODULE: Final = "transformers.trainer"
+from lakeshore.worker.patches.install import IN_CELLS
 
 
 def patch(patches: Patches, module: ModuleType) -> None:
@@ -37,3 +37,7 @@ def _is_left_on_cpu(trainer: Any) -> bool:
         return False
     is_prepared = getattr(trainer.model, "_is_accelerate_prepared", False)
     return is_prepared and all(parameter.is_cpu for parameter in trainer.model.parameters())
+
+
+_PRIVATE = ["transformers.trainer:Trainer._wrap_model", "transformers.trainer:Trainer._move_model_to_device"]
+IN_CELLS.add("transformers.trainer", patch, Needs("move a used trainer's model to the GPU", _PRIVATE))

@@ -7,15 +7,12 @@ from collections.abc import Callable
 from types import ModuleType
 from typing import Any
 
+from lakeshore.integrations.base import Needs
 from lakeshore.metrics.logged import numbers_of
 from lakeshore.metrics.numbers import AXES
 from lakeshore.patching import Patches, tolerating
 from lakeshore.worker import output
-
-MODULES = tuple(
-    f"{package}.trainer.connectors.logger_connector.logger_connector"
-    for package in ("lightning.pytorch", "pytorch_lightning")
-)
+from lakeshore.worker.patches.install import add_everywhere
 
 
 def patch(patches: Patches, module: ModuleType) -> None:
@@ -30,7 +27,7 @@ def patch(patches: Patches, module: ModuleType) -> None:
 
         return log_metrics
 
-    patches.add(lambda: getattr(module, "_LoggerConnector", None), "log_metrics", replace)
+    patches.add(lambda: module._LoggerConnector, "log_metrics", replace)
 
 
 def _record(connector: Any, metrics: Any, *args: Any, **kwargs: Any) -> None:
@@ -40,3 +37,8 @@ def _record(connector: Any, metrics: Any, *args: Any, **kwargs: Any) -> None:
     values, _ = numbers_of({key: item for key, item in metrics.items() if key not in AXES})
     if values:
         observer.record(values, "step", float(connector.trainer.global_step), True)
+
+
+for _package in ("lightning.pytorch", "pytorch_lightning"):
+    _module = f"{_package}.trainer.connectors.logger_connector.logger_connector"
+    add_everywhere(_module, patch, Needs("record logged values", [f"{_module}:_LoggerConnector.log_metrics"]))

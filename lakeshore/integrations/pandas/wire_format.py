@@ -18,6 +18,7 @@ from typing import Any
 import numpy as np
 import pandas as pd
 
+from lakeshore.integrations.pyarrow.codecs import decode_arrow, encode_arrow
 from lakeshore.wire.codecs import Refused
 from lakeshore.wire.values import pack, unpack
 
@@ -77,8 +78,6 @@ _FIX = "convert its columns to plain dtypes with value.astype(...), or use value
 
 def _encode(value: Any) -> bytes:
     import pyarrow as pa
-
-    from lakeshore.wire.codecs_tables import encode_arrow
 
     index = value if isinstance(value, pd.Index) else value.index
     extra: dict[str, Any] = {"kind": "index", "names": list(index.names)}
@@ -140,8 +139,6 @@ def _arrow_names(labels: pd.Index) -> list[str] | None:
 
 def decode_pandas(body: Any) -> Any:
     """Return the DataFrame, Series or Index of a stream."""
-    from lakeshore.wire.codecs_tables import decode_arrow
-
     level = getattr(_nesting, "level", 0)
     if level >= _MAX_NESTED:  # labels and attrs may contain DataFrames, and each level uses C stack
         raise ValueError(

@@ -12,8 +12,8 @@ from typing import Any, Final
 
 from lakeshore.patching import Patches, tolerating
 from lakeshore.worker import output
+from lakeshore.worker.patches.install import add_everywhere
 
-MODULE = "rich.progress"
 _REPORT_EVERY: Final = 0.1
 _MARKUP: Final = re.compile(r"\[[a-z#/@][^\[]*?\]|[\r\n]")
 _LAST_EPOCH: Final = re.compile(r"(?<=^Epoch )(\d+)/(\d+)")
@@ -59,3 +59,6 @@ def _line(task: Any, *, is_lightning: bool) -> str:
     if seconds is not None and math.isfinite(seconds):
         left = f"{seconds // 60:.0f}:{seconds % 60:02.0f}"
     return f"{description}: {task.completed:.0f}/{total} [00:00<{left}, ?it/s]\n"
+
+
+add_everywhere("rich.progress", patch)

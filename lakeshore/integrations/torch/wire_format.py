@@ -87,11 +87,16 @@ def _span(shape: Sequence[int], strides: Sequence[int]) -> int:
     return 1 + sum((length - 1) * stride for length, stride in zip(shape, strides, strict=True))
 
 
+def is_dense(value: torch.Tensor) -> bool:
+    """Return whether a tensor is dense, and not of a subclass."""
+    is_strided = type(value) is torch.Tensor and value.layout is torch.strided
+    return is_strided and not (value.is_nested or value.is_quantized)
+
+
 def is_plain(value: torch.Tensor) -> bool:
     """Return whether a tensor is fully described by its dtype, its shape and contiguous CPU memory."""
-    is_dense = value.layout is torch.strided and not (value.is_nested or value.is_quantized)
     return (
-        is_dense
+        is_dense(value)
         and value.device.type == "cpu"
         and value.is_contiguous()
         and not (value.is_conj() or value.is_neg() or vars(value))

@@ -3,21 +3,16 @@
 from __future__ import annotations
 
 import importlib
-import os
 import sys
 from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from types import ModuleType
-from typing import Any, Final
+from typing import Any
 
+from lakeshore.integrations.base import Needs
 from lakeshore.patching import Patches
 from lakeshore.worker import output
-
-_INLINE_BACKENDS: Final = (
-    "inline",
-    "module://matplotlib_inline.backend_inline",
-    "module://ipykernel.pylab.backend_inline",
-)
+from lakeshore.worker.patches.install import IN_FUNCTIONS
 
 
 class Figures:
@@ -61,20 +56,12 @@ def _figures_of_job() -> Figures | None:
     return sink.figures  # type: ignore[no-any-return]
 
 
-def default_to_agg() -> None:
-    """Keep matplotlib from opening windows, unless the user has chosen a backend other than a notebook's."""
-    if (os.environ.get("MPLBACKEND") or "inline") in _INLINE_BACKENDS:
-        os.environ["MPLBACKEND"] = "agg"
-
-
 def patch(patches: Patches, pyplot: ModuleType) -> None:
     """Give each job its own list of figures, and a backend that displays them in the job's log.
 
     The process's own figures and backend, which may belong to a notebook, are not affected.
     """
-    gcf: Any = getattr(sys.modules.get("matplotlib._pylab_helpers"), "Gcf", None)  # pyplot imports it
-    if not (hasattr(pyplot, "_get_backend_mod") and hasattr(gcf, "figs")):  # both are private
-        return
+    gcf = sys.modules["matplotlib._pylab_helpers"].Gcf  # pyplot imports it
     backend = _backend()
 
     def replace(choose: Callable[[], Any]) -> Callable[[], Any]:
@@ -164,3 +151,7 @@ def _backend() -> type:
                 figures.show_all()
 
     return Backend
+
+
+_PRIVATE = ["matplotlib.pyplot:_get_backend_mod", "matplotlib._pylab_helpers:Gcf.figs"]
+IN_FUNCTIONS.add("matplotlib.pyplot", patch, Needs("display figures in a job's log", _PRIVATE))

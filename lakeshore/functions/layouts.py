@@ -1,0 +1,33 @@
+"""How the arrays and tables of a library keep their data, so that a pickle can share it."""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Callable, Iterable
+from typing import Any, Final
+
+from lakeshore.integrations.features import Feature
+
+
+class Layout:
+    """The layout of a class and its subclasses. An integration overrides the methods that apply."""
+
+    def as_buffer(self, obj: Any, least_bytes: int) -> Callable[[], tuple[Any, ...]] | None:
+        """Return an out-of-band reducer for a large object whose own pickle would copy its data."""
+        return None
+
+    def column_starts(self, obj: Any) -> Iterable[int]:
+        """Return the addresses at which columns start within the large arrays of a table."""
+        return ()
+
+    def reduce_alone(self, obj: Any) -> Any:
+        """Reduce a view for this process, if its own pickle would contain all of its base."""
+        return NotImplemented
+
+    def copy(self, obj: Any) -> Any:
+        """Return a copy that can be changed."""
+        return copy.deepcopy(obj)
+
+
+LAYOUTS: Final = Feature[Layout]("functions")
+"""The layouts, by class."""

@@ -1,0 +1,31 @@
+"""Find the columns of a pandas table, and copy a table cheaply."""
+
+import contextlib
+import sys
+from collections.abc import Iterator
+from typing import Any
+
+from lakeshore.functions.columns import is_array
+from lakeshore.functions.layouts import LAYOUTS, Layout
+from lakeshore.wire.large import LARGE
+
+
+class _Blocks(Layout):
+    def column_starts(self, obj: Any) -> Iterator[int]:
+        with contextlib.suppress(AttributeError):  # it is not public, and without it a block stays whole
+            for block in obj.blocks:
+                values = getattr(block.values, "_ndarray", block.values)  # that of dates and times
+                if is_array(values) and values.nbytes >= LARGE and values.flags.c_contiguous:
+                    low = values.__array_interface__["data"][0]
+                    yield from range(low, low + values.nbytes, values.nbytes // len(values))
+
+
+class _Tables(Layout):
+    def copy(self, obj: Any) -> Any:
+        major = int(sys.modules["pandas"].__version__.partition(".")[0])
+        return obj.copy(deep=major < 3)  # pandas 3 copies on write
+
+
+LAYOUTS.add("pandas.core.internals:BlockManager", _Blocks())
+LAYOUTS.add("pandas:DataFrame", _Tables())
+LAYOUTS.add("pandas:Series", _Tables())

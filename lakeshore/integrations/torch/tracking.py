@@ -1,0 +1,5 @@
+"""Report the files that `torch.save` writes."""
+
+from lakeshore.tracking.native import OVERWRITE, add_opener
+
+add_opener("torch.serialization:_open_zipfile_writer", lambda name_or_buffer: (name_or_buffer, OVERWRITE))
