@@ -1,4 +1,4 @@
-"""Check that the PyTorch and JAX of an environment see a worker's GPU. Both fall back to the CPU quietly."""
+"""Check that the frameworks of an environment see a worker's GPU. They fall back to the CPU quietly."""
 
 from __future__ import annotations
 
@@ -6,10 +6,11 @@ import json
 import subprocess
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final
 
 from lakeshore.gpus.devices import nvidia_smi
 from lakeshore.planes.ssh.protocol import CHECK_SECONDS
+from lakeshore.planes.ssh.variants import FRAMEWORKS, Framework
 from lakeshore.text import duration, one_line
 
 _MARK: Final = "lakeshore: "
@@ -22,29 +23,6 @@ if importlib.util.find_spec({module!r}):
         problem = None if {sees_gpu} else {problem}
     print("\\n{mark}" + json.dumps([{module}.__version__, problem]))
 """
-_WITHOUT_PREALLOCATION: Final = {"XLA_PYTHON_CLIENT_PREALLOCATE": "false"}
-"""JAX would take 75% of the GPU: https://docs.jax.dev/en/latest/gpu_memory_allocation.html."""
-
-
-class _Framework(NamedTuple):
-    """A library, with Python expressions for whether it sees a GPU and for why it does not."""
-
-    name: str
-    module: str
-    sees_gpu: str
-    problem: str
-
-
-_FRAMEWORKS: Final = (
-    _Framework(
-        "PyTorch",
-        "torch",
-        "torch.cuda.is_available()",  # also for AMD; it warns if the driver is too old
-        "'it is a build for the CPU' if not (torch.version.cuda or torch.version.hip) "
-        "else str(caught[-1].message) if caught else 'torch.cuda.is_available() is False'",
-    ),
-    _Framework("JAX", "jax", "jax.default_backend() != 'cpu'", "'it has no working plugin for this GPU'"),
-)
 
 
 def problems(python: Path, variables: Mapping[str, str], existing: str | None) -> list[str]:
@@ -57,11 +35,12 @@ def problems(python: Path, variables: Mapping[str, str], existing: str | None) -
     existing : str or None
         The value of ``--python``.
     """
-    found = (_problem(each, python, variables) for each in _FRAMEWORKS)
+    frameworks = FRAMEWORKS.declared()
+    found = (_problem(each, python, variables, CHECK_SECONDS / len(frameworks)) for each in frameworks)
     return [f"{text}. {_advice(variables, existing)}" for text in found if text is not None]
 
 
-def _problem(framework: _Framework, python: Path, variables: Mapping[str, str]) -> str | None:
+def _problem(framework: Framework, python: Path, variables: Mapping[str, str], seconds: float) -> str | None:
     unknown = f"could not check whether {framework.name} sees the GPU"
     try:
         done = subprocess.run(  # noqa: S603 - an interpreter that we installed
@@ -70,8 +49,8 @@ def _problem(framework: _Framework, python: Path, variables: Mapping[str, str]) 
             capture_output=True,
             encoding="utf-8",
             errors="replace",
-            env={**variables, **_WITHOUT_PREALLOCATION},
-            timeout=CHECK_SECONDS / len(_FRAMEWORKS),
+            env={**variables, **framework.variables},
+            timeout=seconds,
             check=False,
         )
     except subprocess.TimeoutExpired as error:

@@ -145,7 +145,8 @@ def describe(value: Any) -> str | None:
         if isinstance(shape, tuple) and all(isinstance(n, Integral) for n in shape):
             if shape == () or (math.prod(shape) <= 8 and len(shape) == 1 and dtype is not None):
                 return " ".join(repr(value)[:MAX_TEXT].split())
-            of_type = f" {str(dtype).replace('torch.', '')}" if dtype is not None else ""
+            prefix = f"{type(dtype).__module__}."  # as in "torch.float32"
+            of_type = f" {str(dtype).removeprefix(prefix)}" if dtype is not None else ""
             return f"{kind}{of_type} {' × '.join(str(n) for n in shape)}"
         pixels, mode = getattr(value, "size", None), getattr(value, "mode", None)
         if isinstance(mode, str) and isinstance(pixels, tuple) and len(pixels) == 2:

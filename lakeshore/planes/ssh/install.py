@@ -35,23 +35,8 @@ from lakeshore.planes.ssh.tools import UV, Report, UvFailed
 from lakeshore.text import plural
 
 _OFFLINE: Final = re.compile(r"Failed to fetch|error sending request|Network connectivity is disabled")
-_UNAVAILABLE: Final = re.compile(r"No solution found|Failed to (download and )?build|Distribution `")
 _PROGRESS: Final = re.compile(r"(Downloading|Installed|\s*Building) ")
-_DEFAULT_TORCH: Final = (
-    "PyTorch's own index could not be used, so the host has the default build of torch, which may need a "
-    "newer GPU driver"
-)
-_CLUSTER_TORCH: Final = (
-    "the login node has no GPU, so lakeshore cannot tell which build of torch the cluster needs. It "
-    "installed the default build for NVIDIA GPUs. For another build, prepare an environment on the cluster "
-    "and connect with --python PATH"
-)
-_CPU_JAX: Final = (
-    "the package index has no CUDA plugin that fits your version of JAX and your other packages, so JAX will "
-    "only use the CPU. Upgrade JAX, or prepare an environment on the host and connect with --python PATH"
-)
 _SHOWN_CHARACTERS: Final = 4000
-_OF_TORCH: Final = ("torch", "torchvision", "torchaudio")
 
 
 def install(host: Host, environment: Environment, python: str | None, report: Report) -> None:
@@ -175,18 +160,8 @@ class _Packages:
         self._own, self._needed = self.environment.own_requirements(), self.environment.own_packages()
         pins = self.environment.pins(self.host.markers)
         self._pins = {name: pin for name, pin in pins.items() if name in self._needed or not self.only_own}
-        self._uses_torch_index = True
         self._nearest: dict[str, list[str]] = {}  # the version ranges that are left to try, by package
-        self._jax_plugins = variants.jax_plugins(self.host, self._pins)
-
-    @property
-    def _torch_build(self) -> str | None:
-        """The value for ``--torch-backend``: https://docs.astral.sh/uv/guides/integration/pytorch/."""
-        if not ("torch" in self._pins and self._uses_torch_index and self.host.system == "Linux"):
-            return None
-        if self.host.gpu:
-            return "auto"
-        return None if self.host.has_slurm else "cpu"  # the compute nodes may have GPUs
+        self._variants = [create(self.host, self._pins) for create in variants.VARIANTS.declared(self._pins)]
 
     def install(self, target: str) -> None:
         """Install the packages into a directory on the host."""
@@ -214,19 +189,17 @@ class _Packages:
     def _adapt(self, output: str) -> bool:
         """Change the plan after uv has failed with this output. Return False if nothing would help."""
         culprit = self._culprit(output)
-        if self._jax_plugins and _UNAVAILABLE.search(output) and variants.is_about_jax_plugin(output):
-            del self._jax_plugins[0]
-            if not self._jax_plugins:
-                self.notes.append(_CPU_JAX)
-        elif self._torch_build and ("pytorch.org" in output or culprit in _OF_TORCH):
-            self._uses_torch_index = False
-        elif _OFFLINE.search(output):
+        if any(variant.adapt(output, culprit) for variant in self._variants):
+            return True
+        if _OFFLINE.search(output):
             if self.is_offline or self.host.is_local:
                 return False
             self.report(
                 "the host cannot reach the package index, so this machine is downloading the packages"
             )
-            self.is_offline = self._uses_torch_index = True
+            self.is_offline = True
+            for variant in self._variants:
+                variant.reconsider(None)
         elif culprit is None:
             return False
         elif culprit in self._needed:
@@ -249,13 +222,13 @@ class _Packages:
         if not self._nearest.get(name):
             self._nearest.pop(name, None)
             return False
-        if name in _OF_TORCH:  # its index may have the other versions
-            self._uses_torch_index = True
+        for variant in self._variants:
+            variant.reconsider(name)
         return True
 
     def _culprit(self, output: str) -> str | None:
         """Return the package that uv could not install. It is the first one that its explanation names."""
-        if (found := _UNAVAILABLE.search(output)) is None:
+        if (found := variants.UNAVAILABLE.search(output)) is None:
             return None
         explanation = output[found.end() :]
         named = [
@@ -275,26 +248,20 @@ class _Packages:
             "overrides.txt": pins,  # the versions on this machine apply even if they contradict each other
             "excludes.txt": [NAME, *sent, *self.unavailable],
         }
-        if self._jax_plugins:
-            lists["requirements.txt"].append(self._jax_plugins[0].requirement)
-            lists["overrides.txt"].append(self._jax_plugins[0].conflict)
+        arguments = ["pip", "install", "--target", "site-packages", "--requirements", "requirements.txt"]
+        arguments += ["--overrides", "overrides.txt", "--excludes", "excludes.txt"]
+        notes = list(self.notes)
+        for variant in self._variants:
+            additions = variant.additions()
+            lists["requirements.txt"] += additions.requirements
+            lists["overrides.txt"] += additions.overrides
+            arguments += additions.arguments
+            notes += additions.notes
         files: Files = {
             name: "".join(f"{line}\n" for line in lines).encode() for name, lines in lists.items()
         }
-        notes = [
-            *self.notes,
-            *(
-                [_CLUSTER_TORCH]
-                if "torch" in self._pins and self.host.has_slurm and not self.host.gpu
-                else []
-            ),
-            *([_DEFAULT_TORCH] if "torch" in self._pins and not self._uses_torch_index else []),
-        ]
         record = {"notes": notes, "unavailable": self.unavailable, "nearest": list(self._nearest)}
         files["record.json"] = json.dumps(record).encode()
-        arguments = ["pip", "install", "--target", "site-packages", "--requirements", "requirements.txt"]
-        arguments += ["--overrides", "overrides.txt", "--excludes", "excludes.txt"]
-        arguments += ["--torch-backend", self._torch_build] if self._torch_build else []
         python = shlex.quote(self.interpreter)
         publish = f'ln -s {python} "$work/python"; publish "$home/{target}"'
         if not self.is_offline:

@@ -14,7 +14,7 @@ import os
 import platform
 import sys
 import sysconfig
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from importlib import metadata, util
 from pathlib import Path
@@ -26,6 +26,7 @@ from packaging.utils import canonicalize_name
 
 from lakeshore.errors import NotSupported
 from lakeshore.install import NAME, install_command
+from lakeshore.integrations.features import Feature
 from lakeshore.planes.place import short_id
 from lakeshore.shipping.hidden import HiddenFiles, how_to_send
 from lakeshore.text import size
@@ -44,9 +45,8 @@ EXTRA: Final = "agent"
 """The extra with what lakeshore needs on a host."""
 _METADATA: Final = ("METADATA", "entry_points.txt", "top_level.txt")
 _NATIVE: Final = (".so", ".dylib", ".pyd")
-_OF_CUDA_BUILDS: Final = ("nvidia-", "cuda-", "triton")
-"""Prefixes of the packages whose versions depend on the CUDA version of a PyTorch build."""
-_NVML: Final = "nvidia-ml-py"
+BUILD_PARTS: Final = Feature[Callable[[str], bool]]("hosts")
+"""Says whether a package belongs to this machine's build of a library, which a host may not share."""
 _RULES: Final = "2"
 """Increase this when the same packages give a host a better copy, so that existing copies are replaced."""
 
@@ -293,8 +293,8 @@ class Environment:
             if marker is None or marker.evaluate({**markers, "extra": ""}):
                 there.add(name)
         left = {NAME, "uv", *(here - there)}  # such as appnope, which only macOS needs
-        if "torch" in self.packages:
-            left |= {name for name in here if name.startswith(_OF_CUDA_BUILDS) and name != _NVML}
+        for is_part in BUILD_PARTS.declared(self.packages):
+            left.update(filter(is_part, here))
         for requirement in self.own_requirements():
             package = self.packages.get(canonicalize_name(requirement.name))
             if package is not None and not requirement.specifier.contains(package.version, prereleases=True):

@@ -3,59 +3,57 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
-from typing import Final, NamedTuple
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final, NamedTuple, Protocol
 
 from packaging.version import InvalidVersion, Version
 
+from lakeshore.integrations.features import Feature
 from lakeshore.planes.ssh.host import Host
 
-_OF_JAX_PLUGIN: Final = re.compile(r"jax-(cuda|rocm)\d+-(plugin|pjrt)")
-_CUDA_13_DRIVER: Final = 580
-_CUDA_13_CAPABILITY: Final = 7.5
-"""What JAX needs for CUDA 13: https://docs.jax.dev/en/latest/installation.html#nvidia-gpu."""
+UNAVAILABLE: Final = re.compile(r"No solution found|Failed to (download and )?build|Distribution `")
+"""Matches the output of uv if it cannot install a package."""
 
 
-class JaxPlugin(NamedTuple):
-    """JAX's plugin for a major version of CUDA. `version` is that of jaxlib."""
+class Additions(NamedTuple):
+    """What a `Variant` adds to the input of ``uv pip install``, and to the notes for the user."""
 
-    cuda: int
-    version: str
-
-    @property
-    def requirement(self) -> str:
-        """The plugin with NVIDIA's libraries, as ``jax[cuda12]`` requires it."""
-        return f"jax-cuda{self.cuda}-plugin[with-cuda]=={self.version}"
-
-    @property
-    def conflict(self) -> str:
-        """An override that fails if PyTorch needs the other CUDA's cuDNN, whose files have the same names."""
-        other = 12 if self.cuda == 13 else 13
-        return f"nvidia-cudnn-cu{other}<0"
+    requirements: Sequence[str] = ()
+    overrides: Sequence[str] = ()
+    arguments: Sequence[str] = ()
+    notes: Sequence[str] = ()
 
 
-def jax_plugins(host: Host, pins: Mapping[str, str]) -> list[JaxPlugin]:
-    """Return the plugins to try, best first, if JAX needs one on the host and this machine has none."""
-    may_have_nvidia = host.gpu == "nvidia" or (host.has_slurm and not host.gpu)  # on its compute nodes
-    if "jaxlib" not in pins or not may_have_nvidia or any(map(_OF_JAX_PLUGIN.fullmatch, pins)):
-        return []
-    is_new = (
-        _number(host.ask_nvidia_smi("driver_version")) >= _CUDA_13_DRIVER
-        and _number(host.ask_nvidia_smi("compute_cap")) >= _CUDA_13_CAPABILITY
-    )
-    # CUDA 12 works with the most drivers. If PyTorch has already settled on CUDA 13, JAX must follow.
-    return [JaxPlugin(cuda, pins["jaxlib"]) for cuda in ((13, 12) if is_new else (12, 13))]
+class Variant(Protocol):
+    """Chooses the build of one library for a host, during one installation."""
+
+    def additions(self) -> Additions:
+        """Return what the next attempt needs."""
+
+    def adapt(self, output: str, culprit: str | None) -> bool:
+        """Choose another build if uv has failed because of this one. Otherwise, return False."""
+
+    def reconsider(self, package: str | None) -> None:
+        """Note that more versions of a package are accepted or, with None, that another machine downloads."""
 
 
-def is_about_jax_plugin(output: str) -> bool:
-    """Return whether uv's explanation of a failure involves a `JaxPlugin`."""
-    return bool(_OF_JAX_PLUGIN.search(output)) or "nvidia-cudnn-cu" in output
+class Framework(NamedTuple):
+    """A library, with Python expressions for whether it sees a GPU and for why it does not.
+
+    They run with the environment `variables`, and ``caught`` is the list of their warnings.
+    """
+
+    name: str
+    module: str
+    sees_gpu: str
+    problem: str
+    variables: Mapping[str, str] = {}
 
 
-def _number(text: str) -> float:
-    """Return the first two parts of a version as a number, or 0 if there is none."""
-    found = re.match(r"\d+(\.\d+)?", text)
-    return float(found[0]) if found else 0.0
+VARIANTS: Final = Feature[Callable[[Host, Mapping[str, str]], Variant]]("hosts")
+"""Creates the `Variant` of a package from the host and the pinned versions, which change between attempts."""
+FRAMEWORKS: Final = Feature[Framework]("hosts")
+"""The libraries that the agent tries on a worker's GPU."""
 
 
 def ranges_near(version: str) -> list[str]:
