@@ -13,6 +13,7 @@ import typer
 from typer import Argument, Option
 from typer.core import TyperGroup
 
+from lakeshore import posix
 from lakeshore.cli import connect, output
 from lakeshore.cli.options import Json, read_value
 from lakeshore.operations.kernel_help import ACTIONS, OPTIONS
@@ -23,13 +24,15 @@ Kernel = Annotated[str, Argument(metavar="KERNEL", help=_HELP["kernel"])]
 
 
 class _KernelGroup(TyperGroup):
-    """Points to the magic for the commands that need an open notebook."""
+    """Points to the magic for the commands that need an open notebook, and to WSL on Windows."""
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
         if args[0] in ACTIONS and args[0] not in self.commands:
             raise typer.BadParameter(
                 f"{args[0]} needs an open notebook. Run it there: %lakeshore kernel {args[0]}"
             )
+        if not set(args) & set(ctx.help_option_names):
+            posix.require("the lakeshore kernel")  # Windows cannot import the commands
         return super().resolve_command(ctx, args)
 
 

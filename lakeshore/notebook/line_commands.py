@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 from IPython.core.error import UsageError
 
-from lakeshore import hooks, settings
+from lakeshore import hooks, posix, settings
 from lakeshore.errors import DispatchError, UnknownInvocation
 from lakeshore.notebook import commands, job_refs
 from lakeshore.notebook.auto.mode import auto_of
@@ -401,6 +401,7 @@ class LineCommands:
         sys.stdout.write(f"lakeshore: {text}\n")
 
     def _kernel(self, options: argparse.Namespace, names: dict[str, Any]) -> None:
+        posix.require("the lakeshore kernel")  # Windows cannot import the commands
         hooks.kernel_command(options)
 
     def _doctor(self, options: argparse.Namespace, names: dict[str, Any]) -> Table:

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from lakeshore import settings
+from lakeshore import posix, settings
 from lakeshore.errors import DispatchError
 from lakeshore.planes import default
 from lakeshore.planes.contract import check_name, check_number, check_whole
@@ -113,7 +113,8 @@ def connect(
         If ssh or the agent fails. After any error, the default plane is unusable until `connect` succeeds or
         `disconnect` is called, so that no job runs on this machine by accident.
     NotSupported
-        If Python or a package that lakeshore needs is not available for the host.
+        If Python or a package that lakeshore needs is not available for the host, or if this machine runs
+        Windows. Use WSL there.
     ValueError
         If an argument is invalid.
 
@@ -137,6 +138,7 @@ def block_local_plane() -> None:
 def open_connection(host: str | None, **options: Any) -> Connection:
     """Connect as `connect` does, and also describe the connection. The options are those of `set_up_host`."""
     block_local_plane()
+    posix.require("connect", "Install lakeshore and Jupyter there, and connect again.")
     connection = set_up_host(host, **options)
     default.set_default_plane(connection.plane)
     return connection

@@ -89,6 +89,14 @@ for words in ("worker start gpu", "worker once gpu", "worker stop"):
         assert command(words.split()) != 0
     except SystemExit as exit:
         assert exit.code
+
+from lakeshore import connect
+
+assert "WSL" in refusal(lambda: connect("localhost"))
+for line in ("connect localhost", "kernel add localhost"):
+    shell.run_cell(f"%lakeshore {line}")
+    assert command(line.split()) != 0
+assert command(["ls", "--plane", "ssh://localhost"]) != 0
 """
 
 
@@ -108,5 +116,5 @@ def test_submitting_panels_the_client_and_the_thread_worker_need_no_posix(home, 
     output = done.stdout + done.stderr
     assert done.returncode == 0, output
     assert "0.125" in output
-    assert sum("WSL" in line for line in output.splitlines()) == 6, output
+    assert sum("WSL" in line for line in output.splitlines()) == 11, output
     assert "Traceback" not in output, output
