@@ -4,35 +4,30 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import asdict, replace
 from typing import Any, TypeVar
 
 from lakeshore.errors import NotSupported
 from lakeshore.planes import protocol
-from lakeshore.planes.base import BasePlane
 from lakeshore.planes.contract import Need
-from lakeshore.planes.http.client import HttpClient, Reply
+from lakeshore.planes.http.base import HttpBase
 from lakeshore.planes.limits import Limits, NameLimits
 from lakeshore.planes.schedules import Schedule
 
 T = TypeVar("T")
 
 
-class HttpRules(BasePlane):
+class HttpRules(HttpBase):
     """The part of `HttpDispatch` that handles dependencies, limits and schedules."""
 
-    _client: HttpClient
-    _request: Callable[..., Reply]
     _next_due = math.inf
 
     def _read_needs(self, inv_id: str) -> list[Need]:
-        response = self._request("needs", protocol.NEEDS, id=inv_id).body
-        return self._read_rows("needs", Need, self._client.read_field("needs", response, "needs", list))
+        return self._read_rows("needs", Need, self._ask("needs", list, "needs", protocol.NEEDS, id=inv_id))
 
     def _read_limits(self, queue: str | None) -> dict[str, Limits]:
-        response = self._request("limits", protocol.LIMITS, {"queue": queue}).body
-        rows = self._client.read_field("limits", response, "limits", dict)
+        rows = self._ask("limits", dict, "limits", protocol.LIMITS, {"queue": queue})
         limits = {}
         for (its_queue, row), own in zip(
             rows.items(), self._read_rows("limits", Limits, rows.values()), strict=True
@@ -63,16 +58,14 @@ class HttpRules(BasePlane):
 
     def schedules(self) -> list[Schedule]:
         """Return all schedules, sorted by name."""
-        response = self._request("schedules", protocol.SCHEDULES).body
-        rows = self._client.read_field("schedules", response, "schedules", list)
+        rows = self._ask("schedules", list, "schedules", protocol.SCHEDULES)
         schedules = self._read_rows("schedules", Schedule, rows)
         schedules = [replace(each, tags=tuple(each.tags)) for each in schedules]
         self._next_due = min((each.next_at for each in schedules if not each.paused), default=math.inf)
         return schedules
 
     def _set_schedule(self, schedule: Schedule) -> float:
-        response = self._request("set_schedule", protocol.SET_SCHEDULE, asdict(schedule)).body
-        return self._client.read_field("set_schedule", response, "next_at", float)
+        return self._ask("next_at", float, "set_schedule", protocol.SET_SCHEDULE, asdict(schedule))
 
     def _swap_schedule(self, schedule: Schedule, expected: bytes | None) -> float | None:
         body = {**asdict(schedule), "expected": expected}
@@ -83,13 +76,11 @@ class HttpRules(BasePlane):
         return self._client.read_field("swap_schedule", response, "next_at", float, None)
 
     def _pause_schedule(self, name: str, paused: bool) -> bool:
+        body = {"name": name, "paused": paused}
         try:
-            response = self._request(
-                "pause_schedule", protocol.PAUSE_SCHEDULE, {"name": name, "paused": paused}
-            ).body
+            return self._ask("ok", bool, "pause_schedule", protocol.PAUSE_SCHEDULE, body)
         except NotSupported:  # an older server
             return super()._pause_schedule(name, paused)
-        return self._client.read_field("pause_schedule", response, "ok", bool)
 
     def _remove_schedule(self, name: str) -> bool:
         reply = self._request("remove_schedule", protocol.REMOVE_SCHEDULE, {"name": name})

@@ -1,0 +1,26 @@
+"""`BasePlane`: argument validation for all of lakeshore's planes, and their optional capabilities."""
+
+from lakeshore.planes.base.journals import (
+    ANSWER_BYTES,
+    FRAME_BYTES,
+    OUTLINED_BYTES,
+    Newest,
+    newest_of_each,
+    small_envelope,
+)
+from lakeshore.planes.base.plane import BasePlane, capabilities, inherit_public_methods, stores_content
+from lakeshore.planes.base.workers import end_each
+
+__all__ = [
+    "ANSWER_BYTES",
+    "FRAME_BYTES",
+    "OUTLINED_BYTES",
+    "BasePlane",
+    "Newest",
+    "capabilities",
+    "end_each",
+    "inherit_public_methods",
+    "newest_of_each",
+    "small_envelope",
+    "stores_content",
+]

@@ -1,0 +1,166 @@
+"""`BasePlane`, and how the planes of other packages get its methods."""
+
+from __future__ import annotations
+
+from collections import ChainMap
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, Protocol, cast
+
+from lakeshore.planes.base.core import CorePlane, not_supported
+from lakeshore.planes.base.journals import JournalPlane
+from lakeshore.planes.base.rules import RulePlane
+from lakeshore.planes.base.space import SpacePlane
+from lakeshore.planes.base.workers import WorkerPlane
+from lakeshore.planes.contract import JobRow, Plane, check_id, check_tags
+from lakeshore.planes.search import Listing
+from lakeshore.states import State
+
+if TYPE_CHECKING:
+    from lakeshore.planes.content.store import ContentStore
+    from lakeshore.planes.health import Finding, Measure
+    from lakeshore.planes.remote import RemotePlane
+
+
+class BasePlane(JournalPlane, RulePlane, SpacePlane, WorkerPlane):
+    """The base class of lakeshore's planes.
+
+    Each public method validates its arguments and then calls a private method, which a subclass implements
+    without validating again. The private methods behind `Plane` are abstract. The remaining methods are
+    optional capabilities, whose defaults either fall back on the methods of `Plane` or raise `NotSupported`.
+    The defaults call public methods, which a subclass may override.
+    """
+
+    @property
+    def path(self) -> Path | None:
+        """The SQLite file of this plane, or None if it has none."""
+        return None
+
+    @property
+    def in_memory(self) -> bool:
+        """Whether only this process can use the plane."""
+        return False
+
+    @property
+    def remote(self) -> RemotePlane | None:
+        """The plane itself if it is the client of a control plane, and None otherwise."""
+        return None
+
+    @property
+    def content_store(self) -> ContentStore | None:
+        """The deduplicating store for large data. Without one, envelopes, frames and results contain it."""
+        return None
+
+    @property
+    def is_gone(self) -> bool:
+        """Whether the file of this plane was deleted, moved or replaced since it was opened."""
+        return False
+
+    def is_own(self, source: str, *, is_result: bool = False) -> bool:
+        """Return whether only this user wrote the journal `source` or, with `is_result`, that job's result.
+
+        This requires a trusted plane, and that none of the data was written through a server. Call this
+        method after reading the data.
+        """
+        return self.trusted
+
+    def variables(self) -> dict[str, str]:
+        """Return the environment variables that let another process open this plane, if there are any.
+
+        They may contain a token or a password. A file with a non-default name also requires `path`.
+        """
+        return {}
+
+    def listings(self, wanted: Sequence[Listing]) -> list[list[JobRow]]:
+        """Return the jobs of each listing. They are read in order, and a control plane gets one request."""
+        return [
+            self.invocations(each.queue, state=each.state, limit=each.limit, tags=each.tags)
+            for each in wanted
+        ]
+
+    def checks(self) -> Iterable[Finding]:
+        """Check the resources that this plane depends on, for `lakeshore doctor`."""
+        return ()
+
+    def measures(self) -> Iterable[Measure]:
+        """Return measurements of the store, for a server's metrics."""
+        return ()
+
+    def withdraw(self, inv_id: str) -> bool:
+        """Cancel a job only if no worker has ever claimed it. True guarantees that the job has not started.
+
+        Stores do this atomically. Other planes check first and then cancel, so they may also cancel a job
+        that is claimed in between. In that case they return False.
+        """
+        return self._withdraw_job(check_id(inv_id))
+
+    def tag(self, inv_id: str, add: Iterable[str] = (), remove: Iterable[str] = ()) -> list[str]:
+        """Add tags to a job and remove others, and return the resulting tags.
+
+        Raises
+        ------
+        ValueError
+            If a tag is invalid.
+        DispatchError
+            If the job would have more than 32 tags.
+        UnknownInvocation
+            If no job has this id.
+        """
+        return self._change_tags(check_id(inv_id), check_tags(add), check_tags(remove))
+
+    def _withdraw_job(self, inv_id: str) -> bool:
+        def is_unclaimed(state: State) -> bool:
+            row = self.get(inv_id)
+            return row is not None and row["state"] == state and not row.get("fence") and not row["attempt"]
+
+        return is_unclaimed(State.QUEUED) and self.cancel(inv_id) and is_unclaimed(State.CANCELLED)
+
+    def _change_tags(self, inv_id: str, add: tuple[str, ...], remove: tuple[str, ...]) -> list[str]:
+        raise not_supported("tag")
+
+
+def inherit_public_methods(cls: type) -> None:
+    """Give a third-party subclass of `Plane` the validating public methods of `BasePlane`.
+
+    In released versions, `Plane` itself had these methods, so a subclass may implement only `_submit` and
+    the other private methods.
+    """
+    bases: tuple[object, ...] = cls.__bases__
+    if Protocol in bases:
+        return
+    names = vars(Plane).keys() & vars(CorePlane).keys()
+    methods = {name: vars(CorePlane)[name] for name in names if not name.startswith("_")}
+    validating = type("ValidatingPlane", (Plane,), {**methods, "__module__": __name__})
+    cls.__bases__ = tuple(validating if base is Plane else base for base in cls.__bases__)
+
+
+_DEFAULTS: Final = ChainMap(*(dict(vars(part)) for part in (BasePlane, *BasePlane.__bases__)))
+
+
+class _ForeignPlane:
+    """A wrapper that adds the default capabilities of `BasePlane` to a plane that does not subclass it."""
+
+    def __init__(self, plane: Plane) -> None:
+        self._plane = plane
+
+    def __getattr__(self, name: str) -> Any:
+        default = None if name in vars(Plane) else _DEFAULTS.get(name)
+        # A private attribute of the plane has nothing to do with the private method of that name.
+        if default is None or (not name.startswith("_") and hasattr(self._plane, name)):
+            return getattr(self._plane, name)
+        return default.__get__(self)
+
+
+def stores_content(plane: Plane) -> bool:
+    """Return whether a plane has a content store. A control plane is asked only once."""
+    store = capabilities(plane).content_store
+    return store is not None and store.is_available()
+
+
+def capabilities(plane: Plane) -> BasePlane:
+    """Return the plane with every capability of `BasePlane`, wrapping it if it is not a subclass."""
+    # Every job passes through here, and `isinstance` is slow for subclasses of a protocol.
+    kind: type = type(plane)
+    return cast(
+        BasePlane, plane if BasePlane in kind.__mro__ or kind is _ForeignPlane else _ForeignPlane(plane)
+    )
