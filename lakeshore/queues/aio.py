@@ -9,40 +9,23 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
-import os
 import time
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
-from functools import cache, partial
-from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Literal, Never, ParamSpec, TypeVar
+from functools import cache, partial, wraps
+from typing import Any, Concatenate, Final, ParamSpec, TypeVar
 
 from lakeshore.errors import Detached, InvocationCancelled, InvocationFailed, WaitTimeout
 from lakeshore.operations.wait import Watch, timed_out, warn
-from lakeshore.operations.why import Why
 from lakeshore.planes.base import capabilities
-from lakeshore.planes.contract import (
-    Claimed,
-    JobRow,
-    Plane,
-    WorkerRow,
-    check_id,
-    linked,
-)
-from lakeshore.planes.limits import Limits
+from lakeshore.planes.contract import Claimed, JobRow, Plane, check_id, linked
 from lakeshore.planes.schedules import Schedule
 from lakeshore.queues import stream
-from lakeshore.queues.job import MISSING, Job, load
+from lakeshore.queues.job import Job, load
 from lakeshore.queues.notice import Notify
 from lakeshore.queues.stream import Stream, Topic, decode
 from lakeshore.queues.sync import SyncQueue
-from lakeshore.states import State
 from lakeshore.wire import Event, LargeResult, unpack
-
-if TYPE_CHECKING:
-    import pandas
-
-    from lakeshore.planes.space import Removal
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -66,6 +49,24 @@ def offload(call: Callable[[], T]) -> Future[T]:
 
 async def _in_thread(function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
     return await awake(asyncio.wrap_future(offload(partial(function, *args, **kwargs))))
+
+
+def _threaded(
+    method: Callable[Concatenate[SyncQueue, P], T],
+) -> Callable[Concatenate[Queue, P], Coroutine[Any, Any, T]]:
+    """Return the method of `Queue` that runs a method of `SyncQueue` in a thread."""
+    name = method.__name__
+
+    @wraps(method)
+    async def call(self: Queue, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        bound: Callable[P, T] = getattr(self.sync, name)
+        return await _in_thread(bound, *args, **kwargs)
+
+    summary = (method.__doc__ or "").partition("\n")[0]
+    call.__doc__ = f"{summary} See `SyncQueue.{name}`."
+    call.__module__ = __name__
+    call.__qualname__ = f"Queue.{name}"
+    return call
 
 
 class Queue:
@@ -95,25 +96,31 @@ class Queue:
     def __repr__(self) -> str:
         return f"Queue({self.name!r}, dispatch={self.plane!r})"
 
-    async def submit(
-        self,
-        payload: Any = MISSING,
-        *more: Never,
-        envelope: bytes | None = None,
-        id: str | None = None,
-        key: str | None = None,
-        priority: float = 0.0,
-        delay: float = 0.0,
-        parent: str | None = None,
-        after: str | Iterable[str] = (),
-        after_any: str | Iterable[str] = (),
-        tags: str | Iterable[str] = (),
-        notify: Notify = False,
-    ) -> str:
-        """Durably enqueue a job and return its id. See `SyncQueue.submit`."""
-        submit = partial(self.sync.submit, payload, *more, envelope=envelope, id=id, key=key)
-        submit = partial(submit, after=after, after_any=after_any, tags=tags, notify=notify)
-        return await _in_thread(submit, priority=priority, delay=delay, parent=parent)
+    submit = _threaded(SyncQueue.submit)
+    fetch = _threaded(SyncQueue.fetch)
+    notebook = _threaded(SyncQueue.notebook)
+    variables = _threaded(SyncQueue.variables)
+    status = _threaded(SyncQueue.status)
+    cancel = _threaded(SyncQueue.cancel)
+    requeue = _threaded(SyncQueue.requeue)
+    tag = _threaded(SyncQueue.tag)
+    rename = _threaded(SyncQueue.rename)
+    delete = _threaded(SyncQueue.delete)
+    table = _threaded(SyncQueue.table)
+    curves = _threaded(SyncQueue.curves)
+    why = _threaded(SyncQueue.why)
+    limits = _threaded(SyncQueue.limits)
+    limit = _threaded(SyncQueue.limit)
+    pause = _threaded(SyncQueue.pause)
+    resume = _threaded(SyncQueue.resume)
+    schedules = _threaded(SyncQueue.schedules)
+    run_schedule = _threaded(SyncQueue.run_schedule)
+    pause_schedule = _threaded(SyncQueue.pause_schedule)
+    resume_schedule = _threaded(SyncQueue.resume_schedule)
+    unschedule = _threaded(SyncQueue.unschedule)
+    count = _threaded(SyncQueue.count)
+    workers = _threaded(SyncQueue.workers)
+    post = _threaded(SyncQueue.post)
 
     async def submit_many(
         self,
@@ -158,10 +165,6 @@ class Queue:
                 return load(value, self.plane, id, is_result=True)
         return await _in_thread(decode, packed, self.plane, id)
 
-    async def fetch(self, id: str, key: str, dest: str | os.PathLike[str] | None = None) -> Path:
-        """Return the path of a file that a job wrote. See `SyncQueue.fetch`."""
-        return await _in_thread(self.sync.fetch, id, key, dest)
-
     def stream(self, id: str, since: int = -1, timeout: float | None = 30.0) -> AsyncStream:
         """Return a stream of the values that a job yields, for ``async for``. See `Stream`."""
         return AsyncStream(self.plane, check_id(id), since=since, timeout=timeout)
@@ -171,113 +174,15 @@ class Queue:
         journal = f"{check_id(id)}.log"
         return AsyncStream(self.plane, id, since=since, timeout=timeout, journal=journal, raises=False)
 
-    async def notebook(self, id: str, file: str | os.PathLike[str], *, html: bool = False) -> Path:
-        """Save the executed notebook of a `notebook_job`; see `SyncQueue.notebook`."""
-        return await _in_thread(self.sync.notebook, id, file, html=html)
-
-    async def variables(
-        self, id: str, *names: str, now: bool = False, allow_pickled: bool = False
-    ) -> dict[str, Any]:
-        """Return the variables that a notebook cell's job assigned. See `SyncQueue.variables`."""
-        return await _in_thread(self.sync.variables, id, *names, now=now, allow_pickled=allow_pickled)
-
-    async def status(self, id: str) -> JobRow | None:
-        """Return a job's row as a dict, or None if the job does not exist."""
-        return await _in_thread(self.sync.status, id)
-
-    async def cancel(self, id: str) -> bool:
-        """Cancel a queued or running job. Return False if it has already finished or does not exist."""
-        return await _in_thread(self.sync.cancel, id)
-
-    async def requeue(self, id: str, *, resume: bool = False) -> bool:
-        """Queue a failed or cancelled job again; see `SyncQueue.requeue`."""
-        return await _in_thread(self.sync.requeue, id, resume=resume)
-
-    async def tag(self, id: str, *tags: str, remove: str | Iterable[str] = ()) -> list[str]:
-        """Add and remove a job's tags. See `SyncQueue.tag`."""
-        return await _in_thread(self.sync.tag, id, *tags, remove=remove)
-
-    async def rename(self, id: str, name: str) -> None:
-        """Give a job another name; see `SyncQueue.rename`."""
-        await _in_thread(self.sync.rename, id, name)
-
-    async def delete(self, ids: str | Iterable[str], *, dry_run: bool = False) -> Removal:
-        """Delete finished jobs; see `SyncQueue.delete`."""
-        return await _in_thread(self.sync.delete, ids, dry_run=dry_run)
-
-    async def table(
-        self,
-        ids: str | Iterable[str | Mapping[str, Any]],
-        *,
-        rank: Literal["last", "best"] | None = None,
-        metric: str | None = None,
-    ) -> pandas.DataFrame:
-        """Return jobs as a pandas table; see `SyncQueue.table`."""
-        return await _in_thread(self.sync.table, ids, rank=rank, metric=metric)
-
-    async def curves(self, ids: str | Iterable[str | Mapping[str, Any]]) -> pandas.DataFrame:
-        """Return the whole curves of jobs as a pandas table; see `SyncQueue.curves`."""
-        return await _in_thread(self.sync.curves, ids)
-
-    async def why(self, id: str) -> Why:
-        """Explain why a job is not running, or how it finished. See `SyncQueue.why`."""
-        return await _in_thread(self.sync.why, id)
-
-    async def limits(self) -> Limits:
-        """Return the limits of this queue."""
-        return await _in_thread(self.sync.limits)
-
-    async def limit(
-        self, *, running: int | None = None, per_minute: float | None = None, name: str | None = None
-    ) -> None:
-        """Set this queue's concurrency limit and rate limit. See `SyncQueue.limit`."""
-        await _in_thread(self.sync.limit, running=running, per_minute=per_minute, name=name)
-
-    async def pause(self) -> None:
-        """Stop starting this queue's jobs until `resume` is called."""
-        await _in_thread(self.sync.pause)
-
-    async def resume(self) -> None:
-        """Resume starting jobs after `pause`."""
-        await _in_thread(self.sync.resume)
-
     async def schedule(self, payload: Any, cron: str, **options: Any) -> Schedule:
         """Submit a job periodically, on a cron schedule. See `SyncQueue.schedule`."""
         return await _in_thread(self.sync.schedule, payload, cron, **options)
-
-    async def schedules(self) -> list[Schedule]:
-        """Return this queue's schedules, sorted by name."""
-        return await _in_thread(self.sync.schedules)
-
-    async def run_schedule(self, name: str) -> str:
-        """Trigger a schedule now, and return the id of the new job."""
-        return await _in_thread(self.sync.run_schedule, name)
-
-    async def pause_schedule(self, name: str) -> None:
-        """Stop a schedule from submitting jobs until `resume_schedule` is called."""
-        await _in_thread(self.sync.pause_schedule, name)
-
-    async def resume_schedule(self, name: str) -> None:
-        """Resume a paused schedule, starting at its next scheduled time."""
-        await _in_thread(self.sync.resume_schedule, name)
-
-    async def unschedule(self, name: str) -> bool:
-        """Remove a schedule but keep its jobs. Return False if there is no such schedule."""
-        return await _in_thread(self.sync.unschedule, name)
-
-    async def count(self, state: str = State.QUEUED) -> int:
-        """Count this queue's jobs in one state."""
-        return await _in_thread(self.sync.count, state)
 
     async def invocations(
         self, *, state: str | None = None, limit: int = 100, before: str | None = None, **search: Any
     ) -> list[JobRow]:
         """List this queue's jobs, newest first; see `SyncQueue.invocations`."""
         return await _in_thread(self.sync.invocations, state=state, limit=limit, before=before, **search)
-
-    async def workers(self) -> list[WorkerRow]:
-        """List the workers that have polled this queue, most recently seen first."""
-        return await _in_thread(self.sync.workers)
 
     async def claim(self, *, wait: float = 0.0, lease: float = 30.0) -> Job | None:
         """Claim the next job, waiting up to `wait` seconds. A cancelled call releases its claim."""
@@ -331,10 +236,6 @@ class Queue:
     def topic(self, name: str) -> AsyncTopic:
         """Return a topic of this plane, whose methods are coroutines."""
         return AsyncTopic(name, dispatch=self.plane)
-
-    async def post(self, topic: str, value: Any, final: bool = False) -> int:
-        """Post a value to a topic; see `Topic.post`."""
-        return await _in_thread(self.sync.post, topic, value, final=final)
 
     def _ipython_display_(self) -> None:
         self.sync._ipython_display_()
