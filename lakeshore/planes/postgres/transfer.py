@@ -25,28 +25,6 @@ from lakeshore.retry import Backoff
 from lakeshore.wire.content import name_of, size_of
 from lakeshore.wire.large import Source
 
-_TYPES = {
-    "invocation": (
-        *("int8", "text", "text", "text", "text", "float8", "text", "text", "int8", "int8", "int8"),
-        *("text", "text", "float8", "float8", "float8", "text", "float8"),
-        *("float8", "text", "text", "bytea", "bytea"),
-    ),
-    "payload": ("int8", "text", "bytea"),
-    "journal": ("int8", "text", "text", "text", "int8", "int8", "int8", "int8", "float8"),
-    "frame": ("int8", "int8", "bytea"),
-    "dependency": ("text", "text", "text", "int8", "float8", "int8"),
-    "queue_limit": ("text", "text", "int8", "int8", "float8", "float8"),
-    "schedule": (
-        *("text", "text", "text", "text", "text", "text", "int8", "int8", "float8", "float8"),
-        *("text", "bytea", "text"),
-    ),
-    "tag": ("int8", "text", "text"),
-    "name_limit": ("text", "text", "text", "int8", "float8", "float8"),
-    "job_name": ("int8", "text", "text", "text", "int8", "float8"),
-    "content": ("text", "text", "int8", "int8", "int8"),
-    "content_use": ("text", "text", "text", "text", "float8"),
-    "content_piece": ("text", "text", "int8", "bytea"),
-}
 T = TypeVar("T")
 
 
@@ -158,9 +136,15 @@ class PostgresEndpoint(Endpoint):
                 raw = self._reader = self._reader or self._connect()
             tokens = ",".join(which.tokens)
             raw.execute(self._sql["select"], {"ns": which.ns, "reserved": RESERVED, "tokens": tokens})
-            with raw.cursor() as cursor, cursor.copy(self._sql[f"rows_{table.name}"].rstrip(";")) as copy:
-                copy.set_types(["text", *_TYPES[table.name]])
+            types = self._types(raw, table)
+            with raw.cursor() as cursor, cursor.copy(table.statement(self._sql, "rows")) as copy:
+                copy.set_types(["text", *types])
                 yield from copy.rows()
+
+    def _types(self, raw: _PatientSession, table: Table) -> list[int]:
+        """Return the types of a table's columns, which binary COPY must know."""
+        columns = raw.execute(table.statement(self._sql, "types")).description
+        return [column.type_code for column in columns or ()]
 
     def _is_sound(self, ns: str, name: str) -> bool:
         def pieces() -> Iterator[bytes]:
@@ -186,10 +170,11 @@ class PostgresEndpoint(Endpoint):
         """Delete and add rows in one transaction."""
         with self._transaction("begin_quick") as raw, raw.cursor() as cursor:
             if deleted:
-                cursor.executemany(self._sql[f"remove_{table.name}"], deleted)
+                cursor.executemany(table.statement(self._sql, "remove", "%s"), deleted)
             if added:
-                with cursor.copy(self._sql[f"put_{table.name}"].rstrip(";")) as copy:
-                    copy.set_types(_TYPES[table.name])
+                types = self._types(raw, table)
+                with cursor.copy(table.statement(self._sql, "put")) as copy:
+                    copy.set_types(types)
                     for row in added:
                         copy.write_row(row[1:])
 

@@ -39,9 +39,7 @@ SELECT set_config('lakeshore.ns', coalesce(%(ns)s::text, ''), false),
 
 -- name: rows_invocation
 COPY (
-    SELECT ns, seq, ns, id, queue, state, priority, key, parent, attempt, fence, losses, worker_id, after,
-        submitted_at, not_before, lease_until, lease_boot, started_at, finished_at, error, traceback, result,
-        envelope
+    SELECT ns, {columns}
     FROM lakeshore.invocation
     WHERE (SELECT current_setting('lakeshore.ns')) = '' OR ns = (SELECT current_setting('lakeshore.ns'))
         OR (ns = (SELECT current_setting('lakeshore.reserved')) AND (queue = 'storage'
@@ -70,7 +68,7 @@ COPY (
         OR (ns = (SELECT current_setting('lakeshore.reserved')) AND (
             id = ANY ((SELECT string_to_array(current_setting('lakeshore.tokens'), ','))::text[])
             OR (SELECT current_setting('lakeshore.ns')) = (SELECT i.ns FROM lakeshore.invocation i
-                WHERE i.seq = substring(j.id FROM '-row-([0-9]{1,18})$')::bigint)))
+                WHERE i.seq = substring(j.id FROM '-row-([0-9]{{1,18}})$')::bigint)))
     ORDER BY number
 ) TO STDOUT (FORMAT BINARY);
 
@@ -87,81 +85,21 @@ COPY (
         OR (j.ns = (SELECT current_setting('lakeshore.reserved')) AND (
             j.id = ANY ((SELECT string_to_array(current_setting('lakeshore.tokens'), ','))::text[])
             OR (SELECT current_setting('lakeshore.ns')) = (SELECT i.ns FROM lakeshore.invocation i
-                WHERE i.seq = substring(j.id FROM '-row-([0-9]{1,18})$')::bigint)))
+                WHERE i.seq = substring(j.id FROM '-row-([0-9]{{1,18}})$')::bigint)))
     ORDER BY j.number, f.seq
 ) TO STDOUT (FORMAT BINARY);
 
--- name: rows_dependency
+-- name: rows
+-- The rows of any other table. `Table.statement` fills in the names in braces.
 COPY (
-    SELECT ns, ns, id, needs, any_ending, delay, open
-    FROM lakeshore.dependency
+    SELECT ns, {columns}
+    FROM lakeshore.{table}
     WHERE (SELECT current_setting('lakeshore.ns')) = '' OR ns = (SELECT current_setting('lakeshore.ns'))
-    ORDER BY ns, id, needs
+    ORDER BY {key}
 ) TO STDOUT (FORMAT BINARY);
 
--- name: rows_queue_limit
-COPY (
-    SELECT ns, ns, queue, paused, running, per_minute, next_at
-    FROM lakeshore.queue_limit
-    WHERE (SELECT current_setting('lakeshore.ns')) = '' OR ns = (SELECT current_setting('lakeshore.ns'))
-    ORDER BY ns, queue
-) TO STDOUT (FORMAT BINARY);
-
--- name: rows_name_limit
-COPY (
-    SELECT ns, ns, queue, name, running, per_minute, next_at
-    FROM lakeshore.name_limit
-    WHERE (SELECT current_setting('lakeshore.ns')) = '' OR ns = (SELECT current_setting('lakeshore.ns'))
-    ORDER BY ns, queue, name
-) TO STDOUT (FORMAT BINARY);
-
--- name: rows_job_name
-COPY (
-    SELECT ns, seq, ns, queue, name, held, priority
-    FROM lakeshore.job_name
-    WHERE (SELECT current_setting('lakeshore.ns')) = '' OR ns = (SELECT current_setting('lakeshore.ns'))
-    ORDER BY seq
-) TO STDOUT (FORMAT BINARY);
-
--- name: rows_schedule
-COPY (
-    SELECT ns, ns, name, queue, cron, tz, missed, overlap, paused, priority, next_at, last_id, envelope, tags
-    FROM lakeshore.schedule
-    WHERE (SELECT current_setting('lakeshore.ns')) = '' OR ns = (SELECT current_setting('lakeshore.ns'))
-    ORDER BY ns, name
-) TO STDOUT (FORMAT BINARY);
-
--- name: rows_tag
-COPY (
-    SELECT ns, seq, name, ns
-    FROM lakeshore.tag
-    WHERE (SELECT current_setting('lakeshore.ns')) = '' OR ns = (SELECT current_setting('lakeshore.ns'))
-    ORDER BY seq, name
-) TO STDOUT (FORMAT BINARY);
-
--- name: rows_content
-COPY (
-    SELECT ns, ns, name, size, received, stored
-    FROM lakeshore.content
-    WHERE (SELECT current_setting('lakeshore.ns')) = '' OR ns = (SELECT current_setting('lakeshore.ns'))
-    ORDER BY ns, name
-) TO STDOUT (FORMAT BINARY);
-
--- name: rows_content_use
-COPY (
-    SELECT ns, ns, owner, kind, name, held_at
-    FROM lakeshore.content_use
-    WHERE (SELECT current_setting('lakeshore.ns')) = '' OR ns = (SELECT current_setting('lakeshore.ns'))
-    ORDER BY ns, owner, kind, name
-) TO STDOUT (FORMAT BINARY);
-
--- name: rows_content_piece
-COPY (
-    SELECT ns, ns, name, start, body
-    FROM lakeshore.content_piece
-    WHERE (SELECT current_setting('lakeshore.ns')) = '' OR ns = (SELECT current_setting('lakeshore.ns'))
-    ORDER BY ns, name, start
-) TO STDOUT (FORMAT BINARY);
+-- name: types
+SELECT {columns} FROM lakeshore.{table} LIMIT 0;
 
 -- name: tokens
 SELECT id, coalesce(envelope, (
@@ -217,89 +155,11 @@ WHERE seen_at > extract(epoch FROM clock_timestamp())::float8 - %(seconds)s::flo
     AND (%(ns)s::text IS NULL OR ns = %(ns)s::text)
 ORDER BY seen_at DESC LIMIT 1000;
 
--- name: put_invocation
-COPY lakeshore.invocation (seq, ns, id, queue, state, priority, key, parent, attempt, fence, losses, worker_id,
-    after, submitted_at, not_before, lease_until, lease_boot, started_at, finished_at, error, traceback, result,
-    envelope) FROM STDIN (FORMAT BINARY);
+-- name: put
+COPY lakeshore.{table} ({columns}) FROM STDIN (FORMAT BINARY);
 
--- name: put_payload
-COPY lakeshore.payload (seq, part, body) FROM STDIN (FORMAT BINARY);
-
--- name: put_journal
-COPY lakeshore.journal (jid, ns, id, stem, next_seq, trimmed_to, attempt_seq, closed, posted_at)
-FROM STDIN (FORMAT BINARY);
-
--- name: put_frame
-COPY lakeshore.frame (jid, seq, body) FROM STDIN (FORMAT BINARY);
-
--- name: put_dependency
-COPY lakeshore.dependency (ns, id, needs, any_ending, delay, open)
-FROM STDIN (FORMAT BINARY);
-
--- name: put_queue_limit
-COPY lakeshore.queue_limit (ns, queue, paused, running, per_minute, next_at)
-FROM STDIN (FORMAT BINARY);
-
--- name: put_name_limit
-COPY lakeshore.name_limit (ns, queue, name, running, per_minute, next_at) FROM STDIN (FORMAT BINARY);
-
--- name: put_job_name
-COPY lakeshore.job_name (seq, ns, queue, name, held, priority) FROM STDIN (FORMAT BINARY);
-
--- name: put_schedule
-COPY lakeshore.schedule (ns, name, queue, cron, tz, missed, overlap, paused, priority, next_at, last_id, envelope, tags)
-FROM STDIN (FORMAT BINARY);
-
--- name: put_tag
-COPY lakeshore.tag (seq, name, ns) FROM STDIN (FORMAT BINARY);
-
--- name: put_content
-COPY lakeshore.content (ns, name, size, received, stored) FROM STDIN (FORMAT BINARY);
-
--- name: put_content_use
-COPY lakeshore.content_use (ns, owner, kind, name, held_at) FROM STDIN (FORMAT BINARY);
-
--- name: put_content_piece
-COPY lakeshore.content_piece (ns, name, start, body) FROM STDIN (FORMAT BINARY);
-
--- name: remove_content
-DELETE FROM lakeshore.content WHERE ns = %s::text AND name = %s::text;
-
--- name: remove_content_use
-DELETE FROM lakeshore.content_use WHERE ns = %s::text AND owner = %s::text AND kind = %s::text AND name = %s::text;
-
--- name: remove_content_piece
-DELETE FROM lakeshore.content_piece WHERE ns = %s::text AND name = %s::text AND start = %s::bigint;
-
--- name: remove_dependency
-DELETE FROM lakeshore.dependency WHERE ns = %s::text AND id = %s::text AND needs = %s::text;
-
--- name: remove_queue_limit
-DELETE FROM lakeshore.queue_limit WHERE ns = %s::text AND queue = %s::text;
-
--- name: remove_name_limit
-DELETE FROM lakeshore.name_limit WHERE ns = %s::text AND queue = %s::text AND name = %s::text;
-
--- name: remove_job_name
-DELETE FROM lakeshore.job_name WHERE seq = %s::bigint;
-
--- name: remove_schedule
-DELETE FROM lakeshore.schedule WHERE ns = %s::text AND name = %s::text;
-
--- name: remove_tag
-DELETE FROM lakeshore.tag WHERE seq = %s::bigint AND name = %s::text;
-
--- name: remove_invocation
-DELETE FROM lakeshore.invocation WHERE seq = %s::bigint;
-
--- name: remove_payload
-DELETE FROM lakeshore.payload WHERE seq = %s::bigint AND part = %s::text;
-
--- name: remove_journal
-DELETE FROM lakeshore.journal WHERE jid = %s::bigint;
-
--- name: remove_frame
-DELETE FROM lakeshore.frame WHERE jid = %s::bigint AND seq = %s::bigint;
+-- name: remove
+DELETE FROM lakeshore.{table} WHERE ({key}) = ({key_values});
 
 -- name: has_note
 SELECT 1 FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace

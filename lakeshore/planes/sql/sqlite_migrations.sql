@@ -3,8 +3,8 @@
 
 -- name: to_2_jobs_wait_queues_have_limits
 ALTER TABLE worker ADD COLUMN schema INTEGER NOT NULL DEFAULT 1;
--- The job `id` waits for the job `needs`: for its success, or with `any_ending` for any ending. `open` is 0 once it
--- has ended so. Meanwhile the job that waits is queued, with a `not_before` in the year 10000.
+-- The job `id` waits for the job `needs` to succeed or, with `any_ending`, to finish in any state. `open` becomes 0
+-- when that happens. Until then, the waiting job is queued with a `not_before` in the year 10000.
 CREATE TABLE dependency (
     ns TEXT NOT NULL,
     id TEXT NOT NULL,
@@ -26,13 +26,13 @@ CREATE TABLE queue_limit (
     next_at REAL,
     PRIMARY KEY (ns, queue)
 ) STRICT, WITHOUT ROWID;
--- A worker of the first release, whose process had the file open, does not know limits. It writes no `schema`.
+-- A worker of the first release that already had the file open does not support limits. It does not write `schema`.
 CREATE TRIGGER limits_known BEFORE INSERT ON worker
 WHEN NEW.schema < 2 AND EXISTS (SELECT 1 FROM queue_limit WHERE ns = NEW.ns AND queue = NEW.queue)
 BEGIN
     SELECT RAISE(ABORT, 'this queue is paused or has limits, which this version of lakeshore does not know. Upgrade it, and start this worker again');
 END;
--- A job that is submitted at each time of `cron` in the zone `tz`; `next_at` is the next of them.
+-- A job that is submitted whenever `cron` matches in the time zone `tz`. `next_at` is the next such time.
 CREATE TABLE schedule (
     ns TEXT NOT NULL,
     name TEXT NOT NULL,
@@ -59,7 +59,7 @@ CREATE TABLE tag (
 CREATE INDEX tagged ON tag (ns, name, seq);
 
 -- name: to_3_names_have_limits
--- As queue_limit, for the jobs with one name. Their queue has a row there, too.
+-- Like queue_limit, but for the jobs with a given name. Their queue also has a row in queue_limit.
 CREATE TABLE name_limit (
     ns TEXT NOT NULL,
     queue TEXT NOT NULL,
@@ -69,7 +69,7 @@ CREATE TABLE name_limit (
     next_at REAL,
     PRIMARY KEY (ns, queue, name)
 ) STRICT, WITHOUT ROWID;
--- The jobs that began or are held in such a queue, until they end. `name` is empty where it has no limits.
+-- The started and held jobs of a queue with name limits, until they finish. `name` is empty if it has no limits.
 CREATE TABLE job_name (
     seq INTEGER PRIMARY KEY,
     ns TEXT NOT NULL,
@@ -81,7 +81,7 @@ CREATE TABLE job_name (
 CREATE INDEX named ON job_name (ns, queue, name, held, priority DESC, seq);
 
 -- name: to_4_large_data_is_stored_once
--- Large bytes, each once in its namespace; see planes/store/content.py. `received` counts the bytes in content_piece.
+-- Large data, stored once per namespace (see planes/store/content.py). `received` counts the bytes in content_piece.
 CREATE TABLE content (
     ns TEXT NOT NULL,
     name TEXT NOT NULL,
@@ -90,7 +90,7 @@ CREATE TABLE content (
     stored INTEGER NOT NULL,
     PRIMARY KEY (ns, name)
 ) STRICT, WITHOUT ROWID;
--- What keeps content from being pruned; `kind` says whether `owner` is a job, a schedule or a submitter.
+-- The uses that protect content from pruning. `kind` indicates whether `owner` is a job, a schedule or a submitter.
 CREATE TABLE content_use (
     ns TEXT NOT NULL,
     owner TEXT NOT NULL,
@@ -107,10 +107,11 @@ CREATE TABLE content_piece (
     body BLOB NOT NULL,
     PRIMARY KEY (ns, name, start)
 ) STRICT;
--- A worker of an earlier release, whose process had the file open, cannot read content. Its claim of such a job is
--- refused. Within an ending, which must be committed, the claim of a new job is only skipped. That worker does not
--- notice, but cannot read the envelope; a job that has run before it might run without a claim.
--- A job that its scheduler submitted has no use on record, only its version (2).
+-- A worker of an earlier release that already had the file open cannot read content, so its claim of such a job is
+-- rejected. If the claim is part of a completion, which must be committed, the claim of a new job is skipped instead.
+-- The worker does not notice, but it cannot read the envelope. A job that has run before is not skipped, because the
+-- worker might run it without a claim. A job that such a worker's scheduler submitted has no recorded use, so it is
+-- recognized by the version of its envelope (2).
 CREATE TRIGGER content_known BEFORE UPDATE OF fence ON invocation
 WHEN EXISTS (SELECT 1 FROM worker WHERE ns = NEW.ns AND worker_id = NEW.worker_id AND queue = NEW.queue AND schema < 4)
     AND (EXISTS (SELECT 1 FROM content_use WHERE ns = NEW.ns AND owner = NEW.id AND kind IN ('job', 'checkpoint'))

@@ -3,8 +3,7 @@
 
 -- name: rows_invocation
 -- :ns selects one namespace and the servers' notes about its jobs (:tokens is a JSON list of ids). NULL selects all.
-SELECT ns, seq, ns, id, queue, state, priority, key, parent, attempt, fence, losses, worker_id, after,
-    submitted_at, not_before, lease_until, lease_boot, started_at, finished_at, error, traceback, result, envelope
+SELECT ns, {columns}
 FROM invocation
 WHERE :ns IS NULL OR ns = :ns
     OR (ns = :reserved AND (queue = 'storage' OR id IN (SELECT value FROM json_each(:tokens))))
@@ -35,32 +34,9 @@ WHERE :ns IS NULL OR j.ns = :ns
             AND i.seq = CAST(substr(j.id, instr(j.id, '-row-') + 5) AS INTEGER))))
 ORDER BY f.jid, f.seq;
 
--- name: rows_dependency
-SELECT ns, ns, id, needs, any_ending, delay, open FROM dependency WHERE :ns IS NULL OR ns = :ns ORDER BY ns, id, needs;
-
--- name: rows_queue_limit
-SELECT ns, ns, queue, paused, running, per_minute, next_at FROM queue_limit WHERE :ns IS NULL OR ns = :ns ORDER BY ns, queue;
-
--- name: rows_name_limit
-SELECT ns, ns, queue, name, running, per_minute, next_at FROM name_limit WHERE :ns IS NULL OR ns = :ns ORDER BY ns, queue, name;
-
--- name: rows_job_name
-SELECT ns, seq, ns, queue, name, held, priority FROM job_name WHERE :ns IS NULL OR ns = :ns ORDER BY seq;
-
--- name: rows_schedule
-SELECT ns, ns, name, queue, cron, tz, missed, overlap, paused, priority, next_at, last_id, envelope, tags FROM schedule WHERE :ns IS NULL OR ns = :ns ORDER BY ns, name;
-
--- name: rows_tag
-SELECT ns, seq, name, ns FROM tag WHERE :ns IS NULL OR ns = :ns ORDER BY seq, name;
-
--- name: rows_content
-SELECT ns, ns, name, size, received, stored FROM content WHERE :ns IS NULL OR ns = :ns ORDER BY ns, name;
-
--- name: rows_content_use
-SELECT ns, ns, owner, kind, name, held_at FROM content_use WHERE :ns IS NULL OR ns = :ns ORDER BY ns, owner, kind, name;
-
--- name: rows_content_piece
-SELECT ns, ns, name, start, body FROM content_piece WHERE :ns IS NULL OR ns = :ns ORDER BY ns, name, start;
+-- name: rows
+-- The rows of any other table. `Table.statement` fills in the names in braces.
+SELECT ns, {columns} FROM {table} WHERE :ns IS NULL OR ns = :ns ORDER BY {key};
 
 -- name: pieces
 SELECT start, body FROM content_piece WHERE ns = :ns AND name = :name ORDER BY start;
@@ -119,89 +95,11 @@ LIMIT 1000;
 SELECT ns, worker_id, queue, host, pid, seen_at FROM worker
 WHERE seen_at > :now - :seconds AND (:ns IS NULL OR ns = :ns) ORDER BY seen_at DESC LIMIT 1000;
 
--- name: put_invocation
-INSERT INTO invocation (seq, ns, id, queue, state, priority, key, parent, attempt, fence, losses, worker_id, after,
-    submitted_at, not_before, lease_until, lease_boot, started_at, finished_at, error, traceback, result, envelope)
-VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?);
+-- name: put
+INSERT INTO {table} ({columns}) VALUES ({values});
 
--- name: put_payload
-INSERT INTO payload (seq, part, body) VALUES (?, ?, ?);
-
--- name: put_journal
-INSERT INTO journal (jid, ns, id, stem, next_seq, trimmed_to, attempt_seq, closed, posted_at)
-VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?);
-
--- name: put_frame
-INSERT INTO frame (jid, seq, body) VALUES (?, ?, ?);
-
--- name: put_dependency
-INSERT INTO dependency (ns, id, needs, any_ending, delay, open)
-VALUES (?, ?, ?, ?, ?, ?);
-
--- name: put_queue_limit
-INSERT INTO queue_limit (ns, queue, paused, running, per_minute, next_at)
-VALUES (?, ?, ?, ?, ?, ?);
-
--- name: put_name_limit
-INSERT INTO name_limit (ns, queue, name, running, per_minute, next_at) VALUES (?, ?, ?, ?, ?, ?);
-
--- name: put_job_name
-INSERT INTO job_name (seq, ns, queue, name, held, priority) VALUES (?, ?, ?, ?, ?, ?);
-
--- name: put_schedule
-INSERT INTO schedule (ns, name, queue, cron, tz, missed, overlap, paused, priority, next_at, last_id, envelope, tags)
-VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?);
-
--- name: put_tag
-INSERT INTO tag (seq, name, ns) VALUES (?, ?, ?);
-
--- name: put_content
-INSERT INTO content (ns, name, size, received, stored) VALUES (?, ?, ?, ?, ?);
-
--- name: put_content_use
-INSERT INTO content_use (ns, owner, kind, name, held_at) VALUES (?, ?, ?, ?, ?);
-
--- name: put_content_piece
-INSERT INTO content_piece (ns, name, start, body) VALUES (?, ?, ?, ?);
-
--- name: remove_content
-DELETE FROM content WHERE ns = ? AND name = ?;
-
--- name: remove_content_use
-DELETE FROM content_use WHERE ns = ? AND owner = ? AND kind = ? AND name = ?;
-
--- name: remove_content_piece
-DELETE FROM content_piece WHERE ns = ? AND name = ? AND start = ?;
-
--- name: remove_dependency
-DELETE FROM dependency WHERE ns = ? AND id = ? AND needs = ?;
-
--- name: remove_queue_limit
-DELETE FROM queue_limit WHERE ns = ? AND queue = ?;
-
--- name: remove_name_limit
-DELETE FROM name_limit WHERE ns = ? AND queue = ? AND name = ?;
-
--- name: remove_job_name
-DELETE FROM job_name WHERE seq = ?;
-
--- name: remove_schedule
-DELETE FROM schedule WHERE ns = ? AND name = ?;
-
--- name: remove_tag
-DELETE FROM tag WHERE seq = ? AND name = ?;
-
--- name: remove_invocation
-DELETE FROM invocation WHERE seq = ?;
-
--- name: remove_payload
-DELETE FROM payload WHERE seq = ? AND part = ?;
-
--- name: remove_journal
-DELETE FROM journal WHERE jid = ?;
-
--- name: remove_frame
-DELETE FROM frame WHERE jid = ? AND seq = ?;
+-- name: remove
+DELETE FROM {table} WHERE ({key}) = ({key_values});
 
 -- name: has_note
 SELECT 1 FROM sqlite_schema WHERE type = 'table' AND name = 'moving';

@@ -6,15 +6,10 @@ Opening the file as a plane also migrates it, in one transaction, but does not k
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
-
-import apsw
 
 from lakeshore.errors import PlaneUnavailable
 from lakeshore.planes.sqlite import schema
-from lakeshore.planes.sqlite.connection import unavailable
 from lakeshore.planes.sqlite.files import make_private
 from lakeshore.planes.sqlite.plane import Dispatch
 from lakeshore.planes.store import engine
@@ -32,7 +27,7 @@ def standing(path: Path) -> Standing:
     version = schema.version_of(path)
     now = time.time()
     recent = {"now": now, "cut": now - RECENT_SECONDS}
-    with _reading(path) as raw:
+    with schema.reading(path) as raw:
         workers = named(
             WORKER_COLUMNS, raw.execute(engine.load("sqlite_admin.sql")["recent_workers"], recent)
         )
@@ -76,20 +71,8 @@ def _copy(path: Path, target: Path) -> None:
     """Copy a consistent snapshot of the file. Other processes may write to it meanwhile."""
     make_private(target)
     try:
-        with _reading(path) as raw:
+        with schema.reading(path) as raw:
             raw.execute("VACUUM INTO ?", (str(target),))
     except PlaneUnavailable:
         target.unlink(missing_ok=True)
         raise
-
-
-@contextmanager
-def _reading(path: Path) -> Iterator[apsw.Connection]:
-    try:
-        raw = apsw.Connection(str(path), flags=apsw.SQLITE_OPEN_READONLY)
-        try:
-            yield raw
-        finally:
-            raw.close()
-    except apsw.Error as error:
-        raise unavailable(path, error) from error

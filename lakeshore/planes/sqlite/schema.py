@@ -7,6 +7,8 @@ transaction when the plane is opened.
 from __future__ import annotations
 
 import functools
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -26,12 +28,15 @@ _ENGINE = "sqlite"
 @functools.cache
 def tables_of_schema() -> frozenset[tuple[Any, ...]]:
     """Return the type, name and SQL of each object in a newly created file."""
-    raw = apsw.Connection(":memory:")
-    try:
-        raw.execute(engine.load("sqlite.sql")["schema"])
+    with closing(apsw.Connection(":memory:")) as raw:
+        _create(raw)
         return _tables(raw)
-    finally:
-        raw.close()
+
+
+def _create(raw: apsw.Connection) -> None:
+    raw.execute(engine.load("sqlite.sql")["schema"])
+    for step in engine.known(_ENGINE):
+        raw.execute(step.sql)
 
 
 def _tables(raw: apsw.Connection) -> frozenset[tuple[Any, ...]]:
@@ -83,7 +88,7 @@ def make(raw: apsw.Connection, path: Path | None) -> None:
         If the file is not a plane (see `is_plane`), or its tables do not match its schema version.
     """
     if not is_plane(raw, path):
-        raw.execute(engine.load("sqlite.sql")["schema"])
+        _create(raw)
         raw.pragma("application_id", APPLICATION_ID)
         raw.pragma("user_version", engine.newest(_ENGINE))
         return
@@ -108,6 +113,16 @@ def _cannot(path: Path | None, version: int, why: str) -> PlaneUnavailable:
     )
 
 
+@contextmanager
+def reading(path: Path) -> Iterator[apsw.Connection]:
+    """Open a file read-only for the block, and convert SQLite's errors to `PlaneUnavailable`."""
+    try:
+        with closing(apsw.Connection(str(path), flags=apsw.SQLITE_OPEN_READONLY)) as raw:
+            yield raw
+    except apsw.Error as error:
+        raise unavailable(path, error) from error
+
+
 def version_of(path: Path) -> Version:
     """Return the schema version of a plane's file, without changing it.
 
@@ -118,19 +133,13 @@ def version_of(path: Path) -> Version:
     """
     if path.exists() and not path.is_file():
         raise PlaneUnavailable(f"{str(path)!r} is not a file. Give the path of a SQLite file.")
-    try:
-        raw = apsw.Connection(str(path), flags=apsw.SQLITE_OPEN_READONLY)
-        try:
-            if not is_plane(raw, path):
-                raise PlaneUnavailable(
-                    f"{str(path)!r} is empty, so it has no schema version yet. lakeshore creates the tables "
-                    "the first time that it opens the file to store jobs."
-                )
-            found = raw.pragma("user_version")
-        finally:
-            raw.close()
-    except apsw.Error as error:
-        raise unavailable(path, error) from error
+    with reading(path) as raw:
+        if not is_plane(raw, path):
+            raise PlaneUnavailable(
+                f"{str(path)!r} is empty, so it has no schema version yet. lakeshore creates the tables "
+                "the first time that it opens the file to store jobs."
+            )
+        found = raw.pragma("user_version")
     return Version(found, engine.newest(_ENGINE), found, engine.pending(_ENGINE, found))
 
 

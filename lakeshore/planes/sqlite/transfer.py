@@ -30,6 +30,8 @@ from lakeshore.planes.store.engine import CLOSED, RESERVED, without_note
 from lakeshore.planes.store.transfer import TABLES, ClosedNote, Counters, Endpoint, Row, Selection, Table
 from lakeshore.planes.workers import boot_id
 
+_CONTENT = next(table for table in TABLES if table.name == "content")
+
 
 class SqliteEndpoint(Endpoint):
     """A SQLite file as the source or target of a transfer.
@@ -124,7 +126,7 @@ class SqliteEndpoint(Endpoint):
             tx = self._connection() if self._locked else Connection(self._path, self._sql)
             try:
                 if self._is_filled or table.name not in ("content", "content_piece"):
-                    yield from tx.execute(self._sql[f"rows_{table.name}"], params)
+                    yield from tx.execute(table.statement(self._sql, "rows"), params)
                 elif table.name == "content":
                     yield from self._contents(tx, params)
                 else:
@@ -135,7 +137,9 @@ class SqliteEndpoint(Endpoint):
 
     def _contents(self, tx: Connection, params: dict[str, Any]) -> Iterator[Row]:
         """Yield the rows of `content` as they would be in a store that keeps all content in rows."""
-        for _, ns, name, size, received, is_stored in tx.rows("rows_content", params):
+        for _, ns, name, size, received, is_stored in tx.execute(
+            _CONTENT.statement(self._sql, "rows"), params
+        ).fetchall():
             if self._place(tx, ns, name) != "lost":
                 yield ns, ns, name, size, size, 1
             elif is_stored or received == size:
@@ -144,7 +148,7 @@ class SqliteEndpoint(Endpoint):
                 yield ns, ns, name, size, 0, 0
 
     def _pieces(self, tx: Connection, params: dict[str, Any]) -> Iterator[Row]:
-        for _, ns, name, *_ in tx.rows("rows_content", params):
+        for _, ns, name, *_ in tx.query(_CONTENT.statement(self._sql, "rows"), params):
             place = self._place(tx, ns, name)
             if place == "rows":
                 pieces = tx.execute(self._sql["pieces"], {"ns": ns, "name": name})
@@ -176,8 +180,8 @@ class SqliteEndpoint(Endpoint):
         """Delete and add rows in one transaction."""
         with self._transaction() as tx:
             if deleted:
-                tx.raw.executemany(self._sql[f"remove_{table.name}"], deleted)
-            tx.raw.executemany(self._sql[f"put_{table.name}"], (row[1:] for row in added))
+                tx.raw.executemany(table.statement(self._sql, "remove"), deleted)
+            tx.raw.executemany(table.statement(self._sql, "put"), (row[1:] for row in added))
 
     def close_for(self, note: ClosedNote) -> None:
         """Close the store to other programs. A missing or empty file gets its tables in the same commit."""

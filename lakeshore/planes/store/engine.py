@@ -103,8 +103,8 @@ def load(*files: str) -> dict[str, str]:
 # Schema versions and the migration steps between them.
 #
 # A step is a statement named ``to_2_what_it_does`` in ``sql/{engine}_migrations.sql``. Version 1 is the
-# first release's schema, and has no step. SQLite's statement ``schema`` creates the newest version directly,
-# so the steps must produce the same tables. Never change a released step: users' stores have already run it.
+# first release's schema, and has no step. The statement ``schema`` creates it, and a new store then takes
+# all steps. Never change a released step: users' stores have already run it.
 #
 # A step named ``to_5_since_3_what_it_does`` only adds to the schema, so a lakeshore that knows the steps up
 # to 3 still works afterwards. This lets servers be upgraded one at a time.

@@ -13,7 +13,7 @@ import hashlib
 import time
 from abc import ABC, abstractmethod
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from typing import Any, Final, Literal, NamedTuple
@@ -47,6 +47,17 @@ class Table:
     name: str
     key: int
     columns: tuple[str, ...]
+
+    def statement(self, sql: Mapping[str, str], name: str, placeholder: str = "?") -> str:
+        """Return this table's own variant of a statement, such as ``rows_frame``, or else the general one."""
+        template = sql.get(f"{name}_{self.name}", sql[name])
+        return template.rstrip(";").format(
+            table=self.name,
+            columns=", ".join(self.columns),
+            values=", ".join([placeholder] * len(self.columns)),
+            key=", ".join(self.columns[: self.key]),
+            key_values=", ".join([placeholder] * self.key),
+        )
 
 
 INVOCATION: Final = (

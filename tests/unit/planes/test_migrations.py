@@ -55,15 +55,11 @@ def old(tmp_path: Path) -> Path:
 @pytest.fixture
 def next_version(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[Migration]]:
     """Pretend that this lakeshore is a version newer, whose workers have notes; the steps may be changed."""
-    schema = engine.load("sqlite.sql")
-    head, _, tail = schema["schema"].partition("CREATE TABLE worker (")
-    rest = tail.partition(") STRICT, WITHOUT ROWID;")[2]
-    made = f"{head}CREATE TABLE worker ({COLUMNS}) STRICT, WITHOUT ROWID;{rest}"
-    monkeypatch.setitem(schema, "schema", made)
     steps = [Migration(NOW + 1, "workers_have_notes", STEP)]
     known = engine.known("sqlite")
     monkeypatch.setattr(engine, "known", lambda engine: (*known, *steps))
     sqlite_schema.tables_of_schema.cache_clear()
+    sqlite_schema.tables_of_schema()  # the expected tables are those of the unchanged steps
     yield steps
     sqlite_schema.tables_of_schema.cache_clear()
 
