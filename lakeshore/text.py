@@ -319,6 +319,11 @@ def visible(text: str) -> str:
     return text.replace("\r\n", "\n").translate(_MARKS)
 
 
+def encodable(text: str) -> str:
+    """Return `text` with lone surrogates escaped, because UTF-8 cannot encode them."""
+    return text.encode("utf-8", "backslashreplace").decode()
+
+
 def one_line(text: str, limit: int | None = None) -> str:
     """Apply `visible`, replace newlines with a symbol, and truncate to `limit` characters with ``…``."""
     line = visible(text if limit is None else text[: 2 * limit + 2]).replace("\n", "\u23ce")

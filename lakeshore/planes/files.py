@@ -15,12 +15,13 @@ import stat
 import tempfile
 from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, BinaryIO, Final, cast
+from typing import TYPE_CHECKING, Any, BinaryIO, Final, cast
 from urllib.parse import quote, unquote
 
 from lakeshore import context
 from lakeshore.errors import DispatchError, KeyContractError
 from lakeshore.keys import inside, join
+from lakeshore.planes.blobs import read_parts
 from lakeshore.planes.protocol import FILE, FOLDER
 from lakeshore.shipping.git_trees.archive import Bounds, Entry, Names, pack, unpack
 
@@ -32,7 +33,6 @@ FILES: Final = "files"
 JOBS: Final = "jobs"
 """The storage in which files are named by the id of the job that wrote them, plus the key."""
 _log = logging.getLogger("lakeshore.files")
-_READ: Final = 1024 * 1024
 _FOLDER_BOUNDS: Final = Bounds(bytes=1 << 40, ratio=2000, ratio_from=1 << 30)
 
 
@@ -229,17 +229,13 @@ def _plain(path: Path, full: str) -> BinaryIO:
 
 def _parts(path: Path, full: str) -> Iterator[bytes]:
     with _plain(path, full) as file:
-        while part := file.read(_READ):
-            yield part
+        yield from read_parts(file, None)
 
 
-def _measured(file: IO[bytes]) -> tuple[int, str]:
-    hashed, size = hashlib.sha256(), 0
+def _measured(file: Any) -> tuple[int, str]:
     file.seek(0)
-    while part := file.read(_READ):
-        hashed.update(part)
-        size += len(part)
-    return size, hashed.hexdigest()
+    digest = hashlib.file_digest(file, "sha256")
+    return file.tell(), digest.hexdigest()
 
 
 def home_of(home: Path, inv_id: str, full: str) -> Path:

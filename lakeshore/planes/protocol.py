@@ -31,6 +31,7 @@ from lakeshore.errors import (
 )
 from lakeshore.planes.contract import Claimed, ClaimSpec, Ending, Submission, check_id
 from lakeshore.states import State
+from lakeshore.text import encodable
 
 HEADER: Final = "Lakeshore-Protocol"
 VERSION: Final = "1"
@@ -375,16 +376,11 @@ def error_body(error: str | Mapping[str, Any], *, retry: bool) -> dict[str, Any]
         if message == error:
             kind = ""
     return {
-        "type": _clean(kind),
-        "message": _clean(message),
-        "traceback": None if traceback is None else _clean(traceback),
+        "type": encodable(kind),
+        "message": encodable(message),
+        "traceback": None if traceback is None else encodable(traceback),
         "retry": retry,
     }
-
-
-def _clean(text: str) -> str:
-    """Return `text` with lone surrogates escaped, because UTF-8 cannot encode them."""
-    return text.encode("utf-8", "backslashreplace").decode("utf-8")
 
 
 def row_item(seq: int, data: bytes) -> bytes:

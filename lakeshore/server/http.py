@@ -14,6 +14,7 @@ from lakeshore.errors import LakeshoreError
 from lakeshore.planes import protocol
 from lakeshore.planes.protocol import HEADER, MSGPACK, SMALL_LIMIT, VERSION
 from lakeshore.server.options import Options
+from lakeshore.text import encodable
 
 JSON: Final = "application/json"
 JSON_BYTES: Final = 256 * 1024
@@ -58,15 +59,11 @@ def refused(request: Request, error: Exception) -> Response:
     else:
         raise error
     if "msgpack" in request.headers.get("accept", ""):
-        clean = {name: _clean(text) for name, text in body["error"].items()}
+        clean = {name: encodable(text) for name, text in body["error"].items()}
         answer = packed({"error": clean}, status)
         answer.headers.update(headers)
         return answer
     return in_json(body, status, headers)
-
-
-def _clean(text: str) -> str:
-    return text.encode("utf-8", "backslashreplace").decode()
 
 
 _SLOWEST: Final = 1024

@@ -36,7 +36,6 @@ from lakeshore.planes.contract import (
 )
 from lakeshore.planes.store import checkpoints
 from lakeshore.planes.store.affinity import Affinity
-from lakeshore.planes.store.changes import span
 from lakeshore.planes.store.engine import CLOSED, RESERVED, Row, Transaction
 from lakeshore.planes.store.holders import QueueHolders
 from lakeshore.planes.store.inventories import Inventories
@@ -277,16 +276,8 @@ class NamespaceStore(Store):
 
     def next_frames(self, journal: str, since: int) -> tuple[Frames, bool]:
         """Return the next frames after `since`, and whether the journal is finished after them."""
-
-        def query(tx: Transaction) -> tuple[Frames, bool]:
-            params = {"ns": self._ns, "id": journal, "stem": invocation_of(journal)}
-            jid, first, last, finished = span(since, tx.rows("journal_state", params)[0])
-            if first >= last:
-                return [], finished
-            frames, is_all = tx.frames({"jid": jid, "since": first, "last": last}, _PART_BYTES)
-            return frames[:_PART_FRAMES], finished and is_all and len(frames) <= _PART_FRAMES
-
-        return self._read(query)
+        frames, finished = self._read(lambda tx: self._batch(tx, journal, since, _PART_BYTES))
+        return frames[:_PART_FRAMES], finished and len(frames) <= _PART_FRAMES
 
     def last_frame(self, journal: str) -> bytes | None:
         """Return the last frame of a short journal, or None if it has no frames."""

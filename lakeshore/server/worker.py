@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from lakeshore.errors import ClaimLost, DispatchError
@@ -296,26 +296,20 @@ class WorkerRoutes:
             command["body"]["next_seqs"] = plane.next_seqs(claimed.id)
         return command
 
+    def _as_holder(self, call: Call, verb: str, method: Callable[..., None], *fields: str) -> None:
+        """Call a method of the plane under the caller's claim, with these fields of the body. Blocks."""
+        id = call.body["invocation_id"]
+        _, worker, fence = self._context.claim_of(call, id, verb)
+        method(id, worker, fence=fence, **{field: call.body[field] for field in fields})
+
     async def heartbeat(self, call: Call) -> dict[str, Any]:
         """Extend a lease."""
-        id, lease, plane = call.body["invocation_id"], call.body["lease"], call.plane
-
-        def extend() -> None:
-            _, worker, fence = self._context.claim_of(call, id, "heartbeat")
-            plane.heartbeat(id, worker, lease=lease, fence=fence)
-
-        await self._context.write(extend)
+        await self._context.write(self._as_holder, call, "heartbeat", call.plane.heartbeat, "lease")
         return {"ok": True}
 
     async def release(self, call: Call) -> dict[str, Any]:
         """Return a job to its queue."""
-        id, plane = call.body["invocation_id"], call.plane
-
-        def release() -> None:
-            _, worker, fence = self._context.claim_of(call, id, "release")
-            plane.release(id, worker, fence=fence)
-
-        await self._context.write(release)
+        await self._context.write(self._as_holder, call, "release", call.plane.release)
         return {"ok": True}
 
     async def end(self, call: Call) -> dict[str, Any]:
@@ -387,25 +381,16 @@ class WorkerRoutes:
 
     async def checkpoint(self, call: Call) -> dict[str, Any]:
         """Store a job's latest checkpoint, and return the next sequence numbers of its journals."""
-        id, body, plane = call.body["invocation_id"], call.body, call.plane
 
         def keep() -> list[int]:
-            _, worker, fence = self._context.claim_of(call, id, "checkpoint")
-            plane.checkpoint(id, worker, frame=body["frame"], pieces=body["pieces"], fence=fence)
-            return plane.next_seqs(id)
+            self._as_holder(call, "checkpoint", call.plane.checkpoint, "frame", "pieces")
+            return call.plane.next_seqs(call.body["invocation_id"])
 
         return {"next_seqs": await self._context.write(keep)}
 
     async def cut_log(self, call: Call) -> dict[str, Any]:
         """Delete the output that a resumed job wrote after its snapshot."""
-        body = call.body
-        id = body["invocation_id"]
-
-        def cut() -> None:
-            _, worker, fence = self._context.claim_of(call, id, "cut-log")
-            call.plane.cut_log(id, worker, after=body["after"], before=body["before"], fence=fence)
-
-        await self._context.write(cut)
+        await self._context.write(self._as_holder, call, "cut-log", call.plane.cut_log, "after", "before")
         return {"ok": True}
 
     def _spec(self, body: Mapping[str, Any]) -> ClaimSpec:

@@ -11,13 +11,7 @@ from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 from urllib.parse import urlencode
 
-from lakeshore.errors import (
-    ClaimLost,
-    DispatchError,
-    NotSupported,
-    PlaneUnavailable,
-    store_closed,
-)
+from lakeshore.errors import ClaimLost, DispatchError, NotSupported, PlaneUnavailable, store_closed
 from lakeshore.planes import protocol
 from lakeshore.planes.http.access import Address, Secret
 from lakeshore.planes.http.connection import (
@@ -280,10 +274,9 @@ class HttpClient:
 
     # Retries
 
-    def backoff(self, seconds: float | None = None) -> Backoff:
-        """Return the backoff for one call, which is retried for `seconds` (by default, `timeout`)."""
-        seconds = self.timeout if seconds is None else seconds
-        return Backoff(FIRST_PAUSE, LONGEST_PAUSE, seconds=seconds, jitter=0.5)
+    def backoff(self) -> Backoff:
+        """Return the backoff for one call, which is retried for `timeout` seconds."""
+        return Backoff(FIRST_PAUSE, LONGEST_PAUSE, seconds=self.timeout, jitter=0.5)
 
     async def wait_to_retry(
         self, transport: Transport, verb: str, error: RetryableError, backoff: Backoff, until: float

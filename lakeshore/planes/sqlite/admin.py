@@ -19,6 +19,7 @@ from typing import Any, Final, NamedTuple
 import apsw
 
 from lakeshore.errors import LakeshoreError, PlaneUnavailable
+from lakeshore.planes.blobs import sync
 from lakeshore.planes.health import Finding, Measure
 from lakeshore.planes.notifier import is_own_folder, open_subscription
 from lakeshore.planes.sqlite.backup_content import BackupContent, Outdated, SqliteStore
@@ -166,12 +167,9 @@ def _copy(
 
 
 def _verify(part: Path) -> None:
-    made = apsw.Connection(str(part), flags=apsw.SQLITE_OPEN_READONLY)
-    try:
+    with contextlib.closing(apsw.Connection(str(part), flags=apsw.SQLITE_OPEN_READONLY)) as made:
         made.set_progress_handler(lambda: False, _VM_STEPS)
         found = [str(problem) for (problem,) in made.execute("PRAGMA integrity_check(3)")]
-    finally:
-        made.close()
     if found != ["ok"]:
         raise PlaneUnavailable(
             f"backup: the new backup is damaged ({'; '.join(found)}), so it was deleted. Either the "
@@ -190,13 +188,7 @@ def _name(part: Path, target: Path) -> None:
         make = os.open(target, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o600)  # a disk without hard links
         os.close(make)
         part.replace(target)
-    if os.name != "posix":  # Windows cannot open a directory
-        return
-    folder = os.open(target.parent, os.O_RDONLY)
-    try:
-        os.fsync(folder)
-    finally:
-        os.close(folder)
+    sync(target.parent)
 
 
 # The checks never open the file, its -wal or its -shm directly. They use `stat` or the plane's connection.

@@ -52,6 +52,7 @@ from lakeshore.planes.store.sentinels import BATCHED, WAITING
 from lakeshore.planes.store.space import SpaceStore
 from lakeshore.planes.workers import DescribedWorker, share_of
 from lakeshore.states import TERMINAL, State
+from lakeshore.text import encodable
 from lakeshore.version import __version__
 from lakeshore.wire.envelope import content_in
 
@@ -861,8 +862,4 @@ def _error_columns(error: str | dict[str, Any]) -> tuple[str, str | None]:
     if isinstance(error, dict):
         kind, message, traceback = error.get("type"), error.get("message"), error.get("traceback")
         text = f"{kind or 'Error'}: {message}" if message else str(kind or "Error")
-    clean = [
-        None if part is None else str(part).encode("utf-8", "backslashreplace").decode("utf-8")
-        for part in (text, traceback)
-    ]
-    return clean[0] or "Error", clean[1]
+    return encodable(str(text)) or "Error", None if traceback is None else encodable(str(traceback))

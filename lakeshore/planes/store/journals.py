@@ -161,7 +161,7 @@ class JournalStore(StoreBase):
         self, journal: str, since: int, timeout: float | None, poll: float | None
     ) -> Iterator[tuple[int, bytes]]:
         return notifier.follow(
-            lambda cursor: self._read(lambda tx: self._batch(tx, journal, cursor)),
+            lambda cursor: self._read(lambda tx: self._batch(tx, journal, cursor, _READ_BYTES)),
             lambda: self._notifier.subscribe(self._journal_topic(journal)),
             since=since,
             timeout=timeout,
@@ -169,7 +169,9 @@ class JournalStore(StoreBase):
             journal=journal,
         )
 
-    def _batch(self, tx: Transaction, journal: str, cursor: int) -> tuple[list[tuple[int, bytes]], bool]:
+    def _batch(
+        self, tx: Transaction, journal: str, cursor: int, max_bytes: int
+    ) -> tuple[list[tuple[int, bytes]], bool]:
         """Return the next frames, and whether the journal is finished after them.
 
         One statement reads the job's state and the journal's length together, and later frames are left for
@@ -179,7 +181,7 @@ class JournalStore(StoreBase):
         jid, since, last, ended = span(cursor, tx.rows("journal_state", params)[0])
         if since >= last:
             return [], ended
-        frames, is_complete = tx.frames({"jid": jid, "since": since, "last": last}, _READ_BYTES)
+        frames, is_complete = tx.frames({"jid": jid, "since": since, "last": last}, max_bytes)
         return frames, ended and is_complete
 
     def _journal_trim(self, journal: str, keep_last: int) -> int:
