@@ -50,6 +50,8 @@ class Resided(TypedDict):
     code, rebuilt
         What the kernel needs in order to hold a returned result: the code in each, by its name in the parcel,
         and the numbers of the changed inputs whose form has changed too. Old workers omit both.
+    uses_gpu : bool
+        Whether the process uses a GPU. Old workers omit it.
     """
 
     holder: str
@@ -59,6 +61,7 @@ class Resided(TypedDict):
     gone: list[str]
     code: NotRequired[dict[str, HeldCode]]
     rebuilt: NotRequired[list[int]]
+    uses_gpu: NotRequired[bool]
 
 
 class Ending(TypedDict, total=False):
