@@ -77,6 +77,8 @@ class HeldGroup(TypedDict):
         The reason for `unkept`, if it is not ``--keep``.
     counts_by_content : bool
         See `identity_of`. Earlier releases omit it, because their jobs know each group by its version.
+    is_sliced : bool
+        Whether its parcel leaves most objects without numbers. See `lakeshore.cells.bulks.slices`.
     why_unloadable, absorbed
         Only in a group that the kernel has made of results which it could not load: the error, and the
         versions of the job's groups that have joined it. See `lakeshore.notebook.held.unloadable`.
@@ -99,6 +101,7 @@ class HeldGroup(TypedDict):
     has_leaves: bool
     why_unkept: NotRequired[str]
     counts_by_content: NotRequired[bool]
+    is_sliced: NotRequired[bool]
     why_unloadable: NotRequired[str]
     absorbed: NotRequired[list[str]]
 

@@ -102,7 +102,7 @@ def perform(
         return value
     if cancel.reason is not None:  # a stopped function has no result, even if it returned normally
         return Stopped(cancel.reason, None if exc is None else user_traceback(exc), run.frames)
-    if watch.is_disturbed(has_failed=exc is not None):
+    if watch.is_affected(has_failed=exc is not None):
         return Stopped("release", None, run.frames)
     if exc is not None:
         return failed(exc, refused=run.refused is exc, frames=run.frames)
@@ -529,7 +529,7 @@ class _Run:
     def emit(self, value: Any) -> None:
         """Write one yielded value."""
         self._check_process("yield")
-        self._stop_if_disturbed()
+        self._stop_if_affected()
         if self._rules.remote is not None:
             self._publish(current(), strings(value))  # a reader of the stream may open the file immediately
         try:
@@ -565,7 +565,7 @@ class _Run:
     def _save(self, value: Any, keys: list[str]) -> None:
         """Write a checkpoint. If the worker is draining, stop the function once the checkpoint is stored."""
         self._check_process("run.checkpoint")
-        self._stop_if_disturbed()
+        self._stop_if_affected()
         self._sink.has_own_checkpoints = True
         self._publish(current(), keys)
         split = Split(self._splits)
@@ -687,9 +687,9 @@ class _Run:
                 "`multiprocessing.Queue`"
             )
 
-    def _stop_if_disturbed(self) -> None:
+    def _stop_if_affected(self) -> None:
         """Return the job to its queue instead of storing a value that a subprocess may not have finished."""
-        if watch.is_disturbed(trusts_handler=True):
+        if watch.is_affected(trusts_handler=True):
             self._cancel.end_saved()
 
     def _is_forked(self) -> bool:

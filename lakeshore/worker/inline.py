@@ -141,10 +141,13 @@ class _InlineJournals(Journals):
     def on_release(self, callback: Callable[[], object]) -> None:
         """Do nothing, because only a child process holds a notebook's objects."""
 
+    def on_deletion(self, callback: Callable[[bytes], object]) -> None:
+        """Do nothing, like `on_release`."""
+
     def finish(self, *, has_failed: bool = False) -> None:
         """Disable cancellation, so that the cell's variables can be stored."""
         assert self._cancel is not None
-        if self._cancel.reason is None and watch.is_disturbed(has_failed=has_failed):
+        if self._cancel.reason is None and watch.is_affected(has_failed=has_failed):
             self.leave()
         self._cancel.close()
 

@@ -39,7 +39,7 @@ _ASYNCIO: Final = tuple(str(Path(os.__file__).parent / name) for name in ("async
 
 Reason = Literal["lost", "cancelled", "timeout", "release", "saved"]
 """Why a job function is stopped: another worker has the job, the job was cancelled, it exceeded its timeout,
-a draining worker's grace period is over or its signal has disturbed the job, or the job has stopped itself
+a draining worker's grace period is over or its signal has affected the job, or the job has stopped itself
 during that grace period."""
 
 

@@ -82,10 +82,13 @@ class Sink(Observer, Protocol):
         """
         ...
 
+    def on_deletion(self, callback: Callable[[bytes], object]) -> None:
+        """Record what to call between two jobs if the notebook reports that it has deleted variables."""
+
     def finish(self, *, has_failed: bool = False) -> None:
         """Disable cancellation, because the cell has finished and its variables are being stored.
 
-        A job that is disturbed (see `lakeshore.worker.sigterm_effects`) leaves instead.
+        A job that is affected (see `lakeshore.worker.sigterm_effects`) leaves instead.
         """
         ...
 

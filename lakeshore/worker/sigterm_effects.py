@@ -2,8 +2,8 @@
 
 SLURM, systemd and tools that kill a process tree signal the job's subprocesses as well as its worker. The
 job's own process ignores the signal, but it would then continue with the result of half a script, or fail
-because its pool is broken. Such a job is *disturbed*: it must return to its queue without storing anything.
-A job is disturbed if the signal found subprocesses, or a handler of the job's own, and the worker stops too.
+because its pool is broken. Such a job is *affected*: it must return to its queue without storing anything.
+A job is affected if the signal found subprocesses, or a handler of the job's own, and the worker stops too.
 
 The processes do not get the signal at the same moment. SLURM starts with the deepest ones (`_get_list` in
 src/plugins/proctrack/linuxproc/kill_tree.c), so a job may see its script end before it sees the signal.
@@ -90,7 +90,7 @@ class Watch:
         self._checked_at = time.monotonic()
 
     def finish_job(self) -> None:
-        """Note that the job's own code has finished undisturbed, so that a later signal does not matter."""
+        """Note that the job's own code has finished unaffected, so that a later signal does not matter."""
         self._has_finished = True
 
     @contextlib.contextmanager
@@ -146,11 +146,11 @@ class Watch:
             self._usage = usage
 
     def is_suspected(self) -> bool:
-        """Return whether the signal may have ended a subprocess, so that `is_disturbed` is worth a call."""
+        """Return whether the signal may have ended a subprocess, so that `is_affected` is worth a call."""
         is_suspected = self._exposed_at is not None or self._terminated_at > self._checked_at
         return is_suspected and os.getpid() == self._pid
 
-    def is_disturbed(self, *, has_failed: bool = False, trusts_handler: bool = False) -> bool:
+    def is_affected(self, *, has_failed: bool = False, trusts_handler: bool = False) -> bool:
         """Return whether the job must return to its queue instead of storing what it has computed.
 
         Parameters
@@ -174,6 +174,8 @@ class Watch:
         self._exposed_at = None
         self._handled_at = None
         return False
+
+    is_disturbed = is_affected
 
     def _await_signal(self, *, has_failed: bool) -> None:
         self._look_for_exits()
