@@ -1,46 +1,55 @@
-"""Walks the objects that values refer to, including the user's code, without calling any of their methods."""
+"""Find the strings and the user's code that values lead to, also through the globals of that code."""
 
 from __future__ import annotations
 
-import contextlib
-import functools
 import os
-from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
-from itertools import islice
 from pathlib import PurePath
-from types import CodeType, FunctionType, MethodType, ModuleType
+from types import FunctionType, ModuleType
 from typing import Any, Final
 
+from lakeshore.analysis import parts
 from lakeshore.analysis.bytecode import globals_read
 from lakeshore.analysis.modules import is_own, is_users_definition, namespace_of
-from lakeshore.analysis.primitives import ATOMS
+from lakeshore.analysis.search import DEFINITIONS, Search
 
-_MOST_OBJECTS: Final = 50_000
-_MOST_PARTS: Final = 10_000
-_IGNORED: Final = ATOMS - {str}
-_COLLECTIONS: Final[tuple[Any, ...]] = (list, tuple, set, frozenset)
-_OF_THE_PROCESS: Final = ("logging", "IPython", "ipykernel", "lakeshore.planes")
-"""Packages whose instances lead to the state of the whole process, rather than to data of the user's."""
+_MOST_OBJECTS: Final = 100_000
+MOST_ITEMS: Final = 10_000
+"""How many items of each container are examined for strings."""
 
 
 def reachable(values: Iterable[Any]) -> Iterator[Any]:
-    """Yield the values and the strings, code and other objects within them, nearest first.
+    """Yield the values and the strings, code and other objects within them.
 
-    The walk enters the functions, classes and modules of the user, but not those of installed packages. It
-    examines only the start of a very large value.
+    The attributes of an instance appear as a dict. Only the start of a very large value is examined, so the
+    result is a guess at what a job uses.
     """
-    waiting = deque(values)
-    seen: dict[int, object] = {}  # the references prevent the ids from being reused
-    while waiting:
-        value = waiting.popleft()
-        if is_text(value) or type(value) is CodeType:
-            yield value
-        elif id(value) not in seen and len(seen) < _MOST_OBJECTS:
-            seen[id(value)] = value
-            yield value
-            parts = islice(parts_of(value), _MOST_PARTS)
-            waiting.extend(part for part in parts if type(part) not in _IGNORED)
+    values = list(values)
+    yield from (value for value in values if type(value) is str)
+    attributes: dict[int, object] = {}  # the search may or may not come to these dicts
+    for kind, objects in Search(_MOST_OBJECTS, code=users_parts, skips=_is_skipped).by_class(values):
+        has_attributes = not (issubclass(kind, (*DEFINITIONS, *parts.CONTAINERS)) or _is_skipped(kind))
+        has_slots = "__slots__" in parts.attributes_of_class(kind) and is_users_definition(kind)
+        for obj in objects:
+            if id(obj) not in attributes:
+                yield from _with_strings(obj)
+            if has_attributes:
+                names = parts.instance_dict(obj)
+                attributes[id(names)] = names
+                yield from _with_strings(names | parts.slots_of(obj) if has_slots else names)
+
+
+def _is_skipped(kind: type) -> bool:
+    """Return whether the strings within instances are not the user's choice, as those in a cache are not."""
+    return issubclass(kind, (str, PurePath, parts.CACHED_FUNCTION)) or parts.is_of_the_process(kind, "_io.")
+
+
+def _with_strings(obj: Any) -> Iterator[Any]:
+    yield obj
+    if issubclass(type(obj), DEFINITIONS):
+        yield from (part for part in users_parts(obj) if type(part) is str)
+    elif issubclass(type(obj), parts.CONTAINERS):
+        yield from (item for _, item in parts.first_items(obj, MOST_ITEMS) if type(item) is str)
 
 
 def is_text(value: object) -> bool:
@@ -48,49 +57,19 @@ def is_text(value: object) -> bool:
     return issubclass(type(value), (str, PurePath))
 
 
-def parts_of(value: Any) -> Iterator[Any]:
-    """Yield the objects that `reachable` finds directly within a value."""
-    kind = type(value)
-    if kind is FunctionType:
-        yield from _function_parts(value)
-    elif kind is MethodType:
-        yield from (value.__func__, value.__self__)
-    elif kind is staticmethod or kind is classmethod:
-        yield value.__func__
-    elif kind is property:
-        yield value.fget
-    elif issubclass(kind, functools.partial):
-        yield from (value.func, value.args, value.keywords)
-    elif issubclass(kind, dict):
-        # The copy allows another thread to change the dict meanwhile.
-        yield from list(islice(dict.values(value), _MOST_PARTS))
-    elif issubclass(kind, _COLLECTIONS):
-        base = next(each for each in _COLLECTIONS if issubclass(kind, each))
-        yield from base.__iter__(value)
-    elif issubclass(kind, ModuleType):
-        if is_own(value):
-            names = namespace_of(value)
-            yield from _globals(names, names)
-    elif issubclass(kind, type):
-        if is_users_definition(value):
-            yield from value.__bases__
-            yield from (each for name, each in vars(value).items() if callable(each) or name[:2] != "__")
-    elif not str(kind.__module__).startswith(_OF_THE_PROCESS):
-        yield kind
-        with contextlib.suppress(AttributeError):
-            yield object.__getattribute__(value, "__dict__")
-
-
-def _function_parts(function: FunctionType) -> Iterator[Any]:
-    is_users = is_users_definition(function)
-    for cell in function.__closure__ or ():
-        with contextlib.suppress(ValueError):  # the cell is empty
-            # An installed decorator may wrap a function of the user's.
-            if is_users or type(cell.cell_contents) is FunctionType:
-                yield cell.cell_contents
-    if is_users:
-        yield from (function.__code__, function.__defaults__, function.__kwdefaults__)
-        yield from _globals(function.__globals__, globals_read(function.__code__))
+def users_parts(definition: Any) -> list[Any]:
+    """Return what `reachable` finds directly within a function, a class or a module."""
+    if issubclass(type(definition), ModuleType):
+        names = namespace_of(definition)
+        return list(_globals(names, names)) if is_own(definition) else []
+    if not is_users_definition(definition):
+        return parts.decorated_by(definition)
+    if type(definition) is FunctionType:
+        code = definition.__code__
+        read = _globals(definition.__globals__, globals_read(code))
+        return [code, *parts.closure_of(definition).values(), *parts.held_by(definition), *read]
+    members = parts.attributes_of_class(definition).items()
+    return [*definition.__bases__, *(each for name, each in members if callable(each) or name[:2] != "__")]
 
 
 def _globals(names: Mapping[str, Any], wanted: Iterable[str]) -> Iterator[Any]:

@@ -10,6 +10,7 @@ from pathlib import Path
 from lakeshore.analysis.modules import find_source
 from lakeshore.analysis.parsing import parse_source
 from lakeshore.analysis.scopes import FUNCTIONS, own_nodes
+from lakeshore.file_version import FileVersion
 
 
 def udf_names(module: str) -> frozenset[str]:
@@ -22,14 +23,14 @@ def udf_names(module: str) -> frozenset[str]:
     if file is None:
         return frozenset()
     try:
-        return _udf_names_in(file, Path(file).stat().st_mtime_ns)
+        return _udf_names_in(file, FileVersion.of(Path(file).stat()))
     except (OSError, RecursionError):
         return frozenset()
 
 
 @functools.lru_cache(maxsize=256)
-def _udf_names_in(file: str, modified_ns: int) -> frozenset[str]:
-    """`modified_ns` is part of the cache key, so that a modified file is read again."""
+def _udf_names_in(file: str, version: FileVersion) -> frozenset[str]:
+    """`version` is part of the cache key, so that a modified file is read again."""
     content = Path(file).read_bytes()
     tree = parse_source(content) if b"lakeshore" in content else None
     if tree is None:

@@ -1,72 +1,36 @@
-"""Follow the references between objects as the garbage collector knows them, without running their code."""
+"""Find the objects that the values of a notebook share with others."""
 
 from __future__ import annotations
 
-import contextlib
-import gc
-import weakref
+import math
 from collections.abc import Container, Iterable, Iterator
-from types import CodeType, FrameType, FunctionType, ModuleType, TracebackType
-from typing import Any, Final
+from types import CodeType, FunctionType
+from typing import Any
 
-from lakeshore.analysis.modules import loaded_class
-from lakeshore.analysis.primitives import ATOMS
-
-MOST_SEARCHED: Final = 100_000
-"""The default for the maximum number of objects that a search visits."""
-_LEADING_EVERYWHERE: Final = (ModuleType, FrameType, TracebackType)
-_CONTAINERS: Final = frozenset({list, tuple, dict, set})
+from lakeshore.analysis.parts import attributes_of_class, held_by
+from lakeshore.analysis.search import Search
 
 
 def parts_of(
-    values: Iterable[Any], namespace: dict[str, Any], ends: Container[int] = (), most: float = MOST_SEARCHED
+    values: Iterable[Any], namespace: dict[str, Any], ends: Container[int] = (), most: float = math.inf
 ) -> Iterator[Any]:
-    """Yield values and the objects in them, nearest first.
+    """Yield values and the objects in them, up to the objects whose `id` is in `ends`.
 
-    The search does not enter modules, frames, the notebook's `namespace`, or the classes of libraries,
-    because they lead to everything. Nor does it enter the objects whose `id` is in `ends`.
+    The search omits the notebook's `namespace`. It finds modules and their classes but does not enter them,
+    since their state is not part of a variable.
     """
-    seen = {id(namespace)}
-    level = list(values)
-    while level:
-        below = []
-        for obj in level:
-            if type(obj) in ATOMS or id(obj) in seen:
-                continue
-            if len(seen) > most:
-                return
-            seen.add(id(obj))
-            yield obj
-            if id(obj) not in ends and not _leads_everywhere(obj):
-                below += referents(obj)
-        level = below
-
-
-def _leads_everywhere(obj: Any) -> bool:
-    kind = type(obj)
-    if issubclass(kind, type):
-        return bool(vars(obj).get("__module__") != "__main__")
-    return issubclass(kind, _LEADING_EVERYWHERE)
+    return Search(most, code=_held_by, ends=ends, without=[namespace], follows_links=True).through(values)
 
 
 def referents(obj: Any) -> list[Any]:
-    """Return the objects that an object refers to directly, without the globals of a function."""
-    kind = type(obj)
-    if kind is FunctionType:
-        return [obj.__closure__, obj.__defaults__, obj.__kwdefaults__, obj.__dict__ or None]
-    found = gc.get_referents(obj)
-    if issubclass(kind, weakref.ref):
-        found.append(weakref.ref.__call__(obj))
-    elif kind in weakref.ProxyTypes:
-        with contextlib.suppress(Exception):  # its target is gone
-            found.append(obj.__repr__.__self__)
-    # The garbage collector knows neither the array that a view belongs to, nor the items of an array.
-    ndarray: Any = loaded_class("numpy", "ndarray") if kind not in _CONTAINERS else None
-    if ndarray is not None and issubclass(kind, ndarray):
-        found.append(ndarray.base.__get__(obj))
-        if ndarray.dtype.__get__(obj).hasobject:
-            found += ndarray.view(obj, ndarray).ravel().tolist()
-    return found
+    """Return the objects that `parts_of` finds directly within an object."""
+    return list(Search(code=_held_by, follows_links=True).parts_of(type(obj), [obj]))
+
+
+def _held_by(definition: Any) -> list[Any]:
+    kind = type(definition)
+    is_notebooks = issubclass(kind, type) and attributes_of_class(definition).get("__module__") == "__main__"
+    return held_by(definition) if is_notebooks or kind is FunctionType else []
 
 
 def notebook_code(obj: Any, namespace: dict[str, Any]) -> list[CodeType]:

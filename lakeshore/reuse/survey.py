@@ -4,19 +4,21 @@ from __future__ import annotations
 
 import contextlib
 import gc
+import logging
 import sys
-from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 from itertools import islice
 from pathlib import PurePath
 from types import BuiltinFunctionType, CodeType, FrameType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
-from lakeshore.analysis import bytecode, modules
+from lakeshore.analysis import bytecode, modules, parts
 from lakeshore.analysis.parsing import without_warnings
 from lakeshore.analysis.primitives import ATOMS
-from lakeshore.integrations.libraries import attributes_of, is_instance
+from lakeshore.analysis.search import DEFINITIONS, Search
+from lakeshore.integrations.base import Trait
+from lakeshore.integrations.registry import has_trait
 from lakeshore.reuse.statement import digest_of_repr
 from lakeshore.tracking.accesses import LONGEST_PATH
 
@@ -26,13 +28,10 @@ _OBJECT_COST: Final = 5
 _BYTES_PER_UNIT: Final = 512
 _FIRST_ITEMS: Final = 100
 """How much is examined of a container that exceeds the budget."""
-_CONTAINERS: Final[tuple[Any, ...]] = (dict, list, tuple, set, frozenset, deque)
 _HOOKS: Final = frozenset({"__reduce__", "__reduce_ex__", "__getstate__", "__getattribute__"})
-_PICKLED_CHEAPLY: Final = sys.stdlib_module_names | {"numpy", "pandas", "scipy", "sklearn", "torch"}
-"""Packages whose own ways of pickling have no side effects. A plain cell must not run any others."""
-_WITH_SHAPES: Final = ("numpy", "pandas", "polars", "pyarrow", "scipy", "torch", "jax", "jaxlib")
-_OF_THE_PROCESS: Final = ("logging", "threading", "IPython", "ipykernel", "ipywidgets", "lakeshore")
-_FILE_DATABASES: Final = ("sqlite3", "duckdb", "_duckdb", "apsw")
+_MOST_OBJECTS: Final = 2000
+"""The limit of the search, which every small value is within."""
+_FILE_DATABASES: Final = ("sqlite3", "apsw")
 CODE: Final = (ModuleType, FunctionType, BuiltinFunctionType, type)
 
 
@@ -93,140 +92,163 @@ def is_users(definition: Any) -> bool:
 
 def survey(value: object) -> Survey:
     """Examine a value without running any code of the user's."""
-    found = Survey()
-    seen: dict[int, object] = {}  # the references prevent the ids from being reused
-    waiting: deque[tuple[Any, Any]] = deque([(None, value)])
-    for _ in range(_BUDGET):
-        if not waiting or len(seen) > _BUDGET / _OBJECT_COST:
-            break
-        key, obj = waiting.popleft()
-        kind = type(obj)
-        found.cost += 1
-        if kind is str or kind is bytes:
-            found.cost += len(obj) // _BYTES_PER_UNIT
-        if (kind is str and len(obj) < LONGEST_PATH) or issubclass(kind, PurePath):
-            found.texts.append(Text(key if type(key) is str else None, str(obj)))
-        elif kind not in ATOMS and id(obj) not in seen:
-            seen[id(obj)] = obj
-            found.kinds[id(kind)] = kind
-            found.cost += _OBJECT_COST
-            # The items of a list have the key of that list.
-            waiting.extend((name or key, part) for name, part in _parts(obj, found))
-    if waiting:
-        found.cost += _BUDGET
-    return found
+    surveyor = _Surveyor()
+    surveyor.add_parts(None, [(None, value)])
+    search = Search(_MOST_OBJECTS, code=lambda each: list(_pickled_parts(each).values()), skips=_is_skipped)
+    for kind, objects in search.by_class([value]):
+        if not issubclass(kind, PurePath):
+            surveyor.add_objects(kind, objects)
+    if not search.is_complete:
+        surveyor.found.cost += _BUDGET
+    return surveyor.found
 
 
-def _parts(obj: Any, found: Survey) -> Iterator[tuple[str | None, Any]]:
-    """Yield the objects that an object refers to, each with its key. Add its own properties to `found`."""
-    kind = type(obj)
-    if kind in _CONTAINERS:
-        yield from _items(obj, kind, found)
-    elif issubclass(kind, (ModuleType, FunctionType, type)):
-        yield from _definition_parts(obj, found)
-    elif package_of(kind) in _OF_THE_PROCESS or kind is FrameType:
-        if not is_instance(obj, "logging", "Logger"):  # that is pickled by its name
-            found.cost += _BUDGET
-    elif (size_bytes := _size_of_data(obj)) is not None:
-        found.cost += size_bytes / _BYTES_PER_UNIT
-        if is_instance(obj, "numpy", "ndarray") and obj.dtype.kind == "O":
-            found.cost += max(0, obj.size - _FIRST_ITEMS)
-            yield from ((None, item) for item in obj.flat[:_FIRST_ITEMS])
-    elif kind is not CodeType and kind is not BuiltinFunctionType:
-        yield from _instance_parts(obj, found)
+def _is_of_the_process(kind: type) -> bool:
+    return kind is FrameType or parts.is_of_the_process(kind, "threading.", "ipywidgets.", "lakeshore.")
 
 
-def _items(container: Any, base: Any, found: Survey) -> Iterator[tuple[str | None, Any]]:
-    found.has_set |= base in (set, frozenset)
-    length = base.__len__(container)
-    if length > _BUDGET:
-        found.cost += length
-        length = _FIRST_ITEMS
-    if base is dict:
-        found.cost += length
-        for key, item in list(islice(dict.items(container), length)):
-            yield (key if type(key) is str else None), item
-    else:
-        yield from ((None, item) for item in list(islice(base.__iter__(container), length)))
+def _is_skipped(kind: type) -> bool:
+    """Return whether the objects within instances are irrelevant to their digests."""
+    contents = parts.CONTENTS.for_class(kind)
+    if contents and contents.size_bytes:
+        return contents.items is None
+    is_named = issubclass(kind, (PurePath, BuiltinFunctionType, parts.CACHED_FUNCTION))
+    return is_named or _is_of_the_process(kind)
 
 
-def _definition_parts(definition: Any, found: Survey) -> Iterator[tuple[str | None, Any]]:
-    kind = type(definition)
-    if is_users(definition):
-        found.definitions.append(definition)
-        if issubclass(kind, ModuleType):  # its pickle would contain all its data
-            found.cost += _BUDGET
-        elif home_of(definition) == "__main__":  # only the notebook's are pickled with their parts
-            yield from parts_of_definition(definition).items()
-    elif kind is FunctionType:  # a library's decorator may wrap a function of the user's
-        parts = parts_of_definition(definition).items()
-        yield from ((name, part) for name, part in parts if type(part) is FunctionType)
+class _Surveyor:
+    """Adds up the costs and collects the strings of the objects that a search finds."""
+
+    def __init__(self) -> None:
+        self.found = Survey()
+        self._keys: dict[int, str | None] = {}  # the key under which each object was found, by its `id`
+        self._attributes: dict[int, object] = {}  # these dicts count as parts of their instances
+        self._n_parts = 0
+
+    def add_objects(self, kind: type, objects: list[Any]) -> None:
+        found = self.found
+        if kind is dict:
+            objects = [obj for obj in objects if id(obj) not in self._attributes]
+        if not objects:
+            return
+        found.kinds[id(kind)] = kind
+        found.cost += _OBJECT_COST * len(objects)
+        found.has_set |= issubclass(kind, (set, frozenset))
+        contents = parts.CONTENTS.for_class(kind)
+        if kind is parts.container_base(kind):
+            for obj in objects:
+                self._add_items(obj, obj)
+        elif issubclass(kind, DEFINITIONS):
+            for obj in objects:
+                self._add_definition(obj)
+        elif _is_of_the_process(kind):
+            if not issubclass(kind, logging.Logger):  # that is pickled by its name
+                found.cost += _BUDGET
+        elif kind is bytearray:
+            found.cost += sum(map(len, objects)) / _BYTES_PER_UNIT
+        elif contents and contents.size_bytes:
+            for obj in objects:
+                self._add_data(obj, contents.size_bytes, contents.items(obj) if contents.items else ())
+        elif kind is not CodeType and kind is not BuiltinFunctionType:
+            self._add_instances(kind, objects)
+
+    def add_parts(self, owner: object, named: Collection[tuple[Any, Any]]) -> None:
+        """Add an object's references, each with its key. The items of a list have the key of that list."""
+        found = self.found
+        found.cost += len(named)
+        self._n_parts += len(named)
+        inherited = self._keys.get(id(owner))
+        for name, part in named:
+            kind = type(part)
+            if kind is float or kind is int or part is None:
+                continue
+            key = name if type(name) is str and name else inherited
+            if kind is str or kind is bytes:
+                found.cost += len(part) // _BYTES_PER_UNIT
+            if (kind is str and len(part) < LONGEST_PATH) or issubclass(kind, PurePath):
+                found.texts.append(Text(key, str(part)))
+            else:
+                self._keys.setdefault(id(part), key)
+
+    def _add_items(self, owner: object, container: Any) -> None:
+        if self._n_parts > _BUDGET:
+            return
+        base = parts.container_base(type(container))
+        length = base.__len__(container)
+        if base is dict or length > _BUDGET:
+            self.found.cost += length
+        if base is dict and dict.__contains__(container, "__builtins__"):  # the globals of some code
+            self.found.cost += _BUDGET
+        if length:
+            self.add_parts(owner, parts.first_items(container, _FIRST_ITEMS if length > _BUDGET else length))
+
+    def _add_definition(self, definition: Any) -> None:
+        if is_users(definition):
+            self.found.definitions.append(definition)
+            if issubclass(type(definition), ModuleType):  # its pickle would contain all its data
+                self.found.cost += _BUDGET
+        self.add_parts(definition, _pickled_parts(definition).items())
+
+    def _add_data(self, obj: Any, size_bytes: Callable[[Any], float], items: Collection[Any]) -> None:
+        try:
+            self.found.cost += size_bytes(obj) / _BYTES_PER_UNIT
+        except Exception:  # noqa: BLE001 - a sparse value has no size, and each library has its own error
+            self.found.cost += _BUDGET
+        self.found.cost += max(0, len(items) - _FIRST_ITEMS)
+        self._add_items(obj, list(islice(items, _FIRST_ITEMS)))
+
+    def _add_instances(self, kind: type, objects: list[Any]) -> None:
+        for owner in kind.__mro__[:-1]:
+            members = vars(owner)
+            package = package_of(owner)
+            # A plain cell must not run a way of pickling that may have side effects.
+            is_harmless = package in sys.stdlib_module_names or has_trait(package, Trait.PICKLES_CHEAPLY)
+            if "__next__" in members or not (is_harmless or _HOOKS.isdisjoint(members)):
+                self.found.cost += _BUDGET
+            if "cursor" in members and "commit" in members and package not in _FILE_DATABASES:
+                self.found.is_connected |= not has_trait(package, Trait.IS_FILE_DATABASE)
+        for obj in objects:
+            attributes = parts.instance_dict(obj)
+            self._attributes[id(attributes)] = attributes
+            self.add_parts(obj, [(None, kind)])
+            self._add_items(obj, attributes)
+            if issubclass(kind, parts.CONTAINERS):
+                self._add_items(obj, obj)
+            elif not attributes:  # it has slots, or is written in C
+                self._add_items(obj, gc.get_referents(obj))
+
+
+def _pickled_parts(definition: Any) -> dict[Any, Any]:
+    """Return the parts of the notebook's function or class. All others are pickled by name."""
+    if issubclass(type(definition), ModuleType):
+        return {}
+    if home_of(definition) == "__main__":
+        return parts_of_definition(definition)
+    return {} if is_users(definition) else dict(enumerate(parts.decorated_by(definition)))
 
 
 def parts_of_definition(definition: Any) -> dict[str, Any]:
     """Return the attributes and the bases of a class, or the defaults and the closure of a function."""
-    parts = {}
+    named = {}
     for name, value in list(vars(definition).items()):
         is_internal = name.startswith(("__", "_abc_")) and type(value) is not FunctionType
         if not is_internal:
-            parts[name] = value
+            named[name] = value
     if type(definition) is not FunctionType:
-        return parts | {"__bases__": definition.__bases__}
+        return named | {"__bases__": definition.__bases__}
     names = bytecode.closure_variables(definition.__code__)
-    for name, cell in zip(names, definition.__closure__ or (), strict=True):
-        with contextlib.suppress(ValueError):  # the cell is empty
-            parts[name] = cell.cell_contents
+    named.update((names[index], value) for index, value in parts.closure_of(definition).items())
     if definition.__defaults__ or definition.__kwdefaults__:
-        parts[""] = (definition.__defaults__, definition.__kwdefaults__)
-    return parts
-
-
-def _size_of_data(obj: Any) -> float | None:
-    """Return the number of bytes in an array, a tensor or a table that hides its parts, otherwise None."""
-    package = package_of(type(obj))
-    too_large = _BUDGET * _BYTES_PER_UNIT
-    try:
-        if is_instance(obj, "numpy", "memmap"):  # its pickle only has the name of its file
-            return too_large
-        if package == "torch" and is_instance(obj, "torch", "Tensor"):
-            return int(obj.nbytes) if obj.is_cpu else too_large
-        if package == "pyarrow" or is_instance(obj, "numpy", "ndarray"):
-            return int(obj.nbytes)
-        if package == "polars":
-            return int(obj.estimated_size())
-    except Exception:  # noqa: BLE001 - a lazy or sparse value has no size, and each library has its own error
-        return too_large
-    return len(obj) if type(obj) is bytearray else None
-
-
-def _instance_parts(obj: Any, found: Survey) -> Iterator[tuple[str | None, Any]]:
-    kind = type(obj)
-    for owner in kind.__mro__[:-1]:
-        members = vars(owner)
-        package = package_of(owner)
-        has_unknown_pickle = package not in _PICKLED_CHEAPLY and not _HOOKS.isdisjoint(members)
-        if has_unknown_pickle or "__next__" in members:
-            found.cost += _BUDGET
-        if "cursor" in members and "commit" in members and package not in _FILE_DATABASES:
-            found.is_connected = True
-    yield None, kind
-    attributes = attributes_of(obj)
-    if type(attributes) is dict:
-        yield from _items(attributes, dict, found)
-    base = next((each for each in _CONTAINERS if issubclass(kind, each)), None)
-    if base is not None:
-        yield from _items(obj, base, found)
-    elif not attributes:  # it has slots, or is written in C
-        parts = gc.get_referents(obj)[:_BUDGET]
-        yield from ((None, part) for part in parts if type(part) is not dict or "__builtins__" not in part)
+        named[""] = (definition.__defaults__, definition.__kwdefaults__)
+    return named
 
 
 def shape_of(value: Any) -> str:
     """Return the length of a container, or the shape and the type of an array or a table."""
     kind = type(value)
-    if kind in _CONTAINERS:
+    if kind in parts.CONTAINERS:
         return str(len(value))
-    if package_of(kind) in _WITH_SHAPES:
+    if has_trait(kind.__module__, Trait.HAS_SHAPES):
         with contextlib.suppress(Exception):  # it has none, or is lazy, and each library has its own error
             # The length of the strings in a NumPy array, as in "<U7", depends on the sample.
             return f"{value.shape} {getattr(value, 'dtype', '')}".partition("<U")[0]

@@ -3,37 +3,19 @@
 from __future__ import annotations
 
 import os
-import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from lakeshore.errors import ContentError
+from lakeshore.file_version import FileVersion
 from lakeshore.shipping.manifest import MOST_FILES
 from lakeshore.wire.content import name_of, new_hash, size_of
 from lakeshore.wire.large import Source
 
 PIECE_BYTES: Final = 8 * 1024 * 1024
 """A larger file is stored in pieces of this size, so that only those that have changed are sent again."""
-_SETTLED_SECONDS: Final = 2.0
-"""The coarsest resolution of file times. Within it, a second edit may leave the times unchanged."""
 _MOST_REMEMBERED: Final = 2 * MOST_FILES
-
-
-class _Version(NamedTuple):
-    """The facts about a file or directory that change when it is edited or replaced."""
-
-    inode: int
-    size_bytes: int
-    modified_ns: int
-    changed_ns: int
-
-
-def _settled_version(found: os.stat_result) -> _Version | None:
-    """Return the version of a file, or None if it was edited too recently to be recognized later."""
-    if time.time() - max(found.st_mtime, found.st_ctime) < _SETTLED_SECONDS:
-        return None
-    return _Version(found.st_ino, found.st_size, found.st_mtime_ns, found.st_ctime_ns)
 
 
 class LocalFile(NamedTuple):
@@ -61,7 +43,7 @@ class LocalFile(NamedTuple):
             ) from None
 
 
-_known: dict[Path, tuple[_Version, LocalFile]] = {}
+_known: dict[Path, tuple[FileVersion, LocalFile]] = {}
 
 
 def read_file(
@@ -69,7 +51,8 @@ def read_file(
 ) -> LocalFile:
     """Return the current version of a file. Raise `OSError` on failure."""
     found = path.stat()
-    version = _settled_version(found)
+    version = FileVersion.of(found)
+    is_settled = version.is_settled()
     if not keeps_data and path in _known:
         known_version, known = _known[path]
         if known_version == version:
@@ -90,7 +73,7 @@ def read_file(
     file = LocalFile(path, content, tuple(pieces), found.st_mtime, bool(found.st_mode & 0o100), None)
     if keeps_data:
         return file._replace(data=b"".join(kept))
-    if version is not None:
+    if is_settled:
         if len(_known) >= _MOST_REMEMBERED:
             _known.clear()
         _known[path] = (version, file)
@@ -111,13 +94,14 @@ class Listings:
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
-        self._known: dict[str, tuple[_Version, list[str]]] = {}
+        self._known: dict[str, tuple[FileVersion, list[str]]] = {}
 
     def entries(self, name: str) -> list[str]:
         """Return the sorted names in a directory, or nothing if it cannot be read."""
         path = self._folder / name
         try:
-            version = _settled_version(path.stat())
+            version = FileVersion.of(path.stat())
+            is_settled = version.is_settled()
             if name in self._known:
                 known_version, entries = self._known[name]
                 if known_version == version:
@@ -125,6 +109,6 @@ class Listings:
             entries = sorted(os.listdir(path))  # noqa: PTH208 - strings are faster
         except OSError:
             return []
-        if version is not None:
+        if is_settled:
             self._known[name] = (version, entries)
         return entries

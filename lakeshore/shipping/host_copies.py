@@ -22,6 +22,7 @@ from typing import IO, Any, Final
 
 from lakeshore import posix, settings
 from lakeshore.errors import TransportError
+from lakeshore.file_version import FileVersion
 from lakeshore.ids import new_id
 from lakeshore.planes.place import short_id
 from lakeshore.shipping import placed_files
@@ -132,7 +133,7 @@ class Copies:
         named.update(map(os.path.dirname, self._files))
         self._folders = named | {str(parent) for path in named for parent in Path(path).parents}
         self._known: _Ledger = {}
-        self._known_version: tuple[int, int, int] | None = None
+        self._known_version: FileVersion | None = None
 
     def _path_of(self, name: str) -> str:
         return os.path.normpath(f"{self._folder}/{name}")
@@ -205,8 +206,7 @@ class Copies:
     def _current_ledger(self) -> _Ledger:
         """Return the ledger without taking the lock. It is read again only if it has been replaced."""
         with contextlib.suppress(OSError):
-            found = self._ledger.stat()
-            version = (found.st_ino, found.st_mtime_ns, found.st_size)
+            version = FileVersion.of(self._ledger.stat())
             if version != self._known_version:
                 self._known = self._read()
                 self._known_version = version

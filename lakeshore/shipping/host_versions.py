@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import json
 import os
-import time
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Final, Literal, NamedTuple
+from typing import Literal, NamedTuple
 
+from lakeshore.file_version import FileVersion
 from lakeshore.planes.place import short_id
 from lakeshore.shipping.manifest import content_name
 from lakeshore.shipping.placed_files import Copy
@@ -16,7 +16,6 @@ from lakeshore.wire.content import size_of
 
 Verdict = Literal["same", "host's", "sent", "conflict"]
 """Which version a job must use. In a conflict, the host's is a file of the user's, which has to stay."""
-_SETTLED_SECONDS: Final = 2.0
 
 
 class _Seen(NamedTuple):
@@ -46,13 +45,16 @@ class HostVersions:
     def verdict(self, path: str, sent: Copy, placed: Copy | None) -> Verdict:
         """Compare an existing file with the version that was sent. `placed` is the last copy put there."""
         found = os.stat(path) if os.path.exists(path) else os.lstat(path)  # noqa: PTH110, PTH116 - of strings
+        version = FileVersion.of(found).ignoring_status()
         seen = self._seen.get(path)
-        is_untouched = seen is not None and seen[:2] == (found.st_size, found.st_mtime_ns)
+        is_untouched = seen is not None and seen[:2] == version.portable
         is_written = seen is not None and is_untouched and seen.is_written
         is_known_equal = seen is not None and is_untouched and seen.is_equal and seen.content == sent.content
         if is_known_equal or (found.st_size == size_of(sent.content) and content_name(path) == sent.content):
-            if not is_written or time.time() - found.st_mtime > _SETTLED_SECONDS:
-                self._note_equal(path, found, sent, is_written=is_written)
+            if version.is_settled():
+                self._set(path, _Seen(*version.portable, *sent, is_written=is_written, is_equal=True))
+            elif not is_written:  # the time is left out, since another edit may not change it
+                self._set(path, _Seen(found.st_size, 0, *sent, is_written=False, is_equal=True))
             return "same"
         # If only the host's file has changed since, it is newer whatever the two clocks say.
         if placed == sent or (seen is not None and Copy(seen.content, seen.modified_at) == sent):
@@ -61,17 +63,11 @@ class HostVersions:
             return "conflict"
         return "host's" if found.st_mtime > sent.modified_at else "sent"
 
-    def _note_equal(self, path: str, found: os.stat_result, sent: Copy, *, is_written: bool) -> None:
-        modified_ns = found.st_mtime_ns
-        if time.time() - found.st_mtime < _SETTLED_SECONDS:  # another edit may leave the time unchanged
-            modified_ns = 0
-        self._set(path, _Seen(found.st_size, modified_ns, *sent, is_written=is_written, is_equal=True))
-
     def note_written(self, files: Mapping[str, os.stat_result], sent: Mapping[str, Copy]) -> None:
         """Record the files that a job has written, given the versions that were sent with it."""
         for path, found in files.items():
             local = sent.get(path, Copy("", 0.0))
-            self._set(path, _Seen(found.st_size, found.st_mtime_ns, *local, is_written=True))
+            self._set(path, _Seen(*FileVersion.of(found).portable, *local, is_written=True))
 
     def _set(self, path: str, seen: _Seen) -> None:
         if self._seen.get(path) != seen:

@@ -6,7 +6,6 @@ import os
 import sys
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
-from itertools import islice
 from pathlib import Path, PurePath
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
@@ -15,11 +14,11 @@ from lakeshore.analysis import bytecode, modules, parsing
 from lakeshore.analysis.imports import likely_imports
 from lakeshore.analysis.literals import MOST_FIELDS, literals_of
 from lakeshore.analysis.modules import Location
-from lakeshore.analysis.object_graph import is_text, parts_of, reachable
+from lakeshore.analysis.object_graph import MOST_ITEMS, is_text, reachable, users_parts
+from lakeshore.analysis.parts import CONTAINERS, first_items
 from lakeshore.shipping.written_paths import Strings
 
 _LONGEST_TEXT: Final = 1024
-_MOST_ITEMS: Final = 10_000
 _MOST_SETTINGS: Final = 500
 """A dict with more entries is a collection, even if its keys are names."""
 
@@ -185,7 +184,7 @@ def _texts_in(value: Any) -> Iterator[tuple[_Place, Any]]:
     """Yield the strings that are directly within a value, each with its place."""
     kind = type(value)
     if issubclass(kind, dict):
-        entries = list(islice(dict.items(value), _MOST_ITEMS))
+        entries = first_items(value, MOST_ITEMS)
         is_record = len(entries) <= _MOST_SETTINGS
         # The rows of a table have the same keys, whereas the sections of a configuration do not.
         keys = frozenset(key for key, _ in entries if type(key) is str)
@@ -193,14 +192,14 @@ def _texts_in(value: Any) -> Iterator[tuple[_Place, Any]]:
             if _is_short_text(part):
                 is_named = is_record and type(key) is str and not key.isdigit()
                 yield _Place((keys, key) if is_named else id(value), is_named), part
-    elif issubclass(kind, (list, tuple, set, frozenset)):
-        parts = list(islice(parts_of(value), _MOST_ITEMS))
+    elif issubclass(kind, CONTAINERS):
+        parts = [part for _, part in first_items(value, MOST_ITEMS)]
         is_record = len(parts) <= MOST_FIELDS or hasattr(kind, "_fields")
         for index, part in enumerate(parts):
             if _is_short_text(part):
                 yield _Place((kind, len(parts), index) if is_record else id(value), is_named=False), part
     elif issubclass(kind, (FunctionType, ModuleType, type)):
-        parts = list(parts_of(value))
+        parts = users_parts(value)
         if kind is FunctionType and modules.is_users_definition(value):
             parts += value.__defaults__ or ()
         for index, part in enumerate(filter(_is_short_text, parts)):

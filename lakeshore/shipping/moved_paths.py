@@ -3,21 +3,18 @@
 from __future__ import annotations
 
 import functools
-import gc
 import os
 import re
 import sys
-from collections import deque
 from collections.abc import Collection
 from contextvars import ContextVar
-from itertools import islice
 from pathlib import PurePath
 from types import FunctionType, ModuleType
-from typing import Any, Final, NamedTuple
+from typing import Any, NamedTuple
 
-from lakeshore.analysis.primitives import ATOMS
-
-_MOST_OBJECTS: Final = 50_000
+from lakeshore.analysis.modules import namespace_of
+from lakeshore.analysis.parts import held_by, is_of_the_process
+from lakeshore.analysis.search import Search
 
 
 @functools.lru_cache(maxsize=64)
@@ -88,17 +85,22 @@ moved: ContextVar[Move | None] = ContextVar("lakeshore_moved", default=None)
 
 def relocate(fn: object, modules: Collection[str], move: Move) -> None:
     """Move the paths that the copies of `modules` in a function have derived from ``__file__``."""
-    waiting = deque([fn])
-    seen: set[int] = set()
-    while modules and waiting and len(seen) < _MOST_OBJECTS:
-        obj = waiting.popleft()
-        if id(obj) in seen or _is_imported(obj):
-            continue
-        seen.add(id(obj))
-        if _module_name(obj) in modules:
-            _move_globals(obj, move)
-        parts = islice(gc.get_referents(obj), _MOST_OBJECTS - len(waiting))
-        waiting += [part for part in parts if type(part) not in ATOMS]
+    if not modules:
+        return
+    # No limit is needed, since all of these objects have just been unpickled, which takes longer.
+    for kind, objects in Search(code=_parts_of_copy, skips=is_of_the_process).by_class([fn]):
+        for names in objects if kind is dict else ():
+            if _module_name(names) in modules and not _is_imported(names):
+                _move_globals(names, move)
+
+
+def _parts_of_copy(definition: Any) -> list[Any]:
+    if _is_imported(definition):
+        return []
+    if issubclass(type(definition), ModuleType):
+        return [namespace_of(definition)]
+    names = definition.__globals__ if type(definition) is FunctionType else None
+    return [names, *held_by(definition)]
 
 
 def _module_name(obj: Any) -> str | None:
@@ -112,17 +114,13 @@ def _module_name(obj: Any) -> str | None:
 def _is_imported(obj: Any) -> bool:
     """Return whether an object belongs to a module of this process, rather than to the job's pickle."""
     if issubclass(type(obj), type):
-        return _globals_of(obj.__module__).get(obj.__name__) is obj
+        return namespace_of(sys.modules.get(obj.__module__)).get(obj.__name__) is obj
     if type(obj) is FunctionType:
         obj = obj.__globals__
-    elif type(obj) is ModuleType:
-        obj = vars(obj)
+    elif issubclass(type(obj), ModuleType):
+        obj = namespace_of(obj)
     name = _module_name(obj)
-    return name is not None and _globals_of(name) is obj
-
-
-def _globals_of(module: str) -> Any:
-    return getattr(sys.modules.get(module), "__dict__", {})
+    return name is not None and namespace_of(sys.modules.get(name)) is obj
 
 
 def _move_globals(names: Any, move: Move) -> None:

@@ -16,17 +16,12 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Collection, Iterator
 from itertools import islice
 from pathlib import PurePath
-from types import CodeType, FunctionType, MemberDescriptorType, MethodType, ModuleType
+from types import CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, Final
 
 from lakeshore.analysis.constants import with_constants
-from lakeshore.analysis.modules import (
-    is_own,
-    is_users_definition,
-    loaded_class,
-    loaded_own_modules,
-    namespace_of,
-)
+from lakeshore.analysis.modules import is_own, is_users_definition, loaded_own_modules, namespace_of
+from lakeshore.analysis.parts import CONTENTS, instance_dict, is_of_the_process, slots_of
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.shipping.manifest import MOST_FILES
 from lakeshore.shipping.moved_paths import Move, moved, relocate
@@ -35,16 +30,6 @@ _MOST_OBJECTS: Final = 100_000
 _MOST_ITEMS: Final = 500_000
 """The limits of a walk. A path beyond them stays as it is, and its use fails with an explanation."""
 _WITHOUT_PATHS: Final = ATOMS - {str}
-_OF_THE_PROCESS: Final = (
-    "logging.",
-    "IPython.",
-    "ipykernel.",
-    "lakeshore.",
-    "threading.",
-    "importlib.",
-    "os.",
-)
-"""Packages whose instances lead to the state of the whole process."""
 
 
 class MovedValues:
@@ -164,6 +149,7 @@ class _Walk:
 
     def _enter(self, obj: Any) -> None:
         kind = type(obj)
+        contents = CONTENTS.for_class(kind)
         if issubclass(kind, ModuleType):
             return
         if issubclass(kind, type):
@@ -173,19 +159,15 @@ class _Walk:
             self._enter_function(obj)
         elif kind in (MethodType, staticmethod, classmethod):
             self._replacement(obj.__func__)
-        elif kind is loaded_class("numpy", "ndarray"):
-            self._enter_array(obj)
-        elif kind in (loaded_class("pandas", "DataFrame"), loaded_class("pandas", "Series")):
-            self._enter_table(obj)
-        elif not f"{kind.__module__}.".startswith(_OF_THE_PROCESS):
+        elif contents and contents.replace and not is_users_definition(kind):
+            contents.replace(obj, self._changed)
+        elif not is_of_the_process(kind, "lakeshore.", "threading.", "importlib.", "os."):
             self._enter_container(obj, kind)
             self._replacement(kind)
-            slots = (each for each in vars(kind).values() if type(each) is MemberDescriptorType)
             if is_users_definition(kind):
-                attributes = {slot.__name__: getattr(obj, slot.__name__, None) for slot in slots}
-                self._enter_attributes(attributes, functools.partial(object.__setattr__, obj))
+                self._enter_attributes(slots_of(obj), functools.partial(object.__setattr__, obj))
             if kind.__dictoffset__:
-                self._replacement(object.__getattribute__(obj, "__dict__"))
+                self._replacement(instance_dict(obj))
 
     def _enter_container(self, obj: Any, kind: type) -> None:
         if issubclass(kind, list):
@@ -223,26 +205,6 @@ class _Walk:
             self._replacement(function.__kwdefaults__)
             for cell in function.__closure__ or ():
                 cell.cell_contents = self._replacement(cell.cell_contents)
-
-    def _enter_array(self, array: Any) -> None:
-        if array.dtype.kind == "O" and array.ndim == 1 and (items := self._changed(array)):
-            for index, item in enumerate(items):
-                array[index] = item
-
-    def _enter_table(self, table: Any) -> None:
-        """Move the columns that start with a path."""
-        if table.ndim == 1:
-            if items := self._column(table):
-                table.iloc[:] = items
-            return
-        for index, dtype in enumerate(table.dtypes):
-            if dtype.kind == "O" and (items := self._column(table.iloc[:, index])):
-                table.iloc[:, index] = items
-
-    def _column(self, column: Any) -> list[Any] | None:
-        if column.dtype.kind != "O" or self._changed(column.iloc[:10]) is None:
-            return None
-        return self._changed(column)
 
 
 def moved_code(code: CodeType) -> CodeType:

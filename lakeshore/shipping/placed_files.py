@@ -15,6 +15,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from lakeshore.file_version import FileVersion, PortableVersion
 from lakeshore.ids import new_id
 from lakeshore.planes.place import short_id
 from lakeshore.shipping.file_versions import PIECE_BYTES
@@ -23,7 +24,6 @@ from lakeshore.wire.content import size_of
 
 _TARGET: Final = ".lakeshore-unsent-"
 _SHELF_SECONDS: Final = 7 * 86400.0
-_SECOND_NS: Final = 10**9
 
 
 class Copy(NamedTuple):
@@ -45,12 +45,11 @@ class Copy(NamedTuple):
             found = os.lstat(path)
         except OSError:
             return False
-        if found.st_size != size_of(self.content):
-            return False
-        if found.st_mtime_ns == self.modified_ns:
+        version = FileVersion.of(found).portable
+        placed = PortableVersion(size_of(self.content), self.modified_ns)
+        if version == placed:
             return True
-        # Some file systems store only whole seconds, and so did earlier releases.
-        if found.st_mtime_ns // _SECOND_NS != self.modified_ns // _SECOND_NS or found.st_mtime_ns % 100:
+        if not version.may_be_rounded(placed):  # earlier releases also stored whole seconds
             return False
         is_old = found.st_ctime - found.st_mtime > 1  # so an edit would have changed the time
         return (is_old and found.st_size > PIECE_BYTES) or content_name(path) == self.content

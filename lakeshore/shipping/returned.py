@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Self
 
 from lakeshore import settings
+from lakeshore.file_version import FileVersion
 from lakeshore.planes.default import agent_url
 from lakeshore.planes.place import short_id
 from lakeshore.shipping.file_versions import local_content
@@ -45,7 +46,7 @@ def state_of(path: str | Path) -> str:
             return str(Path(path).readlink())
     except OSError:
         return ABSENT
-    return f"{found.st_size} {found.st_mtime_ns}"
+    return str(FileVersion.of(found).portable)
 
 
 def real_place(path: str | Path) -> str:

@@ -13,6 +13,7 @@ from itertools import islice
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from lakeshore.file_version import FileVersion
 from lakeshore.operations.stored import WorkspaceReport, Written, key_of
 from lakeshore.shipping.hidden import is_hidden
 from lakeshore.shipping.manifest import content_name
@@ -107,7 +108,7 @@ class Snapshot:
     def _is_changed(self, path: str, now: os.stat_result) -> bool:
         before = self._before.files.get(path)
         if before is not None:
-            return _version(before) != _version(now)
+            return FileVersion.of(before).ignoring_status() != FileVersion.of(now).ignoring_status()
         return self._was_absent(path) or _is_recent(now, self._at)
 
     def _was_absent(self, path: str) -> bool:
@@ -125,10 +126,6 @@ def changed_since(folder: Path, since: float) -> list[Written]:
         path: found for path, found in scan_folder(folder, since).files.items() if found.st_mtime >= since
     }
     return store_all(folder, files, lambda path, key: False)
-
-
-def _version(found: os.stat_result) -> tuple[int, int, int]:
-    return found.st_ino, found.st_size, found.st_mtime_ns  # a rename keeps the size and the time
 
 
 def _is_recent(found: os.stat_result, since: float) -> bool:
@@ -183,5 +180,5 @@ def store_all(
             content = content_name(folder / name)
             room_bytes -= found.st_size
             n_stored += 1
-        written.append(Written(name, found.st_size, found.st_mtime_ns, content))
+        written.append(Written(name, *FileVersion.of(found).portable, content))
     return written

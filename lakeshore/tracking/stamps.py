@@ -12,6 +12,8 @@ from typing import Any, Final, Literal, NamedTuple
 
 from blake3 import blake3
 
+from lakeshore.file_version import FileVersion
+
 UseKind = Literal[
     "read", "exists", "output", "changing", "maybe", "pattern", "tree", "ambiguous", "unverified", "unused"
 ]
@@ -24,7 +26,7 @@ _NO_FILE: Final = (OSError, ValueError)
 
 
 class Stamp(NamedTuple):
-    """The state of a file or a directory that exists.
+    """The state of a file or a directory that exists: the stored form of a `PortableVersion` and a digest.
 
     Attributes
     ----------
@@ -65,7 +67,7 @@ def stamp_of(path: str, *, hashed_bytes: float = -1) -> Stamp | None:
             digest = _digest_of_file(path)
     except _NO_FILE:
         return None
-    return Stamp(found.st_size, found.st_mtime_ns, digest)
+    return Stamp(*FileVersion.of(found).portable, digest)
 
 
 def time_stamp_of(path: str) -> Stamp | None:
@@ -74,7 +76,7 @@ def time_stamp_of(path: str) -> Stamp | None:
         found = os.stat(path)  # noqa: PTH116 - see `stamp_of`
     except _NO_FILE:
         return None
-    return Stamp(found.st_size, found.st_mtime_ns, None)
+    return Stamp(*FileVersion.of(found).portable, None)
 
 
 def has_digest_of(path: str, stamp: Stamp) -> bool:

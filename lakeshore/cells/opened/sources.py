@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 from lakeshore.cells.resume.files.paths import path_of, shown
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.context import run
+from lakeshore.file_version import FileVersion
 from lakeshore.tracking.stamps import stamp_of
 
 _HASHED_BYTES: Final = 256 * 1024 * 1024
@@ -33,23 +34,15 @@ class Source(NamedTuple):
     content: bytes | int
 
 
-class Version(NamedTuple):
-    """One state of one file on this machine."""
-
-    device: int
-    inode: int
-    size_bytes: int
-    modified_ns: int
-
-
-_arrived: dict[Version, Source] = {}
+Version = FileVersion
+_opened: dict[FileVersion, Source] = {}
 """The files that pickles have opened in this process."""
 
 
-def version_of(file: int | str) -> Version:
+def version_of(file: int | str) -> FileVersion:
     """Return the present version of a file, given its descriptor or its path."""
     found = os.stat(file)  # noqa: PTH116 - it may be a descriptor
-    return Version(found.st_dev, found.st_ino, found.st_size, found.st_mtime_ns)
+    return FileVersion.of(found).ignoring_status()  # an open file may be renamed or removed
 
 
 def is_in_job() -> bool:
@@ -62,17 +55,17 @@ def source_of(descriptor: int, name: object, *, shares_files: bool) -> Source:
     version = version_of(descriptor)
     if is_in_job() and not shares_files:
         # A host removes the copy that it got after each job, so the path says nothing here.
-        if version not in _arrived:
+        if version not in _opened:
             raise Obstacle(f"it has the file {name} open, which is on the worker's machine")
-        return _arrived[version]
+        return _opened[version]
     path = _present_path(descriptor, name, version)
     content = _content(path, version)
     if not shares_files and Path(path).is_relative_to(Path.cwd()):
         path = os.path.relpath(path)
-    return Source(path, version.size_bytes, content)
+    return Source(path, version.portable.size_bytes, content)
 
 
-def _present_path(descriptor: int, name: object, version: Version) -> str:
+def _present_path(descriptor: int, name: object, version: FileVersion) -> str:
     if isinstance(name, (str, bytes, os.PathLike)):
         # The name is preferred because it keeps links, such as one from the project to a data disk.
         named = os.path.abspath(os.fsdecode(name))  # noqa: PTH100 - without resolving links
@@ -85,7 +78,7 @@ def _present_path(descriptor: int, name: object, version: Version) -> str:
     raise Obstacle(f"it has the file {former} open, which has since been replaced or deleted")
 
 
-def _leads_to(path: str, version: Version) -> bool:
+def _leads_to(path: str, version: FileVersion) -> bool:
     try:
         return version_of(path) == version
     except OSError:
@@ -93,10 +86,10 @@ def _leads_to(path: str, version: Version) -> bool:
 
 
 @functools.lru_cache(maxsize=4096)
-def _content(path: str, version: Version) -> bytes | int:
+def _content(path: str, version: FileVersion) -> bytes | int:
     stamp = stamp_of(path, hashed_bytes=_HASHED_BYTES)
     if stamp is None or stamp.digest is None:
-        return version.modified_ns
+        return version.portable.modified_ns
     return stamp.digest
 
 
@@ -104,10 +97,10 @@ def located(source: Source) -> str:
     """Return the path under which this process opens a file, after checking that it is the same file."""
     path = os.path.abspath(source.path)  # noqa: PTH100 - without resolving links
     version = version_of(path)
-    is_same = version.size_bytes == source.size_bytes
+    is_same = version.portable.size_bytes == source.size_bytes
     if is_same and isinstance(source.content, bytes):  # a copy on another machine has another time
         is_same = _content(path, version) == source.content
     if not is_same:
         raise pickle.UnpicklingError(f"it had the file {shown([path])} open, which has changed since")
-    _arrived[version] = source
+    _opened[version] = source
     return path

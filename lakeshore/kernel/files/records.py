@@ -6,6 +6,7 @@ import os
 import stat
 from typing import Final, NamedTuple
 
+from lakeshore.file_version import FileVersion
 from lakeshore.shipping.kernel_copies import FOLDER
 from lakeshore.shipping.returned import ABSENT
 
@@ -20,7 +21,8 @@ def version_of(path: str | os.PathLike[str]) -> str:
     except (OSError, ValueError):
         return ABSENT
     if stat.S_ISREG(found.st_mode):
-        return f"{found.st_size} {found.st_mtime_ns} {found.st_ino}"
+        version = FileVersion.of(found)
+        return f"{version.portable} {version.inode}"
     return FOLDER if stat.S_ISDIR(found.st_mode) else ABSENT
 
 

@@ -20,6 +20,7 @@ from urllib.parse import urlsplit, urlunsplit
 
 from lakeshore.analysis.modules import PACKAGE_FOLDERS
 from lakeshore.errors import TransportError
+from lakeshore.file_version import FileVersion
 from lakeshore.shipping.credentials import is_credential
 from lakeshore.shipping.git_trees.archive import BOUNDS, Entry, Names, pack
 from lakeshore.shipping.hidden import CLUTTER, INCLUDE_FILE, HiddenFiles, how_to_send
@@ -485,12 +486,12 @@ def _check_size(sizes: list[tuple[str, int]]) -> None:
         )
 
 
-def _stamp(top: Path, name: bytes) -> tuple[int, ...] | None:
+def _stamp(top: Path, name: bytes) -> tuple[FileVersion, int] | None:
     try:
         stat = (top / os.fsdecode(name)).lstat()
     except OSError:
         return None
-    return stat.st_mtime_ns, stat.st_ctime_ns, stat.st_size, stat.st_ino, stat.st_mode
+    return FileVersion.of(stat), stat.st_mode
 
 
 def _split(output: bytes) -> list[bytes]:

@@ -9,7 +9,6 @@ import pytest
 
 from lakeshore import Dispatch, SyncQueue, thunk, wire
 from lakeshore.joblib import Backend
-from lakeshore.shipping import file_versions
 from lakeshore.shipping.job_imports import importing, unload_kept_modules
 from lakeshore.shipping.manifest import Manifest
 from lakeshore.shipping.shipment import Shipment
@@ -96,7 +95,7 @@ def test_a_local_store_gets_no_files(q):
 
 
 def test_a_large_file_is_read_again_only_after_an_edit(tmp_path, monkeypatch):
-    monkeypatch.setattr(file_versions, "_SETTLED_SECONDS", 0.0)
+    monkeypatch.setattr("lakeshore.file_version._SETTLED_NS", 0)
     path = tmp_path / "large.bin"
     path.write_bytes(b"a" * 300_000)
     os.utime(path, (1e9, 1e9))

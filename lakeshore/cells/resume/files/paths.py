@@ -7,30 +7,27 @@ import stat
 import sys
 from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
+from lakeshore.file_version import FileVersion, PortableVersion
 from lakeshore.text import some
 
 _PATH_BYTES: Final = 1024
 """The size of the buffer for ``F_GETPATH``, which is ``MAXPATHLEN`` on macOS."""
 
-
-class Version(NamedTuple):
-    """The state of a directory entry. Both numbers are 0 for a directory."""
-
-    size_bytes: int
-    modified_ns: int
+Version = PortableVersion
+"""Snapshots refer to the class by this name. A cell may resume on another machine."""
 
 
 def version_of(path: str | Path) -> Version | None:
-    """Return the version of a file, link or directory, or None if there is none."""
+    """Return the version of a file or link, zeros for a directory, or None if there is none."""
     try:
         found = os.lstat(path)
     except OSError:
         return None
     if stat.S_ISDIR(found.st_mode):
         return Version(0, 0)
-    return Version(found.st_size, found.st_mtime_ns)
+    return FileVersion.of(found).portable
 
 
 def is_folder(path: str) -> bool:

@@ -5,35 +5,31 @@ from __future__ import annotations
 import builtins
 import contextlib
 import functools
-import gc
-import heapq
 import sys
-from collections import deque
-from collections.abc import Iterator, Mapping
-from itertools import islice
-from types import CodeType, FrameType, FunctionType, MethodType, ModuleType
+from collections.abc import Iterable, Iterator, Mapping
+from itertools import chain
+from types import CodeType, FunctionType, MethodType, ModuleType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from lakeshore.analysis import bytecode, dynamic, imports, parsing
 from lakeshore.analysis.modules import MAIN_MODULES, is_own, namespace_of
-from lakeshore.analysis.primitives import ATOMS
+from lakeshore.analysis.parts import CACHED_FUNCTION as CACHED_FUNCTION
+from lakeshore.analysis.parts import CONTAINERS, decorated_by, first_items, held_by, is_of_the_process
+from lakeshore.analysis.parts import attributes_of_class as attributes_of_class
+from lakeshore.analysis.parts import closure_of as closure_of
+from lakeshore.analysis.search import DEFINITIONS, Search
 from lakeshore.analysis.side_effects import Dotted, SideEffects, side_effects_of
 from lakeshore.integrations import libraries
 
 if TYPE_CHECKING:  # it imports cloudpickle, which `%load_ext lakeshore` should not wait for
     from lakeshore.cells.resume.aspects import Session
 
-CACHED_FUNCTION: Final = type(functools.cache(len))
-_CLASS_DICT: Final = vars(type)["__dict__"]
 _MAGICS: Final = frozenset({"run_cell_magic", "run_line_magic"})
 _MOST_WRAPPERS: Final = 16
-_MOST_OBJECTS: Final = 2000
+_MOST_OBJECTS: Final = 3000
 """How many objects are examined within one variable. Each plain statement waits for this."""
-_MOST_PARTS: Final = 300
-"""How many items or attributes are examined in each of them."""
-_COLLECTIONS: Final[tuple[Any, ...]] = (list, tuple, set, frozenset, deque)
-_OF_THE_PROCESS: Final = ("logging", "IPython", "ipykernel", "ipywidgets", "lakeshore")
-"""Packages whose instances lead to the state of the whole process."""
+_MOST_WORDS: Final = 300
+"""How many items of each container are examined for the names of functions."""
 
 
 class Code(NamedTuple):
@@ -70,14 +66,21 @@ class UserCode:
     def __init__(self, codes: list[Code]) -> None:
         self.codes: list[Code] = []
         self.caches: list[Any] = []
-        self._seen: dict[int, object] = {}
+        self._unread: list[object] = []  # the objects whose strings are not yet among the words
+        self._looked_up: set[tuple[int, str]] = set()
         self._waiting: list[object] = []
         self._words: set[str] = set()
         self._namespaces: dict[int, Mapping[str, Any]] = {}  # where code may look up any of the words
         for each in codes:
             self._add_code(each.code, each.names)
+        search = Search(_MOST_OBJECTS, code=decorated_by, skips=_is_skipped)
         while self._waiting:
-            self._search(self._waiting.pop())
+            value = self._waiting.pop()
+            if type(value) is str:
+                self._words.add(value)
+            for kind, objects in search.by_class([value]):
+                with contextlib.suppress(Exception):  # a metaclass may raise anything
+                    self._add_objects(kind, objects)
             if not self._waiting:
                 self._add_looked_up()
 
@@ -111,65 +114,39 @@ class UserCode:
 
     def _add_looked_up(self) -> None:
         """Add what code may get as in ``getattr(module, name)`` or ``globals()[name]``."""
-        for names in self._namespaces.values():
-            values = map(names.get, self._words.intersection(list(names)))
-            self._waiting += (value for value in values if id(value) not in self._seen)
+        while self._namespaces and self._unread:
+            self._words.update(part for part in _first_parts(self._unread.pop()) if type(part) is str)
+        for key, names in self._namespaces.items():
+            for word in self._words.intersection(list(names)):
+                if (key, word) not in self._looked_up:
+                    self._looked_up.add((key, word))
+                    self._waiting.append(names.get(word))
 
-    def _search(self, variable: object) -> None:
-        """Add a value and the objects within it. Those with few siblings come before rows of data."""
-        waiting = [(1, 0, variable)]
-        n_found = 0
-        while waiting:
-            rank, _, value = heapq.heappop(waiting)
-            if id(value) in self._seen:
-                continue
-            self._seen[id(value)] = value
-            with contextlib.suppress(Exception):  # a proxy may raise anything
-                self._add_value(value)
-                parts = list(islice(_parts_of(value), min(_MOST_PARTS, _MOST_OBJECTS - n_found)))
-                for part in parts:
-                    n_found += 1
-                    if type(part) in ATOMS:
-                        self._add_value(part)
-                    else:
-                        heapq.heappush(waiting, (rank * len(parts), n_found, part))
-
-    def _add_value(self, value: Any) -> None:
-        kind = type(value)
-        if kind is str:
-            self._words.add(value)
-        if kind in ATOMS:
-            return
-        if issubclass(kind, ModuleType) and is_own(value):
-            self._namespaces[id(value)] = namespace_of(value)
-        if issubclass(kind, type):
-            if is_users_module(value.__module__):
-                self._waiting += [*value.__bases__, *vars(value).values()]
-            return
-        self._waiting += [kind, _wrapped_by(value)]
-        if kind is CACHED_FUNCTION and is_users(value):
-            self.caches.append(value)
-        if kind is FunctionType and is_users_module(value.__globals__.get("__name__")):
-            self._add_code(value.__code__, value.__globals__)
-            self._waiting += [*closure_of(value).values(), value.__defaults__, value.__kwdefaults__]
+    def _add_objects(self, kind: type, objects: list[Any]) -> None:
+        if issubclass(kind, ModuleType):
+            self._namespaces.update((id(each), namespace_of(each)) for each in filter(is_own, objects))
+        elif issubclass(kind, DEFINITIONS):
+            for each in objects:
+                if is_users_module(home_of(each)):
+                    self._waiting += held_by(each)  # each part gets its own limit, like a variable
+                    if kind is FunctionType:
+                        self._add_code(each.__code__, each.__globals__)
+        elif kind is CACHED_FUNCTION:
+            self.caches += filter(is_users, objects)
+        elif not _is_skipped(kind):
+            self._unread += objects
+            if is_users_module(kind.__module__):  # the limit may come before the class
+                self._waiting.append(kind)
 
 
-def _parts_of(value: Any) -> Iterator[Any]:
-    """Yield the items and the attributes of an object, without running any of its code."""
-    kind = type(value)
-    if kind in ATOMS or issubclass(kind, (type, ModuleType, FrameType)):
-        return
-    if kind is FunctionType:  # a library's decorator may hold a function of the user's
-        yield from (each for each in closure_of(value).values() if type(each) is FunctionType)
-    elif issubclass(kind, dict):
-        if not dict.__contains__(value, "__builtins__"):  # the globals of a module
-            for item in dict.items(value):
-                yield from item
-    elif issubclass(kind, _COLLECTIONS):
-        base = next(each for each in _COLLECTIONS if issubclass(kind, each))
-        yield from base.__iter__(value)
-    elif not home_of(value).startswith(_OF_THE_PROCESS):
-        yield from gc.get_referents(value)
+def _is_skipped(kind: type) -> bool:
+    return is_of_the_process(kind, "ipywidgets.", "lakeshore.")
+
+
+def _first_parts(obj: Any) -> Iterable[Any]:
+    if issubclass(type(obj), CONTAINERS):
+        return chain.from_iterable(first_items(obj, _MOST_WORDS))
+    return Search(_MOST_WORDS).parts_of(type(obj), [obj])
 
 
 def _codes_of_cell(text: str) -> Iterator[CodeType]:
@@ -179,15 +156,6 @@ def _codes_of_cell(text: str) -> Iterator[CodeType]:
         if not _MAGICS.isdisjoint(bytecode.identifiers(code)):
             for literal in bytecode.string_literals(code):
                 yield from _codes_of_cell(literal)
-
-
-def closure_of(function: FunctionType) -> dict[int, Any]:
-    """Return the variables of a function's closure that are set, by their index."""
-    found = {}
-    for index, cell in enumerate(function.__closure__ or ()):
-        with contextlib.suppress(ValueError):  # it is empty
-            found[index] = cell.cell_contents
-    return found
 
 
 def _wrapped_by(value: Any) -> Any:
@@ -225,12 +193,6 @@ def home_of(value: Any) -> str:
         return str(value.__globals__.get("__name__"))
     owner = value if issubclass(kind, type) else kind
     return str(attributes_of_class(owner).get("__module__"))
-
-
-def attributes_of_class(kind: type) -> Mapping[str, Any]:
-    """Return the attributes of a class without running the code of its metaclass."""
-    names: Mapping[str, Any] = _CLASS_DICT.__get__(kind)
-    return names
 
 
 def is_users_module(name: object) -> bool:
