@@ -258,8 +258,12 @@ def is_own_source(module: object) -> bool:
 
 def is_users_definition(definition: Any) -> bool:
     """Return whether a function or class was defined in the notebook or script, or in an own module."""
-    name = definition.__module__
-    return name in MAIN_MODULES or is_own(sys.modules.get(name))
+    return is_users_module(definition.__module__)
+
+
+def is_users_module(name: object) -> bool:
+    """Return whether a module name is that of the notebook, or of one of the user's own modules."""
+    return type(name) is str and (name in MAIN_MODULES or is_own(sys.modules.get(name)))
 
 
 _own: dict[str, tuple[object, bool]] = {}

@@ -13,9 +13,9 @@ from lakeshore.analysis.bytecode import globals_read
 from lakeshore.analysis.modules import is_own, is_users_definition, namespace_of
 from lakeshore.analysis.search import DEFINITIONS, Search
 
-_MOST_OBJECTS: Final = 100_000
+_MOST_OBJECTS: Final = 70_000
 MOST_ITEMS: Final = 10_000
-"""How many items of each container are examined for strings."""
+"""How many items of each container are examined."""
 
 
 def reachable(values: Iterable[Any]) -> Iterator[Any]:
@@ -27,7 +27,8 @@ def reachable(values: Iterable[Any]) -> Iterator[Any]:
     values = list(values)
     yield from (value for value in values if type(value) is str)
     attributes: dict[int, object] = {}  # the search may or may not come to these dicts
-    for kind, objects in Search(_MOST_OBJECTS, code=users_parts, skips=_is_skipped).by_class(values):
+    search = Search(_MOST_OBJECTS, most_items=MOST_ITEMS, code=users_parts, skips=_is_skipped)
+    for kind, objects in search.by_class(values):
         has_attributes = not (issubclass(kind, (*DEFINITIONS, *parts.CONTAINERS)) or _is_skipped(kind))
         has_slots = "__slots__" in parts.attributes_of_class(kind) and is_users_definition(kind)
         for obj in objects:

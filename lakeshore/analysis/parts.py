@@ -31,7 +31,7 @@ class Contents(NamedTuple):
     size_bytes : callable, optional
         Returns the size of the data, or infinity if it is not in main memory.
     items : callable, optional
-        Returns the Python objects in it that the garbage collector does not know, without copying them.
+        Returns the Python objects in it that the garbage collector does not know.
     owner : callable, optional
         Returns the object whose memory it is a view of, or None.
     replace : callable, optional

@@ -17,13 +17,12 @@ from itertools import chain, islice, repeat
 from types import CodeType, FrameType, FunctionType, ModuleType, TracebackType
 from typing import Any, Final
 
-from lakeshore.analysis.modules import is_own, namespace_of
-from lakeshore.analysis.parts import CONTENTS, container_base, instance_dict, slots_of
+from lakeshore.analysis.modules import is_own, is_users_module, namespace_of
+from lakeshore.analysis.parts import CONTENTS, attributes_of_class, container_base, instance_dict, slots_of
 from lakeshore.analysis.primitives import ATOMS
 
 DEFINITIONS: Final = (FunctionType, type, ModuleType)
 _NEVER_ENTERED: Final = (CodeType, FrameType, TracebackType)
-_ATOM_IDS: Final = frozenset(map(id, ATOMS))  # hashing a class would call its metaclass
 _ITEMS_PER_OBJECT: Final = 5
 """This many references, such as the numbers in a list, count as one object."""
 _SHORT: Final = 64
@@ -37,6 +36,8 @@ class Search:
     ----------
     limit : float
         Roughly how many objects each call of `through` or `by_class` may find.
+    most_items : int, optional
+        With a limit, how many items of each container are examined. By default, all are if they may fit.
     code : callable
         Returns what to follow in a function, a class or a module, since these can lead to everything.
     skips : callable
@@ -58,6 +59,7 @@ class Search:
         self,
         limit: float = math.inf,
         *,
+        most_items: int | None = None,
         code: Callable[[Any], list[Any]] = lambda _: [],
         skips: Callable[[type], bool] = lambda _: False,
         ends: Container[int] = (),
@@ -66,6 +68,7 @@ class Search:
     ) -> None:
         self.is_complete = True
         self._limit = limit
+        self._most_items = most_items
         self._code = code
         self._skips = skips
         self._ends = ends
@@ -102,15 +105,24 @@ class Search:
         """Return the objects of a level that have not been found yet, grouped by their class."""
         seen = self._seen
         most_seen = len(seen) + room
-        groups = defaultdict(list)
+        groups = defaultdict[int, list[Any]](list)
+        last_kind = None
         for obj in level:
-            kind = id(type(obj))
-            if kind not in _ATOM_IDS and id(obj) not in seen:
-                if len(seen) >= most_seen:
-                    self.is_complete = False
-                    break
-                seen[id(obj)] = obj
-                groups[kind].append(obj)
+            # Each call of `id` runs the audit hooks, so the most common cases do without it.
+            kind = type(obj)
+            if kind is float or kind is int or kind is str or (type(kind) is type and kind in ATOMS):
+                continue
+            key = id(obj)
+            if key in seen:
+                continue
+            if len(seen) >= most_seen:
+                self.is_complete = False
+                break
+            if kind is not last_kind:
+                last_kind = kind
+                group = groups[id(kind)]  # hashing a class would call its metaclass
+            seen[key] = obj
+            group.append(obj)
         return list(groups.values())
 
     def parts_of(self, kind: type, objects: list[Any]) -> Iterable[Any]:
@@ -123,6 +135,8 @@ class Search:
         if base is not None:
             return self._parts_of_containers(base, objects)
         parts = gc.get_referents(*objects)
+        if objects and is_users_module(attributes_of_class(kind).get("__module__")):
+            parts.append(kind)  # a base that is written in C may not report it
         contents = CONTENTS.for_class(kind)
         if contents and contents.items:
             for items in map(contents.items, objects):
@@ -162,9 +176,9 @@ class Search:
         """Return the items of a container, or postpone them."""
         if length <= _SHORT or self._limit == math.inf:
             return items
-        if length > self._limit * _ITEMS_PER_OBJECT:  # they cannot all fit, so a sample is enough
+        if length > (self._most_items or self._limit * _ITEMS_PER_OBJECT):
             self.is_complete = False
-            items = islice(items, math.ceil(self._limit / 10))
+            items = islice(items, self._most_items or math.ceil(self._limit / 10))  # a sample is enough
         self._postponed.append(items)
         return ()
 

@@ -94,6 +94,8 @@ def survey(value: object) -> Survey:
     """Examine a value without running any code of the user's."""
     surveyor = _Surveyor()
     surveyor.add_parts(None, [(None, value)])
+    if type(value) in ATOMS:
+        return surveyor.found
     search = Search(_MOST_OBJECTS, code=lambda each: list(_pickled_parts(each).values()), skips=_is_skipped)
     for kind, objects in search.by_class([value]):
         if not issubclass(kind, PurePath):
@@ -111,7 +113,7 @@ def _is_skipped(kind: type) -> bool:
     """Return whether the objects within instances are irrelevant to their digests."""
     contents = parts.CONTENTS.for_class(kind)
     if contents and contents.size_bytes:
-        return contents.items is None
+        return contents.items is None and not is_users(kind)
     is_named = issubclass(kind, (PurePath, BuiltinFunctionType, parts.CACHED_FUNCTION))
     return is_named or _is_of_the_process(kind)
 
@@ -127,7 +129,7 @@ class _Surveyor:
 
     def add_objects(self, kind: type, objects: list[Any]) -> None:
         found = self.found
-        if kind is dict:
+        if kind is dict and self._attributes:
             objects = [obj for obj in objects if id(obj) not in self._attributes]
         if not objects:
             return

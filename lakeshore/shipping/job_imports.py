@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import contextlib
 import importlib.util
+import linecache
 import os
 import sys
-from collections.abc import Hashable, Iterator, Mapping, Sequence
+from collections.abc import Container, Hashable, Iterator, Mapping, Sequence
 from importlib.abc import SourceLoader
 from importlib.machinery import FileFinder, ModuleSpec, SourceFileLoader
 from importlib.readers import FileReader
@@ -33,9 +34,13 @@ _last_owner: Hashable = None
 
 
 class _SentImporter(SourceLoader):
-    """A finder and loader for the modules whose source was sent with a job."""
+    """A finder and loader for the modules whose source was sent with a job, or saved with a kernel.
 
-    def __init__(self, modules: Mapping[str, SentModule]) -> None:
+    The modules in `unedited` are loaded from their files as usual, so that later edits are noticed.
+    """
+
+    def __init__(self, modules: Mapping[str, SentModule], unedited: Container[str] = ()) -> None:
+        self._unedited = unedited
         self._modules = modules
         self._sources = {self.get_filename(name): module.source for name, module in modules.items()}
 
@@ -44,6 +49,8 @@ class _SentImporter(SourceLoader):
     ) -> ModuleSpec | None:
         if fullname not in self._modules:
             return None
+        if fullname in self._unedited:
+            return importlib.util.spec_from_file_location(fullname, self.get_filename(fullname))
         return importlib.util.spec_from_loader(fullname, self)
 
     def get_filename(self, name: str) -> str:
@@ -100,6 +107,37 @@ def importing(
                     _keep_or_unload(set(sys.modules).difference(before), owner)
     finally:
         _running.remove(owner)
+
+
+@contextlib.contextmanager
+def importing_saved(sources: Mapping[str, Sequence[Any]]) -> Iterator[None]:
+    """Import modules as they were, even if their files have been edited since. They remain loaded."""
+    modules = modules_in(sources)
+    edited = show_edited(modules, is_final=False)
+    importer = _SentImporter(modules, unedited=modules.keys() - edited)
+    sys.meta_path.insert(0, importer)
+    try:
+        yield
+    finally:
+        sys.meta_path.remove(importer)
+
+
+def show_edited(modules: Mapping[str, SentModule], *, is_final: bool) -> dict[str, str]:
+    """Make tracebacks show the old text of the modules whose files now differ. Return those files by name.
+
+    Unless the text `is_final`, `linecache.checkcache` drops it, since the module may have been reloaded.
+    """
+    edited = {}
+    for name, (file, source) in modules.items():
+        if file is None:  # a namespace package
+            continue
+        with contextlib.suppress(OSError):
+            if Path(file).read_bytes() == source:
+                continue
+        lines = importlib.util.decode_source(bytes(source)).splitlines(keepends=True)
+        linecache.cache[file] = (len(source), None if is_final else 0, lines, file)
+        edited[name] = file
+    return edited
 
 
 def unload_kept_modules() -> None:

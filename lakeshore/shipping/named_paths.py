@@ -67,7 +67,7 @@ class NamedPaths:
         return {name: files for name, files in listed.items() if files or name in self.folders}
 
 
-class _Clues:
+class _Hints:
     """What some strings may mean as paths.
 
     Attributes
@@ -153,7 +153,7 @@ class PathSearch:
         self._hidden = hidden
         self._texts: frozenset[str] = frozenset()
         self._pieces: frozenset[str] = frozenset()
-        self._clues: list[_Clues] = []
+        self._clues: list[_Hints] = []
         self._bases: list[str] = []
 
     def continued(self) -> Self:
@@ -166,7 +166,7 @@ class PathSearch:
 
     def add(self, texts: set[str], bases: Iterable[str] = ()) -> None:
         """Add strings, and further directories that all strings may be relative to."""
-        new = _Clues(texts - self._texts)
+        new = _Hints(texts - self._texts)
         self._texts |= texts
         self._pieces |= new.pieces
         self._clues.append(new)
@@ -180,19 +180,19 @@ class PathSearch:
             else:
                 self._search(base, self._clues)
 
-    def _search(self, base: str, all_clues: list[_Clues]) -> None:
+    def _search(self, base: str, all_hints: list[_Hints]) -> None:
         entries = self.listings.entries(base)
         if base in (".", ".."):
             entries = ["..", *entries]
-        for clues in all_clues:
-            for start in sorted(clues.by_start.keys() & entries):
-                for text in sorted(clues.by_start[start]):
+        for hints in all_hints:
+            for start in sorted(hints.by_start.keys() & entries):
+                for text in sorted(hints.by_start[start]):
                     self._note(_join(base, text))
-            pieces = tuple(clues.pieces)
+            pieces = tuple(hints.pieces)
             for entry in entries:
                 if (entry.startswith(pieces) or entry.endswith(pieces)) and self._is_joined(entry):
                     self._note(_join(base, entry))
-            for pattern in sorted(clues.patterns):
+            for pattern in sorted(hints.patterns):
                 self._match(base, pattern)
 
     def _is_joined(self, entry: str) -> bool:

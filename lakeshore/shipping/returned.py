@@ -103,17 +103,18 @@ class Returned:
     def __init__(self, project: Path) -> None:
         self.project = project
         self._file = _folder() / f"{short_id(str(project))}.json"
-        self.arrivals = {
+        self.results = {
             name: JobResults(Origin(*origin), state) for name, (origin, state) in _read(self._file)
         }
+        self.arrivals = self.results
         self._unsaved: dict[str, JobResults] = {}
 
     def is_unchanged(self, name: str, *, on: str | None = None) -> bool:
         """Return whether a local path is as a job `on` some plane has left it: a file, pending or removed."""
-        arrival = self.arrivals.get(name)
-        if arrival is None or on not in (None, arrival.origin.url):
+        latest = self.results.get(name)
+        if latest is None or on not in (None, latest.origin.url):
             return False
-        return arrival.state == state_of(self.project / name)
+        return latest.state == state_of(self.project / name)
 
     def compare(self, name: str, file: Written | None, sent: str | None) -> Local:
         """Compare a local path with the `file` that a job has left, and with the content that was `sent`."""
@@ -131,16 +132,16 @@ class Returned:
 
     def has_seen(self, name: str, origin: Origin) -> bool:
         """Return whether the version of this job, or that of a later one, has already arrived."""
-        arrival = self.arrivals.get(name)
-        if arrival is None or arrival.origin.url != origin.url:  # the clocks of two hosts do not compare
+        latest = self.results.get(name)
+        if latest is None or latest.origin.url != origin.url:  # the clocks of two hosts do not compare
             return False
-        return arrival.origin.finished_at >= origin.finished_at
+        return latest.origin.finished_at >= origin.finished_at
 
     def note(self, name: str, origin: Origin) -> None:
         """Record that the present state of a local path comes from a job."""
-        arrival = JobResults(origin, state_of(self.project / name))
-        self.arrivals[name] = arrival
-        self._unsaved[name] = arrival
+        latest = JobResults(origin, state_of(self.project / name))
+        self.results[name] = latest
+        self._unsaved[name] = latest
 
     def save(self) -> None:
         """Store what was noted, and keep what other kernels have stored meanwhile."""

@@ -300,9 +300,9 @@ class Shipment:
                 if is_inline or not file.pieces:  # no content is empty
                     data = file.data or b""
                 modified_at = file.modified_at
-                if name in returned.arrivals and not returned.is_unchanged(name):
+                if name in returned.results and not returned.is_unchanged(name):
                     # It has replaced what a job wrote, so it is newer even if it is a restored backup.
-                    modified_at = max(modified_at, returned.arrivals[name].origin.finished_at)
+                    modified_at = max(modified_at, returned.results[name].origin.finished_at)
                 self.manifest.files[name] = SentFile(file.content, modified_at, file.is_program, data)
 
     def _leave(self, name: str, reason: str) -> None:

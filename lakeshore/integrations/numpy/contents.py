@@ -19,7 +19,7 @@ def _items(array: Any) -> Any:
     if not dtype.hasobject or dtype.kind == "T":  # variable-width strings are not Python objects
         return ()
     plain = sys.modules["numpy"].asarray(array)
-    return [plain[field] for field in dtype.names] if dtype.names else plain.flat
+    return [item for field in dtype.names for item in _items(plain[field])] if dtype.names else plain.flat
 
 
 def _replace(array: Any, replace: Replace) -> None:

@@ -14,7 +14,6 @@ from typing import Any, Final
 
 from lakeshore.ids import new_id
 from lakeshore.kernel.files.chunks import Drafts, Part, read_chunk
-from lakeshore.kernel.files.guard import INDEX, Index, is_within
 from lakeshore.kernel.files.pruning import prune_host, read_index, without_pruning
 from lakeshore.kernel.files.records import READY, Change, Chunk, Demand, Offer, is_file, size_in, time_in
 from lakeshore.kernel.options import KernelFolder
@@ -22,6 +21,7 @@ from lakeshore.kernel.packets import packed, unpacker
 from lakeshore.planes.place import short_id
 from lakeshore.shipping.cluster_sharing import STATE
 from lakeshore.shipping.kernel_copies import FOLDER, UNLISTED, KernelCopies, Pair
+from lakeshore.shipping.kernel_guard import INDEX, Index, is_within
 from lakeshore.shipping.manifest import content_name
 from lakeshore.shipping.placed_files import Copy, adopt_written, create_placeholder, is_placeholder
 from lakeshore.shipping.returned import ABSENT, free_name, state_of

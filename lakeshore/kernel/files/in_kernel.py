@@ -11,9 +11,10 @@ from typing import Any, Final
 
 import pexpect  # type: ignore[import-untyped]
 
-from lakeshore.kernel.files.guard import INDEX, KEEPER, VARIABLE, Guard
 from lakeshore.kernel.options import KernelOptions
 from lakeshore.kernel.process.keeper_link import KeeperLink
+from lakeshore.shipping import kernel_guard
+from lakeshore.shipping.kernel_guard import INDEX, KEEPER, VARIABLE, Guard
 from lakeshore.text import some
 from lakeshore.tracking import accesses
 from lakeshore.tracking.startup import sitecustomize
@@ -52,7 +53,7 @@ def guard_files(kernel: Any, options: KernelOptions, keeper: KeeperLink) -> None
         (folder / KEEPER).symlink_to(keeper.path)
     startup = str(Path(sitecustomize.__file__).parent)
     os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, [startup, os.environ.get("PYTHONPATH")]))
-    os.environ[sitecustomize.SCRIPT] = str(Path(__file__).with_name("guard.py"))
+    os.environ[sitecustomize.SCRIPT] = kernel_guard.__file__
     os.environ[VARIABLE] = str(folder)
     guard = Guard(str(folder), is_exempt)
     guard.install()

@@ -9,13 +9,13 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from lakeshore.analysis import parsing
-from lakeshore.kernel.files.guard import LISTED_BYTES
 from lakeshore.kernel.files.records import is_file, size_in, version_of
 from lakeshore.kernel.files.tree import Tree, parent_of
 from lakeshore.shipping.configurations import MOST_EXAMINED, paths_among_words
 from lakeshore.shipping.credentials import may_be_credential
 from lakeshore.shipping.file_choice import Choice, FileChooser
 from lakeshore.shipping.file_versions import Listings
+from lakeshore.shipping.kernel_guard import LISTED_BYTES
 from lakeshore.shipping.manifest import JOB_BYTES, MODEST_FILES, MOST_BYTES, MOST_FILES, modules_in
 from lakeshore.shipping.mentions import Mentions
 from lakeshore.shipping.named_paths import Group, PathSearch

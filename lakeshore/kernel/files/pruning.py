@@ -11,12 +11,12 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from lakeshore.kernel.files.guard import INDEX, Index, is_within
 from lakeshore.kernel.files.records import size_in
 from lakeshore.kernel.options import KEPT_SECONDS
 from lakeshore.shipping.cluster_sharing import STATE
 from lakeshore.shipping.host_copies import paths_of_jobs
 from lakeshore.shipping.kernel_copies import FOLDER, UNLISTED, KernelCopies
+from lakeshore.shipping.kernel_guard import INDEX, Index, is_within
 from lakeshore.shipping.placed_files import adopt_written
 from lakeshore.worker.os_process import NOTEBOOK_FOLDERS
 

@@ -12,11 +12,11 @@ from typing import Final
 from lakeshore.kernel.client.records import kernels_folder
 from lakeshore.kernel.files.channel import Channel
 from lakeshore.kernel.files.chunks import Drafts, batches
-from lakeshore.kernel.files.guard import is_within
 from lakeshore.kernel.files.pruning import files_in, prune_outputs
 from lakeshore.kernel.files.records import Change, Chunk, size_in, time_in, version_of
 from lakeshore.kernel.files.sender import Progress, Sender, sentences
 from lakeshore.shipping.kernel_copies import FOLDER, Pair
+from lakeshore.shipping.kernel_guard import is_within
 from lakeshore.shipping.returned import ABSENT, SMALL_BYTES, SMALL_TOTAL_BYTES, free_name
 from lakeshore.shipping.written_files import is_returnable
 from lakeshore.text import size

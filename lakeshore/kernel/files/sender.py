@@ -10,7 +10,6 @@ from typing import Final
 
 from lakeshore.kernel.files.channel import Channel
 from lakeshore.kernel.files.chunks import batches, read_chunk
-from lakeshore.kernel.files.guard import UNSENT, Need, digest, is_within
 from lakeshore.kernel.files.naming import Named, Naming
 from lakeshore.kernel.files.records import Demand, Offer, is_file, size_in, version_of
 from lakeshore.kernel.files.tree import Tree, parent_of
@@ -20,6 +19,7 @@ from lakeshore.shipping.credentials import may_be_credential
 from lakeshore.shipping.file_versions import local_content
 from lakeshore.shipping.hidden import how_to_send, is_hidden
 from lakeshore.shipping.kernel_copies import FOLDER
+from lakeshore.shipping.kernel_guard import UNSENT, Need, digest, is_within
 from lakeshore.shipping.manifest import MODEST_FILES, MOST_BYTES, MOST_FILES
 from lakeshore.shipping.outside_files import Boundary, announcements
 from lakeshore.shipping.private_files import is_project, without_private

@@ -11,10 +11,10 @@ from itertools import filterfalse, islice
 from pathlib import Path
 from typing import Final
 
-from lakeshore.kernel.files.guard import is_within
 from lakeshore.kernel.files.records import version_of
 from lakeshore.shipping.hidden import CLUTTER, INCLUDE_FILE, HiddenFiles, is_hidden
 from lakeshore.shipping.kernel_copies import FOLDER
+from lakeshore.shipping.kernel_guard import is_within
 from lakeshore.shipping.project import is_of_tool
 from lakeshore.shipping.returned import ABSENT, state_of
 from lakeshore.shipping.written_files import is_reported

@@ -3,20 +3,17 @@
 from __future__ import annotations
 
 import contextlib
-import importlib.util
-import linecache
 import os
 import sys
 from collections.abc import Mapping
-from importlib.machinery import ModuleSpec, SourceFileLoader
 from pathlib import Path
-from types import CodeType
-from typing import Any, Final, TypedDict
+from typing import Final, TypedDict
 
 from lakeshore.cells.own_modules import module_origins
 from lakeshore.cells.request import CellSource
 from lakeshore.cells.settings import environment, process_settings
 from lakeshore.kernel.saving.secrets import Secrets
+from lakeshore.shipping.job_imports import importing_saved
 from lakeshore.tracking import accesses
 
 _OF_A_SERVICE: Final = ("WANDB_SERVICE",)
@@ -110,42 +107,8 @@ class ProcessState:
             os.chdir(facts["folder"] or self._folder)
         except OSError as error:
             missing[f"the working directory {facts['folder']}"] = str(error.strerror)
-        finder = _SavedSources(facts["sources"])
-        sys.meta_path.insert(0, finder)
-        try:
+        with importing_saved(facts["sources"]):
             process_settings.import_all(facts["modules"])
-        finally:
-            sys.meta_path.remove(finder)
         environment.apply(facts["environment"])  # an import may have overwritten the user's later choice
         module_origins.record_new()
         return missing
-
-
-class _SavedSources:
-    """Imports the user's modules as they were, even if their files have been edited since."""
-
-    def __init__(self, sources: dict[str, tuple[str, bytes]]) -> None:
-        self._sources = sources
-
-    def find_spec(self, name: str, path: Any, target: Any = None) -> ModuleSpec | None:
-        if name not in self._sources:
-            return None
-        file, source = self._sources[name]
-        with contextlib.suppress(OSError):
-            if Path(file).read_bytes() == source:
-                return importlib.util.spec_from_file_location(name, file)
-        # With this time, `linecache.checkcache` drops the entry.
-        linecache.cache[file] = (len(source), 0, importlib.util.decode_source(source).splitlines(True), file)
-        return importlib.util.spec_from_file_location(name, file, loader=_SavedLoader(name, file, source))
-
-
-class _SavedLoader(SourceFileLoader):
-    def __init__(self, name: str, file: str, source: bytes) -> None:
-        super().__init__(name, file)
-        self._source = source
-
-    def get_data(self, path: str) -> bytes:
-        return self._source if path == self.path else super().get_data(path)
-
-    def get_code(self, name: str) -> CodeType:
-        return compile(self._source, self.path, "exec", dont_inherit=True)  # the cached bytecode is newer

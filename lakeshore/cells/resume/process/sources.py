@@ -6,16 +6,15 @@ A job on another machine is sent with its modules. One beside the kernel imports
 from __future__ import annotations
 
 import contextlib
-import importlib.util
 import linecache
 import sys
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 from lakeshore.analysis.modules import is_own_source, loaded_own_modules
 from lakeshore.cells.own_modules.module_origins import recorded_origins
-from lakeshore.shipping.manifest import SentModule, modules_in
+from lakeshore.shipping.job_imports import show_edited
+from lakeshore.shipping.manifest import modules_in
 from lakeshore.shipping.module_sources import sources_of
 from lakeshore.tracking import accesses
 
@@ -64,22 +63,9 @@ def _recorded_sources(names: list[str]) -> Sources:
 @contextlib.contextmanager
 def edited_among(sources: Sources) -> Iterator[Sources]:
     """Yield the modules whose files now differ. In the block, tracebacks show their old text."""
-    edited = {name: module for name, module in modules_in(sources).items() if _is_edited(module)}
-    files = {module.file: bytes(module.source) for module in edited.values() if module.file is not None}
-    for file, source in files.items():
-        lines = importlib.util.decode_source(source).splitlines(keepends=True)
-        linecache.cache[file] = (len(source), None, lines, file)
+    edited = show_edited(modules_in(sources), is_final=True)
     try:
         yield {name: sources[name] for name in edited}
     finally:
-        for file in files:
+        for file in edited.values():
             linecache.cache.pop(file, None)
-
-
-def _is_edited(module: SentModule) -> bool:
-    if module.file is None:  # a namespace package
-        return False
-    try:
-        return Path(module.file).read_bytes() != module.source
-    except OSError:
-        return True

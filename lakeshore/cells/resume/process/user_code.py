@@ -12,7 +12,8 @@ from types import CodeType, FunctionType, MethodType, ModuleType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from lakeshore.analysis import bytecode, dynamic, imports, parsing
-from lakeshore.analysis.modules import MAIN_MODULES, is_own, namespace_of
+from lakeshore.analysis.modules import is_own, namespace_of
+from lakeshore.analysis.modules import is_users_module as is_users_module
 from lakeshore.analysis.parts import CACHED_FUNCTION as CACHED_FUNCTION
 from lakeshore.analysis.parts import CONTAINERS, decorated_by, first_items, held_by, is_of_the_process
 from lakeshore.analysis.parts import attributes_of_class as attributes_of_class
@@ -193,11 +194,6 @@ def home_of(value: Any) -> str:
         return str(value.__globals__.get("__name__"))
     owner = value if issubclass(kind, type) else kind
     return str(attributes_of_class(owner).get("__module__"))
-
-
-def is_users_module(name: object) -> bool:
-    """Return whether a module name is that of the notebook, or of one of the user's own modules."""
-    return type(name) is str and (name in MAIN_MODULES or is_own(sys.modules.get(name)))
 
 
 def is_users(value: object) -> bool:
