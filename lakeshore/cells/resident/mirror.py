@@ -230,6 +230,10 @@ class Mirror:
         """Return whether the process has a copy of an object."""
         return self._entry(obj) is not None
 
+    def serials(self) -> list[int]:
+        """Return the serials that the process must keep, in ascending order."""
+        return sorted(entry.serial for entry in self._entries.values())
+
     def forget_own_code(self) -> None:
         """Forget the objects that refer to the user's modules, which the process will import again."""
         for key, entry in list(self._entries.items()):
@@ -270,7 +274,7 @@ class Mirror:
             comparison = _Comparison(self, table, numbers, pinned, ahead)
             comparison.compare(has_unmirrored_parts=is_crowded)
             plan = Plan(self.last_job, comparison.serials, self.allocate(_RESERVED))
-            plan.alive = sorted(entry.serial for entry in self._entries.values())
+            plan.alive = self.serials()
             plan.entries = comparison.entries()
             if comparison.known:
                 plan.delta = _delta(table, values, comparison)
@@ -302,8 +306,9 @@ class Mirror:
         todo = [*serials, *changed]
         if not todo:
             return
-        for n, obj in enumerate(table.objects):
-            entry = None if n in new else self._entry(obj)
+        mirrored = map(table.numbers.__getitem__, table.numbers.keys() & self._entries.keys())
+        for n in sorted({*table.without_parts(), *mirrored}):
+            entry = None if n in new else self._entry(table.objects[n])
             if entry is not None:
                 serials[n] = entry.serial
         reader = _Shapes(table, {serial: table.objects[n] for n, serial in serials.items()})
