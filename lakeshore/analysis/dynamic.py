@@ -16,6 +16,8 @@ from lakeshore.analysis.bytecode import (
     only_indexes_result,
     operands_after,
 )
+from lakeshore.integrations import registry
+from lakeshore.integrations.registry import facts_of
 
 RUNS_TEXT: Final = frozenset({"eval", "exec"})
 """Builtins that run a string as code."""
@@ -29,7 +31,7 @@ _TOLERATES_UNDEFINED: Final = (
     REACHES_GLOBALS | _RUNS_MODULE | {"locals", "vars", "builtins", "setattr", "NameError"}
 )
 _LOADS: Final = re.compile(r"loads?|load_\w*(model|checkpoint|learner)\w*|\w*[pP]ickle\w*|shelve|dill")
-_READ_NO_PICKLES: Final = frozenset({"json", "yaml", "tomllib", "np", "numpy"})
+_READ_NO_PICKLES: Final = frozenset({"json", "yaml", "tomllib"})
 _HAVE_NAMESPACES: Final = frozenset({"__main__", "f_globals", "user_ns"})
 _LIST_ATTRIBUTES: Final = frozenset({"__dict__", "getmembers", "f_globals", "user_ns"})
 
@@ -73,7 +75,8 @@ def may_unpickle(code: CodeType) -> bool:
     if any(type(value) is tuple and "allow_pickle" in value for each in codes for value in each.co_consts):
         return True
     owners = {read[0] for each in codes for read in dotted_reads(each) if read[-1] in names}
-    return not owners or not owners <= _READ_NO_PICKLES
+    of_libraries = (facts_of(package).plain_loaders for package in registry.packages())
+    return not owners or not owners <= _READ_NO_PICKLES.union(*of_libraries)
 
 
 def hidden_importer(code: CodeType) -> str | None:

@@ -1,4 +1,4 @@
-"""Recognizes statements that only look at objects, and those that are written in order to change one."""
+"""Recognizes statements that only read objects, and those that are written in order to change one."""
 
 from __future__ import annotations
 
@@ -8,29 +8,23 @@ from collections.abc import Container, Sequence
 from typing import Final
 
 from lakeshore.analysis.syntax import called_name
+from lakeshore.integrations import registry
+from lakeshore.integrations.method_names import OF_PYTHON
+from lakeshore.integrations.registry import facts_of
 
-_LOOKS: Final = frozenset(
-    """
-    print pprint display repr str len type id float int bool round abs format isinstance range enumerate zip
-    list tuple dict set sorted iter next min max sum any all Counter items keys values get join
-    head tail sample describe info summary glimpse value_counts unique nunique n_unique count isna isnull
-    notna null_count duplicated memory_usage mean median std var quantile corr bincount groupby group_by agg
-    select filter sort_values sort_index nlargest to_string to_frame to_pandas astype
-    size dim numel item tolist numpy cpu detach reshape squeeze permute parameters named_parameters
-    plot hist bar barh box boxplot line scatter imshow matshow heatmap histplot countplot barplot lineplot
-    scatterplot kdeplot pairplot figure subplot subplots title set_title xlabel ylabel legend axis show
-    """.split()  # noqa: SIM905 - a list would take a line for each name
-)
-"""Functions and methods that leave their arguments as they are, in Python and in the libraries for data.
-
-Elsewhere, a name may mean something else. `lakeshore.reuse.callees` checks whose function it is."""
 _IN_PLACE: Final = ("inplace", "out", "copy", "overwrite_input", None)
-"""The keywords with which they may not. None stands for ``**options``."""
+"""The keywords with which a read-only function may change an argument. None stands for ``**options``."""
 _CHANGING_METHOD: Final = re.compile(r"sort|reverse|shuffle|remove|discard|pop|clear|\w*update|\w+_")
 _CHANGING: Final = (ast.AugAssign, ast.With, ast.AsyncWith, ast.Await, ast.ClassDef)
 
 
-def only_looks(statements: Sequence[ast.stmt], defined: Container[str]) -> bool:
+def _may_be_read_only(name: str | None) -> bool:
+    """Return whether any read-only function has this name. `reuse.callees` checks whose it is."""
+    tables = (facts_of(package).read_only for package in registry.imported())
+    return name in OF_PYTHON or any(name in names for table in tables for names in table.values())
+
+
+def only_reads(statements: Sequence[ast.stmt], defined: Container[str]) -> bool:
     """Return whether statements seem to change only iterators. `defined` names the user's functions."""
     for node in (node for statement in statements for node in ast.walk(statement)):
         if isinstance(node, _CHANGING):
@@ -39,8 +33,10 @@ def only_looks(statements: Sequence[ast.stmt], defined: Container[str]) -> bool:
             return False
         if isinstance(node, ast.keyword) and node.arg in _IN_PLACE:
             return False
-        if isinstance(node, ast.Call) and (called_name(node) not in _LOOKS or called_name(node) in defined):
-            return False
+        if isinstance(node, ast.Call):
+            name = called_name(node)
+            if name in defined or not _may_be_read_only(name):
+                return False
     return bool(statements)
 
 

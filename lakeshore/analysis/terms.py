@@ -8,7 +8,8 @@ import inspect
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
-from lakeshore.analysis.modules import loaded_class
+from lakeshore.integrations.base import Role, Trait
+from lakeshore.integrations.registry import facts_of, has_role, has_trait, package_of
 
 UNKNOWN: Final = object()
 _SET_OPERATORS: Final = (ast.BitOr, ast.BitAnd, ast.BitXor, ast.Sub)
@@ -102,22 +103,24 @@ def _result_of(owner: Term, method: str, text: str) -> Term:
     return Term(text)
 
 
-def _is_of(value: object, library: str, name: str) -> bool:
-    return type(value) is loaded_class(library, name)
+def _is_of(value: object, role: Role) -> bool:
+    kind = type(value)
+    return has_role(kind, role, exactly=True) and has_trait(kind.__module__, Trait.INDEXES_CHEAPLY)
 
 
 def _attribute(owner: Any, name: str) -> Any:
     if owner is UNKNOWN:
         return UNKNOWN
     found = inspect.getattr_static(owner, name, UNKNOWN)
-    if found is UNKNOWN and _is_of(owner, "pandas", "DataFrame"):
+    if found is UNKNOWN and _is_of(owner, Role.TABLE):
         return _item(owner, name)
     return _part_of_model(owner, name) if found is UNKNOWN else found
 
 
 def _part_of_model(owner: Any, name: str) -> Any:
-    """Return a parameter, a buffer or a layer of a PyTorch module."""
-    for table in ("_parameters", "_buffers", "_modules"):
+    """Return a parameter, a buffer or a layer of a model."""
+    packages = {package_of(getattr(base, "__module__", "")) for base in type(owner).__mro__}
+    for table in (name for package in packages for name in facts_of(package).attribute_tables):
         parts = inspect.getattr_static(owner, table, None)
         if issubclass(type(parts), dict) and name in parts:
             return parts[name]
@@ -129,18 +132,14 @@ def _item(owner: Any, key: Any) -> Any:
         return UNKNOWN
     if issubclass(type(owner), dict):
         return dict.get(owner, key, UNKNOWN)
-    if type(owner) in (list, tuple) or _is_of(owner, "pandas", "DataFrame"):
+    if type(owner) in (list, tuple) or _is_of(owner, Role.TABLE):
         with contextlib.suppress(LookupError, TypeError):
             return owner[key]
     return _part_of_model(owner, str(key))
 
 
 def _first(value: Any) -> Any:
-    is_array = _is_of(value, "numpy", "ndarray") and value.ndim > 0
-    if (
-        type(value) in (str, list, tuple, dict, set, frozenset)
-        or is_array
-        or _is_of(value, "pandas", "Series")
-    ):
+    is_array = _is_of(value, Role.ARRAY) and value.ndim > 0
+    if type(value) in (str, list, tuple, dict, set, frozenset) or is_array or _is_of(value, Role.COLUMN):
         return next(iter(value), UNKNOWN)
     return UNKNOWN

@@ -1,16 +1,14 @@
-"""Read and set the global random generators of `random`, NumPy and PyTorch, and detect seeding."""
+"""Read and set the global random generators of `random` and of libraries, and detect seeding."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
-from lakeshore.integrations import libraries
-from lakeshore.integrations.torch.devices import random_states
+from lakeshore.integrations import libraries, registry
+from lakeshore.integrations.features import Feature
 from lakeshore.patching import tolerating
 
-_SMALL_SEED: Final = 2**32
-"""PyTorch seeds itself with 64 random bits, and people choose smaller numbers."""
 _FIRST_WORD: Final = 0x80000000
 """The first word of the Mersenne Twister between `random.seed` and the first draw (``init_by_array``)."""
 
@@ -29,55 +27,41 @@ class Generator(NamedTuple):
     is_seeded: Callable[[Any], bool]
 
 
-def _get_numpy(random: Any) -> Any:
-    state = random.get_state(legacy=False)
-    inner = {
-        name: value.tolist() if hasattr(value, "tolist") else value for name, value in state["state"].items()
-    }
-    return {**state, "state": inner}
+GLOBAL_GENERATORS: Final = Feature[Generator]("settings")
+"""The generator of each module. It travels as a setting, but only prevents reuse once it has been seeded."""
+_OF_PYTHON: Final = Generator(
+    lambda random: random.getstate(),
+    lambda random, state: random.setstate(state),
+    lambda random: False,  # a new generator looks like a seeded one
+)
 
 
-def _get_torch(torch: Any) -> list[Any]:
-    """Return the CPU's state, each CUDA state, and then a dict for other types of GPU if there are any."""
-    on_gpus = random_states.read()
-    states: list[Any] = [torch.get_rng_state().numpy().tobytes(), *on_gpus.pop("cuda", ())]
-    if on_gpus:
-        states.append(on_gpus)
-    return states
+def generators_of(packages: Iterable[str]) -> dict[str, Generator]:
+    """Return Python's generator and those of some packages, by the names of their modules."""
+    return {"random": _OF_PYTHON} | dict(GLOBAL_GENERATORS.with_modules(packages))
 
 
-def _put_torch(torch: Any, states: list[Any]) -> None:
-    on_cpu, *on_cuda = states
-    on_gpus: random_states.States = {}
-    if isinstance(states[-1], dict):
-        on_gpus |= on_cuda.pop()
-    if on_cuda:
-        on_gpus["cuda"] = on_cuda
-    torch.set_rng_state(random_states.as_tensor(on_cpu))
-    random_states.write(on_gpus)
+class _AllGenerators(Mapping[str, Generator]):
+    """Loads integrations only as they are needed: one for a lookup, and all of them for iteration."""
+
+    def __getitem__(self, name: str) -> Generator:
+        return generators_of([registry.package_of(name)])[name]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(generators_of(registry.packages()))
+
+    def __len__(self) -> int:
+        return len(generators_of(registry.packages()))
 
 
-GENERATORS: Final = {
-    "random": Generator(
-        lambda random: random.getstate(),
-        lambda random, state: random.setstate(state),
-        lambda random: False,  # a new generator looks like a seeded one
-    ),
-    "numpy.random": Generator(
-        _get_numpy,
-        lambda random, state: random.set_state(state),
-        # `numpy.random.seed` drops the sequence that was made from the system's entropy.
-        lambda random: getattr(random.mtrand._rand._bit_generator, "_seed_seq", True) is None,
-    ),
-    "torch": Generator(_get_torch, _put_torch, lambda torch: torch.initial_seed() < _SMALL_SEED),
-}
-"""The generators, by the name of the library's module."""
+GENERATORS: Final = _AllGenerators()
+"""The generators, by the name of the library's module. The code of stored jobs uses this name."""
 
 
 def states() -> dict[str, Any]:
     """Return the state of each generator whose library is loaded, as plain values."""
     found = {}
-    for name, generator in GENERATORS.items():
+    for name, generator in generators_of(registry.imported()).items():
         module = libraries.loaded(name)
         if module is not None:
             with tolerating(f"read the random state of {name}"):

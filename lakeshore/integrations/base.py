@@ -6,9 +6,11 @@ import enum
 import re
 import sys
 from collections.abc import Collection, Mapping
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from lakeshore.integrations.libraries import version_of
+
+_NOTHING: Final = "(?!)"
 
 
 class Trait(enum.Enum):
@@ -19,6 +21,9 @@ class Trait(enum.Enum):
     ALWAYS_LOADS = "Its pickles need no trial load."
     USES_GPUS = "It computes on a GPU if there is one."
     IS_FILE_DATABASE = "Its connections and URLs refer to local files."
+    HAS_DEFAULT_DATABASE = "Its functions run SQL on a default connection, whose state is in compiled code."
+    LOGS_EACH_RUN = "Its logger has a handler for each active run, which works in no other process."
+    INDEXES_CHEAPLY = "Taking an item of its arrays, or a column as an item or an attribute, has no effect."
 
 
 class Role(enum.Enum):
@@ -33,10 +38,13 @@ class Role(enum.Enum):
     COLUMN = "A column of a data frame."
     FIGURE = "A figure."
     PROGRESS_BAR = "A progress bar."
+    BOOSTER = "A model of boosted trees, whose pickle lacks its random state."
 
 
 class Integration(NamedTuple):
     """The facts about a library. The module of an integration has them as its ``INTEGRATION``.
+
+    A *pattern* is a regular expression for the start of a full name, such as ``torch.cuda.set_device``.
 
     Attributes
     ----------
@@ -44,10 +52,49 @@ class Integration(NamedTuple):
         What is true of the library.
     classes : mapping
         The class that has each role, as ``"module:Class"``.
+    untracked : pattern
+        Attributes and functions whose state belongs to one process, or is a part of a `Setting`.
+    carried_calls : pattern
+        Functions that another process need not repeat, since settings and variables have their effects.
+    resumable_calls : pattern
+        Further functions that a resuming cell may skip: they only act outside, or a snapshot has their state.
+    unrepeatable_calls : pattern
+        Functions that another process must not repeat, because their compiled code opens a connection.
+    prompts, logins : pattern
+        Functions that ask the user for input: always, or only if they are called without arguments.
+    read_only : mapping
+        The functions and methods that leave their arguments unchanged. Each key is a regular expression for
+        their owners, as ``"module"`` or ``"module:Class"``. `method_names` has the usual keys and names.
+    tensor_getters : collection of str
+        Those of these methods that only return tensors, whatever else their object contains.
+    attribute_tables : collection of str
+        The dicts of its objects in which ``__getattr__`` finds further attributes.
+    plain_loaders : collection of str
+        The names by which users import it, if its ``load`` reads no pickle without ``allow_pickle``.
+    default_paths : mapping
+        The environment variables that it sets to a path on this machine, each with a glob for that path,
+        which may contain ``{temp}`` and ``{user}``. They only travel if they have another value.
+    service_variables : collection of str
+        The environment variables with the address of a program that ends with this process.
+    public_variables : collection of str
+        The environment variables whose long values are no credentials, unless a URL has a user or a query.
     """
 
     traits: Collection[Trait] = ()
     classes: Mapping[Role, str] = {}
+    untracked: str = _NOTHING
+    carried_calls: str = _NOTHING
+    resumable_calls: str = _NOTHING
+    unrepeatable_calls: str = _NOTHING
+    prompts: str = _NOTHING
+    logins: str = _NOTHING
+    read_only: Mapping[str, Collection[str]] = {}
+    tensor_getters: Collection[str] = ()
+    attribute_tables: Collection[str] = ()
+    plain_loaders: Collection[str] = ()
+    default_paths: Mapping[str, str] = {}
+    service_variables: Collection[str] = ()
+    public_variables: Collection[str] = ()
 
 
 class Needs(NamedTuple):

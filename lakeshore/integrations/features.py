@@ -86,6 +86,10 @@ class Feature(Generic[T]):
         chosen = registry.packages() if packages is None else packages
         return [entry.value for package in chosen for entry in self._entries_of(package)]
 
+    def with_modules(self, packages: Iterable[str]) -> list[tuple[str, T]]:
+        """Return the values that `declared` returns, each after the name of its module."""
+        return [(entry.module, entry.value) for package in packages for entry in self._entries_of(package)]
+
     def modules(self, package: str) -> list[str]:
         """Return the modules of a package for which there are values."""
         return list(dict.fromkeys(entry.module for entry in self._entries_of(package)))

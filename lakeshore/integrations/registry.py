@@ -20,16 +20,19 @@ ENTRY_POINTS: Final = "lakeshore.integrations"
 
 _LIBRARIES: Final = (
     "numpy", "pandas", "matplotlib", "torch", "jax", "keras", "polars", "sklearn", "sympy", "mpmath",
-    "accelerate", "clearml", "cupy", "cv2", "datasets", "duckdb", "flax", "h5py", "lightgbm", "lightning",
-    "mlflow", "numba", "plotly", "pyarrow", "rich", "safetensors", "scipy", "seaborn", "tensorflow",
-    "threadpoolctl", "torchvision", "tqdm", "transformers", "wandb", "xarray", "xgboost", "comet_ml",
+    "accelerate", "clearml", "cupy", "cv2", "datasets", "duckdb", "flax", "h5py", "huggingface_hub",
+    "lightgbm", "lightning", "mlflow", "nltk", "numba", "plotly", "pyarrow", "rich", "safetensors", "scipy",
+    "seaborn", "tensorflow", "threadpoolctl", "torchinfo", "torchvision", "tqdm", "transformers", "wandb",
+    "xarray", "xgboost", "comet_ml",
 )  # fmt: skip
 _OTHER_PACKAGES: Final = {
     "PIL": "pillow",
     "_duckdb": "duckdb",
     "jaxlib": "jax",
     "lightning_fabric": "lightning",
+    "matplotlib_inline": "matplotlib",
     "mpl_toolkits": "matplotlib",
+    "pylab": "matplotlib",
     "pytorch_lightning": "lightning",
 }
 _BUILT_IN: Final = {name: name for name in _LIBRARIES} | _OTHER_PACKAGES

@@ -9,6 +9,12 @@ import os
 import socket
 import sys
 from pathlib import Path
+from typing import Final
+
+from lakeshore import settings
+
+_HOSTS_NAMESPACE: Final = 0xEFFFFFFE
+"""The inode of the UTS namespace outside all containers: ``PROC_UTS_INIT_INO`` in ``linux/proc_ns.h``."""
 
 
 def short_id(*parts: str) -> str:
@@ -18,7 +24,51 @@ def short_id(*parts: str) -> str:
 
 @functools.cache
 def machine_id() -> str:
-    """Return an id that is shared by processes in which the same path refers to the same file."""
+    """Return an id that is shared by processes in which the same path refers to the same file.
+
+    It comes from the host name, which a laptop may take from its network (``set-hostname.c`` in Apple's
+    configd, and ``hostname-mode`` in NetworkManager.conf(5)). The first id is therefore kept in a file.
+    """
+    by_name = _id_by_name()
+    with contextlib.suppress(OSError, ValueError, RuntimeError):  # there is no usable home directory
+        key = _hardware_key()
+        if key is not None:
+            return _first_id(key, by_name)
+    return by_name
+
+
+def is_this_machine(id: object) -> bool:
+    """Return whether a stored id is this machine's. Earlier releases always use the present host name."""
+    return id == machine_id() or id == _id_by_name()
+
+
+def _first_id(key: str, present: str) -> str:
+    home = settings.read().home
+    file = home / "machines" / short_id(key)
+    with contextlib.suppress(FileNotFoundError):
+        if known := file.read_text("ascii"):  # it is empty while another process writes the same id
+            return known
+    if not socket.gethostname().startswith("localhost"):  # all nodes have this name until they get their own
+        home.mkdir(mode=0o700, parents=True, exist_ok=True)
+        file.parent.mkdir(mode=0o700, exist_ok=True)
+        file.write_text(present, "ascii")
+    return present
+
+
+def _hardware_key() -> str | None:
+    """Return what tells this machine from others with the same files, or None if only its name does."""
+    if sys.platform == "darwin":
+        import ctypes
+
+        uuid = ctypes.create_string_buffer(16)
+        timeout = (ctypes.c_long * 2)(5, 0)  # a ``timespec``: see gethostuuid(2)
+        return uuid.raw.hex() if ctypes.CDLL(None).gethostuuid(uuid, timeout) == 0 else None
+    if sys.platform == "linux" and Path("/proc/self/ns/uts").stat().st_ino == _HOSTS_NAMESPACE:
+        return Path("/proc/sys/kernel/random/boot_id").read_text("ascii")  # only root can read the DMI's UUID
+    return None
+
+
+def _id_by_name() -> str:
     with contextlib.suppress(OSError):
         if known := Path("/etc/machine-id").read_text("ascii").strip():
             return short_id(known, socket.gethostname())  # containers from one image share a machine-id

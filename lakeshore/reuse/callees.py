@@ -1,4 +1,4 @@
-"""Check whose functions a statement calls, if their names suggest that it only looks at its variables.
+"""Check whose functions a statement calls, if their names suggest that it only reads its variables.
 
 A name is not enough: ``tensor.float()`` returns a copy, whereas ``model.float()`` converts the model.
 """
@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import ast
 import builtins
+import re
 import sys
 from collections.abc import Iterator, Sequence
 from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
@@ -14,20 +15,15 @@ from typing import Any, Final
 
 from lakeshore.analysis.syntax import called_name, last_name
 from lakeshore.analysis.terms import UNKNOWN, Scope, Term
+from lakeshore.integrations import registry
 from lakeshore.integrations.libraries import attributes_of
+from lakeshore.integrations.registry import facts_of
 from lakeshore.reuse.reach import Reach
 from lakeshore.reuse.survey import CODE, home_of, survey
 
-_OF_VALUES: Final = (
-    "builtins.", "collections.", "pathlib.", "logging.", "numpy.", "pandas.", "polars.", "pyarrow.", "scipy.",
-    "xarray.", "jax.", "jaxlib.", "datasets.", "matplotlib.", "mpl_toolkits.", "seaborn.", "plotly.",
-    "torch.Tensor.", "torch.Size.", "torch._C.",
-)  # fmt: skip
-"""The classes whose methods mean what `lakeshore.analysis.read_only` expects, by the start of their names."""
-_WITH_FUNCTIONS: Final = (*_OF_VALUES, "torch.", "IPython.", "rich.", "torchinfo.")
-"""The same for the modules of functions, apart from the standard library."""
-_OF_ANY_CLASS: Final = ("items", "keys", "values", "parameters", "named_parameters", "summary", "numpy")
-_GIVE_TENSORS: Final = ("parameters", "named_parameters", "detach")
+_OF_VALUES: Final = ("builtins", "collections", "pathlib", "logging")
+"""The standard modules whose classes' methods mean what `lakeshore.analysis.read_only` expects."""
+_OF_ANY_CLASS: Final = ("items", "keys", "values", "summary")
 _TAKE_AN_OUTPUT: Final = ("abs", "round")
 
 
@@ -75,7 +71,7 @@ class Callees:
         if name in attributes_of(receiver):
             return _is_known_function(self._value_of(callee), name)
         if issubclass(type(receiver), ModuleType):  # it loads its functions lazily
-            return f"{home_of(receiver)}.".startswith(_WITH_FUNCTIONS)
+            return _is_read_only(home_of(receiver), name)
         if _owner_of(type(receiver), name) is not None:
             return _is_known_method(type(receiver), name)
         return all(_is_known_method(kind, name) for kind in self._kinds_in(callee.value, set()))
@@ -96,7 +92,8 @@ class Callees:
 
     def _kinds_in(self, node: ast.AST, followed: set[str]) -> Iterator[type]:
         """Yield the classes of the existing objects that an expression may evaluate to."""
-        if called_name(node) in _GIVE_TENSORS:
+        name = called_name(node)
+        if name and any(name in facts_of(package).tensor_getters for package in registry.imported()):
             return
         if isinstance(node, ast.Name):
             if node.id in self._reach.variables:
@@ -118,12 +115,19 @@ def _owner_of(kind: type, name: str) -> type | None:
     return next((each for each in kind.__mro__ if name in vars(each)), None)
 
 
+def _is_read_only(owner: str, name: str) -> bool:
+    """Return whether a function of a module, or a method of ``"module:Class"``, is declared as read-only."""
+    package = registry.package_of(owner)
+    declared = facts_of(package).read_only.items()
+    return package in _OF_VALUES or any(name in names and re.fullmatch(key, owner) for key, names in declared)
+
+
 def _is_known_method(kind: type, name: str) -> bool:
     """Return False if a class has a method of this name that may change its instances."""
     owner = _owner_of(kind, name)
     if owner is None or name in _OF_ANY_CLASS:
         return True
-    return f"{home_of(owner)}.{owner.__name__}.".startswith(_OF_VALUES)
+    return _is_read_only(f"{home_of(owner)}:{owner.__name__}", name)
 
 
 def _is_known_function(function: Any, name: str) -> bool:
@@ -136,4 +140,4 @@ def _is_known_function(function: Any, name: str) -> bool:
         return False
     home = home_of(function if issubclass(kind, CODE) else kind)
     is_standard = issubclass(kind, CODE) and home.partition(".")[0] in sys.stdlib_module_names
-    return is_standard or f"{home}.".startswith(_WITH_FUNCTIONS)
+    return is_standard or registry.package_of(home) == "IPython" or _is_read_only(home, name)

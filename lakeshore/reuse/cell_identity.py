@@ -13,7 +13,7 @@ from lakeshore.cells import generators
 from lakeshore.cells.pickling.input_digests import input_digest
 from lakeshore.cells.request import CellIdentity, GeneratorIdentity, VariableIdentity
 from lakeshore.cells.settings import environment, process_settings
-from lakeshore.integrations import libraries
+from lakeshore.integrations import libraries, registry
 from lakeshore.planes.place import environment_id
 from lakeshore.reuse import read_files
 from lakeshore.reuse.derivations import Entry
@@ -164,7 +164,7 @@ def _versions(imports: Iterable[str]) -> dict[str, str]:
 
 def _settings(digests: Mapping[str, bytes]) -> dict[str, bytes]:
     settings = {}
-    for label, setting in process_settings.SETTINGS.items():
+    for label, setting in process_settings.of_imported().items():
         name = Kind.SETTING.name_for(label)
         if setting.is_input and name in digests:
             settings[label] = digests[name]
@@ -173,7 +173,7 @@ def _settings(digests: Mapping[str, bytes]) -> dict[str, bytes]:
 
 def _generators(digests: Mapping[str, bytes], lineage: Lineage) -> dict[str, list[Any]]:
     found = {}
-    for module in generators.GENERATORS:
+    for module in generators.generators_of(registry.imported()):
         name = Kind.SETTING.name_for(process_settings.generator_label(module))
         if name in digests:
             found[module] = list(GeneratorIdentity(digests[name], lineage.is_seeded(module)))

@@ -11,12 +11,13 @@ from typing import Any, Final, Literal
 from lakeshore import wire
 from lakeshore.cells.request import Cell, GeneratorIdentity, cell_of
 from lakeshore.cells.settings import process_settings
+from lakeshore.cells.settings.environment import incidental
 from lakeshore.errors import UnpackError
 from lakeshore.operations.metrics import status_of
 from lakeshore.operations.stored import StoredFacts
 from lakeshore.operations.summary import run_time
 from lakeshore.planes.contract import JobRow, Plane
-from lakeshore.planes.place import machine_id
+from lakeshore.planes.place import is_this_machine
 from lakeshore.planes.space import has_lost_variables
 from lakeshore.reuse import repeats
 from lakeshore.reuse.kernel_jobs import CellKey, KernelJobs
@@ -173,6 +174,7 @@ def _compare_surroundings(earlier: Earlier, cell: Cell) -> None:
     found = earlier.differences
     # A setting that only one kernel has loaded is no change, but an environment variable is.
     on_one_side = old["environment"].keys() ^ new["environment"].keys()
+    on_one_side -= set(incidental()).difference(new["environment"])  # earlier releases stored these
     environment = sorted(on_one_side.union(_differing(old["environment"], new["environment"])))
     found.changed += [f"${name}" for name in environment]
     compare_modules(earlier.cell, cell, found)
@@ -180,7 +182,8 @@ def _compare_surroundings(earlier: Earlier, cell: Cell) -> None:
     if (process_settings.SET_UP in old["settings"]) != (process_settings.SET_UP in new["settings"]):
         found.unsure.append(f"the {process_settings.SET_UP}")
     for name in _differing(old["settings"], new["settings"]):
-        if process_settings.SETTINGS[name].affects_results:
+        _, setting = process_settings.find(name)
+        if setting.affects_results:
             found.changed.append(f"the {name}")
         else:
             found.unsure.append(f"the {name}")
@@ -212,7 +215,7 @@ def _compare_journal(earlier: Earlier, cell: Cell, jobs: KernelJobs, role: repea
     if "shipment" in old and "shipment" in new:
         files = HostFiles(old["shipment"], new["shipment"], earlier.row, stored)
         found.add(files.sent_differences())
-    elif stored.machine in (None, machine_id()):
+    elif stored.machine is None or is_this_machine(stored.machine):
         files = LocalFiles()
     else:
         files = ForeignFiles()

@@ -17,7 +17,7 @@ from types import ModuleType
 from typing import Any, Final
 
 from lakeshore.analysis import clock, modules
-from lakeshore.analysis.read_only import changed_by, only_looks
+from lakeshore.analysis.read_only import changed_by, only_reads
 from lakeshore.analysis.set_order import Reading, Use, readings_in
 from lakeshore.cells.settings import environment
 from lakeshore.reuse.callees import Callees
@@ -62,7 +62,7 @@ class Step:
         self._states = states
         self._reach = self._find_reach()
         self._entries = variables.entries_of(self._reach.variables)
-        self._is_look = self._only_looks()
+        self._is_read_only = self._only_reads()
         self._ids = {name: id(values.get(name)) for name in (*self._reach.variables, *statement.stores)}
         # The `id` of a freed number is soon that of another one.
         self._kept = list(filter(is_plain, map(values.get, self._ids)))
@@ -72,7 +72,7 @@ class Step:
         self._trace = Trace()
         self._has_large_own_data = False
         self._readings: list[Reading] = []
-        if statement.stores or not self._is_look:
+        if statement.stores or not self._is_read_only:
             for name in sorted(self._reach.variables):
                 self._inputs.append((name, self._read(name)))
             self._read_modules()
@@ -96,7 +96,7 @@ class Step:
             reach.add(entry.reads)
         return reach
 
-    def _only_looks(self) -> bool:
+    def _only_reads(self) -> bool:
         kinds = (type(self._values[name]) for name in self._reach.variables)
         if any(hasattr(kind, "__next__") for kind in kinds):
             return False
@@ -104,7 +104,7 @@ class Step:
             name for name, found in self._reach.variables.items() if found.definitions
         )
         trees = self._statement.trees
-        return only_looks(trees, defined) and Callees(trees, self._values, self._reach).are_known()
+        return only_reads(trees, defined) and Callees(trees, self._values, self._reach).are_known()
 
     def _read(self, name: str) -> object:
         """Return what identifies a variable as an input, and include its trace if that is necessary."""
@@ -159,7 +159,7 @@ class Step:
         """Record the statement's effects. `seeded` has the states of the seeded generators that it used."""
         statement = self._statement
         self._note_imports(activity)
-        if self._is_look and not statement.stores:
+        if self._is_read_only and not statement.stores:
             return
         assigned = {name: self._content(name) for name in self._assigned(has_failed=has_failed)}
         changed = self._changed(assigned)
@@ -174,7 +174,7 @@ class Step:
         has_large = any(self._is_large(name, content) for name, content in (assigned | changed).items())
         needs_files = has_drawn or bool(self._trace.draws) or has_large or self._has_large_own_data
         # In `df[df.split == "train"]`, the string is no path, and listing such a directory takes long.
-        opens_nothing = statement.is_definition or (self._is_look and not self._reach.codes)
+        opens_nothing = statement.is_definition or (self._is_read_only and not self._reach.codes)
         files = self._files(activity, texts, searches=needs_files and not opens_nothing)
         # If a statement only reads plain values and modules, its digests are those of earlier releases.
         origin = digest_of_repr(statement.digest, self._inputs, [], list(seeded.items()), environ)
@@ -233,7 +233,7 @@ class Step:
         targets = changed_by(self._statement.trees) if self._trace.draws else set()
         for name in self._entries.keys() & self._values.keys() - assigned.keys():
             before = self._contents[name]
-            if self._is_look or not (may_share(self._values[name]) or before is not None):
+            if self._is_read_only or not (may_share(self._values[name]) or before is not None):
                 continue
             content = None if before is None else self._content(name)
             if content is None or content != before or name in targets:
@@ -304,7 +304,7 @@ class Step:
 
     def _note_modules(self, trace: Trace, *, is_alone: bool) -> None:
         """Record the changes to modules. If it `is_alone`, the statement has changed no variable."""
-        if self._has_large_own_data and not self._is_look and not self._statement.imports:
+        if self._has_large_own_data and not self._is_read_only and not self._statement.imports:
             self._states.own = self._states.own.followed_by(replace(trace, draws=frozenset()))
         if is_alone and self._statement.may_configure and "seeds" not in self.traits:
             for package in self._reach.packages:
@@ -316,7 +316,7 @@ class Step:
     def _note_changes(self, trace: Trace, changed: dict[str, bytes | None]) -> None:
         entries = [self._entries[name] for name in changed]
         # In `x += 1` or `x = x.fit()`, the former value of the name may have changed too.
-        if not self._is_look:
+        if not self._is_read_only:
             entries += (self._entries[name] for name in self._statement.stores & self._entries.keys())
         self._variables.spread(trace, entries)
         for name, content in changed.items():

@@ -209,6 +209,8 @@ def audit(event: str, arguments: tuple[Any, ...], events: frozenset[str] = _ALL_
 
 
 def _report_setting(name: str, value: str) -> None:
+    if is_importing() and os.environ.get(name) == value and _set_by_imports.get(name) != value:
+        return  # PyTorch, for example, assigns the user's own value again
     # `mock.patch.dict`, which Datasets uses, ends by setting every variable again.
     if is_importing() or _set_by_imports.get(name) == value:
         _set_by_imports[name] = value

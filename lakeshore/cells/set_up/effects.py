@@ -13,28 +13,21 @@ from lakeshore.analysis.modules import is_installed, is_standard_or_ours, namesp
 from lakeshore.analysis.side_effects import side_effects_of
 from lakeshore.cells.resume.process.addresses import Address
 from lakeshore.cells.resume.process.user_code import home_of, ignoring_errors, layers_of
-from lakeshore.cells.set_up.record import package_of
 from lakeshore.integrations import libraries
+from lakeshore.integrations.registry import facts_of, package_of
 
 _IGNORED: Final = re.compile(
     # They belong to one process.
     r"(IPython|ipykernel|ipywidgets|google\.colab|lakeshore|atexit|signal|faulthandler|colorama|gc)\b"
-    r"|sys\.(std|modules|meta_path|settrace|setprofile|\w+hook)|torch\.(cuda|mps)\.(set_|reset_|init|manual_)"
+    r"|sys\.(std|modules|meta_path|settrace|setprofile|\w+hook)"
     # They travel with the environment, or with the other settings.
-    r"|sys\.(path|setrecursionlimit)|os\.environ|pandas\.options|mpmath\.mp\.|matplotlib\..*rcParams"
-    r"|torch\.backends\.(cudnn\.(deterministic|benchmark$|enabled)|.*(_tf32|fp32_precision|_sdp))"
+    r"|sys\.(path|setrecursionlimit)|os\.environ"
 )
 _IGNORED_CALLS: Final = re.compile(
-    r"(builtins|functools|os|posix|asyncio|nest_asyncio|random|warnings|dotenv|numpy)\."
-    r"|logging\.(basicConfig|getLogger|root|config)|.*\.set_verbosity|pandas\..*set_option"
-    r"|matplotlib\.(pyplot|rc|style|use)|pylab\.|matplotlib_inline\.|seaborn\..*set_(style|palette|context)"
-    r"|sklearn\..*set_config|sympy\..*init_printing|jax\.(_src\.)?config\."
-    r"|torch\.(set_(?!num_interop)|manual_seed|seed|random\.|use_deterministic|autograd\.|nn\.init\.)"
-    r"|torch\.(_dynamo|compiler)\.reset|polars\.(.*Config|.*set_random_seed|.*string_cache)"
-    r"|(tensorflow\.)?keras\.(src\.)?(config\.|backend\.|mixed_precision\.|dtype_policies\.)"
-    r"|(keras|transformers|accelerate|\w*lightning\w*)\..*(set_(random_)?seed|seed_everything)"
+    r"(builtins|functools|os|posix|asyncio|nest_asyncio|random|warnings|dotenv)\."
+    r"|logging\.(basicConfig|getLogger|root|config)|.*\.set_verbosity"
 )
-"""Functions whose effects travel with the other settings, or are no set-up, such as drawing a figure."""
+"""Functions whose effects travel with the other settings, or are no set-up."""
 _SETTER: Final = re.compile(
     r"(set|enable|disable|(un)?register|config|use(_|$)|init(?!ial_)|(un)?patch|activate|add_|reset|update$)"
     r"|(?!get).*([sS]eed(?<!initial_seed)|_limits?$)"
@@ -49,7 +42,11 @@ _MOST_ITEMS: Final = 1000
 def is_tracked(address: Address) -> bool:
     """Return whether an address is in an installed library, and no other mechanism is responsible for it."""
     module = sys.modules.get(address.module)
-    return module is not None and not _IGNORED.match(str(address)) and is_installed(module)
+    return module is not None and not _is_untracked(str(address)) and is_installed(module)
+
+
+def _is_untracked(name: str) -> bool:
+    return bool(_IGNORED.match(name) or re.match(facts_of(package_of(name)).untracked, name))
 
 
 def is_setter(name: str) -> bool:
@@ -64,7 +61,10 @@ def is_seeding(function: Address) -> bool:
 
 def may_set_up(function: Address, name: str) -> bool:
     """Return whether a call needs a closer look. `name` is its last attribute."""
-    return not _IGNORED_CALLS.match(str(function)) and (is_setter(name) or not _ACTION.search(name))
+    carried = facts_of(package_of(function.module)).carried_calls
+    if _IGNORED_CALLS.match(str(function)) or re.match(carried, str(function)):
+        return False
+    return is_setter(name) or not _ACTION.search(name)
 
 
 class Probe:
@@ -117,8 +117,10 @@ class Probe:
             if kind.__len__(value) <= _MOST_ITEMS:
                 numbers += map(id, list(dict.values(value) if kind is dict else kind.__iter__(value)))
         elif depth and type(value) is not FunctionType and package_of(home_of(value)) == self._package:
-            for each in list(libraries.attributes_of(value).values()):
-                numbers += self._numbers_of(each, depth - 1)
+            for name, each in list(libraries.attributes_of(value).items()):
+                may_be_counter = type(each) is int and issubclass(type(value), type)
+                if not (may_be_counter and _is_untracked(f"{home_of(value)}.{value.__name__}.{name}")):
+                    numbers += self._numbers_of(each, depth - 1)
         return numbers
 
 

@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple
 from lakeshore.analysis.primitives import ATOMS, PLAIN_TYPES
 from lakeshore.cells.resume.process.addresses import Address
 from lakeshore.cells.settings import environment, process_settings
+from lakeshore.integrations.registry import package_of
 from lakeshore.patching import Patches
 
 _LARGEST_BYTES: Final = 1024 * 1024
@@ -58,11 +59,6 @@ class Omission(NamedTuple):
 
     package: str
     times: int
-
-
-def package_of(module: str) -> str:
-    """Return the top-level package of a module's name."""
-    return module.partition(".")[0]
 
 
 def is_same(first: object, second: object) -> bool:

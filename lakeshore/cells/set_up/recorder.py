@@ -16,15 +16,16 @@ from lakeshore.analysis import bytecode, parsing, syntax
 from lakeshore.analysis.modules import namespace_of
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.analysis.side_effects import Dotted
-from lakeshore.cells import framework_settings
 from lakeshore.cells.resume.process.addresses import Address, address_of
 from lakeshore.cells.resume.process.user_code import Code, UserCode, home_of, ignoring_errors, is_users_module
 from lakeshore.cells.resume.rewrite import timed_magic
 from lakeshore.cells.set_up import effects, statements
 from lakeshore.cells.set_up.effects import Probe
-from lakeshore.cells.set_up.record import current, is_same, package_of
+from lakeshore.cells.set_up.record import current, is_same
 from lakeshore.cells.set_up.statements import DEFINITIONS, Arguments, Part
-from lakeshore.cells.settings import process_settings
+from lakeshore.cells.settings.base import RECORDERS, used_names
+from lakeshore.integrations.imports import patched
+from lakeshore.integrations.registry import package_of
 from lakeshore.patching import Patches, tolerating
 from lakeshore.text import some
 from lakeshore.tracking import accesses
@@ -73,7 +74,7 @@ def recording(shell: Any, *, is_kernel: bool) -> Iterator[None]:
     patches = Patches()
     patches.add(lambda: shell, "run_code", replace, on_top=True)
     try:
-        with process_settings.watching():
+        with patched(RECORDERS):
             yield
     finally:
         is_on = False  # our wrapper stays in use if another extension has wrapped it
@@ -151,7 +152,7 @@ class _Watch:
             self._reached = code.codes
             self._parts = list(statements.parts_of(statement, self._locate))
             self._inner = set(self._inner_calls())
-            framework_settings.threads.is_chosen |= "set_num_threads" in code.identifiers
+            used_names.update(code.identifiers)
         subjects = {part.subject for part in self._parts} | self._inner
         self._probes = {subject: Probe(subject) for subject in subjects}
         self._before = {address: address.read() for address in self._assigned()}
@@ -218,6 +219,8 @@ class _Watch:
             if not accesses.is_users_file(path):
                 return
         self._is_harmless = accesses.is_importing() or accesses.is_in_background()
+        if not self._is_harmless:
+            accesses.skip_reads(self.note_event)
 
     def finish(self, *, has_failed: bool) -> None:
         """Record the changes that the statement has made."""

@@ -11,19 +11,17 @@ from typing import Any, Final, NamedTuple
 
 from lakeshore.cells.resume.process.addresses import Address
 from lakeshore.cells.set_up import effects
-from lakeshore.cells.set_up.record import Call, current, has_credential, is_plain, package_of, texts_in
+from lakeshore.cells.set_up.record import Call, current, has_credential, is_plain, texts_in
+from lakeshore.integrations.base import Trait
+from lakeshore.integrations.registry import facts_of, has_trait, package_of
 from lakeshore.tracking import accesses
 
 Locate = Callable[[str], Address | None]
 """Returns the part of a library that a variable is."""
 
 DEFINITIONS: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)
-_SQL_SETTING: Final = re.compile(
-    r"(?im)(^|;)\s*(set|reset|load|use|pragma\s+(\w+\s*=|(en|dis)able))", re.IGNORECASE | re.MULTILINE
-)
-_SQL_CHANGE: Final = re.compile(
-    r"(?im)(^|;)\s*(create|insert|update|delete|drop|alter|attach)\b", re.IGNORECASE | re.MULTILINE
-)
+_SQL_SETTING: Final = re.compile(r"(?im)(^|;)\s*(set|reset|load|use|pragma\s+(\w+\s*=|(en|dis)able))")
+_SQL_CHANGE: Final = re.compile(r"(?im)(^|;)\s*(create|insert|update|delete|drop|alter|attach)\b")
 
 
 class Part(NamedTuple):
@@ -125,7 +123,7 @@ class Arguments:
     has_data : bool
         Whether a variable is neither a part of a library nor a plain value.
     sets_database, changes_tables : bool
-        Whether it does so in DuckDB's default connection, whose state is in compiled code.
+        Whether it does so in the library's default connection, whose state is in compiled code.
     """
 
     def __init__(self, part: Part, namespace: Mapping[str, Any], locate: Locate) -> None:
@@ -146,7 +144,7 @@ class Arguments:
                 self.has_data = True
         constants = [node.value for node in self._nodes if isinstance(node, ast.Constant)]
         self._texts = texts_in([constants, list(self._values.values())])
-        sql = "\n".join(self._texts) if part.subject.module.endswith("duckdb") else ""
+        sql = "\n".join(self._texts) if has_trait(part.subject.module, Trait.HAS_DEFAULT_DATABASE) else ""
         self.sets_database = bool(_SQL_SETTING.search(sql))
         self.changes_tables = bool(_SQL_CHANGE.search(sql))
 
@@ -157,8 +155,9 @@ class Arguments:
         source = ast.unparse(statement)
         if self.has_data or self.changes_tables or isinstance(statement, ast.AugAssign):
             return None
-        # Compiled code may read or write a file that it is given, and a process group connects in it.
-        if accesses.named_in(self._texts) or str(subject).startswith("torch.distributed"):
+        if accesses.named_in(self._texts):  # compiled code may read or write a file that it is given
+            return None
+        if re.match(facts_of(package_of(subject.module)).unrepeatable_calls, str(subject)):
             return None
         if has_credential(source, self._texts) or not all(map(self._is_repeatable, self._nodes)):
             return None

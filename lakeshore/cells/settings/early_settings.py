@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
-from typing import Final
+import contextlib
 
 from lakeshore.cells.parcel import Parcel, unpack
 from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.settings import process_settings
 from lakeshore.wire.parcel_records import Kind, label_of
 
-_NAMES: Final = frozenset(
-    Kind.SETTING.name_for(label) for label, setting in process_settings.SETTINGS.items() if setting.is_early
-)
+
+def _is_early(name: str) -> bool:
+    if Kind.SETTING.includes(name):
+        with contextlib.suppress(LookupError):
+            _, setting = process_settings.find(label_of(name))
+            return setting.is_early
+    return False
 
 
 def apply(parcel: Parcel) -> None:
@@ -19,6 +23,6 @@ def apply(parcel: Parcel) -> None:
 
     These settings are small and plain, so they are never stored as content, and can be unpacked twice.
     """
-    early = parcel.only(lambda record: record.name in _NAMES)
+    early = parcel.only(lambda record: _is_early(record.name))
     loaded = unpack(early, Table({}))
     process_settings.write({label_of(name): value for name, value, error in loaded if error is None})

@@ -8,16 +8,21 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import getpass
+import glob
 import hashlib
 import json
 import os
 import re
-from collections.abc import Collection, Iterable, Mapping
+import tempfile
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from fnmatch import fnmatch
 from pathlib import Path
 from typing import Final, TypedDict
 
 from lakeshore import posix
 from lakeshore.errors import LakeshoreError
+from lakeshore.integrations import registry
 from lakeshore.worker.patches.gpus import as_requested
 
 Changes = dict[str, str | None]
@@ -51,8 +56,31 @@ def current() -> dict[str, str]:
 def changes(before: Mapping[str, str], ignored: Collection[str]) -> Changes:
     """Return how the environment differs from `before`, apart from the `ignored` variables."""
     now = current()
-    names = sorted(name for name in {*now, *before}.difference(ignored) if not _OF_THE_PROCESS.match(name))
+    candidates = {*now, *before}.difference(ignored, incidental())
+    names = sorted(name for name in candidates if not _OF_THE_PROCESS.match(name))
     return {name: now.get(name) for name in names if now.get(name) != before.get(name)}
+
+
+def incidental() -> Iterator[str]:
+    """Yield the variables that an editor or a library has set for itself, perhaps before anyone watched."""
+    yield "IPYKERNEL_CELL_NAME"  # set for each cell by ``addRunCellHook.py`` in vscode-jupyter
+    for package in registry.imported():
+        for name, default in registry.facts_of(package).default_paths.items():
+            if name in os.environ and fnmatch(os.environ[name], _expanded(default)):
+                yield name
+
+
+def _expanded(pattern: str) -> str:
+    user = "*"
+    with contextlib.suppress(KeyError, ImportError, OSError):  # a container's user may have no name
+        user = re.sub(r"\W", "?", getpass.getuser())  # a library may replace such characters
+    # `gettempdir` would raise if no directory is writable. A library that uses it has already called it.
+    return pattern.format(temp=glob.escape(str(tempfile.tempdir)), user=user)
+
+
+def of_services() -> list[str]:
+    """Return the variables with the address of a program that ends with this process."""
+    return [name for package in registry.imported() for name in registry.facts_of(package).service_variables]
 
 
 def apply(values: Mapping[str, str | None]) -> None:

@@ -7,10 +7,12 @@ import importlib
 import os
 import sys
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Any, NamedTuple
 
 from lakeshore.functions.logs import KERNEL_LOGGERS
 from lakeshore.integrations import libraries
+from lakeshore.integrations.base import Trait
+from lakeshore.integrations.registry import facts_of
 from lakeshore.patching import tolerating
 
 
@@ -23,9 +25,6 @@ class _Handler(NamedTuple):
     date_format: str | None
     style: str
 
-
-_OF_ONE_RUN: Final = "wandb"
-"""This logger has a handler for each active run, whose format only works with that handler's filter."""
 
 _Loggers = dict[str, tuple[int, bool, list[tuple[Any, ...]]]]
 """The level, the propagation flag and each `_Handler` as a plain tuple, by the name of the logger."""
@@ -40,7 +39,8 @@ def read(logging: Any) -> _Loggers:
     """Return the loggers that have a level or a handler."""
     configured: _Loggers = {}
     for name, logger in _loggers(logging).items():
-        if (logger.level or logger.handlers) and name not in KERNEL_LOGGERS and name != _OF_ONE_RUN:
+        is_set_up = logger.level or logger.handlers
+        if is_set_up and name not in KERNEL_LOGGERS and Trait.LOGS_EACH_RUN not in facts_of(name).traits:
             forms = [_form_of(logging, handler) for handler in logger.handlers]
             configured[name] = (logger.level, logger.propagate, [tuple(form) for form in forms if form])
     return configured

@@ -1,1 +1,8 @@
 """The integration of OpenCV."""
+
+from lakeshore.integrations.base import Integration
+
+INTEGRATION = Integration(
+    resumable_calls=r"cv2\.imwrite",
+    default_paths={"QT_QPA_PLATFORM_PLUGIN_PATH": "*/cv2/qt/plugins", "QT_QPA_FONTDIR": "*/cv2/qt/fonts"},
+)

@@ -2,4 +2,4 @@
 
 from lakeshore.integrations.base import Integration, Trait
 
-INTEGRATION = Integration(traits={Trait.IS_FILE_DATABASE})
+INTEGRATION = Integration(traits={Trait.IS_FILE_DATABASE, Trait.HAS_DEFAULT_DATABASE})

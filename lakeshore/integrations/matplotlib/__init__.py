@@ -1,5 +1,14 @@
 """The integration of matplotlib."""
 
 from lakeshore.integrations.base import Integration, Role
+from lakeshore.integrations.method_names import EVERYWHERE, OF_ARRAYS, OF_PLOTS
 
-INTEGRATION = Integration(classes={Role.FIGURE: "matplotlib.figure:Figure"})
+INTEGRATION = Integration(
+    classes={Role.FIGURE: "matplotlib.figure:Figure"},
+    untracked=r"matplotlib\..*rcParams",
+    carried_calls=r"matplotlib\.(pyplot|rc|style|use)|pylab\.|matplotlib_inline\.",
+    resumable_calls=r"matplotlib\.",
+    read_only={EVERYWHERE: OF_PLOTS | OF_ARRAYS},
+    # It falls back on this directory if the home directory is read-only.
+    default_paths={"MPLCONFIGDIR": "{temp}/matplotlib-????????"},
+)

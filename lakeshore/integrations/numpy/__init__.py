@@ -1,8 +1,12 @@
 """The integration of NumPy."""
 
 from lakeshore.integrations.base import Integration, Role, Trait
+from lakeshore.integrations.method_names import EVERYWHERE, OF_ARRAYS
 
 INTEGRATION = Integration(
-    traits={Trait.HAS_SHAPES, Trait.PICKLES_CHEAPLY, Trait.ALWAYS_LOADS},
+    traits={Trait.HAS_SHAPES, Trait.PICKLES_CHEAPLY, Trait.ALWAYS_LOADS, Trait.INDEXES_CHEAPLY},
     classes={Role.ARRAY: "numpy:ndarray", Role.SCALAR: "numpy:generic", Role.DTYPE: "numpy:dtype"},
+    carried_calls=r".*",
+    read_only={EVERYWHERE: OF_ARRAYS},
+    plain_loaders=("np", "numpy"),
 )

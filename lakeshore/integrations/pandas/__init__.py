@@ -1,8 +1,13 @@
 """The integration of pandas."""
 
 from lakeshore.integrations.base import Integration, Role, Trait
+from lakeshore.integrations.method_names import EVERYWHERE, OF_TABLES
 
 INTEGRATION = Integration(
-    traits={Trait.HAS_SHAPES, Trait.PICKLES_CHEAPLY, Trait.ALWAYS_LOADS},
+    traits={Trait.HAS_SHAPES, Trait.PICKLES_CHEAPLY, Trait.ALWAYS_LOADS, Trait.INDEXES_CHEAPLY},
     classes={Role.TABLE: "pandas:DataFrame", Role.COLUMN: "pandas:Series"},
+    untracked=r"pandas\.options",
+    carried_calls=r".*set_option",
+    resumable_calls=r".*",
+    read_only={EVERYWHERE: OF_TABLES},
 )

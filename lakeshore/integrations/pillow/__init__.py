@@ -1,1 +1,5 @@
 """The integration of Pillow."""
+
+from lakeshore.integrations.base import Integration
+
+INTEGRATION = Integration(resumable_calls=r".*")

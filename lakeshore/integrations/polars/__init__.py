@@ -1,8 +1,11 @@
 """The integration of polars."""
 
 from lakeshore.integrations.base import Integration, Role, Trait
+from lakeshore.integrations.method_names import EVERYWHERE, OF_TABLES
 
 INTEGRATION = Integration(
     traits={Trait.HAS_SHAPES, Trait.ALWAYS_LOADS},
     classes={Role.TABLE: "polars:DataFrame", Role.COLUMN: "polars:Series"},
+    carried_calls=r".*(Config|set_random_seed|string_cache)",
+    read_only={EVERYWHERE: OF_TABLES},
 )

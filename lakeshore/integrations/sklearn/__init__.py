@@ -2,4 +2,6 @@
 
 from lakeshore.integrations.base import Integration, Trait
 
-INTEGRATION = Integration(traits={Trait.PICKLES_CHEAPLY})
+INTEGRATION = Integration(
+    traits={Trait.PICKLES_CHEAPLY}, carried_calls=r".*set_config", resumable_calls=r".*"
+)

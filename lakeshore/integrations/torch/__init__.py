@@ -1,8 +1,35 @@
 """The integration of PyTorch."""
 
 from lakeshore.integrations.base import Integration, Role, Trait
+from lakeshore.integrations.method_names import EVERYWHERE, FUNCTIONS, OF_ARRAYS
+
+_OF_TENSORS = OF_ARRAYS | {"dim", "numel", "cpu", "detach", "permute", "scatter"}
 
 INTEGRATION = Integration(
     traits={Trait.HAS_SHAPES, Trait.PICKLES_CHEAPLY, Trait.ALWAYS_LOADS, Trait.USES_GPUS},
     classes={Role.TENSOR: "torch:Tensor", Role.DTYPE: "torch:dtype", Role.DEVICE: "torch:device"},
+    untracked=(
+        r"torch\.(cuda|mps)\.(set_|reset_|init|manual_)"
+        r"|torch\.backends\.(cudnn\.(deterministic|benchmark$|enabled)|.*(_tf32|fp32_precision|_sdp))"
+    ),
+    carried_calls=(
+        r"torch\.(set_(?!num_interop)|manual_seed|seed|random\.|use_deterministic|autograd\.|nn\.init\.)"
+        r"|torch\.(_dynamo|compiler)\.reset"
+    ),
+    resumable_calls=(
+        r"torch\.(set_|save|serialization\.save)"
+        r"|torch\.(cuda|mps|accelerator|compiler|_dynamo|testing|onnx|nn|backends)\."
+    ),
+    unrepeatable_calls=r"torch\.distributed",
+    read_only={
+        FUNCTIONS: _OF_TENSORS,
+        r"torch:(Tensor|Size)|torch\._C\b.*": _OF_TENSORS,  # a module's `float` and `cpu` convert it
+        EVERYWHERE: {"parameters", "named_parameters", "numpy"},
+    },
+    tensor_getters=("parameters", "named_parameters", "detach"),
+    attribute_tables=("_parameters", "_buffers", "_modules"),
+    default_paths={  # see ``torch/_inductor/runtime/cache_dir_utils.py``
+        "TORCHINDUCTOR_CACHE_DIR": "{temp}/torchinductor_{user}",
+        "TRITON_CACHE_DIR": "{temp}/torchinductor_{user}/triton/*",
+    },
 )

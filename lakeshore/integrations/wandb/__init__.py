@@ -1,1 +1,7 @@
 """The integration of Weights & Biases."""
+
+from lakeshore.integrations.base import Integration, Trait
+
+INTEGRATION = Integration(
+    traits={Trait.LOGS_EACH_RUN}, resumable_calls=r".*", service_variables=["WANDB_SERVICE"]
+)

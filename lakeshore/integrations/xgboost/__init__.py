@@ -1,1 +1,5 @@
 """The integration of XGBoost."""
+
+from lakeshore.integrations.base import Integration, Role
+
+INTEGRATION = Integration(classes={Role.BOOSTER: "xgboost.core:Booster"})

@@ -5,9 +5,10 @@ from __future__ import annotations
 import ast
 import builtins
 import functools
+import re
 import sys
 import warnings
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import islice
 from types import BuiltinFunctionType, CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, Final, NamedTuple
@@ -19,19 +20,23 @@ from lakeshore.analysis.name_flow import required_names
 from lakeshore.analysis.parsing import compile_tree
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.analysis.scopes import bindings, name_of_alias
+from lakeshore.integrations.features import Feature
+from lakeshore.integrations.registry import facts_of, package_of
 from lakeshore.notebook.run.code import INSTALLS, names_in
 from lakeshore.notebook.submit.source import FUTURES
 from lakeshore.patching import tolerating
 
+KERNEL_NEEDS: Final = Feature[Callable[[], str | None]]("auto")
+"""Functions that return why code that uses their library now needs the kernel, after "because it"."""
+
 INSTALLS_PACKAGES: Final = "installs packages"
+_ASKS: Final = "asks for input"
 _SUBMITS: Final = "uses lakeshore's Python API"
 _USES_SHELL: Final = "uses the kernel's IPython shell"
 _NEEDS: Final = {
-    "asks for input": (
+    _ASKS: (
         "builtins.input", "getpass.getpass", "getpass.unix_getpass", "getpass.win_getpass",
         "ipykernel.kernelbase.raw_input", "ipykernel.kernelbase.getpass",
-        "huggingface_hub.notebook_login", "huggingface_hub._login.notebook_login",
-        "huggingface_hub.interpreter_login", "huggingface_hub._login.interpreter_login",
     ),
     "starts the debugger": ("builtins.breakpoint", "pdb", "ipdb", "IPython.core.debugger"),
     "uses widgets": ("ipywidgets",),
@@ -47,7 +52,6 @@ _NEEDS: Final = {
 _CHOOSE_BACKEND: Final = frozenset({"parallel_config", "parallel_backend", "Parallel"})
 _SHELL_OF_A_JOB: Final = frozenset({"system", "getoutput", "run_line_magic", "run_cell_magic", "__class__"})
 """The attributes of ``get_ipython()`` that code can also use in a job."""
-_LIVE_BACKENDS: Final = ("widget", "ipympl", "notebook", "nbagg", "qt", "tk", "gtk", "wx", "macosx")
 _MOST_ITEMS: Final = 100
 """How many items of a container are examined. A widget among the others is found when pickling fails."""
 _MOST_OBJECTS: Final = 5000
@@ -74,6 +78,8 @@ def imported_names(statement: ast.Import | ast.ImportFrom) -> Iterator[Imported]
 
 def need_of_name(full_name: str) -> str | None:
     """Return why a module or definition, such as ``getpass.getpass``, needs the kernel, or None."""
+    if re.match(facts_of(package_of(full_name)).prompts, full_name):
+        return _ASKS
     for reason, names in _NEEDS.items():
         if any(f"{full_name}.".startswith(f"{name}.") for name in names):
             return reason
@@ -171,8 +177,8 @@ class _Search:
                 self._enter(value)
         full_names = dict.fromkeys(self._full_names)
         self._needs += filter(None, map(need_of_name, full_names))
-        if _has_live_figures() and any(name.startswith("matplotlib.") for name in full_names):
-            self._needs.append("draws interactive figures")
+        checks = KERNEL_NEEDS.declared({package_of(name) for name in full_names if "." in name})
+        self._needs += filter(None, (check() for check in checks))
         return next(iter(self._needs), None)
 
     def _add_variable(self, variable: str, attributes: Sequence[str]) -> None:
@@ -277,12 +283,3 @@ def _uses_shell(tree: ast.Module) -> bool:
             case ast.Assign(value=ast.Call(func=ast.Name(id="get_ipython"))):
                 return True
     return False
-
-
-def _has_live_figures() -> bool:
-    """Return whether a magic such as ``%matplotlib widget`` has chosen figures that a job cannot show."""
-    settings = namespace_of(sys.modules.get("matplotlib")).get("rcParams")
-    if not isinstance(settings, dict):
-        return False
-    backend = dict.get(settings, "backend")  # the usual lookup would select a backend
-    return isinstance(backend, str) and any(name in backend.lower() for name in _LIVE_BACKENDS)

@@ -9,6 +9,8 @@ from typing import Any, Final
 
 from lakeshore.analysis.cell_names import Magic, magic_of
 from lakeshore.analysis.scopes import as_module, own_nodes
+from lakeshore.integrations import registry
+from lakeshore.integrations.base import Trait
 from lakeshore.notebook.auto.needs import INSTALLS_PACKAGES, Names, imported_names, need_of_name
 from lakeshore.notebook.run.code import INSTALLS, names_in, parse_inner, refusal_of
 
@@ -21,9 +23,6 @@ _RUN_CODE: Final = _WRAPPERS | _SCRIPTS | {"", "timeit", "prun", "run"}
 _OF_THE_KERNEL: Final = ("IPython.", "ipykernel.", "google.colab.")
 _PATH_CALLS: Final = frozenset({"os.chdir", "sys.path.append", "sys.path.insert", "sys.path.extend"})
 """Calls whose effect would not return from a job on another machine."""
-_LOGINS: Final = frozenset({"huggingface_hub.login", "huggingface_hub._login.login"})
-"""Calls that prompt for a token unless they are given one."""
-_GPU_LIBRARIES: Final = frozenset({"torch", "jax", "tensorflow", "cupy"})
 _SWITCHES_ON: Final = re.compile(r"\s*auto\s+(?!off\b)[^\s#;]")
 
 
@@ -69,7 +68,7 @@ class Setup:
     def _may_ask_for_gpu(self, condition: ast.expr) -> bool:
         """Return whether a condition may differ on the worker, like ``torch.cuda.is_available()``."""
         names = (self._names.full_name(node) for node in ast.walk(condition) if isinstance(node, ast.Name))
-        return any(name.partition(".")[0] in _GPU_LIBRARIES for name in names)
+        return any(registry.has_trait(name, Trait.USES_GPUS) for name in names)
 
     def _wrapped_by(self, statement: ast.stmt) -> list[ast.stmt]:
         magic = _magic_in(statement)
@@ -100,7 +99,7 @@ class Setup:
                 return _need_of_import(statement) is not None
             case ast.Expr(value=ast.Call() as call):
                 name = self._names.full_name(call.func)
-                if name in _LOGINS:
+                if re.match(registry.facts_of(registry.package_of(name)).logins, name):
                     return not call.args and not call.keywords
                 return (
                     name in _PATH_CALLS

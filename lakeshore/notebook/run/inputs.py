@@ -150,20 +150,20 @@ def collect_reachable(
     """Return a cell's inputs. Fetch the held groups that a job cannot get otherwise, or all that it needs."""
     lineage = session_of(ledger.shell).lineage
     while True:
-        departure = JobInputs(ledger, link, overwritten={*code.own, *code.deletes})
-        inputs = collect(ledger.shell, lineage, code, count, options, departure)
-        has_fetched = departure.fetch_unreachable() or (fetches_all and departure.fetch_all())
+        job_inputs = JobInputs(ledger, link, overwritten={*code.own, *code.deletes})
+        inputs = collect(ledger.shell, lineage, code, count, options, job_inputs)
+        has_fetched = job_inputs.fetch_unreachable() or (fetches_all and job_inputs.fetch_all())
         if not has_fetched:
             return inputs
 
 
 @without_collections()
 def collect(
-    shell: Any, lineage: Lineage, code: Code, count: int, options: JobOptions, departure: JobInputs
+    shell: Any, lineage: Lineage, code: Code, count: int, options: JobOptions, job_inputs: JobInputs
 ) -> Inputs:
     """Pack a cell's settings and the variables that it reads, directly or through the notebook's functions.
 
-    `count` is the cell's number in the notebook. The held groups that it needs are added to `departure`.
+    `count` is the cell's number in the notebook. The held groups that it needs are added to `job_inputs`.
 
     Raises
     ------
@@ -174,7 +174,7 @@ def collect(
     namespace = shell.user_ns
     table = Table(namespace, shares_files=options.is_local)
     own = Modules.of(shell, code)
-    collector = Collector(shell, table, departure, own.origins)
+    collector = Collector(shell, table, job_inputs, own.origins)
     lookups = collector.collect(code, options.without)
     packer = collector.packer
     names = [name for name in packer.probes if Kind.VARIABLE.includes(name)]
@@ -186,7 +186,7 @@ def collect(
     environ = environment.named_in(texts) | stored | private
     if kernel_seed() is not None:
         environ["PYTHONHASHSEED"] = kernel_seed()
-    held = departure.held_digests(digests)
+    held = job_inputs.held_digests(digests)
     identity = identify_inputs(digests, namespace, lineage, imports=imports, environ=environ, held=held)
     own.identify(identity, collector.modules, packer)
     identity["related"] = _add_beside(packer, names, namespace, lineage)
@@ -197,12 +197,12 @@ def collect(
     identity["timers"] = clock.timers
 
     # Variables that a new kernel may lack come last, so that they do not change the numbers of other objects.
-    bases = set(map(base_name, departure.groups))
+    bases = set(map(base_name, job_inputs.groups))
     optional = packer.probes.keys() - collector.firm - bases
-    parcel = packer.pack(last=optional, anchors=departure.memory_of_bases())
+    parcel = packer.pack(last=optional, anchors=job_inputs.memory_of_bases())
     numbered_alike = packer.references.keys() & collector.firm & set(names)
     identity["references"] = {name: references_digest(packer.references[name]) for name in numbered_alike}
-    departure.check_bases(packer.refused)
+    job_inputs.check_bases(packer.refused)
     left = {name: why for name, why in packer.refused.items() if Kind.VARIABLE.includes(name)}
     required = code.reads.keys() & collector.firm
     if options.is_automatic and not collector.firm.isdisjoint(left):
@@ -218,9 +218,9 @@ def collect(
     shipment = None
     modules = own.sources({*collector.modules, *own.rewritten})
     if options.is_hosted:
-        can_ask = options.wanted is not None and options.wanted.can_ask and not departure.groups
+        can_ask = options.wanted is not None and options.wanted.can_ask and not job_inputs.groups
         history = shell.history_manager.input_hist_raw if can_ask else None
-        plane = departure.link.plane
+        plane = job_inputs.link.plane
         shipment = Shipment(
             Path.cwd(), mentioned, python, plane=plane, wanted=options.wanted, history=history
         )
@@ -230,7 +230,7 @@ def collect(
     elif not options.is_local:
         modules |= own.sources(loaded_sources(Path.cwd(), mentioned, python))
     cell = Cell(
-        format=HELD_FORMAT if departure.groups else FORMAT,
+        format=HELD_FORMAT if job_inputs.groups else FORMAT,
         records=records_to_stored(parcel.records),
         required=[name for name in names if name in required],
         firm=sorted((packer.probes.keys() if collector.reads_any else collector.firm) - bases),
@@ -261,7 +261,7 @@ def collect(
     notes = [left_behind_note(label, "notebook") for label in packer.left_behind]
     notes += unread.take_notes("notebook", "job")
     notes += own.notes(collector.modules, table, packer)
-    sent = list(dict.fromkeys(name for name in (*names, *departure.claims) if name not in left))
+    sent = list(dict.fromkeys(name for name in (*names, *job_inputs.claims) if name not in left))
     return Inputs(
         table=table,
         parcel=parcel,
@@ -271,10 +271,10 @@ def collect(
         cell=cell,
         private=private,
         shipment=shipment,
-        used=_used_modules(code, collector, shell.compile.flags & FUTURES),
+        used=_used_modules(code, collector, job_inputs, shell.compile.flags & FUTURES),
         references=packer.references,
-        departure=departure,
-        last_changes=lineage.variables.last_changes({*collector.firm, *departure.claims}),
+        departure=job_inputs,
+        last_changes=lineage.variables.last_changes({*collector.firm, *job_inputs.claims}),
         notes=notes,
     )
 
@@ -312,7 +312,7 @@ def _check_sent(required: Collection[str], left: dict[str, str], code: Code) -> 
         )
 
 
-def _used_modules(code: Code, collector: Collector, flags: int) -> set[str]:
+def _used_modules(code: Code, collector: Collector, job_inputs: JobInputs, flags: int) -> set[str]:
     """Return `Inputs.used`. Library settings and the notebook's other imports are optional on the worker."""
     probes = [
         probe
@@ -323,7 +323,7 @@ def _used_modules(code: Code, collector: Collector, flags: int) -> set[str]:
         own = compile_tree(code.tree, flags)
     codes = [own, *(each for probe in probes for each in probe.codes)]
     pickled = {name for probe in probes for name in probe.used if name in sys.modules}
-    held = (group.description["code"]["used"] for group in collector.departure.groups)
+    held = (group.description["code"]["used"] for group in job_inputs.groups)
     pickled.update(name for used in held for name in used if name in sys.modules)
     return pickled.union(*map(imports_of, codes))
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import sys
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from types import FrameType, ModuleType
 from typing import Any, Final, TypedDict
 
@@ -19,31 +19,28 @@ from lakeshore.cells.resume.aspects import Aspect, Session
 from lakeshore.cells.resume.process.addresses import address_of
 from lakeshore.cells.resume.process.user_code import Code, UserCode, home_of, ignoring_errors, is_users
 from lakeshore.cells.set_up.record import current
-from lakeshore.integrations import libraries
+from lakeshore.integrations import registry
+from lakeshore.integrations.base import Role
+from lakeshore.integrations.features import Feature
+from lakeshore.integrations.registry import facts_of
 from lakeshore.text import duration, some
+
+CAVEATS: Final = Feature[Callable[[], str | None]]("set_up")
+"""Functions that return a note if their library now has state that no snapshot can have."""
 
 _WITHOUT_LOST_STATE: Final = (
     # They show or write something, wait, or free memory.
     "builtins.", "os.", "posix.", "nt.", "sys.", "shutil.", "pathlib.", "subprocess.", "time.", "gc.",
-    "json.", "pickle.", "pprint.", "urllib.", "asyncio.", "IPython.", "rich.", "tqdm.", "PIL.", "joblib.",
-    "nltk.download", "datasets.", "huggingface_hub.", "lakeshore.", "torch.save", "torch.serialization.save",
-    "torch.cuda.", "torch.mps.", "torch.accelerator.", "torch.compiler.", "torch._dynamo.", "torch.testing.",
-    "torch.onnx.", "torchvision.", "dotenv.", "safetensors.", "h5py.", "pyarrow.", "cv2.imwrite",
+    "json.", "pickle.", "pprint.", "urllib.", "asyncio.", "IPython.", "joblib.", "lakeshore.", "dotenv.",
     # A snapshot has their state.
-    "random.", "numpy.", "pandas.", "matplotlib.", "seaborn.", "sklearn.", "logging.", "warnings.",
-    "signal.signal", "torch.set_", "torch.manual_seed", "torch.random.", "torch.use_deterministic_algorithms",
-    "torch.autograd.", "torch.nn.", "torch.backends.", "jax.config.", "jax._src.config.", "keras.",
-    "transformers.set_seed", "transformers.trainer_utils.", "transformers.logging.", "transformers.utils.",
-    "accelerate.", "lightning.", "lightning_fabric.", "pytorch_lightning.", "wandb.", "mlflow.log_",
-    "mlflow.set_", "mlflow.start_run", "mlflow.end_run",
+    "random.", "logging.", "warnings.", "signal.signal",
 )  # fmt: skip
-"""The beginnings of the names of library functions whose calls need not be repeated."""
+"""The beginnings of the names of functions whose calls need not be repeated. Integrations add their own."""
 _SETS_UP: Final = re.compile(r"seed|^set|config|register|enable|disable|patch", re.IGNORECASE)
 _CLOCKS: Final = frozenset({"perf_counter", "perf_counter_ns", "monotonic", "monotonic_ns", "default_timer"})
 _ALL_CLOCKS: Final = _CLOCKS | {"time", "time_ns", "now", "utcnow"}
 _PROCESS_CLOCKS: Final = frozenset({"process_time", "process_time_ns", "thread_time", "thread_time_ns"})
 _SAME_CLOCK_SECONDS: Final = 2.0
-_BOOSTERS: Final = (("xgboost.core", "Booster"), ("lightgbm.basic", "Booster"))
 
 
 class _Facts(TypedDict):
@@ -75,8 +72,8 @@ class Caveats(Aspect):
 
     def check(self, objects: Sequence[Any]) -> None:
         """Look for boosters, whose pickles have their trees, but not their random state."""
-        loaded = [each for each in _BOOSTERS if each[0] in sys.modules]
-        self._has_booster = any(libraries.is_instance(obj, *each) for each in loaded for obj in objects)
+        boosters = registry.classes_with(Role.BOOSTER)
+        self._has_booster = bool(boosters) and any(issubclass(type(obj), boosters) for obj in objects)
 
     def facts(self) -> _Facts:
         """Return what may differ in another process."""
@@ -90,10 +87,10 @@ class Caveats(Aspect):
             )
         if self._has_booster and not code.identifiers.isdisjoint({"update", "boost"}):
             notes.append("a booster was restored without its random state, so its further rounds may differ")
-        if _has_tensorflow_seed():
-            notes.append(
-                "TensorFlow's operations keep random states that cannot be saved, so they will differ"
-            )
+        for caveat in CAVEATS.active():
+            with ignoring_errors():
+                if note := caveat():
+                    notes.append(note)
         if not _PROCESS_CLOCKS.isdisjoint(code.identifiers):
             notes.append("the cell resumed in a new process, so its measurements of CPU time are wrong")
         return _Facts(
@@ -148,13 +145,6 @@ class Caveats(Aspect):
                 )
 
 
-def _has_tensorflow_seed() -> bool:
-    """Return whether ``tf.random.set_seed`` was called. Without a seed, no two runs are equal anyway."""
-    with ignoring_errors():
-        return libraries.loaded("tensorflow.python.eager.context").global_seed() is not None
-    return False
-
-
 def _reads_clock(code: UserCode) -> bool:
     for each in code.codes:
         for read in bytecode.dotted_reads(each.code):
@@ -190,6 +180,9 @@ def _may_set_up_library(call: BareCall, code: Code) -> bool:
     with ignoring_errors():
         name = _library_function(call, code)
         if name is None or name.startswith(_WITHOUT_LOST_STATE):
+            return False
+        facts = facts_of(registry.package_of(name))
+        if re.match(facts.carried_calls, name) or re.match(facts.resumable_calls, name):
             return False
         if any(str(each.subject) == name for each in current.calls):  # the snapshot repeats it
             return False

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sys
 from pathlib import Path
-from typing import Any, Final, TypedDict
+from typing import Any, TypedDict
 
 from lakeshore.analysis import imports
 from lakeshore.cells.ending import variables_in
@@ -13,11 +13,7 @@ from lakeshore.cells.resume.aspects import Aspect, Session
 from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
 from lakeshore.cells.resume.process.user_code import UserCode
 from lakeshore.cells.settings import environment, process_settings
-
-_OF_A_SERVICE: Final = ("WANDB_SERVICE",)
-"""Variables with the address of a program that ends with this process."""
-_OF_MLFLOW: Final = ("MLFLOW_TRACKING_URI", "MLFLOW_EXPERIMENT_ID")
-"""Variables that MLflow sets to long values, which are no credentials unless a URL has a user or a query."""
+from lakeshore.integrations.registry import facts_of, packages
 
 
 class _Source(TypedDict, total=False):
@@ -38,7 +34,7 @@ class _Facts(TypedDict):
 
 
 class Surroundings(Aspect):
-    """What the cell has changed in its process."""
+    """What the cell has changed in its process. Snapshots contain the name of this class."""
 
     def __init__(self, session: Session) -> None:
         super().__init__(session)
@@ -54,8 +50,10 @@ class Surroundings(Aspect):
 
     def facts(self) -> _Facts:
         """Return the other changes."""
-        changed = environment.changes(self._environ, {*self.session.reads.set_by_imports, *_OF_A_SERVICE})
-        plain = [name for name in _OF_MLFLOW if {"@", "?"}.isdisjoint(changed.get(name) or "")]
+        ignored = {*self.session.reads.set_by_imports, *environment.of_services()}
+        changed = environment.changes(self._environ, ignored)
+        public = (name for package in packages() for name in facts_of(package).public_variables)
+        plain = [name for name in public if {"@", "?"}.isdisjoint(changed.get(name) or "")]
         stored, private = environment.split(changed, {*self.session.cell["environment"], *plain})
         return _Facts(
             environment=stored,
@@ -117,3 +115,19 @@ class Surroundings(Aspect):
                 os.environ[name] = self.session.namespace[source["variable"]]
         for problem in process_settings.write(objects):
             raise CannotResume(problem)
+
+
+class LibrarySettings(Aspect):
+    """The settings that a notebook does not send to its jobs, but that the cell may have changed itself."""
+
+    def facts(self) -> dict[str, Any]:
+        """Return those of the libraries that are loaded."""
+        return process_settings.read(is_sent=False)
+
+    def prepare(self, facts: dict[str, Any]) -> None:
+        """Apply them before the variables are loaded, which may depend on them."""
+        for name, value in facts.items():
+            try:
+                process_settings.put(name, value, is_sent=False)
+            except Exception as error:
+                raise CannotResume(process_settings.not_applied(name, error)) from error

@@ -27,13 +27,21 @@ def module_of(device: str) -> Any:
 
 
 def count(device: str) -> int:
-    """Return how many devices of this type the process has. This creates no CUDA context."""
+    """Return how many devices of this type the process has, without initializing the CUDA driver.
+
+    After that, ``CUDA_VISIBLE_DEVICES`` would have no effect, and forked processes could not use CUDA:
+    https://docs.pytorch.org/docs/stable/notes/multiprocessing.html#poison-fork-in-multiprocessing
+    """
     if type_of(device) in (CPU, "meta"):
         return 1
     if type_of(device) == "mps":  # `torch.mps.is_available` is newer
         return int(sys.modules["torch"].backends.mps.is_available())
     backend = module_of(device)
-    if backend is None or not backend.is_available():
+    if type_of(device) == "cuda":  # `device_count` asks NVML, whereas `is_available` calls ``cuInit``
+        is_cached = hasattr(backend.device_count, "cache_clear")  # older versions keep their first answer
+        if is_cached and not backend.is_initialized():
+            return int(backend.device_count.__wrapped__())
+    elif backend is None or not backend.is_available():
         return 0
     return int(backend.device_count())
 
@@ -47,11 +55,14 @@ def exists(device: str) -> bool:
 def choose(devices: Iterable[str], dtype: object = None) -> str:
     """Return the first of these devices whose type this process has, or else the CPU.
 
-    The first visible GPU stands in for one with a higher index than this process has.
+    The first visible GPU stands in for one with a higher index than this process has. `dtype` is that of the
+    tensor to place, if there is one.
     """
     for device in devices:
         if type_of(device) == "mps" and str(dtype) in _NOT_ON_MPS:
             continue
+        if type_of(device) == "cuda" and dtype is not None and not module_of(device).is_available():
+            continue  # NVML also counts GPUs whose driver is too old for this build
         if exists(device):
             return device
         if count(device):

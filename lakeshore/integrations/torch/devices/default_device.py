@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from typing import Any, Final
 
 from lakeshore.integrations.torch.devices import backends
@@ -12,6 +13,10 @@ _stands_for: Final[dict[str, str]] = {}
 
 
 def _actual(torch: Any) -> str:
+    with contextlib.suppress(AttributeError):  # there is no default, or this version keeps it elsewhere
+        chosen = torch._GLOBAL_DEVICE_CONTEXT.device_context.device
+        if str(chosen) == "cuda" and not torch.cuda.is_initialized():
+            return "cuda:0"  # `get_default_device` would create a tensor to find the index
     return str(torch.get_default_device()) if hasattr(torch, "get_default_device") else CPU
 
 

@@ -50,10 +50,14 @@ def _is_dormant(backend: Any) -> bool:
 
 def write(states: States) -> None:
     """Set the states of this process's GPUs, after that of the CPU. No GPU is initialized for this."""
-    seed = sys.modules["torch"].initial_seed()
+    torch = sys.modules["torch"]
+    seed = torch.initial_seed()
     for kind in backends.gpu_types():
         backend = backends.module_of(kind)
-        if hasattr(backend, "set_rng_state") and backends.count(kind):
+        if kind == "cuda" and torch.backends.cuda.is_built() and _is_dormant(backend):
+            # The cell may still choose its GPUs, and counting them initializes the driver if NVML fails.
+            _write(backend, seed, states.get(kind, []))
+        elif hasattr(backend, "set_rng_state") and backends.count(kind):
             _write(backend, seed, states.get(kind, [])[: backends.count(kind)])
     _received.clear()
     _received.update(states)

@@ -1,12 +1,11 @@
-"""Read and apply the configuration of polars, and the state of its global random generator."""
-
-from __future__ import annotations
+"""The configuration of polars, and the state of its global random generator."""
 
 import functools
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final
 
+from lakeshore.cells.settings.base import RECORDERS, SETTINGS, Setting
 from lakeshore.integrations import libraries
 from lakeshore.patching import Patches
 
@@ -16,7 +15,7 @@ _SAMPLE: Final = 20
 """Two shuffles of this many items are practically never equal by chance."""
 
 
-def get_config(polars: Any) -> tuple[str, bool]:
+def _get_config(polars: Any) -> tuple[str, bool]:
     """Return the options of `polars.Config`, and whether the global string cache is on."""
     # Since polars 1.41 there is no string cache, and its functions only give a warning.
     is_on = getattr(polars, "using_string_cache", None)
@@ -24,10 +23,10 @@ def get_config(polars: Any) -> tuple[str, bool]:
     return polars.Config.save(), has_cache
 
 
-def put_config(polars: Any, value: tuple[str, bool]) -> None:
-    """Apply the result of `get_config`."""
+def _put_config(polars: Any, value: tuple[str, bool]) -> None:
+    """Apply the result of `_get_config`."""
     options, has_cache = value
-    _, had_cache = get_config(polars)
+    _, had_cache = _get_config(polars)
     polars.Config.load(options)  # polars does not notice by itself that its environment variables are new
     if has_cache and not had_cache:
         polars.enable_string_cache()
@@ -45,7 +44,7 @@ class _Generator:
 _generator: Final = _Generator()
 
 
-def remember_seeds(patches: Patches) -> None:
+def _remember_seeds(patches: Patches, polars: Any) -> None:
     """Patch the compiled function that `polars.set_random_seed` calls, since that has many aliases."""
     extension = libraries.loaded("polars._plr") or libraries.loaded("polars.polars")
     patches.add(lambda: extension, "set_random_seed", _remembering)
@@ -60,7 +59,7 @@ def _remembering(set_random_seed: Callable[[int], None]) -> Callable[[int], None
     return remembering
 
 
-def get_generator(polars: Any) -> tuple[int, int | None] | None:
+def _get_generator(polars: Any) -> tuple[int, int | None] | None:
     """Return the seed and the number of draws since then (None if too many), or None without a seed.
 
     Each random operation takes one number from the generator. The position is therefore found by drawing
@@ -74,13 +73,13 @@ def get_generator(polars: Any) -> tuple[int, int | None] | None:
     polars.set_random_seed(seed)
     for n_draws in range(_MOST_DRAWS):
         if shuffle().to_list() == following:
-            put_generator(polars, (seed, n_draws))
+            _put_generator(polars, (seed, n_draws))
             return seed, n_draws
     return seed, None
 
 
-def put_generator(polars: Any, value: tuple[int, int | None] | None) -> None:
-    """Apply the result of `get_generator`."""
+def _put_generator(polars: Any, value: tuple[int, int | None] | None) -> None:
+    """Apply the result of `_get_generator`."""
     if value is None:
         return
     seed, n_draws = value
@@ -91,3 +90,8 @@ def put_generator(polars: Any, value: tuple[int, int | None] | None) -> None:
     shuffle = polars.Series(range(_SAMPLE)).shuffle
     for _ in range(n_draws):
         shuffle()
+
+
+RECORDERS.add("polars", _remember_seeds)
+SETTINGS.add("polars", Setting("polars settings", _get_config, _put_config, is_early=True))
+SETTINGS.add("polars", Setting("polars generator", _get_generator, _put_generator))

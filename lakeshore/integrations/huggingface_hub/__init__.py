@@ -1,0 +1,7 @@
+"""The integration of the Hugging Face Hub."""
+
+from lakeshore.integrations.base import Integration
+
+INTEGRATION = Integration(
+    resumable_calls=r".*", prompts=r".*\.(notebook|interpreter)_login$", logins=r".*\.login$"
+)

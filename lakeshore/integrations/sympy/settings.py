@@ -1,0 +1,18 @@
+"""The options of SymPy's printers."""
+
+from typing import Any
+
+from lakeshore.cells.settings.base import SETTINGS, Setting
+from lakeshore.integrations.base import Needs
+
+
+def _put_options(printer: Any, options: dict[str, Any]) -> None:
+    printer.Printer._global_settings.clear()
+    printer.Printer._global_settings.update(options)
+
+
+SETTINGS.add(
+    "sympy.printing.printer",
+    Setting("SymPy printing", lambda m: dict(m.Printer._global_settings), _put_options),
+    Needs("copy the options for printing", ["sympy.printing.printer:Printer._global_settings"]),
+)

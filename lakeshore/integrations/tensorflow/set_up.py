@@ -1,0 +1,17 @@
+"""Say that a resumed cell lacks the random state of TensorFlow."""
+
+import sys
+
+from lakeshore.cells.resume.process.caveats import CAVEATS
+from lakeshore.integrations.base import Needs
+
+_CONTEXT = "tensorflow.python.eager.context"
+
+
+def _random_state() -> str | None:
+    if sys.modules[_CONTEXT].global_seed() is None:  # no two runs are equal anyway
+        return None
+    return "TensorFlow's operations keep random states that cannot be saved, so they will differ"
+
+
+CAVEATS.add(_CONTEXT, _random_state, Needs("tell whether a seed is set", [f"{_CONTEXT}:global_seed"]))
