@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import gc
+import re
 from collections import deque
 from collections.abc import Collection, Mapping
 from types import FunctionType, ModuleType
@@ -14,6 +15,8 @@ from typing import Any, Final
 
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells import arrays
+from lakeshore.integrations import registry
+from lakeshore.integrations.base import Trait
 from lakeshore.integrations.torch.devices import cpu_copies
 from lakeshore.metrics.numbers import is_number
 from lakeshore.text import one_line, plural
@@ -50,11 +53,23 @@ def describe(value: Any) -> str:
     with contextlib.suppress(Exception):  # another package's object, such as a model, which has no shape
         if value is None or kind in (bool, int, float):
             return str(value)
-        if kind.__module__.partition(".")[0] in WITH_SHAPE:
+        if registry.has_trait(kind.__module__, Trait.HAS_SHAPES):
             if is_number(value):
                 return str(value)
             return f"{kind.__name__}, shape {tuple(value.shape)}"
     return kind.__name__
+
+
+def shape_in(description: str) -> tuple[int, ...]:
+    """Return the shape in a result of `describe`. It is empty if there is none."""
+    found = re.fullmatch(r"\w+, shape \(([\d, ]+)\)", description)
+    return tuple(map(int, re.findall(r"\d+", found[1]))) if found else ()
+
+
+def length_in(description: str) -> int | None:
+    """Return the length or the first dimension in a result of `describe`, or None."""
+    found = re.match(r"\w+, (shape \()?(?P<length>[\d,]+)", description)
+    return int(found["length"].replace(",", "")) if found else None
 
 
 def _holds(value: object, wanted: set[int], memory: arrays.Anchors) -> bool:

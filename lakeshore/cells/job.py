@@ -6,6 +6,7 @@ The worker calls `run_cell` in a process that runs the cells of one kernel and n
 from __future__ import annotations
 
 import contextlib
+import gc
 import os
 import sys
 import weakref
@@ -15,6 +16,7 @@ from itertools import chain
 from pathlib import Path
 from typing import Any
 
+from lakeshore import wire
 from lakeshore.cells.frames import frames_of
 from lakeshore.cells.hardware import hardware
 from lakeshore.cells.inferred_inputs import clues_of
@@ -28,8 +30,9 @@ from lakeshore.cells.pickling.picklers import digest_of
 from lakeshore.cells.pickling.table import Table, without_collections
 from lakeshore.cells.request import FORMATS, HELD_FORMAT, Cell, has_module_places, sources_of
 from lakeshore.cells.resident import live_objects
+from lakeshore.cells.resident.group_parcels import table_of
 from lakeshore.cells.resident.job_variables import JobVariables, defining
-from lakeshore.cells.resident.request import Residency, without_residency
+from lakeshore.cells.resident.request import Remaining, Residency, without_residency
 from lakeshore.cells.resident.unstored import keep_unstored
 from lakeshore.cells.resume import snapshots
 from lakeshore.cells.resume.files import backups
@@ -43,7 +46,6 @@ from lakeshore.cells.stored import write_ending
 from lakeshore.context import run
 from lakeshore.errors import JobCancelled, NotImportable, TransportError
 from lakeshore.install import install_command
-from lakeshore.integrations.torch.devices import idle_gpu
 from lakeshore.operations.stored import Ending, files_frames, hardware_frames
 from lakeshore.patching import tolerating
 from lakeshore.planes.place import machine_id
@@ -57,6 +59,7 @@ from lakeshore.tracking.stamps import FileUse
 from lakeshore.wire.content import Split
 from lakeshore.wire.parcel_records import ERROR, FRAMES, MODULES, SHELL, VALUE, Kind, label_of
 from lakeshore.worker import os_process, output
+from lakeshore.worker.children import gpu_use
 from lakeshore.worker.output import Sink
 
 
@@ -84,7 +87,7 @@ def run_cell(parts: list[Any], *, cell: Cell, result: str | None = None) -> Any:
     snapshot = latest_snapshot(cell, sink)
     # The patches also cover loading and storing, since a variable may hold one of the patched functions.
     with (
-        _surroundings(cell, sink, snapshot) as notes,
+        _job_environment(cell, sink, snapshot) as notes,
         _own_modules(request),
         reporting_looks(),
         reporting_entropy(),
@@ -94,11 +97,12 @@ def run_cell(parts: list[Any], *, cell: Cell, result: str | None = None) -> Any:
             table = Table(namespace, shares_files=_is_beside_kernel(cell))
             table.is_for_old_kernel = "resident" not in cell
             table.has_module_places = has_module_places(cell)
-            stay = JobVariables(
+            sink.on_deletion(partial(_free_deleted, table_of([], table)))
+            variables = JobVariables(
                 live_objects.current, request, table, run.invocation_id or "", sink.content.open
             )
-            notes += _load(shell, cell, Parcel.read(cell["records"], parts), stay, sink, snapshot)
-            error = _execute(shell, cell, stay, sink, notes, snapshot)
+            notes += _load(shell, cell, Parcel.read(cell["records"], parts), variables, sink, snapshot)
+            error = _execute(shell, cell, variables, sink, notes, snapshot)
             value = None if error is not None or result is None else _result(shell, result)
     if "resident" not in cell:
         live_objects.current.forget_objects()
@@ -113,6 +117,20 @@ def run_cell(parts: list[Any], *, cell: Cell, result: str | None = None) -> Any:
     return value
 
 
+def _free_deleted(like: Table, report: bytes) -> None:
+    """Free what the notebook has deleted since the last job, whose table had the options of `like`."""
+    kept = live_objects.current
+    with tolerating("free the variables that the notebook has deleted"):
+        remaining: Remaining = wire.unpack(report)
+        if remaining["after"] != kept.last_job:
+            return
+        with kept.modules.between_jobs(), job_shell().fresh_names(), without_collections():
+            kept.follow(remaining, like)
+        gc.collect()
+        for library in gpu_use.GPU_LIBRARIES.active():
+            library.free_cache()
+
+
 def _result(shell: JobShell, variables: str) -> Any:
     if variables:
         return as_result(eval(variables, shell.user_ns))  # noqa: S307 - a part of the cell
@@ -125,7 +143,7 @@ def _is_beside_kernel(cell: Cell) -> bool:
 
 
 @contextlib.contextmanager
-def _surroundings(cell: Cell, sink: Sink, snapshot: Snapshot | None) -> Iterator[list[str]]:
+def _job_environment(cell: Cell, sink: Sink, snapshot: Snapshot | None) -> Iterator[list[str]]:
     """Set the environment and the import path, which libraries read when they are imported. Yield notes."""
     notes = []
     path: list[str] = []
@@ -171,16 +189,21 @@ def _own_modules(request: Residency) -> Iterator[None]:
 
 @without_collections()
 def _load(
-    shell: JobShell, cell: Cell, parcel: Parcel, stay: JobVariables, sink: Sink, snapshot: Snapshot | None
+    shell: JobShell,
+    cell: Cell,
+    parcel: Parcel,
+    variables: JobVariables,
+    sink: Sink,
+    snapshot: Snapshot | None,
 ) -> list[str]:
     """Repeat the notebook's imports and load its variables and settings. Return a note for each problem."""
-    table = stay.table
+    table = variables.table
     hdf5.close_outdated()
     process_settings.import_all(cell["imports"])
     register_sources(shell, sources_of(cell))
     table.namespace.update(dict.fromkeys(cell["deletes"]))
     early_settings.apply(parcel)
-    live = stay.live_inputs() or []
+    live = variables.live_inputs() or []
     is_live = {unpacked.name for unpacked in live}
     rest = parcel.only(lambda record: record.name not in is_live and not Kind.BESIDE.includes(record.name))
     others: dict[str, Any] = {}
@@ -195,10 +218,10 @@ def _load(
         elif not Kind.VARIABLE.includes(name):
             others[name] = value
     if snapshot is None or snapshot["state"] is None:
-        stay.take_groups()
+        variables.take_groups()
     else:
-        stay.skip_groups(snapshot["state"]["gone"])
-    return notes + stay.notes + apply_settings(shell, others)
+        variables.skip_groups(snapshot["state"]["gone"])
+    return notes + variables.notes + apply_settings(shell, others)
 
 
 def _not_loaded(name: str, error: Exception) -> str:
@@ -236,7 +259,12 @@ class _Before:
 
 
 def _execute(
-    shell: JobShell, cell: Cell, stay: JobVariables, sink: Sink, notes: list[str], snapshot: Snapshot | None
+    shell: JobShell,
+    cell: Cell,
+    variables: JobVariables,
+    sink: Sink,
+    notes: list[str],
+    snapshot: Snapshot | None,
 ) -> BaseException | None:
     """Run the cell and store its changes. Return the error that it raised, or None."""
 
@@ -246,25 +274,28 @@ def _execute(
 
     given = hardware()
     sink.variables(hardware_frames(given))
-    table = stay.table
+    table = variables.table
     with without_collections():
-        stay.begin()
+        variables.begin()
     with tolerating("look for the cell's devices"):
-        for text in idle_gpu.warnings_for(table.namespace, cell.get("assigned_here", {})):
-            sys.stderr.write(f"lakeshore: {text}\n")
+        for library in gpu_use.GPU_LIBRARIES.active():
+            for text in library.idle_warnings(table.namespace, cell.get("assigned_here", {})):
+                sys.stderr.write(f"lakeshore: {text}\n")
     before = _Before(shell, table)
     lookups = LookupWatch(cell.get("lookups"), table.namespace)
     with accesses.unobserved():
-        clues = clues_of(cell, table.namespace)
-        reads = Reads(write_uses, clues.places.files | clues.places.missing, uses_times=clues.uses_times)
+        inferred = clues_of(cell, table.namespace)
+        reads = Reads(
+            write_uses, inferred.places.files | inferred.places.missing, uses_times=inferred.uses_times
+        )
     modules = ModuleUse(cell, table, sink, reads)
-    for host in clues.hosts:
+    for host in inferred.hosts:
         reads.note_unverified(network.phrase_for(host))
     # A cancellation during the restoration stores nothing, since only some variables may have been restored.
     with (
         with_paths_of_host(shell),
-        observing(reads, clues.places),
-        _resumable(shell, cell, stay, sink, reads, snapshot),
+        observing(reads, inferred.places),
+        _resumable(shell, cell, variables, sink, reads, snapshot) as session,
         lookups.watching(),
         modules.watching(shell),
     ):
@@ -275,6 +306,17 @@ def _execute(
         except JobCancelled as stopped:  # between two statements, or just after the last
             sink.finish()
             error = stopped
+
+    failure = gpu_use.failure()
+    if failure is not None:
+        is_saved = session is not None and (session.serial > 0 or session.checkpoint is not None)
+        # Later cells would take the old values for the results of this one.
+        if error is None and (is_saved or variables.has_assigned()):
+            error = RuntimeError(f"{failure}, so the cell's results are lost")
+        sys.stderr.write(f"lakeshore: {failure}. The next job gets a new process.\n")
+        if not is_saved:  # otherwise the notebook gets the snapshot, as after a crash
+            _store_without_changes(shell, cell, variables, sink, error)
+        return error
 
     if not given["accelerators"]:  # the cell may have imported the library that knows of one
         found = hardware()
@@ -287,16 +329,11 @@ def _execute(
     if returned_modules:
         others[MODULES] = returned_modules
     notes += modules.notes()
-    if shell.values:
-        others[VALUE] = shell.values[0]
-    if error is not None and not isinstance(error, JobCancelled):
-        others[ERROR] = error
-        with tolerating("record the frames of the error"):
-            others[FRAMES] = frames_of(error, table.namespace)
+    others |= _value_and_error(shell, error)
     # A kernel of an earlier release cannot assemble content from pieces.
     split = Split(sink.content.is_possible, sink.content.folder if "resident" in cell else None)
     with without_collections():
-        ending, parcel = stay.finish(others, cell["count"], sink.holder, split)
+        ending, parcel = variables.finish(others, cell["count"], sink.holder, split)
     has_stored_groups = any(group["index"] is not None for group in ending["resided"]["groups"])
     ending["format"] = HELD_FORMAT if has_stored_groups else cell["format"]
 
@@ -312,9 +349,7 @@ def _execute(
     if snapshot is None:  # otherwise an earlier attempt may have used them
         ending["unused"] = lookups.unused
     ending["notes"] += notes
-    ending["traceback"] = [_without_surrogates(line) for line in shell.traceback]
-    ending["has_value"] = bool(shell.values)
-    ending["imported"] = [name for name in cell["own_imports"] if name in sys.modules]
+    _add_execution(ending, shell, cell)
     if _is_beside_kernel(cell):
         _add_paths(ending, before)
     ending["is_observed"] = True
@@ -331,19 +366,50 @@ def _execute(
     return error
 
 
+def _value_and_error(shell: JobShell, error: BaseException | None) -> dict[str, Any]:
+    """Return the cell's last value, its error and the error's frames, by their names in a parcel."""
+    found = {VALUE: shell.values[0]} if shell.values else {}
+    if error is not None and not isinstance(error, JobCancelled):
+        found[ERROR] = error
+        with tolerating("record the frames of the error"):
+            found[FRAMES] = frames_of(error, shell.user_ns)
+    return found
+
+
+def _add_execution(ending: Ending, shell: JobShell, cell: Cell) -> None:
+    ending["traceback"] = [_without_surrogates(line) for line in shell.traceback]
+    ending["has_value"] = bool(shell.values)
+    ending["imported"] = [name for name in cell["own_imports"] if name in sys.modules]
+
+
+@without_collections()
+def _store_without_changes(
+    shell: JobShell, cell: Cell, variables: JobVariables, sink: Sink, error: BaseException | None
+) -> None:
+    """Store only how a cell has ended. Its other changes would not match the tensors that were lost."""
+    ending, parcel = variables.discard(_value_and_error(shell, error))
+    _add_execution(ending, shell, cell)
+    ending["format"] = cell["format"]
+    ending["environment"] = {}
+    ending["notes"].append(
+        "the GPU has failed, so the notebook's variables are as they were before this cell"
+    )
+    write_ending(sink, ending, parcel)
+
+
 @contextlib.contextmanager
 def _resumable(
-    shell: JobShell, cell: Cell, stay: JobVariables, sink: Sink, reads: Reads, snapshot: Snapshot | None
-) -> Iterator[None]:
+    shell: JobShell, cell: Cell, variables: JobVariables, sink: Sink, reads: Reads, snapshot: Snapshot | None
+) -> Iterator[JobSession | None]:
     """Let the cell that runs in the block continue from the snapshot, and take new ones if it may."""
     if "snapshots" not in cell:
-        yield
+        yield None
         return
-    session = JobSession(cell, stay, sink, reads, snapshot)
+    session = JobSession(cell, variables, sink, reads, snapshot)
     shell.rewrite = session.flow.transform
     try:
         with session.running():
-            yield
+            yield session
     finally:
         shell.rewrite = None
 

@@ -150,6 +150,7 @@ class Reports:
         self._is_first_claim = claimed.fence == 1
         self.holder = ""
         self.release: Callable[[], object] | None = None
+        self.free_deleted: Callable[[bytes], object] | None = None
 
     def send(self, kind: str, *fields: Any) -> None:
         """Send one complete message, shielded from cancellation."""
@@ -206,6 +207,10 @@ class Reports:
     def on_release(self, callback: Callable[[], object]) -> None:
         """Record that this process holds a notebook's objects, and that `callback` drops them."""
         self.release = callback
+
+    def on_deletion(self, callback: Callable[[bytes], object]) -> None:
+        """Record what to call between two jobs if the notebook reports that it has deleted variables."""
+        self.free_deleted = callback
 
     def finish(self, *, has_failed: bool = False) -> None:
         """Disable cancellation, and ask the parent for time to store the cell's variables."""
@@ -415,6 +420,8 @@ class ChildMain:
         self._is_asked_to_stop = False  # whether the parent wants to stop the current job
         self._holder = ""
         self._release: Callable[[], object] | None = None  # drops the notebook's objects
+        self._free_deleted: Callable[[bytes], object] | None = None
+        self._is_unusable = False
         self._directory, self._state = Path.cwd(), ProcessState(environ=True)
         self._cancel: SignalCancelScope | None = None
         self._rules = Rules(root=self._directory)
@@ -432,7 +439,10 @@ class ChildMain:
                     self._take_rules(*fields)
                 elif kind == "drop":
                     self._drop_objects()
-                elif self._may_begin():
+                elif kind == "deleted":
+                    if self._free_deleted is not None:
+                        self._free_deleted(bytes(fields[0]))
+                elif not self._is_unusable and self._may_begin():
                     self._job(*fields)
 
     def _drop_objects(self) -> None:
@@ -526,7 +536,10 @@ class ChildMain:
             os.chdir(self._directory)
         reports.close()
         self._wait_for_reader(reports)
-        if "process" in job.cfg:
+        if gpu_use.failure() is not None:
+            self._is_unusable = True  # the parent takes back the jobs that it has sent ahead
+            reports.end("unusable")
+        elif "process" in job.cfg:
             self._end_cell(reports)
         if isinstance(outcome, Done):
             reports.end("done", outcome.result, outcome.frames)
@@ -542,6 +555,7 @@ class ChildMain:
         signal.signal(signal.SIGTERM, self._on_term)
         self._read_life()
         self._release = reports.release or self._release
+        self._free_deleted = reports.free_deleted
         reports.release = None  # a thread of the cell may keep its sink alive
         reports.end("holds", self._release is not None, gpu_use.is_used_here())
 

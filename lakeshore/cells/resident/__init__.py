@@ -11,9 +11,9 @@ A job's objects are of two kinds:
 
 - *Mirrored* objects exist in both the kernel and the process. The kernel sends all of them with each job, and
   adds the few changes that bring the process's copies up to date (`mirror`).
-- *Held* objects are large or cannot be pickled, so the job does not return them (`division`). They form
-  groups (`lakeshore.wire.held_records`), which stay in the store (`group_parcels`) and in the process
+- *Held* objects are large or cannot be pickled, so the job does not return them (`split_results`). They
+  form groups (`lakeshore.wire.held_records`), which stay in the store (`group_parcels`) and in the process
   (`live_groups`). The notebook has placeholders for them (`lakeshore.notebook.held`).
 
-`residence` is what the process keeps, and `stay` is one job's use of it.
+`live_objects` is what the process keeps, and `job_variables` is one job's use of it.
 """

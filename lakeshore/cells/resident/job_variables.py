@@ -1,4 +1,4 @@
-"""One job's use of a residence: find its inputs among the live objects, and leave its results there."""
+"""One job's use of the live objects: find its inputs among them, and leave its results there."""
 
 from __future__ import annotations
 
@@ -28,6 +28,7 @@ from lakeshore.cells.resident.request import (
     value_name,
 )
 from lakeshore.cells.resident.split_results import Piece, Pieces, ResultSplit, divide
+from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.cells.trained.left_behind import left_behind_note
 from lakeshore.cells.updates import take_over
 from lakeshore.errors import TransportError, VariableGone
@@ -35,6 +36,7 @@ from lakeshore.operations.stored import Ending, Resided
 from lakeshore.wire.content import Split
 from lakeshore.wire.held_records import HeldCode, HeldGroup, gone_message
 from lakeshore.wire.parcel_records import UPDATES, VALUE, Kind
+from lakeshore.worker.children import gpu_use
 
 _VALUE_FRACTION: Final = 32
 """A cell's last value that is smaller than the limit divided by this number returns as a copy."""
@@ -48,7 +50,7 @@ class _Spare:
 
 
 @dataclass(slots=True)
-class _Guest:
+class _JobGroup:
     """A held group that the job has.
 
     Attributes
@@ -106,36 +108,36 @@ class JobVariables:
     """
 
     def __init__(
-        self, residence: LiveObjects, request: Residency, table: Table, job: str, open_content: Opener
+        self, kept: LiveObjects, request: Residency, table: Table, job: str, open_content: Opener
     ) -> None:
         self.notes: list[str] = []
-        self._residence = residence
+        self._kept = kept
         self._request = request
         self.table = table
         self._job = job
         self._open = open_content
         self._is_warm = False
-        self._guests: list[_Guest] = []
+        self._groups: list[_JobGroup] = []
         self._spares: dict[str, LiveGroup] = {}
         self._before: dict[str, Any] = {}
         self._watch: Watch | None = None
 
     def live_inputs(self) -> list[Unpacked] | None:
         """Fill the table from the live objects, and return the job's values, or None if they are not live."""
-        residence = self._residence
-        residence.follow(self._request, self.table)
-        self._is_warm = residence.last_job is not None
+        kept = self._kept
+        kept.follow(self._request, self.table)
+        self._is_warm = kept.last_job is not None
         delta = self._request["delta"]
         if delta is None or not self._is_warm:
             return None
         values = self._apply(delta)
         if values is None:
             self._is_warm = False
-            residence.forget_objects()
+            kept.forget_objects()
         return values
 
     def _apply(self, delta: StoredDelta) -> list[Unpacked] | None:
-        objects = self._residence.objects
+        objects = self._kept.objects
         known = from_runs(delta["known"])
         if not all(serial in objects for serial in known):
             return None
@@ -148,7 +150,7 @@ class JobVariables:
             if unpacked.name != UPDATES:
                 values.append(unpacked)
                 continue
-            self._residence.last_job = None  # until the kernel has learned of these updates
+            self._kept.last_job = None  # until the kernel has learned of these updates
             if unpacked.error is not None or not _update_all(unpacked.value):
                 return None
         for number in from_runs(delta["numbers"]):
@@ -165,7 +167,7 @@ class JobVariables:
             If the cell needs something that existed only in another process.
         """
         for given in self._request["groups"]:
-            self._guests.append(self._guest(given))
+            self._groups.append(self._take_group(given))
 
     def skip_groups(self, gone: Collection[str]) -> None:
         """Do without the job's held groups, because a snapshot has their variables, except those `gone`."""
@@ -173,15 +175,15 @@ class JobVariables:
             group = given["group"]
             base = list(self.table.objects[given["base_number"]])
             live = LiveGroup(group, base, {}, table_of(base, self.table), layout=b"")
-            self._residence.groups[group["version"]] = live
+            self._kept.groups[group["version"]] = live
             missing = [name for name in group["variables"] if name in gone]
-            self._guests.append(_Guest(given, live, missing, must_store=True))
+            self._groups.append(_JobGroup(given, live, missing, must_store=True))
 
-    def _guest(self, given: GivenGroup) -> _Guest:
+    def _take_group(self, given: GivenGroup) -> _JobGroup:
         group = given["group"]
         base = list(self.table.objects[given["base_number"]])
         stored = {name for name, each in group["variables"].items() if each["why_not_stored"] is None}
-        groups = self._residence.groups
+        groups = self._kept.groups
         live = groups.get(group["version"])
         is_live = live is not None and live.has_base(base) and stored <= live.values.keys()
         present = live.values.keys() if live is not None and is_live else stored
@@ -197,7 +199,9 @@ class JobVariables:
             live = self._load(given, base, stored)
             groups[group["version"]] = live
         reads_unstored = any(name in live.values and name not in live.stored for name in given["wanted"])
-        return _Guest(given, live, gone, must_store=reads_unstored or bool(group["lost"] or group["unkept"]))
+        return _JobGroup(
+            given, live, gone, must_store=reads_unstored or bool(group["lost"] or group["unkept"])
+        )
 
     def _load(self, given: GivenGroup, base: list[Any], stored: set[str]) -> LiveGroup:
         group = given["group"]
@@ -221,24 +225,24 @@ class JobVariables:
         table = self.table
         namespace = table.namespace
         self._before = variables_in(namespace)
-        outdated = [n for guest in self._guests for n in self._numbers(guest, guest.outdated)]
+        outdated = [n for taken in self._groups for n in self._numbers(taken, taken.outdated)]
         self._watch = Watch(table, outdated=outdated)
-        self._residence.last_job = None  # until the kernel has the cell's results
+        self._kept.last_job = None  # until the kernel has the cell's results
         # Nothing else may refer to these values, so that the cell can free them.
-        for guest in self._guests:
-            del self._residence.groups[guest.group["version"]]
-            for name in guest.wanted:
-                if name in guest.live.values:  # otherwise a snapshot has it
-                    namespace[name] = guest.live.values.pop(name)
-        for live in [*self._residence.groups.values(), *(guest.live for guest in self._guests)]:
+        for taken in self._groups:
+            del self._kept.groups[taken.group["version"]]
+            for name in taken.wanted:
+                if name in taken.live.values:  # otherwise a snapshot has it
+                    namespace[name] = taken.live.values.pop(name)
+        for live in [*self._kept.groups.values(), *(taken.live for taken in self._groups)]:
             for name in live.values.keys() & self._request["overwritten"]:
                 namespace[name] = _Spare(live.values.pop(name))
                 self._spares[name] = live
 
-    def _numbers(self, guest: _Guest, indexes: list[int]) -> list[int]:
+    def _numbers(self, taken: _JobGroup, indexes: list[int]) -> list[int]:
         """Return the numbers in the job's table of some objects of a group's base."""
         numbers = self.table.numbers
-        keys = [id(guest.live.base[index]) for index in indexes]
+        keys = [id(taken.live.base[index]) for index in indexes]
         return [numbers[key] for key in keys if key in numbers]
 
     def note_replaced(self, numbers: list[int]) -> None:
@@ -249,31 +253,51 @@ class JobVariables:
     def preview(self, table: Table, more: Mapping[str, Any]) -> Preview:
         """Pack the cell's changes so far, and `more` values, with a fork of the job's table."""
         assert self._watch is not None
+        failure = gpu_use.failure()
+        if failure is not None:
+            raise Obstacle(failure)
         watch = self._watch.fork(table)
         changes = watch.changes()
-        if self._guests:
-            changes = self._resend(watch, self._guests)
+        if self._groups:
+            changes = self._resend(watch, self._groups)
         assigned = assigned_variables(table, self._before, changes)
         values = {name: value for name, value in assigned.items() if type(value) is not _Spare}
         gone = []
-        for guest in self._guests:
-            gone += guest.gone
-            for name, value in self._unread(guest).items():
-                if name in guest.live.stored:
+        for taken in self._groups:
+            gone += taken.gone
+            for name, value in self._unread(taken).items():
+                if name in taken.live.stored:
                     values[name] = value
                 else:
                     gone.append(name)
         ending, parcel = pack_outcome(table, self._before, Outcome({**values, **more}, changes, {}))
-        return Preview(ending, parcel, [guest.group["version"] for guest in self._guests], gone)
+        return Preview(ending, parcel, [taken.group["version"] for taken in self._groups], gone)
 
-    def _unread(self, guest: _Guest) -> dict[str, Any]:
+    def _unread(self, taken: _JobGroup) -> dict[str, Any]:
         """Return the variables of a group that the cell has neither got nor assigned."""
         namespace = self.table.namespace
-        unread = {name: value for name, value in guest.live.values.items() if name not in namespace}
+        unread = {name: value for name, value in taken.live.values.items() if name not in namespace}
         for name, live in self._spares.items():
-            if live is guest.live and type(namespace.get(name)) is _Spare:
+            if live is taken.live and type(namespace.get(name)) is _Spare:
                 unread[name] = namespace[name].value
         return unread
+
+    def has_assigned(self) -> bool:
+        """Return whether the cell has assigned or deleted a variable."""
+        now = variables_in(self.table.namespace)
+        held = {name: taken.live for taken in self._groups for name in taken.wanted}
+        for name in {*now, *self._before, *held, *self._spares}:
+            value = now.get(name, MISSING)
+            is_input = name in self._before and self._before[name] is value
+            is_held = name in held and held[name].had(name, value)
+            if not (is_input or is_held or type(value) is _Spare):
+                return True
+        return False
+
+    def discard(self, others: dict[str, Any]) -> tuple[Ending, Parcel]:
+        """In place of `finish`, return a result that leaves the notebook's variables as they are."""
+        outcome = Outcome({}, Changes([], [], []), others)
+        return pack_outcome(self.table, variables_in(self.table.namespace), outcome)
 
     def finish(self, others: dict[str, Any], count: int, holder: str, split: Split) -> tuple[Ending, Parcel]:
         """Return the summary and the parcel of what returns to the notebook.
@@ -292,18 +316,18 @@ class JobVariables:
         deleted = self._put_back_wanted()
         changes = self._watch.changes()
         pieces = self._pieces(changes, others)
-        changed = [guest for guest in self._guests if self._has_changed(guest, changes, pieces)]
+        changed = [taken for taken in self._groups if self._has_changed(taken, changes, pieces)]
         if changed:
             changes = self._dissolve(changed)
             pieces = self._pieces(changes, others)
 
-        division = self._divide(pieces, split)
-        code = _code_by_name(division.returned)
-        rebuilt = [self.table.numbers[id(piece.target)] for piece in division.returned if _is_rebuilt(piece)]
-        ending, parcel = self._pack_returned(division, changes, others)
+        results = self._divide(pieces, split)
+        code = _code_by_name(results.returned)
+        rebuilt = [self.table.numbers[id(piece.target)] for piece in results.returned if _is_rebuilt(piece)]
+        ending, parcel = self._pack_returned(results, changes, others)
         ending["deleted"] += deleted
         maker = GroupMaker(self.table, self._job, count, [(each.group, each.live) for each in changed], split)
-        made = [maker.make(group) for group in division.groups]
+        made = [maker.make(group) for group in results.groups]
         groups = [group for group, _ in made]
         _describe(ending, groups, self.table)
         ending["notes"] += [left_behind_note(label, "job") for label in sorted(maker.left_behind)]
@@ -311,13 +335,14 @@ class JobVariables:
             holder=holder,
             was_warm=self._is_warm,
             groups=groups,
-            superseded=[guest.group["version"] for guest in changed],
-            gone=[name for guest in self._guests for name in guest.gone],
+            superseded=[taken.group["version"] for taken in changed],
+            gone=[name for taken in self._groups for name in taken.gone],
             code=code,
             rebuilt=rebuilt,
+            uses_gpu=gpu_use.is_used_here(),
         )
-        unchanged = [(guest.group, guest.live) for guest in self._guests if guest not in changed]
-        self._settle([*unchanged, *made], groups, changes.replaced, division.returned)
+        unchanged = [(taken.group, taken.live) for taken in self._groups if taken not in changed]
+        self._settle([*unchanged, *made], groups, changes.replaced, results.returned)
         return ending, parcel
 
     def _put_back_spares(self) -> None:
@@ -335,13 +360,13 @@ class JobVariables:
         """Return the variables that the cell got to their groups. Return those that it has deleted."""
         namespace = self.table.namespace
         deleted = []
-        for guest in self._guests:
-            for name in guest.wanted:
+        for taken in self._groups:
+            for name in taken.wanted:
                 if name in namespace:
-                    guest.live.values[name] = namespace.pop(name)
+                    taken.live.values[name] = namespace.pop(name)
                 else:
                     deleted.append(name)
-                    guest.must_store = True
+                    taken.must_store = True
         return deleted
 
     def _pieces(self, changes: Changes, others: Mapping[str, Any]) -> Pieces:
@@ -354,15 +379,15 @@ class JobVariables:
             pieces.add_if_large(value_name(self._job), others[VALUE], least_bytes)
         return pieces
 
-    def _has_changed(self, guest: _Guest, changes: Changes, pieces: Pieces) -> bool:
-        live = guest.live
+    def _has_changed(self, taken: _JobGroup, changes: Changes, pieces: Pieces) -> bool:
+        live = taken.live
         replaced = {id(self.table.objects[n]) for n in changes.replaced}
-        if guest.must_store or not replaced.isdisjoint(map(id, live.base)):
+        if taken.must_store or not replaced.isdisjoint(map(id, live.base)):
             return True
         if any(live.overlaps(piece.footprint) for piece in pieces.all):
             return True
         # The cell cannot have changed what only the other variables of the group refer to.
-        return not live.is_unchanged(guest.wanted, self.table)
+        return not live.is_unchanged(taken.wanted, self.table)
 
     def _divide(self, pieces: Pieces, split: Split) -> ResultSplit:
         namespace = self.table.namespace
@@ -375,35 +400,35 @@ class JobVariables:
             large_bytes = sys.maxsize
         return divide(pieces, self.table, inputs, large_bytes, self._request["keep"])
 
-    def _dissolve(self, changed: list[_Guest]) -> Changes:
+    def _dissolve(self, changed: list[_JobGroup]) -> Changes:
         """Make the variables and updates of these groups results of the cell. Return all changes."""
         assert self._watch is not None
         namespace = self.table.namespace
-        for guest in changed:
-            for name, value in guest.live.values.items():
+        for taken in changed:
+            for name, value in taken.live.values.items():
                 namespace.setdefault(name, value)
         return self._resend(self._watch, changed)
 
-    def _resend(self, watch: Watch, guests: list[_Guest]) -> Changes:
+    def _resend(self, watch: Watch, groups: list[_JobGroup]) -> Changes:
         """Return the cell's changes together with the updates of these groups."""
         outdated = []
         rebuilt = set()
-        for guest in guests:
-            outdated += self._numbers(guest, guest.outdated)
-            rebuilt.update(self._numbers(guest, guest.group["rebuilt"]))
+        for taken in groups:
+            outdated += self._numbers(taken, taken.outdated)
+            rebuilt.update(self._numbers(taken, taken.group["rebuilt"]))
         return watch.resend(outdated, rebuilt)
 
     def _pack_returned(
-        self, division: ResultSplit, changes: Changes, others: dict[str, Any]
+        self, results: ResultSplit, changes: Changes, others: dict[str, Any]
     ) -> tuple[Ending, Parcel]:
-        held = [piece for group in division.groups for piece in group]
-        for piece in division.returned:
+        held = [piece for group in results.groups for piece in group]
+        for piece in results.returned:
             piece.footprint = Footprint()  # it may have large temporary objects
-        values = {piece.name: piece.value for piece in division.returned if piece.name is not None}
+        values = {piece.name: piece.value for piece in results.returned if piece.name is not None}
         values.pop(value_name(self._job), None)
         if any(piece.name == value_name(self._job) for piece in held):
             others = {name: value for name, value in others.items() if name != VALUE}
-        updates = [piece.value for piece in division.returned if piece.is_update]
+        updates = [piece.value for piece in results.returned if piece.is_update]
         lost = [self.table.numbers[id(piece.value)] for piece in held if _is_lost(piece)]
         outcome = Outcome(values, Changes(updates, changes.replaced, lost), others)
         return pack_outcome(self.table, self._before, outcome)
@@ -416,20 +441,20 @@ class JobVariables:
         returned: list[Piece],
     ) -> None:
         """Keep the job's objects for the next one."""
-        residence = self._residence
+        kept = self._kept
         request = self._request
         objects = self.table.objects
         serials = serials_of(request)
         serials |= result_serials(serials, len(objects), request["next_serial"], new)
         for number, serial in serials.items():
             if objects[number] is MISSING or number in replaced:
-                residence.objects.pop(serial, None)
+                kept.objects.pop(serial, None)
             else:
-                residence.objects[serial] = objects[number]
-        residence.groups.update((group["version"], live) for group, live in groups)
+                kept.objects[serial] = objects[number]
+        kept.groups.update((group["version"], live) for group, live in groups)
         values = {piece.name: piece.value for piece in returned if piece.name is not None}
-        residence.returned = Returned(values, serials)
-        residence.last_job = self._job
+        kept.returned = Returned(values, serials)
+        kept.last_job = self._job
 
 
 def _describe(ending: Ending, groups: list[HeldGroup], table: Table) -> None:

@@ -5,15 +5,20 @@ from __future__ import annotations
 import gc
 from collections.abc import Collection
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
+from lakeshore.cells import arrays
 from lakeshore.cells.pickling.states import content_of
 from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.resident.live_groups import LiveGroup, pack_group
 from lakeshore.cells.resident.own_modules import OwnModules
-from lakeshore.cells.resident.request import Residency, from_runs
+from lakeshore.cells.resident.request import Remaining, from_runs
 from lakeshore.cells.settings.environment import Changes
 from lakeshore.wire.held_records import HeldGroup
+from lakeshore.worker.children import gpu_use
+
+_COLLECTED_BYTES: Final = 8 << 20
+"""Less of a GPU's memory is not worth the time of a full garbage collection."""
 
 
 class Returned(NamedTuple):
@@ -68,7 +73,7 @@ class LiveObjects:
             if group.has_own_code and group.stored == group.values.keys():
                 del self.groups[version]
 
-    def follow(self, request: Residency, like: Table) -> None:
+    def follow(self, request: Remaining, like: Table) -> None:
         """Catch up with what the notebook has fetched, assigned and deleted since the last job."""
         if self.last_job is None or request["after"] != self.last_job:
             self.forget_objects()
@@ -78,10 +83,15 @@ class LiveObjects:
         for version, first_serial in request["fetched"].items():
             if version in self.groups:
                 self.objects.update(enumerate(self.groups[version].hand_over(like), first_serial))
-        alive = from_runs(request["alive"])
-        self.objects = {serial: self.objects[serial] for serial in alive if serial in self.objects}
-        if self._drop_variables(request["held"]):
+        dropped_bytes = self._drop_objects(from_runs(request["alive"]))
+        has_dropped = self._drop_variables(request["held"])
+        if has_dropped or (dropped_bytes >= _COLLECTED_BYTES and gpu_use.is_used_here()):
             gc.collect()  # a model has cycles, and the next one may need its memory
+
+    def _drop_objects(self, alive: list[int]) -> int:
+        """Free the mirrored objects that the notebook no longer has. Return the size of their arrays."""
+        dropped = [self.objects.pop(serial) for serial in self.objects.keys() - alive]
+        return sum(array.nbytes for array in filter(arrays.is_array, dropped))
 
     def _hold_returned(self, group: HeldGroup, like: Table) -> None:
         """Give a group that the kernel has made its live objects. Otherwise, jobs load it from the store."""
@@ -115,4 +125,4 @@ class LiveObjects:
 
 
 current = LiveObjects()
-"""The residence of this process. A process runs the cells of only one kernel."""
+"""The live objects of this process. A process runs the cells of only one kernel."""

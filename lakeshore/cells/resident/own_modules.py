@@ -58,6 +58,17 @@ class OwnModules:
                 if is_new and is_own_source(module):
                     self._kept[name] = _Kept(module, _digest_if_older(module, started_at))
 
+    @contextlib.contextmanager
+    def between_jobs(self) -> Iterator[None]:
+        """Load the modules as the last job had them, so that their objects can be pickled in the block."""
+        absent = {name: kept.module for name, kept in self._kept.items() if name not in sys.modules}
+        sys.modules.update(absent)
+        try:
+            yield
+        finally:
+            for name in absent:
+                sys.modules.pop(name, None)
+
     def _restore(self) -> bool:
         for name in sorted(self._kept):  # a package precedes its modules
             kept = self._kept[name]

@@ -47,23 +47,41 @@ class StoredDelta(TypedDict):
     index: str | None
 
 
-class Residency(TypedDict):
-    """The held groups of a job, and how it uses the live objects of a process.
+class Remaining(TypedDict):
+    """Which of the live objects of a process the notebook still has.
 
     Attributes
     ----------
-    after, next_serial, delta
+    after : str or None
         See `lakeshore.cells.resident.mirror.Plan`.
-    numbers, serials
-        The numbers of the mirrored objects in the job's table, and their serials.
-    bulks
-        `Table.bulks` of the job's table.
     alive
         The serials that the process must keep.
     held : dict
         For each group that it must keep, by version, the variables that the notebook still has.
     fetched : dict
         For each group that the kernel has fetched since the last job, the serial of its first object.
+    unloadable : HeldGroup
+        The group of the last job's results that the kernel could not load, if there are any.
+    """
+
+    after: str | None
+    alive: Runs
+    held: dict[str, list[str]]
+    fetched: dict[str, int]
+    unloadable: NotRequired[HeldGroup]
+
+
+class Residency(Remaining):
+    """The held groups of a job, and how it uses the live objects of a process.
+
+    Attributes
+    ----------
+    next_serial, delta
+        See `lakeshore.cells.resident.mirror.Plan`.
+    numbers, serials
+        The numbers of the mirrored objects in the job's table, and their serials.
+    bulks
+        `Table.bulks` of the job's table.
     overwritten : list of str
         The held variables that the cell assigns or deletes without reading them.
     reloads : bool
@@ -72,25 +90,18 @@ class Residency(TypedDict):
         The size from which variables are held.
     keep : list of str or int or None
         The value of ``--keep``: the variables to store, or the limit for their total size.
-    unloadable : HeldGroup
-        The group of the last job's results that the kernel could not load, if there are any.
     """
 
     groups: list[GivenGroup]
-    after: str | None
     numbers: Runs
     serials: Runs
     bulks: Runs
     next_serial: int
     delta: StoredDelta | None
-    alive: Runs
-    held: dict[str, list[str]]
-    fetched: dict[str, int]
     overwritten: list[str]
     reloads: bool
     large_bytes: int
     keep: list[str] | int | None
-    unloadable: NotRequired[HeldGroup]
 
 
 def to_runs(numbers: Iterable[int]) -> Runs:

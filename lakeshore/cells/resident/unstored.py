@@ -11,7 +11,7 @@ from lakeshore.cells.resident.live_objects import LiveObjects
 from lakeshore.wire.held_records import HeldGroup
 
 
-def keep_unstored(residence: LiveObjects, table: Table, group: HeldGroup, why: str) -> None:
+def keep_unstored(kept: LiveObjects, table: Table, group: HeldGroup, why: str) -> None:
     """Change a group of the job with this `table` as if ``--keep`` had excluded all of it."""
     for variable in group["variables"].values():
         variable["why_not_stored"] = variable["why_not_stored"] or why
@@ -24,6 +24,6 @@ def keep_unstored(residence: LiveObjects, table: Table, group: HeldGroup, why: s
     group["index"] = None
     group["contents"] = []
     group["size_bytes"] = 0
-    live = residence.groups[group["version"]]
+    live = kept.groups[group["version"]]
     of_base = table_of(live.base, table)
-    residence.groups[group["version"]] = LiveGroup(group, live.base, live.values, of_base, layout=b"")
+    kept.groups[group["version"]] = LiveGroup(group, live.base, live.values, of_base, layout=b"")

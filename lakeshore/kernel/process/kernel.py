@@ -99,6 +99,8 @@ class DurableKernel(IPythonKernel):  # type: ignore[misc]
                 status = error.code if isinstance(error, SystemExit) else error
                 os._exit(status if isinstance(status, int) else status is not None)
             leave_if_disturbed(self._keeper, has_failed=reply["status"] != "ok")
+            if reply["status"] != "ok":
+                self._saver.explain_error()
             self._keeper.call("end", plan.number, reply["status"])
         return reply
 

@@ -28,11 +28,11 @@ from lakeshore.cells.resume.report import Report
 from lakeshore.cells.resume.session import ASPECTS, Session, described, ticking
 from lakeshore.cells.resume.snapshots import Checkpoint
 from lakeshore.errors import DispatchError
-from lakeshore.integrations import libraries
 from lakeshore.kernel.process.keeper_link import KeeperLink
 from lakeshore.kernel.saving import background
 from lakeshore.kernel.saving.attempt import Attempt, Interrupts, silenced, transient_pass
 from lakeshore.kernel.saving.budget import chosen_interval
+from lakeshore.kernel.saving.features import GRADIENT_MODES
 from lakeshore.kernel.saving.head import SUFFIX, Save, heads
 from lakeshore.kernel.saving.image import Image, Losses, facts_of, subject_of
 from lakeshore.kernel.saving.shell_state import RESULT
@@ -155,8 +155,7 @@ class CellSession(Session):
         self._keeper = keeper
         self._lacks_earlier_cells = False
         self._interrupts = Interrupts()
-        torch = libraries.loaded("torch")
-        self._had_gradients: bool = torch is None or torch.is_grad_enabled()
+        self._had_gradients = all(mode.read() for mode in GRADIENT_MODES.active())
         chosen: dict[type, aspects.Aspect] = {type(each): each for each in image.aspects}
         chosen[FileContents] = _Files(self)
         kinds = [kind for kind in ASPECTS if kind not in (Surroundings, FileRecords)]

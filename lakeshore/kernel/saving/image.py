@@ -40,7 +40,6 @@ from lakeshore.cells.resume.variables import name_of
 from lakeshore.cells.settings import early_settings
 from lakeshore.cells.shell import apply_settings, read_settings
 from lakeshore.integrations.keras.keras_state import KerasObjects
-from lakeshore.integrations.torch.devices import records
 from lakeshore.kernel.process.job_setup import AutoMode, DefaultPlane, lost_workers
 from lakeshore.kernel.saving import background
 from lakeshore.kernel.saving.leftovers import Leftovers
@@ -50,6 +49,7 @@ from lakeshore.kernel.saving.secrets import Secrets
 from lakeshore.kernel.saving.shell_state import RESULT, ShellState
 from lakeshore.kernel.saving.store import Damaged, Store
 from lakeshore.wire.parcel_records import SHELL, Kind, Record, label_of
+from lakeshore.worker.children import gpu_use
 
 FACTS: Final = Kind.CELL.name_for("facts")
 _FORMAT: Final = 1
@@ -165,6 +165,7 @@ class Image:
 
     def packer(self, aspects: Sequence[Aspect]) -> WholePacker:
         """Return a packer for one save."""
+        check_gpu()
         self.secrets.read_environment()
         return WholePacker(self._table(aspects), self._crashes, self.secrets)
 
@@ -230,6 +231,7 @@ class Image:
 
     def put(self, packed: Packed, aspects: Sequence[Aspect], position: object = None) -> str:
         """Write the content of a save, and return the name of its index. This may add to its losses."""
+        check_gpu()  # another thread may have broken it meanwhile
         facts = Facts(_FORMAT, sys.version_info[:2], self.process.read(), {}, position)
         for aspect in aspects:
             with packed.losses.noting(name_of(aspect)):
@@ -276,9 +278,19 @@ class Image:
         problems = apply_settings(self._shell, values)  # again, since restoring may draw random numbers
         if problems:
             losses.others["some settings"] = "; ".join(problems)
-        if records.any_from_elsewhere():
+        if any(library.lacks_devices() for library in gpu_use.GPU_LIBRARIES.active()):
             losses.others["the devices of some tensors"] = "this machine lacks them"
         return values, losses
+
+
+def check_gpu() -> None:
+    """Raise `Obstacle` if a save would replace the last good one with one that lacks the GPU's tensors."""
+    failure = gpu_use.failure()
+    if failure is not None:
+        raise Obstacle(
+            f"{failure}. To get the variables of the last save and a working GPU, restart the kernel, and "
+            "then run `%lakeshore kernel restore`"
+        )
 
 
 def facts_of(parcel: Parcel) -> Facts:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import functools
 import os
 import zlib
 from collections.abc import Iterator, Mapping, Sequence
@@ -19,14 +18,13 @@ from lakeshore.cells.pickling.hashers import NoHash
 from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.resume.variables import reduce_with
 from lakeshore.integrations import libraries
-from lakeshore.kernel.saving.large_tables import LargeTables
+from lakeshore.kernel.saving.features import LEAN_REDUCERS, SINGLETONS
 from lakeshore.kernel.saving.secrets import Secrets
 from lakeshore.wire.parcel_records import Kind
 
 _MOST_CRASHES: Final = 2
 """The first death during a save may have had any cause."""
 _KEY_BYTES: Final = 4
-_SINGLETONS: Final = frozenset({("torch", "dtype"), ("torch", "device"), ("numpy", "ufunc")})
 
 
 class WholeTable(Table):
@@ -34,14 +32,20 @@ class WholeTable(Table):
 
     def __init__(self, namespace: dict[str, Any], aspects: Sequence[Any]) -> None:
         super().__init__(namespace)
-        reducers: list[Any] = [LargeTables(self), *aspects]
-        self.reduce_live = functools.partial(reduce_with, reducers)
+        self._aspects = aspects
+        self._lean_copies: dict[int, Any] = {}
+        self.reduce_live = self._reduce
         self.sliced = {}
         self.self_pickled = {}
 
+    def _reduce(self, obj: object) -> Any:
+        lean = LEAN_REDUCERS.for_class(type(obj))
+        reduction = None if lean is None else lean(obj, self, self._lean_copies)
+        return reduction or reduce_with(self._aspects, obj)
+
     def is_constant(self, kind: type) -> bool:
         """Also leave out what unrelated values share, so that one that fails to load does not affect all."""
-        return super().is_constant(kind) or (kind.__module__, kind.__name__) in _SINGLETONS
+        return super().is_constant(kind) or bool(SINGLETONS.for_class(kind))
 
     def attributes_of(self, function: FunctionType) -> dict[str, Any]:
         """Leave out the widget that `interact` attaches. A save names the widgets as missing anyway."""

@@ -25,13 +25,13 @@ from lakeshore.cells.resume.pace import SHARE
 from lakeshore.cells.resume.process import trackers
 from lakeshore.cells.resume.rewrite import timed_magic
 from lakeshore.cells.set_up.recorder import recording
-from lakeshore.integrations import libraries
 from lakeshore.kernel.process.keeper_link import KeeperLink
 from lakeshore.kernel.saving.attempt import Attempt, Interrupts, silenced, transient_pass
 from lakeshore.kernel.saving.budget import Budget, chosen_interval
 from lakeshore.kernel.saving.cell_session import CellSession, Source
+from lakeshore.kernel.saving.features import GRADIENT_MODES
 from lakeshore.kernel.saving.head import Head, Save, heads
-from lakeshore.kernel.saving.image import Image, facts_of
+from lakeshore.kernel.saving.image import Image, check_gpu, facts_of
 from lakeshore.kernel.saving.store import Damaged, Store
 from lakeshore.operations.stored import SavingReport
 from lakeshore.patching import tolerating
@@ -86,7 +86,8 @@ class Saver:
     def _watch(self, shell: Any) -> None:
         for watch in (recording(shell, is_kernel=True), reporting_looks(), native.reporting()):
             self._watches.enter_context(watch)
-        self._watches.enter_context(accesses.watching_events(lambda *_: None))  # for `set_by_imports`
+        self._watches.enter_context(accesses.watching_events(_ignore))  # for `set_by_imports`
+        accesses.skip_reads(_ignore)
         for aspect in self._image.aspects:
             self._watches.enter_context(aspect.watching())
         # These are no `Patches`, since unloading the extension would remove those together with its own.
@@ -118,9 +119,8 @@ class Saver:
             position = facts_of(parcel).position
             aspects = [each for each in self._image.aspects if not (position and isinstance(each, Modes))]
             _, losses = self._image.load(parcel, aspects)
-            torch = libraries.loaded("torch")
-            if position and torch is not None:
-                torch.set_grad_enabled(position.had_gradients)
+            for mode in GRADIENT_MODES.active() if position else ():
+                mode.write(position.had_gradients)
         losses.values |= dict.fromkeys(damaged, "its file is damaged")
         self._number = self._saved_number = head.save.cell
         return head.save._replace(missing=head.save.missing | losses.missing())
@@ -154,6 +154,13 @@ class Saver:
                 self._context = contextvars.copy_context()
                 self._budget.note_cell(time.monotonic() - began)
                 cell.exits.close()
+
+    def explain_error(self) -> None:
+        """Tell the user how to go on if the error of a cell has left the GPU unusable."""
+        try:
+            check_gpu()
+        except Obstacle as obstacle:
+            self._keeper.report_failed_save(str(obstacle))
 
     def _own_cell(self) -> _Cell | None:
         return self._cell if threading.current_thread() is threading.main_thread() else None
@@ -262,6 +269,10 @@ class Saver:
         self._store.commit(save, index_name)
         self._store.wait()
         return save
+
+
+def _ignore(*_: object) -> None:
+    pass
 
 
 def _without_wrappers(get_exc_info: Callable[..., Any], *args: Any) -> Any:

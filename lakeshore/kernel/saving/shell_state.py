@@ -8,7 +8,6 @@ from typing import Any, Final, NamedTuple
 
 from IPython.core.getipython import get_ipython
 
-from lakeshore.analysis.modules import loaded_class
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells.ending import generated_in
 from lakeshore.cells.own_modules import module_origins
@@ -16,6 +15,7 @@ from lakeshore.cells.request import CellSource
 from lakeshore.cells.resume.aspects import Aspect, Rebuild, Session
 from lakeshore.cells.resume.process.user_code import is_users
 from lakeshore.cells.shell import register_sources
+from lakeshore.kernel.saving.features import DISPLAY_CLASSES
 from lakeshore.kernel.saving.secrets import Secrets
 from lakeshore.wire.parcel_records import Kind, label_of
 
@@ -27,8 +27,6 @@ _OF_THE_PROCESS: Final = re.compile(
     r"__(name|package|loader|spec|builtins?|session|vsc_ipynb_file|warningregistry)__"
 )
 _OF_AUTORELOAD: Final = ("enabled", "check_all", "autoload_obj", "modules", "skip_modules")
-_PRINTABLE: Final = ("sympy.printing.defaults", "Printable")
-"""The class whose display methods `sympy.init_printing` replaces."""
 
 
 class _LostResult:
@@ -124,7 +122,7 @@ class ShellState(Aspect):
     def objects(self) -> _Hooks:
         """Return the user's hooks, apart from the callbacks that a start-up file registers anyway."""
         magics = self._shell.magics_manager.magics
-        methods = vars(loaded_class(*_PRINTABLE) or object)
+        methods = vars(_display_class())
         return _Hooks(
             {
                 (kind, name): each
@@ -143,7 +141,7 @@ class ShellState(Aspect):
         for event, callback in objects.callbacks:
             self._shell.events.register(event, callback)
         for name, method in objects.displays.items():
-            setattr(loaded_class(*_PRINTABLE), name, method)
+            setattr(_display_class(), name, method)
 
     def facts(self) -> _Facts:
         """Return the history and the extensions."""
@@ -204,6 +202,10 @@ class ShellState(Aspect):
             vars(reloader).update(facts.autoreload.options)
             reloader.modules_mtimes.update(facts.autoreload.times)
             _sources_of(reloader).update(facts.autoreload.sources)
+
+
+def _display_class() -> type:
+    return next((find() for find in DISPLAY_CLASSES.active()), object)
 
 
 def _sources_of(reloader: Any) -> dict[str, str]:

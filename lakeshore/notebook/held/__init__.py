@@ -5,5 +5,6 @@ group, and also for any variable that leads to an object which such a group has 
 plain cell can therefore see an outdated value. `statements` fetches what a statement names before it runs,
 and any other use of a placeholder fetches its value too.
 
-`ledger` records the groups and placeholders, `arrival` adds those of a job, and `download` fetches a group.
+`ledger` records the groups and placeholders, `job_results` adds those of a job, and `download` fetches a
+group. `deletions` tells a worker what it can free.
 """

@@ -126,7 +126,9 @@ def _apply_all(ledger: Ledger, groups: list[Group], parcels: list[Parcel], claim
             problems += failed
             continue
         values.update((claim, loaded[claim.name]) for claim in own)
-        _mark_fetched(group, table)
+        # The process may have freed a deleted variable, and then cannot number the other objects.
+        is_whole = len(own) == len(loaded) or not group.link.uses_gpu
+        _mark_fetched(group, table, is_whole=is_whole)
     ledger.settle(values)
     for claim, digest in before.items():
         if claim.group is None and not claim.needs:
@@ -146,13 +148,13 @@ def held_digest_of(ledger: Ledger, claim: Claim) -> bytes:
     return held_digest(claim.name, own, bases)
 
 
-def _mark_fetched(group: Group, table: Table) -> None:
+def _mark_fetched(group: Group, table: Table, *, is_whole: bool) -> None:
     """Reduce a group to what was not stored, and tell the mirror that its process has the fetched objects."""
     description = group.description
     mirror = group.link.mirror
     first = 1 + len(group.base)
     has_remains = bool(description["lost"]) or not all(map(group.is_stored, description["variables"]))
-    if group.epoch is mirror.epoch and (has_remains or len(table.objects) <= MOST_OBJECTS):
+    if group.epoch is mirror.epoch and (has_remains or (is_whole and len(table.objects) <= MOST_OBJECTS)):
         serial = mirror.allocate(len(table.objects) - first)
         group.link.fetched[group.version] = serial
         new = {n: serial + n - first for n in range(first, len(table.objects))}

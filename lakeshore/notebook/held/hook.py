@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from lakeshore.errors import LakeshoreError
 from lakeshore.notebook.auto.requests import Requests
-from lakeshore.patching import Patches
+from lakeshore.patching import Patches, tolerating
 from lakeshore.shipping.returned import has_pending
 
 if TYPE_CHECKING:
@@ -48,6 +48,7 @@ class StatementHook:
         """Prepare each statement from now on."""
         self._requests = Requests(self._shell)
         self._patches.add(lambda: self._shell, "run_code", self._wrapped, on_top=True)
+        self._shell.events.register("post_execute", self._report_deletions)
         if self.ledger is not None:
             self.ledger.is_in_statement = False
 
@@ -55,8 +56,17 @@ class StatementHook:
         """Restore the shell. Placeholders then fetch their values on every use, since any may be a cell's."""
         self._requests = None  # our wrapper stays in use if another extension has wrapped it
         self._patches.restore()
+        with contextlib.suppress(ValueError):  # it was not started
+            self._shell.events.unregister("post_execute", self._report_deletions)
         if self.ledger is not None:
             self.ledger.is_in_statement = True
+
+    def _report_deletions(self) -> None:
+        if self.ledger is not None:
+            from lakeshore.notebook.held import deletions  # only needed once a job has run
+
+            with tolerating("tell the worker about deleted variables"):
+                deletions.report(self.ledger)
 
     def _wrapped(self, run_code: _RunCode) -> _RunCode:
         return self._with_notes(self._prepared(self._with_files(run_code)))

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
 from lakeshore import settings
-from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells import arrays
 from lakeshore.cells.pickling.hashers import fast_digest
 from lakeshore.cells.pickling.table import Table, without_collections
@@ -20,12 +18,13 @@ from lakeshore.cells.resident.mirror import Delta, Plan
 from lakeshore.cells.resident.request import GivenGroup, Residency, StoredDelta, to_runs
 from lakeshore.cells.resident.split_results import Keep
 from lakeshore.errors import CaptureError, TransportError, VariableGone, VariableTooLarge
+from lakeshore.notebook.held import deletions
 from lakeshore.notebook.held.ledger import Claim, Group, Ledger, Link
 from lakeshore.notebook.held.placeholder import Placeholder, claim_of
 from lakeshore.notebook.run.notes import listed
 from lakeshore.reuse.cell_identity import HeldDigests, held_digest
 from lakeshore.wire.content import Split
-from lakeshore.wire.held_records import gone_message, unloadable_version
+from lakeshore.wire.held_records import gone_message
 from lakeshore.wire.parcel_records import Kind, records_from_stored, records_to_stored
 
 _INLINE_BYTES: Final = 256 * 1024
@@ -229,7 +228,9 @@ class JobInputs:
         reloads = any(link.modules.get(name, digest) != digest for name, digest in modules.items())
         if reloads:
             link.mirror.forget_own_code()
-        plan = self._plan(table, values, modules)
+        link.awaits_job = True
+        groups = self._groups_to_keep()
+        plan = self._plan(table, values, modules, groups)
         after = plan.after
         delta = None
         if plan.delta is not None:
@@ -239,36 +240,44 @@ class JobInputs:
                 after = None
         self.plan = plan
 
-        held = {version: self._ledger.names_in(group) for version, group in self._ledger.groups.items()}
-        unread = {name for names in held.values() for name in names} - self.claims.keys()
-        request = Residency(
+        remaining = deletions.remaining(self._ledger, link, groups, after)
+        unread = {name for names in remaining["held"].values() for name in names} - self.claims.keys()
+        return Residency(
+            **remaining,
             groups=[self._given(group, table, values) for group in self._ledger.with_needed(self.groups)],
-            after=after,
             numbers=to_runs(plan.serials),
             serials=to_runs(plan.serials.values()),
             bulks=[[bulk.start, len(bulk)] for bulk in table.bulks],
             next_serial=plan.next_serial,
             delta=delta,
-            alive=to_runs(plan.alive),
-            held=held,
-            fetched=dict(link.fetched),
             overwritten=sorted(unread.intersection(self._overwritten)),
             reloads=reloads,
             large_bytes=settings.large_variable_bytes(),
             keep=keep if keep is None or isinstance(keep, int) else list(keep),
         )
-        unloadable = self._ledger.groups.get(unloadable_version(after or ""))
-        if unloadable is not None and unloadable.description["index"] is not None:
-            request["unloadable"] = unloadable.description
-        return request
 
-    def _plan(self, table: Table, values: Mapping[str, Any], modules: Iterable[str]) -> Plan:
+    def _groups_to_keep(self) -> list[Group]:
+        """Return all groups but the stored changes to variables that the cell replaces without reading them."""
+        ledger = self._ledger
+        claims = [
+            each for each in ledger.claims() if each.name not in self._overwritten or not each.can_fetch
+        ]
+        needed = {group for claim in claims for group in ledger.groups_for(claim)}
+        for group in ledger.groups.values():
+            if group.link is not self.link or group.description["lost"] or not group.outdated():
+                needed.add(group)
+        kept = ledger.with_needed([*needed, *self.groups])
+        for group in set(ledger.groups.values()).difference(kept):
+            group.epoch = None  # if the cell fails, later jobs load it from the store
+        return kept
+
+    def _plan(
+        self, table: Table, values: Mapping[str, Any], modules: Iterable[str], groups: list[Group]
+    ) -> Plan:
         mirror = self.link.mirror
-        pinned = [obj for group in self._ledger.groups.values() for obj in group.base]
-        variables = [*self._ledger.shell.user_ns.values(), *map(sys.modules.get, modules)]
-        for value in variables:  # a tuple has no serial, so its items are appended
-            if type(value) is tuple:
-                variables += [item for item in value if type(item) not in ATOMS]
+        pinned = [obj for group in groups for obj in group.base]
+        # The cell could not free the live copy of a variable that it replaces, so that is freed first.
+        variables = deletions.roots(self._ledger, modules, without=self._overwritten)
         sent = [table.objects[number] for number in table.without_parts()]
         mirror.sweep([*sent, *pinned, *variables])
         ahead = {id(obj) for group in self.groups if group.epoch is mirror.epoch for obj in group.outdated()}

@@ -76,6 +76,7 @@ class JobResults:
             return self._cover([])
         request = self.cell["resident"]
         resided = ending["resided"]
+        self.link.uses_gpu |= resided.get("uses_gpu", False)
         if self.is_own:
             self._note_process(request, resided)
         self._retire(resided["superseded"])
@@ -116,6 +117,7 @@ class JobResults:
             mirror.commit({}, self.job, was_warm=resided["was_warm"] and request["after"] == mirror.last_job)
         for version in request["fetched"]:
             link.fetched.pop(version, None)
+        link.awaits_job = False
         link.modules = self.cell["identity"]["modules"]
         link.holder = resided["holder"]
         link.workers.add(resided["holder"])

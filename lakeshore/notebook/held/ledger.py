@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import contextlib
+import sys
 import threading
+import traceback
 import weakref
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
+from types import CodeType
 from typing import Any, NamedTuple
 
 from lakeshore.cells.pickling.table import MISSING
@@ -36,7 +39,11 @@ class Link:
     modules : dict
         The digests of the user's modules at the time of that job.
     fetched : dict
-        See `Residency.fetched`.
+        See `Remaining.fetched`.
+    uses_gpu, awaits_job : bool
+        Whether a job has used a GPU, and whether one was submitted after the last result arrived.
+    named, reporter
+        The `id` of each variable's value that the process may have, and the last thread of `deletions`.
     """
 
     plane: Plane
@@ -46,6 +53,10 @@ class Link:
     workers: set[str] = field(default_factory=set)
     modules: dict[str, bytes] = field(default_factory=dict)
     fetched: dict[str, int] = field(default_factory=dict)
+    uses_gpu: bool = False
+    awaits_job: bool = False
+    named: set[int] = field(default_factory=set)
+    reporter: threading.Thread | None = None
 
     @property
     def is_local(self) -> bool:
@@ -87,8 +98,8 @@ class Group:
 
     @property
     def loads_cheaply(self) -> bool:
-        """Whether it is worth loading before a plain cell needs it."""
-        return self.link.is_local and "why_unloadable" not in self.description
+        """Whether it is worth loading before a plain cell needs it. A GPU may have no room for a copy."""
+        return self.link.is_local and not self.link.uses_gpu and "why_unloadable" not in self.description
 
     def outdated(self) -> list[Any]:
         """Return the objects of the base that no plain cell may see."""
@@ -141,8 +152,8 @@ class Claim:
     def resolve(self) -> Any:
         """Return the value, fetching it if necessary."""
         __tracebackhide__ = True
-        if self.value is MISSING or self.needs:
-            self._check_request()
+        if self._is_absent and _is_for_tooltip():  # IPython catches this error
+            raise AttributeError(f"`{self.name}` has not been fetched")
         with self.ledger.lock:
             if not self.can_fetch:
                 raise VariableGone(self.why_not_fetched())
@@ -153,25 +164,33 @@ class Claim:
                 )
             return self.value
 
-    def _check_request(self) -> None:
-        """Refuse to download a value for a tooltip or a completion, which catch this error."""
-        kernel: Any = getattr(self.ledger.shell, "kernel", None)
-        if threading.current_thread() is not threading.main_thread() or not hasattr(kernel, "get_parent"):
-            return
-        if kernel.get_parent("shell").get("msg_type") in ("inspect_request", "complete_request"):
-            raise AttributeError(f"`{self.name}` has not been fetched")
+    @property
+    def _is_absent(self) -> bool:
+        return self.value is MISSING or bool(self.needs)
+
+    def is_asked_by_tool(self) -> bool:
+        """Return whether a tool, such as a variable view, is looking at a value that has not been fetched."""
+        is_main = threading.current_thread() is threading.main_thread()
+        if not self._is_absent or (is_main and self.ledger.is_in_statement):
+            return False
+        return any(code.co_filename in self.ledger.tool_files for code in _callers())
 
     def is_inspected(self) -> bool:
         """Return whether questions about the value's type must be answered without fetching it."""
+        if not self._is_absent:
+            return False
         is_in_cell = self.ledger.is_in_statement or threading.current_thread() is not threading.main_thread()
-        return not (is_in_cell and self.can_fetch)
+        return not (is_in_cell and self.can_fetch) or self.is_asked_by_tool() or _is_for_tooltip()
+
+    def summary(self) -> str:
+        """Return the value's type, with its shape or length if the job has recorded one."""
+        if self.group is None:
+            return type(self.value).__name__
+        return self.group.description["variables"][self.name]["description"]
 
     def describe(self) -> str:
         """Return a description for which nothing is fetched."""
-        if self.group is None:
-            what = type(self.value).__name__
-        else:
-            what = self.group.description["variables"][self.name]["description"]
+        what = self.summary()
         if not self.can_fetch:
             return f"<{what}: {self.why_not_fetched()}>"
         total = sum(group.description["size_bytes"] for group in self.ledger.groups_for(self))
@@ -194,6 +213,15 @@ class Claim:
             f"`{self.name}` exists only in the worker's process, because {why}. Use it in a cell that "
             f"runs as a job on the queue {group.link.queue} of {group.link.plane!r}."
         )
+
+
+def _callers() -> Iterator[CodeType]:
+    return (frame.f_code for frame, _ in traceback.walk_stack(sys._getframe()))
+
+
+def _is_for_tooltip() -> bool:
+    """Return whether the kernel is computing help or completions. VS Code calls these methods in a thread."""
+    return any(code.co_name in ("do_inspect", "do_complete") for code in _callers())
 
 
 class Fetched(NamedTuple):
@@ -223,6 +251,8 @@ class Ledger:
         The placeholders that are removed from the namespace for the running statement, by name.
     is_in_statement : bool
         Whether a statement of a plain cell is running.
+    tool_files : set of str
+        The file names of the code that the front end has run for its own purposes.
     """
 
     def __init__(
@@ -236,6 +266,7 @@ class Ledger:
         self.checked: set[int] = set()
         self.hidden: dict[str, Placeholder] = {}
         self.is_in_statement = False
+        self.tool_files: set[str] = set()
         self._derivations = derivations
         self._fetch = fetch
         self._placeholders: weakref.WeakValueDictionary[Claim, Placeholder] = weakref.WeakValueDictionary()
@@ -320,6 +351,9 @@ class Ledger:
             if placeholder is not None:
                 pairs.append((placeholder, value))
         self.replace(pairs)
+        new_ids = {id(placeholder): id(value) for placeholder, value in pairs}
+        for link in self.links.values():
+            link.named = {new_ids.get(key, key) for key in link.named}
 
     @contextlib.contextmanager
     def revealed(self) -> Iterator[None]:
@@ -376,6 +410,12 @@ class Ledger:
     def tidy(self) -> None:
         """Forget the groups that no variable needs, and keep the content of the others from being pruned."""
         with self.lock:
+            self.forget_unneeded()
+            self._keep_content()
+
+    def forget_unneeded(self) -> None:
+        """Forget the groups that no variable needs."""
+        with self.lock:
             needed = {group for claim in self.claims() for group in self.groups_for(claim)}
             for group in self.groups.values():
                 description = group.description
@@ -384,7 +424,6 @@ class Ledger:
                 ):
                     needed.add(group)
             self.groups = {group.version: group for group in self.with_needed(needed)}
-            self._keep_content()
 
     def kept_on(self, plane: Plane) -> KeptContent | None:
         """Return the content that this kernel keeps on a plane, or None if the plane stores no content."""
@@ -400,9 +439,7 @@ class Ledger:
             if group.description["contents"] and self.kept_on(plane) is not None:
                 names.setdefault(repr(plane), set()).update(group.description["contents"])
         for key, kept in self._kept.items():
-            with contextlib.suppress(
-                DispatchError
-            ):  # the job keeps it meanwhile, and the next cell tries again
+            with contextlib.suppress(DispatchError):  # the job keeps it until the next cell tries again
                 kept.keep_only(names[key])
 
     def close(self) -> None:

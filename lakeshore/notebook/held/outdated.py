@@ -12,7 +12,7 @@ from itertools import compress
 from types import CodeType, FrameType, ModuleType, TracebackType
 from typing import Any, Final
 
-from lakeshore.analysis.modules import loaded_class, loaded_own_modules, namespace_of
+from lakeshore.analysis.modules import loaded_own_modules, namespace_of
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells import arrays
 from lakeshore.cells.pickling.hashers import NoHash
@@ -20,6 +20,8 @@ from lakeshore.cells.pickling.picklers import Probe
 from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.reachable import parts_of
 from lakeshore.cells.resident.footprints import storage_of, tensors_among
+from lakeshore.integrations import registry
+from lakeshore.integrations.base import Role
 from lakeshore.notebook.held.ledger import Claim, Group, Ledger
 from lakeshore.notebook.held.placeholder import Placeholder, claim_of
 
@@ -54,16 +56,15 @@ class _Outdated:
 
 def _with_memory(objects: list[Any]) -> list[Any]:
     """Return the arrays and tensors among what may be millions of objects."""
-    bases = tuple(filter(None, (loaded_class("numpy", "ndarray"), loaded_class("torch", "Tensor"))))
+    bases = registry.classes_with(Role.ARRAY) + registry.classes_with(Role.TENSOR)
     kinds = {kind for kind in set(map(type, objects)) if issubclass(kind, bases)}
     return list(compress(objects, map(kinds.__contains__, map(type, objects))))
 
 
 def _memory_of(objects: list[Any]) -> Iterator[tuple[int, int]]:
     """Yield the addresses of the arrays among objects, and of the memory that tensors are pickled from."""
-    ndarray = loaded_class("numpy", "ndarray")
-    assert ndarray is not None
-    yield from (arrays.bounds(obj) for obj in objects if issubclass(type(obj), ndarray) and obj.size)
+    kinds = registry.classes_with(Role.ARRAY)
+    yield from (arrays.bounds(obj) for obj in objects if issubclass(type(obj), kinds) and obj.size)
     for obj in tensors_among(objects):
         if arrays.is_tensor(obj):
             reader = Probe(Table({}), arrays.Anchors(), hasher=NoHash())

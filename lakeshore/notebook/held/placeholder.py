@@ -8,6 +8,11 @@ import os
 from collections.abc import Callable
 from typing import Any, Final, Protocol
 
+from lakeshore.cells.descriptions import length_in, shape_in
+
+DETAILS: Final = frozenset({"dtype", "dtypes", "ndim", "size", "nbytes", "device", "columns", "index"})
+"""The attributes that variable views look for besides the shape. For them, a placeholder has none of these."""
+
 
 class Claim(Protocol):
     """The value that a placeholder stands for."""
@@ -18,6 +23,14 @@ class Claim(Protocol):
 
     def describe(self) -> str:
         """Return a description for which nothing is fetched."""
+        ...
+
+    def summary(self) -> str:
+        """Return the value's type, with its shape or length if the job has recorded one."""
+        ...
+
+    def is_asked_by_tool(self) -> bool:
+        """Return whether a tool, such as a variable view, is looking at a value that has not been fetched."""
         ...
 
     def is_inspected(self) -> bool:
@@ -41,6 +54,8 @@ class Placeholder:
         claim = claim_of(self)
         if name.startswith("__reduce"):  # the value's own result would not match the type of this object
             return lambda *_: (operator.getitem, ((claim.resolve(),), 0))
+        if (name in DETAILS or name in ("shape", "__len__")) and claim.is_asked_by_tool():
+            return _recorded(claim.summary(), name)
         if name.startswith(("__", "_repr_", "_ipython_")) and claim.is_inspected():
             return object.__getattribute__(self, name)
         return getattr(claim.resolve(), name)
@@ -52,6 +67,12 @@ class Placeholder:
     def __str__(self) -> str:
         claim = claim_of(self)
         return claim.describe() if claim.is_inspected() else str(claim.resolve())
+
+    def __len__(self) -> int:
+        __tracebackhide__ = True
+        claim = claim_of(self)
+        length = length_in(claim.summary()) if claim.is_asked_by_tool() else None
+        return len(claim.resolve()) if length is None else length
 
     def __dir__(self) -> list[str]:
         claim = claim_of(self)
@@ -68,6 +89,15 @@ class Placeholder:
 def claim_of(placeholder: Placeholder) -> Any:
     """Return the `Claim` of a placeholder."""
     return object.__getattribute__(placeholder, "_Placeholder__claim")
+
+
+def _recorded(summary: str, name: str) -> object:
+    """Return an attribute of a value as the job has recorded it, or raise `AttributeError`."""
+    if name == "shape" and shape_in(summary):
+        return shape_in(summary)
+    if name == "__len__" and length_in(summary) is not None:
+        return lambda: length_in(summary)
+    raise AttributeError(f"`{name}` is not known until a cell uses the variable")
 
 
 def _resolved(value: Any) -> Any:
@@ -103,7 +133,6 @@ _OTHERS: Final[dict[str, Callable[..., Any]]] = {
     "delattr": delattr,
     "bool": bool,
     "hash": hash,
-    "len": len,
     "iter": iter,
     "next": next,
     "reversed": reversed,

@@ -15,6 +15,8 @@ from lakeshore.cells.parcel import Parcel
 from lakeshore.cells.pickling.table import MISSING, Table
 from lakeshore.cells.resident.group_parcels import Member, join, split_off
 from lakeshore.errors import DispatchError
+from lakeshore.integrations import registry
+from lakeshore.integrations.base import Role
 from lakeshore.notebook.held.job_results import JobResults
 from lakeshore.operations.stored import Ending
 from lakeshore.text import first_line
@@ -25,21 +27,21 @@ from lakeshore.wire.parcel_records import UPDATES
 _CHANGES: Final = ("outdated", "rebuilt", "unkept", "lost")
 
 
-def hold(arrival: JobResults, ending: Ending, parcel: Parcel, applied: Applied) -> Ending:
+def hold(results: JobResults, ending: Ending, parcel: Parcel, applied: Applied) -> Ending:
     """Return the ending that a job would have had if it had held the values which failed to load."""
     if "resided" not in ending or ending.get("is_partial"):
         return ending
     resided = ending["resided"]
     names = applied.errors.keys() & resided.get("code", {}).keys()
-    kept = arrival.ledger.kept_on(arrival.link.plane) if names else None
+    kept = results.ledger.kept_on(results.link.plane) if names else None
     if kept is None:
         return ending
     failed = parcel.only(lambda record: record.name in names)
     failed.parts = [memoryview(part) for part in failed.parts]
-    table = arrival.table
+    table = results.table
     own = _numbers_of(failed, parcel, table)
     split = Split(lambda: True)
-    first = _describe(arrival, ending, failed)
+    first = _describe(results, ending, failed)
     first["index"], first["contents"] = split_off(failed, split)
     dependent = [group for group in resided["groups"] if _lacks_base(group, table)]
     joined = _joined(first, dependent, own, split)
@@ -86,10 +88,10 @@ def _references(parcel: Parcel) -> Iterator[int]:
         position += len(record.sizes)
 
 
-def _describe(arrival: JobResults, ending: Ending, failed: Parcel) -> HeldGroup:
+def _describe(results: JobResults, ending: Ending, failed: Parcel) -> HeldGroup:
     """Describe the failed records as a group. Its base includes the objects that they share."""
     resided = ending["resided"]
-    count = arrival.cell["count"]
+    count = results.cell["count"]
     names = [record.name for record in failed.records]
     variables = {}
     for name in names:
@@ -100,9 +102,10 @@ def _describe(arrival: JobResults, ending: Ending, failed: Parcel) -> HeldGroup:
     changed = set(ending["changed"] if UPDATES in names else ())
     rebuilt = changed.intersection(resided["rebuilt"])
     code = _all_of([resided["code"][name] for name in names])
-    may_have_tensors = any(module.partition(".")[0] == "torch" for module in code["used"])
+    packages = map(registry.package_of, code["used"])
+    may_have_tensors = any(Role.TENSOR in registry.facts_of(package).classes for package in packages)
     return HeldGroup(
-        version=unloadable_version(arrival.job),
+        version=unloadable_version(results.job),
         cell=count,
         variables=variables,
         base=base,

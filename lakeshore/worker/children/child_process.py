@@ -20,10 +20,7 @@ from lakeshore.metrics.memory import MemoryKills
 from lakeshore.planes.contract import Claimed
 from lakeshore.worker.children import pipe
 from lakeshore.worker.children.pipe import Spawned
-from lakeshore.worker.outcome import (
-    CannotRun,
-    how_ended,
-)
+from lakeshore.worker.outcome import CannotRun, how_ended
 
 if sys.platform != "win32":
     import fcntl
@@ -50,6 +47,8 @@ class ChildProcess:
         Shows whether the kernel killed the child for lack of memory.
     n_jobs : int
         The number of jobs that it has finished.
+    is_usable : bool
+        Whether it can run another job, which it cannot after its GPU has failed.
     hash_seed : str
         The PYTHONHASHSEED with which it was started.
     """
@@ -58,6 +57,7 @@ class ChildProcess:
         self._spawned, self._process, self._socket = spawned, spawned.process, spawned.socket
         self.pid, self.memory_kills = spawned.process.pid, MemoryKills()
         self.n_jobs = 0
+        self.is_usable = True
         self.hash_seed = spawned.hash_seed
         self._line = self._socket.fileno()
         self._inbox = pipe.Inbox(self._socket)

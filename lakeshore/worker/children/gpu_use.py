@@ -1,21 +1,65 @@
-"""Find out whether a process uses a GPU. Only its exit gives all of that GPU's memory back."""
+"""Ask about the GPUs of a process, without importing a library or initializing a driver."""
 
 from __future__ import annotations
 
 import contextlib
 import os
-import sys
+from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Final
+from typing import Any, Final, NamedTuple
+
+from lakeshore.integrations.features import Feature
+from lakeshore.patching import tolerating
+from lakeshore.text import first_line
 
 _DEVICE_FILES: Final = ("/dev/nvidia", "/dev/kfd", "/dev/dri/", "/dev/dxg", "/dev/accel", "/dev/vfio/")
 """The files through which Linux processes reach NVIDIA, AMD and Intel GPUs, those of WSL, and TPUs."""
-_WITH_DEVICE_FILES: Final = ("cuda", "xpu")
+
+
+class GpuLibrary(NamedTuple):
+    """The functions of a library that computes on GPUs. None of them may initialize the CUDA driver.
+
+    Attributes
+    ----------
+    names
+        Returns the name of each accelerator that the library may use.
+    is_used
+        Returns whether it uses a GPU for which the process has no device file.
+    failure
+        Returns the error that has made a GPU unusable for the rest of the process, or None.
+    free_cache
+        Gives the memory of deleted objects back to the driver.
+    idle_warnings
+        Takes a namespace and `Cell.assigned_here`, and describes the variables that name the wrong device.
+    lacks_devices
+        Returns whether a value was loaded onto another device than the one that it was saved from.
+    """
+
+    names: Callable[[], list[str]]
+    is_used: Callable[[], bool]
+    failure: Callable[[], str | None]
+    free_cache: Callable[[], None]
+    idle_warnings: Callable[[Mapping[str, Any], Mapping[str, bool]], list[str]]
+    lacks_devices: Callable[[], bool]
+
+
+GPU_LIBRARIES: Final = Feature[GpuLibrary]("gpus")
+"""The libraries that can be asked about their GPUs."""
+
+
+def failure() -> str | None:
+    """Wait for the work on this process's GPUs. If one of them can no longer be used, say so in a clause."""
+    for library in GPU_LIBRARIES.active():
+        with tolerating("check the GPU"):
+            error = library.failure()
+            if error is not None:
+                return f"the GPU has failed ({first_line(error, 200)})"
+    return None
 
 
 def is_used_here() -> bool:
-    """Return whether this process uses a GPU. The check imports no library and initializes no device."""
-    return _has_device_file(os.getpid()) or _has_other_torch_device()
+    """Return whether this process uses a GPU. Only its exit gives all of that GPU's memory back."""
+    return _has_device_file(os.getpid()) or any(library.is_used() for library in GPU_LIBRARIES.active())
 
 
 def is_used_under(pid: int) -> bool:
@@ -39,17 +83,3 @@ def _has_device_file(pid: int) -> bool:
             if str(descriptor.readlink()).startswith(_DEVICE_FILES):
                 return True
     return False
-
-
-def _has_other_torch_device() -> bool:
-    """Return whether PyTorch has memory on an Apple GPU, or has the device of a plugin."""
-    torch = sys.modules.get("torch")
-    if torch is None:
-        return False
-    try:
-        device = torch.accelerator.current_accelerator()
-        if device is None or device.type in _WITH_DEVICE_FILES:
-            return False
-        return device.type != "mps" or bool(torch.mps.current_allocated_memory())
-    except Exception:  # noqa: BLE001 - before PyTorch 2.7, without the device, or a stub that raises anything
-        return False

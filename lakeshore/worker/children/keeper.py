@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from lakeshore import settings
-from lakeshore.errors import DispatchError, NotSupported
+from lakeshore.errors import DispatchError, NotSupported, WaitTimeout
 from lakeshore.locks import Lock
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
@@ -38,6 +38,11 @@ LOOK_SECONDS = 0.5
 _PLANE_SECONDS: Final = 3.0
 
 _log = logging.getLogger("lakeshore.worker")
+
+
+def deletions_topic(job: str) -> str:
+    """Return the topic on which a kernel reports what it has deleted since the job of its last cell."""
+    return f"lakeshore.deletions.{job}"
 
 
 class Holdings(NamedTuple):
@@ -65,6 +70,8 @@ class _Kept:
         Whether the processes that it started have been searched for GPUs since the last cell.
     is_reported : bool
         Whether the plane accepts reports of holders.
+    topic, cursor
+        The `deletions_topic` of the last cell, and the number of the last report that the process has got.
     """
 
     child: ChildProcess
@@ -75,6 +82,8 @@ class _Kept:
     beside_at: float = math.inf
     is_searched: bool = False
     is_reported: bool = True
+    topic: str = ""
+    cursor: int = -1
 
     def uses_gpu(self) -> bool:
         if not self.is_searched and not self.holder.uses_gpu:
@@ -140,7 +149,7 @@ class Keeper:
         kept.known_at = time.monotonic() + NOTICED_SECONDS
         threading.Thread(target=self._watch, args=(kept,), name="lakeshore-keeper", daemon=True).start()
 
-    def rest(self, holdings: Holdings) -> None:
+    def rest(self, holdings: Holdings, job: str) -> None:
         """Record that the cell has finished, and that its process may run another."""
         kept = self._kept
         assert kept is not None
@@ -153,6 +162,8 @@ class Keeper:
             )
             kept.idle_at = time.monotonic()
             kept.is_searched = False
+            kept.topic = deletions_topic(job)
+            kept.cursor = -1
             self._report(kept)
 
     def make_room(self, envelope: Envelope) -> None:
@@ -195,6 +206,8 @@ class Keeper:
         """End an idle process, or make it drop its objects, if it is time to."""
         kept.child.discard_output()
         uses_gpu = kept.uses_gpu()
+        if uses_gpu:
+            self._forward_deletions(kept)
         now = time.monotonic()
         if not kept.child.alive():
             self._end(kept, "it has exited")
@@ -210,6 +223,12 @@ class Keeper:
             may_stay = kept.kernel is not None and not uses_gpu
             if not (may_stay and self._drop_objects(kept)):
                 self._end(kept, "it has been idle for the hold time")
+
+    def _forward_deletions(self, kept: _Kept) -> None:
+        with contextlib.suppress(WaitTimeout, DispatchError):
+            for seq, report in self._plane.journal_read(kept.topic, since=kept.cursor, timeout=0):
+                kept.cursor = seq
+                kept.child.send("deleted", report)
 
     def _drop_objects(self, kept: _Kept) -> bool:
         """Make the process drop its objects, if it has any. Return whether it can run further cells."""

@@ -228,12 +228,15 @@ class ChildRunner:
         try:
             outcome = self._converse(child, job, is_cell=False).outcome
             self._ended_at = time.monotonic()
-            keep = job.reason is None and child.alive() and child.n_jobs != self._most_jobs
+            keep = job.reason is None and self._may_reuse(child)
             return outcome
         finally:
             self._is_stale = self._is_stale or not keep
             if self._is_stale and not (child.take_back() and child.alive()):
                 self._replace()
+
+    def _may_reuse(self, child: ChildProcess) -> bool:
+        return child.is_usable and child.alive() and child.n_jobs != self._most_jobs
 
     def _run_cell(self, job: RunningJob, cfg: Mapping[str, Any]) -> Outcome:
         """Run a cell in a process that runs the cells of one kernel and nothing else, and keep it."""
@@ -244,8 +247,8 @@ class ChildRunner:
             outcome, holdings = self._converse(child, job, is_cell=True)
             return outcome
         finally:
-            if holdings is not None and child.alive() and child.n_jobs != self._most_jobs:
-                self._keeper.rest(holdings)
+            if holdings is not None and self._may_reuse(child):
+                self._keeper.rest(holdings, job.claimed.id)
             else:
                 self._keeper.end("it cannot run another cell")
 
@@ -461,6 +464,8 @@ class _Conversation:
             journals.display(wire.unpack(fields[0]), fields[1])
         elif kind == "leaving":
             self._is_leaving = True
+        elif kind == "unusable":
+            self._child.is_usable = False
         elif kind == "holds":
             self._holdings = Holdings(*fields)
         elif kind == "printed":

@@ -1,6 +1,6 @@
-"""Shadows: each storage on a device has one copy in the CPU's memory, whose address never changes.
+"""Each storage on a device has one copy in the CPU's memory, whose address never changes.
 
-A tensor on a device is pickled as if it were a view of its shadow. Anchors therefore work as for CPU tensors:
+A tensor on a device is pickled as if it were a view of its copy. Anchors therefore work as for CPU tensors:
 a storage is sent once, its views stay views, and a change to its data is an update of an array.
 """
 
@@ -19,13 +19,13 @@ from lakeshore.integrations.torch.devices.backends import CPU, type_of
 from lakeshore.integrations.torch.devices.checksum import checksum
 
 _COPIED_BYTES: Final = 16 << 20
-_WITHOUT_SHADOW: Final = (CPU, "xla", "lazy", "maia", "mtia")
+_WITHOUT_COPY: Final = (CPU, "xla", "lazy", "maia", "mtia")
 """The CPU, and the devices whose tensors have no storage (see ``Tensor._reduce_ex_internal``)."""
 
 
 def is_needed(device: str) -> bool:
-    """Return whether the storages of a device have shadows."""
-    return type_of(device) not in _WITHOUT_SHADOW
+    """Return whether the storages of a device have copies."""
+    return type_of(device) not in _WITHOUT_COPY
 
 
 def view_of(storage: Any, dtype: Any, offset: int, shape: tuple[int, ...], strides: tuple[int, ...]) -> Any:
@@ -78,7 +78,7 @@ class CpuCopy:
         return storage
 
     def refresh(self) -> None:
-        """Copy the storage into the shadow, unless it is unchanged."""
+        """Read the storage again, unless it is unchanged."""
         this_pass = passes.current()
         if this_pass is not None and id(self) in this_pass.refreshed:
             return
@@ -98,7 +98,7 @@ class CpuCopy:
             this_pass.refreshed[id(self)] = self
 
     def push(self, low: int, high: int) -> None:
-        """Copy the bytes between two addresses of the shadow into the storage."""
+        """Copy the bytes between two addresses of the copy into the storage."""
         storage = self.storage()
         if storage is None:
             return
@@ -106,34 +106,34 @@ class CpuCopy:
         part = slice(low - self.low, high - self.low)
         self._checksum = None
         memory[part].copy_(sys.modules["torch"].from_numpy(self.array[part]))
-        if high - low == self.array.nbytes:  # otherwise the rest of the shadow may be outdated
+        if high - low == self.array.nbytes:  # otherwise the rest of the copy may be outdated
             self.note_equal()
 
     def note_equal(self) -> None:
-        """Record that the storage has the same bytes as the shadow."""
+        """Record that the storage has the same bytes as the copy."""
         if not self._is_transient:
             self._checksum = checksum(bytes_of(self.storage()))
 
 
 class _Addresses:
-    """The shadows whose storages are alive, by the address of their bytes."""
+    """The copies whose storages are alive, by the address of their bytes."""
 
     def __init__(self) -> None:
-        self._shadows: weakref.WeakValueDictionary[int, CpuCopy] = weakref.WeakValueDictionary()
+        self._copies: weakref.WeakValueDictionary[int, CpuCopy] = weakref.WeakValueDictionary()
         self._lows: list[int] = []
 
-    def add(self, shadow: CpuCopy) -> None:
-        if len(self._lows) > 2 * len(self._shadows):
-            self._lows = sorted(self._shadows)
-        self._shadows[shadow.low] = shadow
-        bisect.insort(self._lows, shadow.low)
+    def add(self, copy: CpuCopy) -> None:
+        if len(self._lows) > 2 * len(self._copies):
+            self._lows = sorted(self._copies)
+        self._copies[copy.low] = copy
+        bisect.insort(self._lows, copy.low)
 
     def at(self, address: int) -> CpuCopy | None:
-        """Return the shadow that contains an address, or None."""
+        """Return the copy that contains an address, or None."""
         for index in reversed(range(bisect.bisect_right(self._lows, address))):
-            shadow = self._shadows.get(self._lows[index])
-            if shadow is not None and shadow.storage() is not None:
-                return shadow if address < shadow.low + shadow.array.nbytes else None
+            copy = self._copies.get(self._lows[index])
+            if copy is not None and copy.storage() is not None:
+                return copy if address < copy.low + copy.array.nbytes else None
         return None
 
 
@@ -142,47 +142,47 @@ _by_address: Final = _Addresses()
 
 
 def at(address: int) -> CpuCopy | None:
-    """Return the shadow that contains an address, or None."""
+    """Return the copy that contains an address, or None."""
     return _by_address.at(address)
 
 
 def of(tensor: Any) -> CpuCopy:
-    """Return the shadow of a tensor's storage, with its current bytes."""
+    """Return the copy of a tensor's storage, with its current bytes."""
     storage = tensor.untyped_storage()
-    shadow = _by_storage.get(storage)
-    if shadow is None or shadow.storage() is None:
+    copy = _by_storage.get(storage)
+    if copy is None or copy.storage() is None:
         passes.step(storage.nbytes())
         array = importlib.import_module("numpy").empty(storage.nbytes(), "u1")
-        shadow = CpuCopy(storage, array, str(tensor.device))
-    shadow.refresh()
-    return shadow
+        copy = CpuCopy(storage, array, str(tensor.device))
+    copy.refresh()
+    return copy
 
 
 def address_of(tensor: Any) -> int | None:
-    """Return the address of a tensor's first item in the CPU's memory, or None if it has no shadow yet."""
+    """Return the address of a tensor's first item in the CPU's memory, or None if it has no copy yet."""
     if tensor.device.type == CPU:
         return int(tensor.data_ptr())
     if not is_needed(str(tensor.device)):
         return None
-    shadow = _by_storage.get(tensor.untyped_storage())
-    if shadow is None:
+    copy = _by_storage.get(tensor.untyped_storage())
+    if copy is None:
         return None
-    return int(shadow.low + tensor.storage_offset() * tensor.element_size())
+    return int(copy.low + tensor.storage_offset() * tensor.element_size())
 
 
 def upload(array: Any, device: str) -> Any:
-    """Copy an array of bytes into a new storage, and return the storage. The array becomes its shadow."""
+    """Copy an array of bytes into a new storage, and return the storage. The array becomes its copy."""
     storage = sys.modules["torch"].from_numpy(array).to(device).untyped_storage()
     CpuCopy(storage, array, device).note_equal()
     return storage
 
 
 def refresh(addresses: Iterable[int]) -> None:
-    """Refresh the shadows that contain these addresses."""
+    """Refresh the copies that contain these addresses."""
     if not _by_storage:
         return
-    for shadow in filter(None, map(at, addresses)):
-        # After an error such as a device-side assertion, CUDA raises for every call. Pickling the tensors
-        # then raises too, which reports them as lost and spares the other variables.
+    for copy in filter(None, map(at, addresses)):
+        # After an error such as a device-side assertion, CUDA raises for every call. The cell's error
+        # must still be pickled.
         with contextlib.suppress(RuntimeError):
-            shadow.refresh()
+            copy.refresh()

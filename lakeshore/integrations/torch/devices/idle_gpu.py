@@ -42,8 +42,6 @@ def warnings_for(namespace: Mapping[str, Any], assigned: Mapping[str, bool]) -> 
     assigned : mapping
         The variables that plain cells have assigned, and whether each may depend on the presence of a GPU.
     """
-    if libraries.loaded("torch") is None:
-        return []
     found = [list(_choices(name, namespace.get(name), asked)) for name, asked in assigned.items()]
     found = [choices for choices in found if choices]
     if not found:

@@ -1,0 +1,29 @@
+"""What integrations add to the saves of a kernel."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final, NamedTuple
+
+from lakeshore.cells.pickling.table import Table
+from lakeshore.integrations.features import Feature
+
+
+class GradientMode(NamedTuple):
+    """Reads and sets whether a library records gradients."""
+
+    read: Callable[[], bool]
+    write: Callable[[bool], object]
+
+
+GRADIENT_MODES: Final = Feature[GradientMode]("saving")
+"""The mode returns to what it was before a cell, if that cell does not resume."""
+LEAN_REDUCERS: Final = Feature[Callable[[Any, Table, dict[int, Any]], Any]]("saving")
+"""By class, a function that reduces a large object without copying its data, or returns None.
+
+It also gets the save's table, and a dict that lasts for the save. It announces any copy with `passes.step`.
+"""
+SINGLETONS: Final = Feature[bool]("saving")
+"""The classes of immutable objects that unrelated values share."""
+DISPLAY_CLASSES: Final = Feature[Callable[[], type]]("saving")
+"""Returns a class whose display methods its library replaces. A save has those of only the first class."""
