@@ -17,7 +17,6 @@ from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells import arrays
 from lakeshore.integrations import registry
 from lakeshore.integrations.base import Trait
-from lakeshore.integrations.torch.devices import cpu_copies
 from lakeshore.metrics.numbers import is_number
 from lakeshore.text import one_line, plural
 
@@ -91,7 +90,7 @@ def _is_view(obj: Any, memory: arrays.Anchors) -> bool:
     """Return whether an array or a tensor lies in this memory. A change to a view is one to its anchor."""
     if next(iter(memory), None) is None:
         return False
-    address = cpu_copies.address_of(obj) if arrays.is_tensor(obj) else None
+    address = arrays.address_of_tensor(obj)
     if address:
         obj = arrays.Span(address, address + 1, obj, writable=False).array()
     return arrays.is_array(obj) and memory.around(obj) is not None

@@ -22,7 +22,7 @@ from lakeshore.cells.hardware import hardware
 from lakeshore.cells.inferred_inputs import clues_of
 from lakeshore.cells.last_value import as_result
 from lakeshore.cells.lookups import LookupWatch
-from lakeshore.cells.opened import hdf5
+from lakeshore.cells.opened.reducers import close_outdated
 from lakeshore.cells.oversized_results import Process
 from lakeshore.cells.own_modules.module_use import ModuleUse
 from lakeshore.cells.parcel import Parcel, unpack
@@ -198,7 +198,7 @@ def _load(
 ) -> list[str]:
     """Repeat the notebook's imports and load its variables and settings. Return a note for each problem."""
     table = variables.table
-    hdf5.close_outdated()
+    close_outdated()
     process_settings.import_all(cell["imports"])
     register_sources(shell, sources_of(cell))
     table.namespace.update(dict.fromkeys(cell["deletes"]))

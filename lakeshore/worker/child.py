@@ -45,7 +45,6 @@ from lakeshore.worker.sigterm_effects import watch
 
 if TYPE_CHECKING:
     from lakeshore.worker.content import ChildContent
-    from lakeshore.worker.patches.matplotlib import Figures
 
 _PR_SET_PDEATHSIG: Final = 1
 _NO_BYTES: Final = bytes(struct.calcsize("i"))
@@ -141,7 +140,7 @@ class Reports:
     ) -> None:
         self._line, self._cancel, self._reply = line, cancel, reply
         self.process = line.process
-        self.figures: Figures | None = None
+        self.figures: Any = None
         self._name = (claimed.id, claimed.fence)
         self.printing = RLock()  # a signal handler may print too
         self._asking = RLock()  # held until the parent replies, even by a thread that outlives the function

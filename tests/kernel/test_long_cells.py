@@ -155,6 +155,20 @@ def test_tensors_return_to_their_device(nb, home):
     assert latest(next(home.rglob("*.save")).parent).missing == {}
 
 
+@needs("torch")
+def test_the_last_good_save_survives_a_device_side_assert(nb):
+    nb.ok(
+        f"import sys\nsys.path.append({str(Path(__file__).parents[1])!r})\nimport standin, torch",
+        "model = torch.nn.Embedding(3, 2).to('gpu')\nmodel.weight.data.fill_(2.0);",
+    )
+    nb.wait_until_saved()
+    assert "%lakeshore kernel restore" in nb.run("model(torch.tensor([3]).to('gpu'))").text
+    nb.ok("for n in range(3):\n    later = abs(n)")
+    nb.restart()
+    nb.ok("%lakeshore kernel restore")
+    assert nb.ok("model(torch.tensor([2]).to('gpu')).sum().item(), 'later' in dir()") == "(4.0, False)"
+
+
 @needs("transformers")
 def test_a_trainer_continues_exactly(nb, home):
     nb.ok(f"exec({TRAINER!r})", "trainer.train()")

@@ -188,6 +188,28 @@ def test_tools_look_at_a_placeholder_without_fetching_it(k, far):
     assert far.n_bytes < LARGE / 4
 
 
+@pytest.mark.parametrize("in_thread", [False, True])
+def test_the_help_and_the_variable_view_of_vs_code_fetch_nothing(k, far, in_thread):
+    """See `sendPythonInspectRequest` and vscodeGetVariableInfo.py in vscode-jupyter."""
+    k.ok(FAR + f"big = {BIG}\nrows = [big, big]\nbox = slice(big)")
+    request = """
+import threading
+def look(*values):
+    global seen
+    get_ipython().kernel.do_inspect('big', 3, 0)
+    get_ipython().kernel.do_inspect('big.sum', 7, 0)
+    seen = [(getattr(x, 'shape', None), hasattr(x, '__len__') and len(x), hasattr(x, 'size')) for x in values]
+asking = threading.Thread(target=look, args=(big, rows, box))
+"""
+    request += "asking.start()\nasking.join()" if in_thread else "asking.run()"
+    k.client.execute(request, store_history=False, reply=True, timeout=60)
+    assert k.ok("seen") == "[((500000,), 500000, False), (None, 2, False), (None, False, False)]"
+    assert far.n_bytes < LARGE / 4
+
+    k.client.execute("total = big.sum()", store_history=False, reply=True, timeout=60)
+    assert k.ok("bool(total == big.sum())") == "True"
+
+
 def test_a_download_that_does_not_fit_in_memory_is_refused(k, far):
     k.ok(FAR + f"big = {BIG}", "import psutil\nfree = psutil.virtual_memory")
     k.ok("psutil.virtual_memory = lambda: free()._replace(available=1000)")

@@ -36,7 +36,7 @@ def _is_used() -> bool:
 
 
 def _initialized_with(function: str) -> list[Any]:
-    """Return the modules, such as `torch.cuda`, that this process has initialized and that have a function."""
+    """Return the modules, such as `torch.cuda`, that are initialized and have a function."""
     try:
         modules = [each for each in map(backends.module_of, backends.gpu_types()) if hasattr(each, function)]
         return [each for each in modules if hasattr(each, "is_initialized") and each.is_initialized()]

@@ -25,7 +25,7 @@ from lakeshore.cells.resume.pace import Pace
 from lakeshore.cells.resume.process.surroundings import Surroundings
 from lakeshore.cells.resume.process.user_code import UserCode
 from lakeshore.cells.resume.report import Report
-from lakeshore.cells.resume.session import ASPECTS, Session, described, ticking
+from lakeshore.cells.resume.session import Session, all_aspects, described, ticking
 from lakeshore.cells.resume.snapshots import Checkpoint
 from lakeshore.errors import DispatchError
 from lakeshore.kernel.process.keeper_link import KeeperLink
@@ -158,7 +158,7 @@ class CellSession(Session):
         self._had_gradients = all(mode.read() for mode in GRADIENT_MODES.active())
         chosen: dict[type, aspects.Aspect] = {type(each): each for each in image.aspects}
         chosen[FileContents] = _Files(self)
-        kinds = [kind for kind in ASPECTS if kind not in (Surroundings, FileRecords)]
+        kinds = [kind for kind in all_aspects() if kind not in (Surroundings, FileRecords)]
         self._use([image.shell_state, *(chosen.get(kind) or kind(self) for kind in kinds)], source.file)
 
     @contextlib.contextmanager

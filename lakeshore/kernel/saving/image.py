@@ -22,24 +22,15 @@ from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.resident.job_variables import defining
 from lakeshore.cells.resume import live
 from lakeshore.cells.resume.aspects import Aspect, Session
-from lakeshore.cells.resume.files.handles import OpenFiles
-from lakeshore.cells.resume.files.log_handlers import LogHandlers
 from lakeshore.cells.resume.files.memory_maps import MemoryMaps
-from lakeshore.cells.resume.iterators import Iterators
-from lakeshore.cells.resume.lossy import LossyPickles
-from lakeshore.cells.resume.modes import Modes
 from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
 from lakeshore.cells.resume.process.activity import Activity
 from lakeshore.cells.resume.process.attributes import Attributes
-from lakeshore.cells.resume.process.figures import Figures
-from lakeshore.cells.resume.process.graphs import has_graph
-from lakeshore.cells.resume.process.library_settings import LibrarySettings
-from lakeshore.cells.resume.process.omissions import check_pickles
-from lakeshore.cells.resume.session import described
+from lakeshore.cells.resume.process.omissions import check_pickles, has_graph
+from lakeshore.cells.resume.session import described, lasting_aspects
 from lakeshore.cells.resume.variables import name_of
 from lakeshore.cells.settings import early_settings
 from lakeshore.cells.shell import apply_settings, read_settings
-from lakeshore.integrations.keras.keras_state import KerasObjects
 from lakeshore.kernel.process.job_setup import AutoMode, DefaultPlane, lost_workers
 from lakeshore.kernel.saving import background
 from lakeshore.kernel.saving.leftovers import Leftovers
@@ -54,15 +45,7 @@ from lakeshore.worker.children import gpu_use
 FACTS: Final = Kind.CELL.name_for("facts")
 _FORMAT: Final = 1
 _LASTING: Final[Mapping[type[Aspect], str]] = {
-    Modes: "the modes of PyTorch and the redirected output",
-    Iterators: "the workers of data loaders",
-    OpenFiles: "the open files",
-    LogHandlers: "the log files",
-    LibrarySettings: "the settings of libraries",
-    Activity: "the alarms and signal handlers",
-    Figures: "the open figures",
-    LossyPickles: "the proxies",
-    KerasObjects: "the global state of Keras",
+    **lasting_aspects(),
     DefaultPlane: "the choice of a plane",
     AutoMode: "%lakeshore auto",
 }

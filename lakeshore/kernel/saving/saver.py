@@ -40,6 +40,7 @@ from lakeshore.tracking.patches import reporting_looks
 
 _WRAPPERS: Final = (
     "lakeshore.cells.resume.",
+    "lakeshore.integrations.",
     "lakeshore.kernel.saving.",
     "lakeshore.patching",
     "lakeshore.tracking.",

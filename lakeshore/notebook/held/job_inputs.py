@@ -257,7 +257,7 @@ class JobInputs:
         )
 
     def _groups_to_keep(self) -> list[Group]:
-        """Return all groups but the stored changes to variables that the cell replaces without reading them."""
+        """Return all groups but the stored changes to variables that the cell only replaces."""
         ledger = self._ledger
         claims = [
             each for each in ledger.claims() if each.name not in self._overwritten or not each.can_fetch

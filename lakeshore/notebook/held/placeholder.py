@@ -11,7 +11,7 @@ from typing import Any, Final, Protocol
 from lakeshore.cells.descriptions import length_in, shape_in
 
 DETAILS: Final = frozenset({"dtype", "dtypes", "ndim", "size", "nbytes", "device", "columns", "index"})
-"""The attributes that variable views look for besides the shape. For them, a placeholder has none of these."""
+"""The attributes that variable views look for besides the shape. For them, a placeholder has none."""
 
 
 class Claim(Protocol):

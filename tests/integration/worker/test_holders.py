@@ -231,6 +231,26 @@ def open_gpu():
     return body
 
 
+def test_the_functions_after_a_failure_of_the_gpu_get_a_new_process(q):
+    def job(breaks):
+        from types import SimpleNamespace as Names
+
+        def synchronize():
+            raise RuntimeError("CUDA error: device-side assert triggered")
+
+        assert "torch" not in sys.modules
+        if breaks:
+            cuda = Names(is_initialized=lambda: True, synchronize=synchronize)
+            sys.modules["torch"] = Names(cuda=cuda, _C=Names(_get_privateuse1_backend_name=lambda: "plugin"))
+        return os.getpid()
+
+    # With so many short jobs, the worker sends some of them ahead.
+    ids = [q.submit(thunk(job, n == 40).with_options(retries=0, transport="pickle")) for n in range(60)]
+    with q.worker(isolation="process", allow_pickled=True):
+        pids = [q.result(id, timeout=60) for id in ids]
+    assert len(set(pids)) == 2
+
+
 def test_the_cells_of_a_kernel_share_a_process_among_many_slots(any_q, cell, tmp_path):
     q = any_q
     with q.worker(concurrency=3, allow_pickled=True):
