@@ -5,6 +5,8 @@ from __future__ import annotations
 import sys
 from importlib import import_module
 
+from lakeshore import posix
+
 _ROLES = {
     "relay": "client.main",
     "dock": "host.dock",
@@ -14,4 +16,5 @@ _ROLES = {
 }
 
 if __name__ == "__main__":
+    posix.require("the lakeshore kernel")
     import_module(f"lakeshore.kernel.{_ROLES[sys.argv[1]]}").main(*sys.argv[2:])

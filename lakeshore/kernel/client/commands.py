@@ -11,7 +11,6 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
 
-from lakeshore import posix
 from lakeshore.errors import DispatchError, PlaneUnavailable
 from lakeshore.kernel.client import specs, transcript
 from lakeshore.kernel.client.identity import Notebook
@@ -62,7 +61,6 @@ class KernelSummary:
 
 def add(host: str | None, *, name: str | None, take_over: bool, **options: Any) -> Spec:
     """Set up a host and install its kernelspec. The options are those of `lakeshore.connect`."""
-    posix.require("the lakeshore kernel")
     if host is None and options.get("slurm") is None:
         raise ValueError(
             "expected a host, as in `kernel add gpubox`. On a SLURM login node, pass --slurm instead. The "

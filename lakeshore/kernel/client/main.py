@@ -9,7 +9,6 @@ import sys
 import traceback
 from pathlib import Path
 
-from lakeshore import posix
 from lakeshore.kernel.client.errands import ErrandOutput
 from lakeshore.kernel.client.front_end import FrontEnd
 from lakeshore.kernel.client.relay import Relay
@@ -19,7 +18,6 @@ from lakeshore.kernel.client.specs import Spec
 
 def main(*arguments: str) -> None:
     """Serve a front end. nbclient adds options for ipykernel, which are ignored."""
-    posix.require("the lakeshore kernel")
     parser = argparse.ArgumentParser()
     # VS Code replaces ``-f FILE`` with ``--f=FILE``, and puts quotes around a path with spaces.
     parser.add_argument("-f", "--f", dest="connection_file", type=lambda text: Path(text.strip('"')))
