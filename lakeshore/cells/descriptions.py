@@ -21,7 +21,6 @@ from lakeshore.metrics.numbers import is_number
 from lakeshore.text import one_line, plural
 
 _CODE: Final = {ModuleType: "module", FunctionType: "function", type: "class"}
-WITH_SHAPE: Final = ("numpy", "pandas", "polars", "pyarrow", "scipy", "torch", "jax", "jaxlib")
 _UNITS: Final = {str: "character", bytes: "byte"} | dict.fromkeys((list, tuple, dict, set), "item")
 _MOST_SEARCHED: Final = 20_000
 """The maximum number of objects per variable that are searched for a changed one."""

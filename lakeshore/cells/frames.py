@@ -23,10 +23,12 @@ from lakeshore.analysis.bytecode import named_parameters
 from lakeshore.analysis.modules import MAIN_MODULES, is_own, is_users_definition
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells import arrays
-from lakeshore.cells.descriptions import WITH_SHAPE, describe
+from lakeshore.cells.descriptions import describe
 from lakeshore.cells.ending import variables_in
 from lakeshore.cells.pickling.picklers import TooLarge
 from lakeshore.cells.settings.environment import is_private
+from lakeshore.integrations import registry
+from lakeshore.integrations.base import Trait
 
 _MOST_FRAMES: Final = 100
 _VALUE_BYTES: Final = 2**20
@@ -98,7 +100,7 @@ def frames_of(error: BaseException, namespace: dict[str, Any]) -> list[Frame]:
     found = [
         (frame, line)
         for frame, line in traceback.walk_tb(error.__traceback__)
-        if _package_of(frame.f_globals.get("__name__")) not in _HIDDEN_PACKAGES
+        if registry.package_of(frame.f_globals.get("__name__")) not in _HIDDEN_PACKAGES
     ]
     if len(found) > _MOST_FRAMES:  # a runaway recursion
         del found[_MOST_FRAMES // 2 : -_MOST_FRAMES // 2]
@@ -127,10 +129,6 @@ def _frame(
         values=values,
         excerpt={number: text for number, text in excerpt.items() if text},
     )
-
-
-def _package_of(module: object) -> str:
-    return str(module).partition(".")[0]
 
 
 def _is_users(frame: FrameType) -> bool:
@@ -253,12 +251,12 @@ def _is_data(value: object) -> bool:
     kind = type(value)
     if kind in ATOMS:
         return kind not in (str, bytes)
-    return _package_of(kind.__module__) in WITH_SHAPE or is_users_definition(kind)
+    return registry.has_trait(kind.__module__, Trait.HAS_SHAPES) or is_users_definition(kind)
 
 
 def _facts_of(value: Any) -> dict[str, Any]:
     facts: dict[str, Any] = {}
-    if _package_of(type(value).__module__) in WITH_SHAPE:
+    if registry.has_trait(type(value).__module__, Trait.HAS_SHAPES):
         with contextlib.suppress(Exception):  # most objects lack some of these attributes
             facts["shape"] = tuple(map(int, value.shape))
             facts["ndim"] = len(facts["shape"])
@@ -275,8 +273,8 @@ def _is_cheap_to_pickle(obj: Any) -> bool:
     if issubclass(kind, ModuleType):
         return False
     for owner in kind.__mro__:
-        package = _package_of(owner.__module__)
-        is_known = package in sys.stdlib_module_names or package in WITH_SHAPE
+        package = registry.package_of(owner.__module__)
+        is_known = package in sys.stdlib_module_names or registry.has_trait(package, Trait.HAS_SHAPES)
         has_hook = not vars(owner).keys().isdisjoint(("__reduce__", "__reduce_ex__", "__getstate__"))
         if has_hook and not is_known and not is_users_definition(owner):
             return False

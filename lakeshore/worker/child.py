@@ -213,8 +213,8 @@ class Reports:
 
     def finish(self, *, has_failed: bool = False) -> None:
         """Disable cancellation, and ask the parent for time to store the cell's variables."""
-        may_be_disturbed = self._cancel.reason is None or watch.is_suspected()
-        if may_be_disturbed and watch.is_disturbed(has_failed=has_failed):
+        may_be_affected = self._cancel.reason is None or watch.is_suspected()
+        if may_be_affected and watch.is_affected(has_failed=has_failed):
             self.leave()
         watch.finish_job()
         self._cancel.close()

@@ -122,3 +122,9 @@ def test_cuda_is_remembered_and_not_left_idle(k):
 def test_a_job_can_resize_a_tensor_that_an_earlier_job_made(k):
     k.ok(RUN + "x = torch.ones(1_000_000)", RUN + "x.resize_(2_000_000).fill_(2);")
     assert k.ok("x.sum().item()") == k.ok(RUN + "x.sum().item()") == "4000000.0"
+
+
+def test_a_subclass_of_parameter_keeps_its_class_in_a_job(k):
+    k.ok("class NoDecay(torch.nn.Parameter): pass", "model = torch.nn.Linear(2, 2)")
+    k.ok("model.bias = NoDecay(torch.ones(2))")
+    assert k.ok(RUN + "[isinstance(p, NoDecay) for p in model.parameters()]") == "[False, True]"

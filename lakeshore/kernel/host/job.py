@@ -27,7 +27,7 @@ def keep_kernel(**fields: Any) -> None:
     options = KernelOptions(**fields)
     folder = KernelFolder(Path(options.folder))
     folder.create()
-    watch.finish_job()  # the kernel itself decides whether a SIGTERM has disturbed a cell
+    watch.finish_job()  # the kernel itself decides whether a SIGTERM has affected a cell
     with (
         tempfile.TemporaryDirectory(prefix="", dir=posix.private_folder("kernels")) as private,
         ThreadPoolExecutor(1) as thread,  # the worker stops a job by raising an exception in this thread

@@ -17,7 +17,7 @@ from lakeshore.kernel.options import KernelOptions
 from lakeshore.kernel.packets import Plan, Start
 from lakeshore.kernel.process.keeper_link import KeeperLink
 from lakeshore.kernel.process.long_cells import LongCells
-from lakeshore.kernel.process.termination import leave_if_disturbed, outlast_termination
+from lakeshore.kernel.process.termination import leave_if_affected, outlast_termination
 from lakeshore.kernel.saving.saver import Saver
 from lakeshore.worker.patches import install_for_kernel
 
@@ -98,7 +98,7 @@ class DurableKernel(IPythonKernel):  # type: ignore[misc]
                 error = self.shell.last_execution_result.error_in_exec
                 status = error.code if isinstance(error, SystemExit) else error
                 os._exit(status if isinstance(status, int) else status is not None)
-            leave_if_disturbed(self._keeper, has_failed=reply["status"] != "ok")
+            leave_if_affected(self._keeper, has_failed=reply["status"] != "ok")
             if reply["status"] != "ok":
                 self._saver.explain_error()
             self._keeper.call("end", plan.number, reply["status"])

@@ -21,7 +21,7 @@ def outlast_termination(keeper: KeeperLink) -> None:
         processes.patch(Patches())
 
 
-def leave_if_disturbed(keeper: KeeperLink, *, has_failed: bool) -> None:
+def leave_if_affected(keeper: KeeperLink, *, has_failed: bool) -> None:
     """End without a save if the signal may have cut a cell's subprocess short. The cell then continues."""
-    if watch.is_disturbed(has_failed=has_failed):
+    if watch.is_affected(has_failed=has_failed):
         keeper.leave()

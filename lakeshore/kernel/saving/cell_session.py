@@ -244,7 +244,7 @@ class CellSession(Session):
         written = Attempt(self._store, lambda: self._interrupts.has_arrived).run(put)
         if written is None:
             return None
-        if watch.is_disturbed():  # the snapshot could record a killed script as finished
+        if watch.is_affected():  # the snapshot could record a killed script as finished
             self.sink.leave()
         save, index_name = written
         self._store.commit(save, index_name, suffix)
