@@ -35,6 +35,8 @@ _FOLDERS = {
 _ENVIRONMENT = {
     "JUPYTER_PLATFORM_DIRS": "1",
     "LAKESHORE_SSH": "false",  # no test may reach a real host
+    "OMP_WAIT_POLICY": "PASSIVE",  # idle threads of numerical libraries would spin on the other tests' cores
+    "OPENBLAS_THREAD_TIMEOUT": "4",
     "PYDEVD_DISABLE_FILE_VALIDATION": "1",
 }
 _UNIT_TESTS = ("tests/unit/", "tests/conformance/", "tests/released/", "tests/repository/")
