@@ -10,8 +10,8 @@ import functools
 from collections.abc import Iterator
 from pathlib import Path
 
+from lakeshore.analysis.parts import CACHED_FUNCTION
 from lakeshore.cells.own_modules.module_origins import Origin, recorded_origins
-from lakeshore.cells.resume.process.user_code import CACHED_FUNCTION
 from lakeshore.text import some
 from lakeshore.tracking import accesses
 from lakeshore.tracking.reads import Reads

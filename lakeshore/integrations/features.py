@@ -46,7 +46,7 @@ class Feature(Generic[T]):
     Parameters
     ----------
     topic : str
-        The submodule that adds to this feature, in the integrations that are packages.
+        The submodule of each built-in integration that adds to this feature.
     """
 
     def __init__(self, topic: str) -> None:

@@ -52,10 +52,13 @@ class Watch:
     def prepare(self, package: str) -> None:
         """Find out which modules of a package have patches, before the package imports them."""
         for feature in self._features:
-            self._modules.update(dict.fromkeys(feature.modules(package)))
+            with tolerating(f"find the patches of {package}"):
+                self._modules.update(dict.fromkeys(feature.modules(package)))
 
     def apply(self, name: str, module: ModuleType) -> None:
         """Patch a module."""
+        if name not in self._modules:
+            return
         found = [table[name] for table in self._tables if name in table]
         found += [patch for feature in self._features for patch in feature.for_module(name)]
         for patch in found:

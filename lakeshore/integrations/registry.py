@@ -5,9 +5,9 @@ from __future__ import annotations
 import contextlib
 import functools
 import importlib
-import importlib.util
+import os
 import sys
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import Final
 
@@ -45,9 +45,15 @@ def package_of(name: object) -> str:
 
 
 @functools.cache
-def packages() -> Mapping[str, list[str]]:
-    """Return the modules that integrate each package. Features are applied in this order."""
-    found = {package: [f"lakeshore.integrations.{name}"] for package, name in _BUILT_IN.items()}
+def packages() -> Collection[str]:
+    """Return the packages that have an integration. Features are applied in this order."""
+    return dict.fromkeys([*_BUILT_IN, *_plugins()])
+
+
+@functools.cache
+def _plugins() -> Mapping[str, list[str]]:
+    """Return the modules that entry points name, by package."""
+    found: dict[str, list[str]] = {}
     if any(map(_has_entry_points, sys.path)):
         from importlib import metadata
 
@@ -59,14 +65,10 @@ def packages() -> Mapping[str, list[str]]:
 
 def _has_entry_points(folder: str) -> bool:
     """Look for the group's name, since `importlib.metadata` would slow the start of every process."""
-    try:
-        installed = list(Path(folder).glob("*-info"))
-    except (OSError, TypeError, ValueError):
-        return False
-    for info in installed:
-        with contextlib.suppress(OSError):
-            if ENTRY_POINTS.encode() in (info / "entry_points.txt").read_bytes():
-                return True
+    with contextlib.suppress(OSError, TypeError, ValueError), os.scandir(folder or ".") as entries:
+        files = (f"{each.path}/entry_points.txt" for each in entries if each.name.endswith("-info"))
+        contents = (Path(file).read_bytes() for file in files if os.access(file, os.R_OK))
+        return any(ENTRY_POINTS.encode() in content for content in contents)
     return False
 
 
@@ -78,20 +80,35 @@ def imported() -> list[str]:
 @functools.cache
 def load(package: str, topic: str) -> None:
     """Import what a package's integrations have for a topic, which adds it to the features."""
-    for name in packages().get(package, ()):
+    # Ours only fail for a passing reason, such as a lack of memory, and results would be wrong without them.
+    own = _BUILT_IN.get(package)
+    if own is not None and topic in _topics_of(own):
+        importlib.import_module(f"lakeshore.integrations.{own}.{topic}")
+    _load_plugins(package)
+
+
+@functools.cache
+def _topics_of(integration: str) -> set[str]:
+    try:
+        return {path.stem for path in Path(__file__).with_name(integration).iterdir()}
+    except FileNotFoundError:  # it is a module, which has only facts
+        return set()
+
+
+@functools.cache
+def _load_plugins(package: str) -> None:
+    for name in _plugins().get(package, ()):
         with tolerating(f"load the integration {name}"):
-            is_package = hasattr(importlib.import_module(name), "__path__")
-            if is_package and importlib.util.find_spec(f"{name}.{topic}"):
-                importlib.import_module(f"{name}.{topic}")
+            importlib.import_module(name)
 
 
 @functools.cache
 def facts_of(package: str) -> Integration:
     """Return the facts about a package, which need not be imported. Without an integration, it has none."""
-    for name in packages().get(package, ()):
-        with tolerating(f"load the integration {name}"):
-            return getattr(importlib.import_module(name), "INTEGRATION", _NO_FACTS)
-    return _NO_FACTS
+    if package not in _BUILT_IN:
+        return _NO_FACTS
+    module = importlib.import_module(f"lakeshore.integrations.{_BUILT_IN[package]}")
+    return getattr(module, "INTEGRATION", _NO_FACTS)
 
 
 def has_trait(module: object, trait: Trait) -> bool:

@@ -17,8 +17,9 @@ def stored_as(module: str) -> Callable[[T], T]:
     """Make pickles refer to a function or class as a member of another module of lakeshore."""
 
     def rename(obj: T) -> T:
-        obj.__module__ = f"lakeshore.{module}"
-        setattr(importlib.import_module(obj.__module__), obj.__name__, obj)
+        home = importlib.import_module(f"lakeshore.{module}")
+        obj.__module__ = home.__name__  # this very object, which a pickle stores only once
+        setattr(home, obj.__name__, obj)
         return obj
 
     return rename

@@ -30,6 +30,7 @@ PICKLED = {
     "cells.resume.files.handles": "_Raw _Text _closed_gzip _job_stream _open_buffered _open_gzip "
     "_open_raw _open_text",
     "cells.resume.files.memory_maps": "_map_again",
+    "cells.resume.files.paths": "Version",
     "cells.resume.files.records": "_Records",
     "cells.resume.files.temporary": "_file _folder",
     "cells.resume.frameworks.aspect": "Unfinished",

@@ -10,10 +10,13 @@ from pathlib import Path
 
 import pytest
 
+from lakeshore.integrations import registry
+
 ROOT = Path(__file__).parents[2]
 LAYERS = {
     -1: "text patching shipping.credentials shipping.exclusions",
-    0: "errors states settings hooks locks version install posix gpus retry warning shipping.hidden registry",
+    0: "errors states settings hooks locks version install posix gpus retry warning "
+    "shipping.hidden registry file_version",
     1: "analysis ids inventory wire context keys metrics",
     2: "tracking charts shipping.git_trees",
     3: "planes",
@@ -59,9 +62,21 @@ IMPORTED_IN = {
     "uv": ("lakeshore/planes/ssh/tools.py",),
     "typer": ("lakeshore/cli/",),
 }
-ACCEPTED_CYCLES = [
-    {"lakeshore.worker.loop", "lakeshore.worker.slot"},  # a slot names the type of its worker
-]
+NAMES_A_LIBRARY = {
+    "cli/output.py": "rich pandas",  # it draws with rich, and prints a table as a result
+    "functions/track.py": "rich",
+    "metrics/bars.py": "keras tqdm",  # these two parse text, which may come from another program
+    "metrics/lines.py": "keras",
+    "notebook/held/placeholder.py": "torch",  # ``__torch_function__``
+    "tracking/accesses.py": "matplotlib",  # its cache directory
+    # `table` and `curves` return data frames.
+    "notebook/command_table.py": "pandas",
+    "operations/tables.py": "pandas",
+    "queues/aio.py": "pandas",
+    "queues/sync.py": "pandas",
+}
+"""The only files outside `integrations` whose code names a user's library."""
+ORDINARY_WORDS = {"accelerate", "datasets", "rich", "transformers"}
 LIBRARY = sorted((ROOT / "lakeshore").rglob("*.py"))
 WIDGETS = sorted((ROOT / "widgets").rglob("*.py"))
 
@@ -162,7 +177,7 @@ def cycles(graph: Mapping[str, set[str]]) -> list[set[str]]:
 
 @pytest.mark.slow
 def test_no_modules_import_each_other() -> None:
-    assert cycles(import_graph(LIBRARY)) == ACCEPTED_CYCLES, (
+    assert cycles(import_graph(LIBRARY)) == [], (
         "move what these modules share into a module below them, or describe it with a Protocol"
     )
 
@@ -260,6 +275,34 @@ def test_mypy_checks_the_function_that_each_hook_calls() -> None:
     for hook, module, function in hooks:
         assert f"lakeshore.{module}.{function}" in imported
         assert f"hooks.{hook} = {function}\n" in targets.read_text("utf-8")
+
+
+def libraries_named_in(path: Path) -> set[str]:
+    """Return the libraries in a file's imports, identifiers and strings, other than docstrings."""
+    nodes = list(ast.walk(ast.parse(path.read_text("utf-8"))))
+    docstrings = {id(node.value) for node in nodes if isinstance(node, ast.Expr)}
+    words = set()
+    for node in nodes:
+        for _, text in ast.iter_fields(node):
+            if isinstance(text, str) and id(node) not in docstrings:
+                words |= set(re.findall(r"[A-Za-z0-9]+", text)) - ORDINARY_WORDS
+                if isinstance(node, (ast.Constant, ast.alias, ast.ImportFrom)):
+                    words.add(text.partition(".")[0])
+    return words.intersection(registry.packages())
+
+
+@pytest.mark.slow
+def test_only_integrations_name_the_libraries_of_users() -> None:
+    outside = [path for path in LIBRARY + WIDGETS if not name(path).startswith("lakeshore/integrations/")]
+    named = {name(path).removeprefix("lakeshore/"): libraries_named_in(path) for path in outside}
+    expected = {file: set(libraries.split()) for file, libraries in NAMES_A_LIBRARY.items()}
+    assert {file: libraries for file, libraries in named.items() if libraries} == expected
+
+
+def test_there_is_one_import_hook() -> None:
+    """The finders in `shipping` load the user's code, and patch nothing."""
+    finders = [name(path) for path in LIBRARY if "def find_spec(" in path.read_text("utf-8")]
+    assert [file for file in finders if "/shipping/" not in file] == ["lakeshore/integrations/imports.py"]
 
 
 def test_locks_come_from_one_module() -> None:
