@@ -153,14 +153,14 @@ class PathSearch:
         self._hidden = hidden
         self._texts: frozenset[str] = frozenset()
         self._pieces: frozenset[str] = frozenset()
-        self._clues: list[_Hints] = []
+        self._hints: list[_Hints] = []
         self._bases: list[str] = []
 
     def continued(self) -> Self:
         """Return an independent search whose result has only what further strings add to this one."""
         search = copy.copy(self)
         search.found = NamedPaths()
-        search._clues = list(self._clues)
+        search._hints = list(self._hints)
         search._bases = list(self._bases)
         return search
 
@@ -169,7 +169,7 @@ class PathSearch:
         new = _Hints(texts - self._texts)
         self._texts |= texts
         self._pieces |= new.pieces
-        self._clues.append(new)
+        self._hints.append(new)
         self.found.absolute |= new.absolute
         n_searched = len(self._bases)
         for base in sorted({".", *bases}.difference(self._bases)):
@@ -178,7 +178,7 @@ class PathSearch:
             if n < n_searched:
                 self._search(base, [new])
             else:
-                self._search(base, self._clues)
+                self._search(base, self._hints)
 
     def _search(self, base: str, all_hints: list[_Hints]) -> None:
         entries = self.listings.entries(base)

@@ -15,8 +15,9 @@ from lakeshore.text import some
 _PATH_BYTES: Final = 1024
 """The size of the buffer for ``F_GETPATH``, which is ``MAXPATHLEN`` on macOS."""
 
-Version = PortableVersion
-"""Snapshots refer to the class by this name. A cell may resume on another machine."""
+
+class Version(PortableVersion):
+    """The name under which snapshots store a version. A cell may resume on another machine."""
 
 
 def version_of(path: str | Path) -> Version | None:
@@ -27,7 +28,7 @@ def version_of(path: str | Path) -> Version | None:
         return None
     if stat.S_ISDIR(found.st_mode):
         return Version(0, 0)
-    return FileVersion.of(found).portable
+    return Version(*FileVersion.of(found).portable)
 
 
 def is_folder(path: str) -> bool:

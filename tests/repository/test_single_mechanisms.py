@@ -1,0 +1,70 @@
+"""There is one search of object graphs, one version of a file, and one place for finders of modules."""
+
+from __future__ import annotations
+
+import ast
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+PACKAGE = Path(__file__).parents[2] / "lakeshore"
+
+
+def attributes_in(node: ast.AST) -> set[str]:
+    return {each.attr for each in ast.walk(node) if isinstance(each, ast.Attribute)}
+
+
+def is_search(node: ast.AST) -> bool:
+    """Return whether code follows the collector's references in a ``while`` loop, or for a whole level."""
+    match node:
+        case ast.Call(func=ast.Attribute(attr="get_referents"), args=[ast.Starred()]):
+            return True
+    return isinstance(node, ast.While) and "get_referents" in attributes_in(node)
+
+
+def is_version(node: ast.AST) -> bool:
+    """Return whether code makes a record of a file's exact time and its size or inode."""
+    if not isinstance(node, (ast.Tuple, ast.List, ast.Call, ast.JoinedStr)):
+        return False
+    fields = attributes_in(node)
+    return bool(fields & {"st_mtime_ns", "st_ctime_ns"} and fields & {"st_size", "st_ino"})
+
+
+def files_with(is_match: Callable[[ast.AST], bool], word: str) -> set[str]:
+    texts = {path.relative_to(PACKAGE).as_posix(): path.read_text("utf-8") for path in PACKAGE.rglob("*.py")}
+    trees = {name: ast.parse(text) for name, text in texts.items() if word in text}
+    return {name for name, tree in trees.items() if any(map(is_match, ast.walk(tree)))}
+
+
+def test_objects_are_searched_in_one_place() -> None:
+    # These choose how to serialize data, for which they must see every number and repeated reference.
+    serializers = ("cells/bulks/", "functions/branches.py", "functions/separate.py")
+    found = {name for name in files_with(is_search, "get_referents") if not name.startswith(serializers)}
+    assert found == {"analysis/search.py"}
+
+
+def test_the_version_of_a_file_is_defined_in_one_place() -> None:
+    # These check the store's own files. The first writes marks into their times, and the second is hot.
+    of_the_store = {"planes/content/folder.py", "planes/sqlite/files.py"}
+    assert files_with(is_version, "time_ns") - of_the_store == {"file_version.py"}
+
+
+def test_only_shipping_finds_the_users_modules() -> None:
+    found = files_with(lambda node: getattr(node, "name", None) == "find_spec", "def find_spec")
+    assert {name for name in found if not name.startswith("shipping/")} == {"integrations/imports.py"}
+
+
+@pytest.mark.parametrize(
+    ("rule", "source", "is_found"),
+    [
+        (is_search, "while todo: todo += gc.get_referents(todo.pop())", True),
+        (is_search, "level = gc.get_referents(*level)", True),
+        (is_search, "(mapping,) = gc.get_referents(view)", False),
+        (is_version, "key = found.st_size, found.st_mtime_ns", True),
+        (is_version, "key = f'{found.st_ino} {found.st_ctime_ns}'", True),
+        (is_version, "is_new = found.st_mtime_ns > started_ns", False),
+    ],
+)
+def test_the_rules(rule: Callable[[ast.AST], bool], source: str, is_found: bool) -> None:
+    assert any(map(rule, ast.walk(ast.parse(source)))) is is_found
