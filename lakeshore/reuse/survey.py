@@ -86,8 +86,7 @@ def package_of(definition: Any) -> str:
 
 def is_users(definition: Any) -> bool:
     """Return whether a function, a class or a module belongs to the notebook or to the user's modules."""
-    home = home_of(definition)
-    return home == "__main__" or modules.is_own(sys.modules.get(home))
+    return modules.is_users_module(home_of(definition))
 
 
 def survey(value: object) -> Survey:

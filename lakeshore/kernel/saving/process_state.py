@@ -7,7 +7,7 @@ import os
 import sys
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Final, TypedDict
+from typing import TypedDict
 
 from lakeshore.cells.own_modules import module_origins
 from lakeshore.cells.request import CellSource
@@ -15,8 +15,6 @@ from lakeshore.cells.settings import environment, process_settings
 from lakeshore.kernel.saving.secrets import Secrets
 from lakeshore.shipping.job_imports import importing_saved
 from lakeshore.tracking import accesses
-
-_OF_A_SERVICE: Final = ("WANDB_SERVICE",)
 
 
 class ProcessFacts(TypedDict):
@@ -65,7 +63,7 @@ class ProcessState:
         )
 
     def _changes(self) -> environment.Changes:
-        return environment.changes(self._environ, {*_OF_A_SERVICE, *accesses.set_by_imports()})
+        return environment.changes(self._environ, {*environment.of_services(), *accesses.set_by_imports()})
 
     def read(self) -> ProcessFacts:
         """Return the present state."""

@@ -220,7 +220,7 @@ class _StagedTree:
             self._git("update-index", "-z", "--force-remove", "--stdin", input=b"\0".join([*excluded, b""]))
         names = [name for name in dict.fromkeys((*new, *modified)) if name not in excluded]
         stamps = [(os.fsdecode(name), _stamp(self._top, name)) for name in names]
-        _check_size([(name, stamp[2] if stamp else 0) for name, stamp in stamps])
+        _check_size([(name, stamp.portable.size_bytes if stamp else 0) for name, stamp in stamps])
         if names:
             flags = ("--add", "--remove", "--replace")
             self._git("update-index", "-z", *flags, "--stdin", input=b"".join(name + b"\0" for name in names))
@@ -486,12 +486,11 @@ def _check_size(sizes: list[tuple[str, int]]) -> None:
         )
 
 
-def _stamp(top: Path, name: bytes) -> tuple[FileVersion, int] | None:
+def _stamp(top: Path, name: bytes) -> FileVersion | None:
     try:
-        stat = (top / os.fsdecode(name)).lstat()
+        return FileVersion.of((top / os.fsdecode(name)).lstat())
     except OSError:
         return None
-    return FileVersion.of(stat), stat.st_mode
 
 
 def _split(output: bytes) -> list[bytes]:

@@ -18,6 +18,7 @@ from lakeshore.cells.resume.process.user_code import Code, UserCode
 from lakeshore.reuse.reach import Reach
 from lakeshore.reuse.survey import Text, survey
 from lakeshore.shipping.moved_paths import Move, relocate
+from lakeshore.shipping.moved_values import MovedValues
 
 PRELUDE = """
 import collections, contextlib, functools, types, numpy, pandas
@@ -161,3 +162,14 @@ def test_a_survey_knows_keys_and_sizes(namespace):
     assert survey(np.zeros(10**6)[:5]).is_small
     assert not survey(np.zeros(10**6)).is_small
     assert not survey(namespace["Mixed"]([0] * 10**5)).is_small
+
+
+@pytest.mark.parametrize(
+    "holder",
+    ["numpy.array([p], dtype='O')", "pandas.Series([p])", "pandas.DataFrame({'a': [p]})", "Mixed(p)"],
+)
+def test_paths_are_replaced_in_arrays_tables_and_slots(holder, namespace):
+    value = eval(holder, namespace | {"p": "/old/project/a.csv"})
+    MovedValues(Move("/old/project", "/new")).to_host(value)
+    path = value.item if holder == "Mixed(p)" else np.asarray(value).item()
+    assert path == "/new/a.csv"
