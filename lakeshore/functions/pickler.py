@@ -351,18 +351,19 @@ def dumps(value: object) -> bytes:
     return file.getvalue()
 
 
-class _ByteCounter:
+class ByteCounter:
     """A file-like object that counts the bytes written to it and discards them."""
 
     size = 0
 
     def write(self, data: Any) -> None:
+        """Count the bytes."""
         self.size += memoryview(data).nbytes
 
 
 def size_of(value: object) -> int:
     """Return the pickled size of `value` in bytes, or 0 if it cannot be pickled."""
-    counter = _ByteCounter()
+    counter = ByteCounter()
     try:
         Pickler(counter, "").dump(value)
     except Exception:  # noqa: BLE001 - a user's object may raise anything

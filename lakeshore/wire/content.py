@@ -172,18 +172,6 @@ class Split:
         The modules of each pickle that was loaded as a trial.
     """
 
-    __slots__ = (
-        "_buffers",
-        "_earlier",
-        "_known",
-        "has_containers",
-        "is_possible",
-        "label",
-        "parts",
-        "pickles",
-        "trials",
-    )
-
     def __init__(self, is_possible: Callable[[], bool], folder: Callable[[], Folder] | None = None) -> None:
         self.is_possible = is_possible
         self.parts: dict[str, Part] = {}

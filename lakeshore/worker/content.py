@@ -69,6 +69,10 @@ def _writing(folder: ContentFolder) -> Iterator[None]:
 class _Content(ABC):
     """The writing of a job's content, which is the same in a worker and in its child."""
 
+    def is_possible(self) -> bool:
+        """Return whether the plane can store content."""
+        return bool(self._call("is_possible"))
+
     def put(self, kind: Kind, split: Split, *, waits: bool = False) -> None:
         """Store the large parts of a value, before the frame or result that refers to them is written.
 
@@ -129,9 +133,8 @@ class JobContent(_Content):
         self._what = f"transferring the data of job {job.claimed.id}"
         self._report_wait = report_wait
         self._wait: SpaceWait | None = None
-        self._held = set(
-            content_in(job.claimed.envelope)
-        )  # all content that this attempt knows the job to use
+        # All content that this attempt knows the job to use.
+        self._held = set(content_in(job.claimed.envelope))
         self._new: set[str] = set()  # the part of it that only the latest `put` uses
         self._needed_bytes = 0  # the size of what that `put` has yet to store
 
@@ -145,11 +148,6 @@ class JobContent(_Content):
             )
         return store
 
-    def is_possible(self) -> bool:
-        """Return whether the plane can store content."""
-        with self._shield():
-            return bool(self._retrying(partial(stores_content, self._plane)))
-
     def folder(self) -> ContentFolder:
         """Return the directory that has the content on this machine."""
         return self._store.folder
@@ -158,11 +156,6 @@ class JobContent(_Content):
         """Return the named content, memory-mapped copy-on-write."""
         with self._shield():
             return mapped(name, self._store.folder, partial(self._fetch, name))
-
-    def hold_stored(self, names: Collection[str]) -> list[str]:
-        """Keep content that is already stored while the job exists. Return the names that the store lacks."""
-        with self._shield():
-            return self._hold(list(names))
 
     def keep(self, kind: Kind, names: Collection[str]) -> None:
         """Release all content of this `kind` except `names`. If that fails, pruning releases it later."""
@@ -181,10 +174,9 @@ class JobContent(_Content):
 
     def _verbs(self, busy: Callable[[], object]) -> dict[str, Callable[..., Any]]:
         return {
-            "is_possible": self.is_possible,
+            "is_possible": partial(self._retrying, partial(stores_content, self._plane)),
             "folder": lambda: [str(self._store.folder.path), self._store.folder.cache_bytes],
             "fetch": self._fetch,
-            "hold": self._hold,
             "begin_put": self._begin_put,
             "put_file": lambda kind, name: self._put(kind, {name: self._store.folder.source(name)}, busy),
             "put_piece": partial(self._put_piece, busy),
@@ -216,10 +208,6 @@ class JobContent(_Content):
                 raise ContentError(f"{self._what} was interrupted, because the job was stopped")
 
         self._retrying(partial(self._store.fetch, name, suspect=suspect, progress=check))
-
-    def _hold(self, names: list[str]) -> list[str]:
-        self._held.update(names)
-        return list(self._retrying(partial(self._store.hold, self._use("job"), names)))
 
     def _unless_full(self, write: Callable[[], T]) -> T:
         with _writing(self._store.folder):
@@ -270,9 +258,7 @@ class JobContent(_Content):
         if waits and may_fit and self._pause(settings.read().space_wait, self._needed_bytes, problem):
             return True
         self._end_wait()
-        if (
-            self._new and self._job.claimed.fence == 1
-        ):  # otherwise the job also uses content of other attempts
+        if self._new and self._job.claimed.fence == 1:  # a later attempt also uses the content of others
             self._held -= self._new
             with contextlib.suppress(DispatchError):  # it is then deleted with the job
                 self._store.release(self._use("job"), self._held)
@@ -308,10 +294,6 @@ class ChildContent(_Content):
     def _folder(self) -> ContentFolder:
         path, cache_bytes = self._call("folder")
         return ContentFolder(Path(path), cache_bytes)
-
-    def is_possible(self) -> bool:
-        """Return whether the plane can store content."""
-        return bool(self._call("is_possible"))
 
     def folder(self) -> ContentFolder:
         """Return the directory that has the content on this machine."""
@@ -369,10 +351,6 @@ class ChildContent(_Content):
                 self._put_file(kind, name, missing[name])
         finally:
             pool.shutdown(cancel_futures=True)
-
-    def hold_stored(self, names: Collection[str]) -> list[str]:
-        """Keep content that is already stored while the job exists. Return the names that the store lacks."""
-        return list(self._call("hold", list(names)))
 
     def _put_file(self, kind: Kind, name: str, source: Source) -> None:
         """Pass content to the worker as a file. Retry if the cached file was evicted or corrupted."""

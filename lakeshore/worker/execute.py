@@ -75,7 +75,7 @@ _REFUSALS: Final = (PickleRefused, RuntimeMismatch, StaleSource, UnpackError, Co
 """Errors while loading a job that a retry would not fix."""
 _NO_CONTEXT: Final[AbstractContextManager[object]] = nullcontext()
 _ITEMS_CHECKED: Final = 20
-"""The number of items of an unserializable result that are checked for matplotlib figures."""
+"""The number of items of an unserializable result that are checked for figures."""
 
 
 def perform(
@@ -112,29 +112,6 @@ def perform(
 
 class _Run:
     """One attempt at a job function: load it, call it in its run context, and serialize its result."""
-
-    __slots__ = (
-        "_cancel",
-        "_checkpoint_content",
-        "_claimed",
-        "_envelope",
-        "_has_earlier_values",
-        "_has_failed_to_save",
-        "_has_resumed",
-        "_has_saved",
-        "_is_shrinking",
-        "_keys",
-        "_logger",
-        "_names",
-        "_pace",
-        "_published",
-        "_rules",
-        "_saving",
-        "_sink",
-        "frames",
-        "refused",
-        "refused_frame",
-    )
 
     def __init__(
         self, envelope: wire.Envelope, claimed: Claimed, rules: Rules, sink: Sink, cancel: CancelScope

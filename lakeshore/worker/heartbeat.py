@@ -62,11 +62,9 @@ class CancelHandle(Protocol):
 
     def drain(self) -> None:
         """Notify the function that the worker is shutting down."""
-        ...
 
     def stop(self, reason: Reason, *, at_once: bool = False) -> None:
         """Stop the function. The first reason given is kept. With `at_once`, allow no time for cleanup."""
-        ...
 
 
 class RunningJob:
@@ -91,28 +89,6 @@ class RunningJob:
     is_at_time_limit : bool
         Whether the job is being stopped because it has used a whole allocation.
     """
-
-    __slots__ = (
-        "cancel",
-        "check_at",
-        "claimed",
-        "deadline",
-        "has_checkpoint",
-        "is_asking",
-        "is_at_time_limit",
-        "lapse_logged",
-        "lease_until",
-        "log",
-        "on_check",
-        "released",
-        "renew_at",
-        "saves",
-        "started_at",
-        "stop_sent_at",
-        "stopped_at",
-        "timeout",
-        "worker_id",
-    )
 
     def __init__(
         self,

@@ -29,7 +29,6 @@ NOTEBOOK_FOLDERS: Final = "notebooks"
 _KEPT_BYTES: Final = 64 * 1024 * 1024
 _M_TRIM_THRESHOLD: Final = -1
 _M_MMAP_THRESHOLD: Final = -3
-_BLOCKED: Final = (signal.SIGTERM,)
 _mask = threading.local()
 _forks = 0
 
@@ -108,7 +107,7 @@ posix.after_fork(_count)
 
 
 def _block() -> None:
-    _mask.before = signal.pthread_sigmask(signal.SIG_BLOCK, _BLOCKED)
+    _mask.before = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
 
 
 def _unblock() -> None:
@@ -116,8 +115,7 @@ def _unblock() -> None:
 
 
 def _reset() -> None:
-    for number in _BLOCKED:
-        signal.signal(number, signal.SIG_DFL)
+    signal.signal(signal.SIGTERM, signal.SIG_DFL)
     _unblock()
 
 

@@ -25,11 +25,9 @@ class Observer(Protocol):
 
     def record(self, values: dict[str, float], axis: str, step: float, is_captured: bool) -> None:
         """Add a point to each curve. The values are from `run.log` or, if `is_captured`, from a library."""
-        ...
 
     def observe(self, text: str) -> None:
         """Read metrics and progress from text as if it were printed, without writing it to the log."""
-        ...
 
 
 class Sink(Observer, Protocol):
@@ -56,31 +54,25 @@ class Sink(Observer, Protocol):
     @property
     def holder(self) -> str:
         """The id of the worker's slot that runs the job."""
-        ...
 
     @property
     def content(self) -> JobContent | ChildContent:
         """The job's large data."""
-        ...
 
     def values(self, frames: list[bytes]) -> None:
         """Write the frames of one yielded value."""
-        ...
 
     def result(self, frames: list[bytes]) -> None:
         """Write a piece of a large result that cannot be stored as content."""
-        ...
 
     def variables(self, frames: list[bytes]) -> None:
         """Write frames to the journal of a cell's variables, even if the job has been cancelled."""
-        ...
 
     def on_release(self, callback: Callable[[], object]) -> None:
         """Record that this process now holds a notebook's objects, and that `callback` drops them.
 
         It replaces the callback of an earlier job, and is called at most once, between two jobs.
         """
-        ...
 
     def on_deletion(self, callback: Callable[[bytes], object]) -> None:
         """Record what to call between two jobs if the notebook reports that it has deleted variables."""
@@ -90,7 +82,6 @@ class Sink(Observer, Protocol):
 
         A job that is affected (see `lakeshore.worker.sigterm_effects`) leaves instead.
         """
-        ...
 
     def checkpoint(
         self, frames: list[bytes], *, more: bool = False, wait: bool = False, is_snapshot: bool = False
@@ -100,30 +91,24 @@ class Sink(Observer, Protocol):
         A cell's snapshot sets `is_snapshot` for each of its parts. The output up to the first part is
         committed before it, and `rewind` returns there.
         """
-        ...
 
     def resume(self, read: Callable[[Iterable[bytes]], T]) -> T:
         """Call `read` with the frames of the latest checkpoint, or with none if that is a snapshot."""
-        ...
 
     def snapshot(self, read: Callable[[Iterable[bytes]], T]) -> T:
         """Call `read` with the frames of the latest snapshot, and return its result.
 
         If there is one, output is held back until `rewind` or `start_over`, or until the job ends.
         """
-        ...
 
     def rewind(self) -> None:
         """Return the log and the curves to the snapshot that was read, and drop this attempt's output."""
-        ...
 
     def start_over(self) -> None:
         """Discard the log and the curves of earlier attempts, although the job has a snapshot."""
-        ...
 
     def leave(self) -> NoReturn:
         """Return the job to its queue without counting an attempt, and end the job's processes at once."""
-        ...
 
     def remember(self, value: Any) -> None:
         """Store a small value for later attempts, and wait until it is committed. Any thread may call this.
@@ -133,49 +118,38 @@ class Sink(Observer, Protocol):
         DispatchError
             If the value was not stored.
         """
-        ...
 
     def remembered(self) -> list[Any]:
         """Return the values of earlier attempts in order. A retry that does not resume has none."""
-        ...
 
     def result_of(self, id: str, read: Callable[[Iterable[bytes]], T]) -> T:
         """Call `read` with another job's packed result, followed by its pieces if the result is large."""
-        ...
 
     def yielded_keys(self, n_frames: int) -> bytes | None:
         """Return the packed manifest of the keys yielded by all attempts, or None if a value is not a key."""
-        ...
 
     def notify(self, fn: dict[str, Any]) -> str:
         """Send a notification about the jobs that this job depends on. Return an error message, or ""."""
-        ...
 
     def progress(
         self, done: float, total: float | None = None, note: str | None = None, is_stage: bool = False
     ) -> None:
         """Report progress. If it is only a stage, a bar that the job draws afterwards takes precedence."""
-        ...
 
     def write(self, stream: str, text: str) -> None:
         """Write text to the job's stdout or stderr."""
-        ...
 
     def show(self, obj: object, id: str | None = None) -> None:
         """Display an object. It replaces an earlier display with the same `id`."""
-        ...
 
     def display(self, bundle: dict[str, Any], id: str | None = None) -> None:
         """Write a display that is already formatted."""
-        ...
 
     def output(self, item: dict[str, Any]) -> None:
         """Write a cell's display to the log in full, at its exact position among the printed text."""
-        ...
 
     def clear(self, *, wait: bool) -> None:
         """Clear the job's output: immediately or, with `wait`, when more output arrives."""
-        ...
 
 
 current: ContextVar[Sink | None] = ContextVar("lakeshore_output", default=None)

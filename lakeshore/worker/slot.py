@@ -65,15 +65,12 @@ class Runner(Protocol):
         CannotRun
             If this runner cannot run any function.
         """
-        ...
 
     def send_ahead(self, claims: Sequence[Claimed]) -> None:
         """Accept the waiting jobs, which may then start without pauses. `run` is still called for each."""
-        ...
 
     def take_back(self, claims: list[Claimed]) -> list[Claimed]:
         """Return the `claims` that have not started, and prevent them from starting until `run` is called."""
-        ...
 
     def warm_up(self) -> None:
         """Use idle time to prepare for the next job.
@@ -83,11 +80,9 @@ class Runner(Protocol):
         CannotRun
             If this runner cannot run any function.
         """
-        ...
 
     def close(self) -> None:
         """Release the resources that are kept between jobs."""
-        ...
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -147,6 +147,12 @@ def test_a_library_of_another_shape_can_be_imported_in_a_job(q, tmp_path, monkey
     assert caplog.text.count("could not patch `eval_train`") == 1
 
 
+def test_a_patch_without_its_private_name_is_skipped_with_a_note(q, monkeypatch, caplog):
+    monkeypatch.delattr(pytest.importorskip("matplotlib.pyplot"), "_get_backend_mod")
+    assert "hello" in str(printed_by(q, greet))
+    assert caplog.text.count("matplotlib.pyplot._get_backend_mod") == 1
+
+
 def test_a_bar_that_cannot_be_read_does_not_fail_its_job(q, caplog):
     progress = pytest.importorskip("rich.progress")
 

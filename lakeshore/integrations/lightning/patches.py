@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import functools
-from collections.abc import Callable
 from types import ModuleType
 from typing import Any
 
@@ -13,21 +11,18 @@ from lakeshore.metrics.numbers import AXES
 from lakeshore.patching import Patches, tolerating
 from lakeshore.worker import output
 from lakeshore.worker.patches.install import add_everywhere
+from lakeshore.worker.patches.wrappers import Function, around
 
 
 def patch(patches: Patches, module: ModuleType) -> None:
     """Record what the trainer passes to its loggers, even if it has none."""
 
-    def replace(original: Callable[..., Any]) -> Callable[..., Any]:
-        @functools.wraps(original)
-        def log_metrics(self: Any, *args: Any, **kwargs: Any) -> Any:
-            with tolerating("record the metrics of Lightning"):
-                _record(self, *args, **kwargs)
-            return original(self, *args, **kwargs)
+    def log_metrics(original: Function, self: Any, /, *args: Any, **kwargs: Any) -> Any:
+        with tolerating("record the metrics of Lightning"):
+            _record(self, *args, **kwargs)
+        return original(self, *args, **kwargs)
 
-        return log_metrics
-
-    patches.add(lambda: module._LoggerConnector, "log_metrics", replace)
+    patches.add(lambda: module._LoggerConnector, "log_metrics", around(log_metrics))
 
 
 def _record(connector: Any, metrics: Any, *args: Any, **kwargs: Any) -> None:

@@ -7,7 +7,7 @@ import sys
 from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from types import ModuleType
-from typing import Any
+from typing import Any, NoReturn
 
 from lakeshore.integrations.base import Needs
 from lakeshore.patching import Patches
@@ -116,6 +116,9 @@ def _backend() -> type:
 
     class Canvas(agg.FigureCanvasAgg):  # type: ignore[misc]
         manager_class = Manager
+
+        def __reduce__(self) -> NoReturn:
+            raise TypeError("the canvas of a job's figure cannot be sent to another process")
 
         def print_figure(self, filename: Any, *args: Any, **kwargs: Any) -> Any:
             printed = super().print_figure(filename, *args, **kwargs)

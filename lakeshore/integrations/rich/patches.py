@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-import functools
 import math
 import re
 import time
-from collections.abc import Callable
 from types import ModuleType
 from typing import Any, Final
 
 from lakeshore.patching import Patches, tolerating
 from lakeshore.worker import output
 from lakeshore.worker.patches.install import add_everywhere
+from lakeshore.worker.patches.wrappers import Function, around
 
 _REPORT_EVERY: Final = 0.1
 _MARKUP: Final = re.compile(r"\[[a-z#/@][^\[]*?\]|[\r\n]")
@@ -22,18 +21,14 @@ _LAST_EPOCH: Final = re.compile(r"(?<=^Epoch )(\d+)/(\d+)")
 def patch(patches: Patches, module: ModuleType) -> None:
     """Describe the first visible task after each update, in the words of tqdm."""
 
-    def replace(original: Callable[..., Any]) -> Callable[..., Any]:
-        @functools.wraps(original)
-        def update(self: Any, *args: Any, **kwargs: Any) -> Any:
-            result = original(self, *args, **kwargs)
-            with tolerating("record the progress bars of rich"):
-                _report(self)
-            return result
-
-        return update
+    def update(original: Function, self: Any, /, *args: Any, **kwargs: Any) -> Any:
+        result = original(self, *args, **kwargs)
+        with tolerating("record the progress bars of rich"):
+            _report(self)
+        return result
 
     for name in ("update", "advance"):
-        patches.add(lambda: getattr(module, "Progress", None), name, replace)
+        patches.add(lambda: getattr(module, "Progress", None), name, around(update))
 
 
 def _report(progress: Any) -> None:

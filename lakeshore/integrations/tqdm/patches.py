@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import functools
-from collections.abc import Callable
 from types import ModuleType
 from typing import Any
 
 from lakeshore.patching import Patches, tolerating
 from lakeshore.worker import output
 from lakeshore.worker.patches.install import IN_CELLS, IN_FUNCTIONS, IN_KERNELS
+from lakeshore.worker.patches.wrappers import Function, around
 
 _UP = "\x1b[A"
 """What tqdm prints after a bar, once for each bar around it."""
@@ -19,41 +18,33 @@ def patch(patches: Patches, module: ModuleType) -> None:
     """Make a job's bars write to stderr, because a job has no cell in which to display a widget."""
     kind: Any = getattr(module, "tqdm_notebook", None)
 
-    def replace(original: Callable[..., None]) -> Callable[..., None]:
-        @functools.wraps(original)
-        def make(self: Any, *args: Any, **kwargs: Any) -> None:
-            if output.sink() is None:
-                original(self, *args, **kwargs)
-                return
-            kwargs.pop("display", None)
-            plain: Any = super(kind, self)
-            for name in ("status_printer", "display", "clear", "reset", "close"):
-                if hasattr(plain, name):  # some of these methods are undocumented
-                    setattr(self, name, getattr(plain, name))
-            self.disp = lambda *_, **__: None  # it would set the widget's colours
-            plain.__init__(*args, **kwargs)
+    def make(original: Function, self: Any, /, *args: Any, **kwargs: Any) -> None:
+        if output.sink() is None:
+            original(self, *args, **kwargs)
+            return
+        kwargs.pop("display", None)
+        plain: Any = super(kind, self)
+        for name in ("status_printer", "display", "clear", "reset", "close"):
+            if hasattr(plain, name):  # some of these methods are undocumented
+                setattr(self, name, getattr(plain, name))
+        self.disp = lambda *_, **__: None  # it would set the widget's colours
+        plain.__init__(*args, **kwargs)
 
-        return make
-
-    patches.add(lambda: kind, "__init__", replace)
+    patches.add(lambda: kind, "__init__", around(make))
 
 
 def patch_widget(patches: Patches, module: ModuleType) -> None:
     """Report each update of a widget as the text that the bar would draw in a terminal."""
 
-    def replace(original: Callable[..., None]) -> Callable[..., None]:
-        @functools.wraps(original)
-        def display(self: Any, *args: Any, **kwargs: Any) -> None:
-            original(self, *args, **kwargs)
-            observer = output.observer()
-            if observer is not None:
-                with tolerating("record the progress bars of tqdm"):
-                    text = self.format_meter(**{**self.format_dict, "bar_format": None, "ncols": None})
-                    observer.observe(f"{text}{_UP * abs(self.pos)}\n")
+    def display(original: Function, self: Any, /, *args: Any, **kwargs: Any) -> None:
+        original(self, *args, **kwargs)
+        observer = output.observer()
+        if observer is not None:
+            with tolerating("record the progress bars of tqdm"):
+                text = self.format_meter(**{**self.format_dict, "bar_format": None, "ncols": None})
+                observer.observe(f"{text}{_UP * abs(self.pos)}\n")
 
-        return display
-
-    patches.add(lambda: getattr(module, "tqdm_notebook", None), "display", replace)
+    patches.add(lambda: getattr(module, "tqdm_notebook", None), "display", around(display))
 
 
 IN_FUNCTIONS.add("tqdm.notebook", patch)

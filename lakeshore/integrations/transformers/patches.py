@@ -6,30 +6,26 @@ model when it is created and on its first run, so the model would stay on the CP
 
 from __future__ import annotations
 
-import functools
 from types import ModuleType
 from typing import Any
 
 from lakeshore.integrations.base import Needs
 from lakeshore.patching import Patches
 from lakeshore.worker.patches.install import IN_CELLS
+from lakeshore.worker.patches.wrappers import Function, around
 
 
 def patch(patches: Patches, module: ModuleType) -> None:
     """Wrap the method with which both training and evaluation begin."""
-    patches.add(lambda: module.Trainer, "_wrap_model", _placing_first)
+    patches.add(lambda: module.Trainer, "_wrap_model", around(_place_first))
 
 
-def _placing_first(wrap_model: Any) -> Any:
-    @functools.wraps(wrap_model)
-    def _wrap_model(trainer: Any, *args: Any, **kwargs: Any) -> Any:
-        if _is_left_on_cpu(trainer):
-            trainer._move_model_to_device(trainer.model, trainer.args.device)
-            if trainer.optimizer is not None:  # loading a state moves it to the devices of the parameters
-                trainer.optimizer.load_state_dict(trainer.optimizer.state_dict())
-        return wrap_model(trainer, *args, **kwargs)
-
-    return _wrap_model
+def _place_first(wrap_model: Function, trainer: Any, /, *args: Any, **kwargs: Any) -> Any:
+    if _is_left_on_cpu(trainer):
+        trainer._move_model_to_device(trainer.model, trainer.args.device)
+        if trainer.optimizer is not None:  # loading a state moves it to the devices of the parameters
+            trainer.optimizer.load_state_dict(trainer.optimizer.state_dict())
+    return wrap_model(trainer, *args, **kwargs)
 
 
 def _is_left_on_cpu(trainer: Any) -> bool:

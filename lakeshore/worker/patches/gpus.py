@@ -12,7 +12,7 @@ import os
 import re
 import subprocess
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from types import ModuleType
 from typing import Any, Final
 
@@ -21,6 +21,7 @@ from lakeshore.gpus.assignment import SELECTORS, VARIABLES
 from lakeshore.gpus.commands import with_values
 from lakeshore.patching import Patches
 from lakeshore.text import plural
+from lakeshore.worker.patches.wrappers import Function, around
 
 SHELL_MODULES: Final = ("IPython.core.interactiveshell", "ipykernel.zmqshell")
 """The modules whose function ``system`` runs a ``!command``."""
@@ -30,7 +31,6 @@ _PROCESSES: Final = re.compile(r"--nproc[-_]per[-_]node[= ]+(\d+)")
 """The option of torchrun for its number of processes."""
 _MORE_GPUS: Final = "To give each job more GPUs, use --gpus-per-worker with `connect`"
 
-_Function = Callable[..., Any]
 _set: Final = type(os.environ).__setitem__
 _delete: Final = type(os.environ).__delitem__
 
@@ -151,11 +151,11 @@ def patch(patches: Patches) -> None:
     if _guard is None:
         return
     environ = type(os.environ)  # also the class of `os.environb`
-    patches.add(lambda: environ, "__setitem__", functools.partial(_setting, _guard))
-    patches.add(lambda: environ, "__delitem__", functools.partial(_deleting, _guard))
-    patches.add(lambda: environ, "clear", _clearing)
+    patches.add(lambda: environ, "__setitem__", around(functools.partial(_set_item, _guard)))
+    patches.add(lambda: environ, "__delitem__", around(functools.partial(_delete_item, _guard)))
+    patches.add(lambda: environ, "clear", around(_clear))
     patches.add(lambda: os, "putenv", functools.partial(_putting, _guard))
-    patches.add(lambda: subprocess.Popen, "__init__", functools.partial(_starting, _guard))
+    patches.add(lambda: subprocess.Popen, "__init__", around(functools.partial(_start, _guard)))
     patch_system(patches, os)
 
 
@@ -165,15 +165,10 @@ def patch_system(patches: Patches, module: ModuleType) -> None:
     if guard is None:
         return
 
-    def replace(original: _Function) -> _Function:
-        @functools.wraps(original)
-        def system(command: Any) -> Any:
-            return original(guard.command(command) if isinstance(command, str) else command)
+    def system(original: Function, command: Any) -> Any:
+        return original(guard.command(command) if isinstance(command, str) else command)
 
-        system.__module__ = module.__name__  # where pickle finds the replacement
-        return system
-
-    patches.add(lambda: module, "system", replace)
+    patches.add(lambda: module, "system", around(system, module.__name__))
 
 
 def patch_scripts(patches: Patches, module: ModuleType) -> None:
@@ -182,49 +177,37 @@ def patch_scripts(patches: Patches, module: ModuleType) -> None:
     if guard is None:
         return
 
-    def replace(original: _Function) -> _Function:
-        @functools.wraps(original)
-        def shebang(self: Any, line: str, cell: str) -> Any:
-            return original(self, line, guard.command(cell) if _SHELL_SCRIPT.match(line) else cell)
+    def shebang(original: Function, self: Any, line: str, cell: str) -> Any:
+        return original(self, line, guard.command(cell) if _SHELL_SCRIPT.match(line) else cell)
 
-        return shebang
-
-    patches.add(lambda: getattr(module, "ScriptMagics", None), "shebang", replace)
+    patches.add(lambda: getattr(module, "ScriptMagics", None), "shebang", around(shebang))
 
 
 def _is_guarded(name: object) -> bool:
     return isinstance(name, (str, bytes)) and os.fsdecode(name) in VARIABLES
 
 
-def _setting(guard: _Guard, original: _Function) -> _Function:
-    def set_item(self: Any, name: Any, value: Any) -> None:
-        if _is_guarded(name) and isinstance(value, (str, bytes)):
-            guard.set(os.fsdecode(name), os.fsdecode(value))
-        else:
-            original(self, name, value)
-
-    return set_item
+def _set_item(guard: _Guard, original: Function, self: Any, name: Any, value: Any) -> None:
+    if _is_guarded(name) and isinstance(value, (str, bytes)):
+        guard.set(os.fsdecode(name), os.fsdecode(value))
+    else:
+        original(self, name, value)
 
 
-def _deleting(guard: _Guard, original: _Function) -> _Function:
-    def delete_item(self: Any, name: Any) -> None:
-        if _is_guarded(name):
-            guard.set(os.fsdecode(name), None)
-        else:
-            original(self, name)
-
-    return delete_item
+def _delete_item(guard: _Guard, original: Function, self: Any, name: Any) -> None:
+    if _is_guarded(name):
+        guard.set(os.fsdecode(name), None)
+    else:
+        original(self, name)
 
 
-def _clearing(original: _Function) -> _Function:
-    def clear(self: Any) -> None:  # the original loops until no variable is left, but the assignment stays
-        for name in list(self):
-            del self[name]
-
-    return clear
+def _clear(original: Function, self: Any) -> None:
+    # The original loops until no variable is left, but the assignment stays.
+    for name in list(self):
+        del self[name]
 
 
-def _putting(guard: _Guard, original: _Function) -> _Function:
+def _putting(guard: _Guard, original: Function) -> Function:
     @functools.wraps(original)
     def putenv(name: Any, value: Any) -> None:
         is_of_environ = sys._getframe(1).f_code is _set.__code__  # its value is already translated
@@ -237,13 +220,9 @@ def _putting(guard: _Guard, original: _Function) -> _Function:
     return putenv
 
 
-def _starting(guard: _Guard, original: _Function) -> _Function:
-    @functools.wraps(original)
-    def start(self: Any, args: Any, *more: Any, **options: Any) -> None:
-        if options.get("env") is not None:
-            options["env"] = guard.environment(options["env"])
-        if options.get("shell") and isinstance(args, str):
-            args = guard.command(args)
-        original(self, args, *more, **options)
-
-    return start
+def _start(guard: _Guard, original: Function, self: Any, args: Any, *more: Any, **options: Any) -> None:
+    if options.get("env") is not None:
+        options["env"] = guard.environment(options["env"])
+    if options.get("shell") and isinstance(args, str):
+        args = guard.command(args)
+    original(self, args, *more, **options)

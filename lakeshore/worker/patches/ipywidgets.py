@@ -2,40 +2,31 @@
 
 from __future__ import annotations
 
-import functools
-from collections.abc import Callable
 from types import ModuleType
 from typing import Any
 
 from lakeshore.patching import Patches
 from lakeshore.worker import output
 from lakeshore.worker.patches.ipython import Area, areas, wrap_clear
+from lakeshore.worker.patches.wrappers import Function, around
 
 
 def patch(patches: Patches, module: ModuleType) -> None:
     """Keep a job's output widget from capturing the cell's output, and from clearing the job's whole log."""
     kind: Any = module.Output
 
-    def enter(original: Callable[..., Any]) -> Callable[..., Any]:
-        @functools.wraps(original)
-        def replacement(self: Any) -> Any:
-            if output.sink() is None:
-                return original(self)
-            areas.set((*areas.get(), vars(self).setdefault("_lakeshore_area", Area())))
-            return None
+    def enter(original: Function, self: Any) -> Any:
+        if output.sink() is None:
+            return original(self)
+        areas.set((*areas.get(), vars(self).setdefault("_lakeshore_area", Area())))
+        return None
 
-        return replacement
-
-    def leave(original: Callable[..., Any]) -> Callable[..., Any]:
-        @functools.wraps(original)
-        def replacement(self: Any, *error: Any) -> Any:
-            if output.sink() is None:
-                return original(self, *error)
-            areas.set(areas.get()[:-1])
-            return None
-
-        return replacement
+    def leave(original: Function, self: Any, *error: Any) -> Any:
+        if output.sink() is None:
+            return original(self, *error)
+        areas.set(areas.get()[:-1])
+        return None
 
     patches.add(lambda: module, "clear_output", wrap_clear)
-    patches.add(lambda: kind, "__enter__", enter)
-    patches.add(lambda: kind, "__exit__", leave)
+    patches.add(lambda: kind, "__enter__", around(enter))
+    patches.add(lambda: kind, "__exit__", around(leave))

@@ -95,10 +95,6 @@ class OutputStream(io.TextIOBase):
         """Return True."""
         return True
 
-    def readable(self) -> bool:
-        """Return False."""
-        return False
-
     @property
     def encoding(self) -> str:  # type: ignore[override]
         """The original's encoding."""

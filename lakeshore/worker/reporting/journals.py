@@ -14,7 +14,7 @@ import threading
 import time
 import zlib
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import nullcontext, suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import cached_property, partial
 from itertools import chain, islice, zip_longest
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
@@ -207,8 +207,7 @@ class Journals:
         self._flusher.at(self, time.monotonic())
         if text is not None and self._exact:  # the job is a cell
             text = f"{text.rstrip('.')}. If you cancel the job instead, it returns its small variables"
-        note = note_item(text or "the job is no longer waiting for disk space")
-        self._print(note["stream"], note["text"])
+        self._print(**note_item(text or "the job is no longer waiting for disk space"))
 
     def values(self, frames: list[bytes]) -> None:
         """Write the frames of one yielded value. This is called from the job function's thread.
@@ -286,7 +285,7 @@ class Journals:
         ClaimLost
             If the claim is lost, so that the job function must stop.
         """
-        with nullcontext() if self._cancel is None else self._cancel.shield():
+        with self._shield():
             if self._error is not None:
                 raise self._error
             if self._closed:
@@ -333,7 +332,7 @@ class Journals:
             seq = self._last_logged
         if seq is None:
             what = f"reading the log of job {self._job.claimed.id}"
-            seq = retry_while_unavailable(self._read_last_logged, what, self._give_up_reason)
+            seq = self._retrying(self._read_last_logged, what)
         seconds = recorder.earlier_seconds + time.monotonic() - self._job.started_at
         return Position(seq=seq, buffer=buffer, tag=tag, recorder=recorder.state(), seconds=seconds)
 
@@ -372,8 +371,7 @@ class Journals:
             self._takes_checkpoints = exc.too_large or isinstance(exc.__cause__, PlaneUnavailable)
             if not self._failure_logged:
                 self._failure_logged = True
-                note = note_item(f"could not store a checkpoint, so the previous one is kept: {exc}")
-                self._print(note["stream"], note["text"])
+                self._print(**note_item(f"could not store a checkpoint, so the previous one is kept: {exc}"))
             return False
         self._job.has_checkpoint = True
         return True
@@ -391,7 +389,7 @@ class Journals:
         ClaimLost
             If the job is stopped while the plane is unavailable.
         """
-        with nullcontext() if self._cancel is None else self._cancel.shield():
+        with self._shield():
             is_first, self._has_begun = not self._has_begun, True
             self.flush_values()
             position, frames = positions.split(self._stored())
@@ -407,11 +405,8 @@ class Journals:
         from lakeshore.worker.reporting.earlier_reports import earlier_reports  # few jobs resume
 
         id = self._job.claimed.id
-
-        def restore() -> None:
-            recorder.restore(earlier_reports(self._plane, id), tag)
-
-        retry_while_unavailable(restore, f"reading the metrics of job {id}", self._give_up_reason)
+        what = f"reading the metrics of job {id}"
+        self._retrying(lambda: recorder.restore(earlier_reports(self._plane, id), tag), what)
 
     def snapshot(self, read: Callable[[Iterable[bytes]], T]) -> T:
         """Call `read` with the frames of the latest snapshot, and return its result.
@@ -468,7 +463,7 @@ class Journals:
             fence=claimed.fence,
         )
         with suppress(NotSupported):  # readers then skip the frames themselves
-            retry_while_unavailable(cut_log, f"rewinding the log of job {claimed.id}", self._give_up_reason)
+            self._retrying(cut_log, f"rewinding the log of job {claimed.id}")
 
     def remember_packed(self, packed: bytes) -> None:
         """Commit a packed value for later attempts."""
@@ -479,9 +474,7 @@ class Journals:
         """Return the packed values of earlier attempts."""
         id = self._job.claimed.id
         read = partial(remembered.read, self._plane, id)
-        return retry_while_unavailable(
-            read, f"reading the earlier attempts of job {id}", self._give_up_reason
-        )
+        return self._retrying(read, f"reading the earlier attempts of job {id}")
 
     def result_of(self, id: str, read: Callable[[Iterable[bytes]], T]) -> T:
         """Call `read` with another job's packed result, followed by its pieces if the result is large.
@@ -491,13 +484,13 @@ class Journals:
         UnknownInvocation
             If that job has been deleted.
         """
-        with nullcontext() if self._cancel is None else self._cancel.shield():
+        with self._shield():
             return read(self._pieces_of(id))
 
     def _pieces_of(self, id: str) -> Iterator[bytes]:
         what = f"reading the result of job {id}"
         read = partial(self._plane.result, id, timeout=0)
-        packed = retry_while_unavailable(read, what, self._give_up_reason)
+        packed = self._retrying(read, what)
         packed = bytes(packed)  # drop the link to the content store, because the job maps the content itself
         yield packed
         value = wire.unpack(packed) if packed else None
@@ -513,10 +506,10 @@ class Journals:
             If the job is stopped while the plane is unavailable.
         """
         id = self._job.claimed.id
-        with nullcontext() if self._cancel is None else self._cancel.shield():
+        with self._shield():
             self.flush_values()
             read = partial(checkpoints.yielded_keys, self._plane, id, n_frames)
-            return retry_while_unavailable(read, f"reading the values of job {id}", self._give_up_reason)
+            return self._retrying(read, f"reading the values of job {id}")
 
     def notify(self, fn: dict[str, Any]) -> str:
         """Send a notification about the jobs that this job depends on. Return an error message, or "".
@@ -529,8 +522,8 @@ class Journals:
         from lakeshore.worker.notifications import notice  # few jobs are notifications
 
         read = partial(notice.text_of, self._plane, self._job.claimed.id, str(fn.get("of") or ""))
-        with nullcontext() if self._cancel is None else self._cancel.shield():
-            text = retry_while_unavailable(read, "preparing a notification", self._give_up_reason)
+        with self._shield():
+            text = self._retrying(read, "preparing a notification")
             return notice.send(text, fn.get("address"), has_page=bool(fn.get("page")))
 
     def _stored(self) -> Iterator[bytes]:
@@ -548,7 +541,7 @@ class Journals:
                 raise
 
         what = f"reading the checkpoint of job {id}"
-        while (entry := retry_while_unavailable(advance, what, self._give_up_reason)) is not None:
+        while (entry := self._retrying(advance, what)) is not None:
             seq, self._job.has_checkpoint = entry[0], True
             yield entry[1]
 
@@ -560,9 +553,7 @@ class Journals:
         claimed = self._job.claimed
         if claimed.fence > 1 and next(self._stored(), None) is not None:
             begin = partial(capabilities(self._plane).checkpoint, claimed.id, self._job.worker_id, frame=None)
-            retry_while_unavailable(
-                partial(begin, fence=claimed.fence), f"starting job {claimed.id}", self._give_up_reason
-            )
+            self._retrying(partial(begin, fence=claimed.fence), f"starting job {claimed.id}")
             self._job.has_checkpoint = False
 
     def result(self, frames: list[bytes]) -> None:
@@ -584,8 +575,7 @@ class Journals:
             self._append(frames, VARIABLES_SUFFIX)
         except DispatchError as exc:  # the cell has finished, and its output and result are still valid
             self._has_lost_variables = True
-            note = note_item(f"the cell's variables were not stored: {exc}")
-            self._print(note["stream"], note["text"])
+            self._print(**note_item(f"the cell's variables were not stored: {exc}"))
 
     def _append(self, frames: Sequence[bytes], suffix: str = "") -> int:
         """Append `frames` to the job's journal, or to the one with `suffix`, and return the last seq.
@@ -611,7 +601,13 @@ class Journals:
             append = partial(self._plane.journal_append, id, None, frames[0], **claim)
         else:
             append = partial(self._plane.journal_extend, id, frames, **claim)
-        return retry_while_unavailable(append, f"appending to journal {id}", self._give_up_reason)
+        return self._retrying(append, f"appending to journal {id}")
+
+    def _shield(self) -> AbstractContextManager[None]:
+        return nullcontext() if self._cancel is None else self._cancel.shield()
+
+    def _retrying(self, call: Callable[[], T], what: str) -> T:
+        return retry_while_unavailable(call, what, self._give_up_reason)
 
     def _give_up_reason(self) -> str | None:
         return None if self._job.reason in (None, "timeout", "saved") else "the job was asked to stop"

@@ -32,22 +32,6 @@ class BufferState(TypedDict):
 class LogBuffer:
     """Buffers one job's output for its log: merges writes, and limits their rate and total size."""
 
-    __slots__ = (
-        "_bytes",
-        "_clears_next",
-        "_displays",
-        "_exact",
-        "_items",
-        "_last_updates",
-        "_shown_from",
-        "_tail",
-        "_tail_bytes",
-        "_tokens",
-        "dropped",
-        "next_at",
-        "undisplayed",
-    )
-
     def __init__(self, *, exact: bool = False) -> None:
         self._exact = exact
         self._items: list[dict[str, Any]] = []

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from types import SimpleNamespace
 from typing import Any, Final, NamedTuple
 
-from lakeshore.functions.pickler import dumps
+from lakeshore.functions.pickler import ByteCounter, size_of
 from lakeshore.text import size
 
 _MOST_ITEMS: Final = 1000
@@ -109,23 +109,12 @@ def _rebuilt(value: Any, items: dict[Any, Any]) -> Any:
     return items
 
 
-class _Counter:
-    """A file that only counts its bytes."""
-
-    size_bytes = 0
-
-    def write(self, data: Any) -> None:
-        self.size_bytes += memoryview(data).nbytes
-
-
 def _size_of(value: Any) -> int:
     with contextlib.suppress(Exception):  # most values are neither arrays nor tensors
         if not getattr(value.dtype, "hasobject", False):
             return int(value.nbytes)
-    counter = _Counter()
+    counter = ByteCounter()
     with contextlib.suppress(Exception):  # it may refer to a class that only cloudpickle can send
         pickle.dump(value, counter, protocol=5)
-        return counter.size_bytes
-    with contextlib.suppress(Exception):  # storing the rest then fails, or leaves this part out too
-        return len(dumps(value))
-    return 0
+        return counter.size
+    return size_of(value)

@@ -113,3 +113,8 @@ def test_a_recursive_type_is_packed_up_to_the_depth_limit():
 def test_a_codec_cannot_replace_a_built_in_one():
     register(Codec(70, "ints", lambda v: True, lambda v: b"", lambda b: "wrong"))
     assert unpack(pack([1, (2,), 2**70])) == [1, (2,), 2**70]
+
+
+def test_each_code_of_a_library_has_one_integration():
+    declared = [code for library in registry.CODECS.declared() for code in library.decoders]
+    assert sorted(declared) == sorted(registry._LIBRARY_CODES)

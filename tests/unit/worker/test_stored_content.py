@@ -56,15 +56,6 @@ def test_a_job_that_names_missing_content_is_refused(q):
         q.submit(thunk(int).with_cfg(holds=[NAME]))
 
 
-def test_a_running_job_adds_its_use_to_stored_content(q, drain, isolation, stored):
-    unknown = "0" * 64 + "-5"
-    id = q.submit(thunk(lambda names: output.sink().content.hold_stored(names), [NAME, unknown]))
-    drain(isolation=isolation)
-    assert q.plane.prune(older_than=0, states=["cancelled"]) == 1
-    assert q.result(id) == [unknown]
-    assert q.plane.content_store.check(NAME)
-
-
 def test_a_process_keeps_content_until_it_lets_go(plane, stored):
     kept = KeptContent(plane.content_store)
     assert kept.keep_only([NAME]) == []
