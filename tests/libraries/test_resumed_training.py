@@ -2,6 +2,8 @@
 
 import importlib.util
 import os
+import subprocess
+import sys
 
 import pytest
 from resuming import ALWAYS, CRASH, forget_steps, n_crashes, times_run
@@ -12,9 +14,9 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 LIBRARIES = ("torch", "transformers", "accelerate", "lightning", "keras", "jax")
 RETRIED = RUN.replace("\n", " --retries 5 --fresh\n")
 # Each new process takes many seconds to import the libraries, so most attempts end with an error instead.
-FAIL = CRASH.replace("os.kill(os.getpid(), signal.SIGKILL)", "raise ConnectionError")
-if os.environ.get("LONG_TESTS"):
-    FAIL = CRASH
+RAISE = CRASH.replace("os.kill(os.getpid(), signal.SIGKILL)", "raise ConnectionError")
+FAIL = CRASH if os.environ.get("LONG_TESTS") else RAISE
+long = pytest.mark.skipif(not os.environ.get("LONG_TESTS"), reason="set LONG_TESTS=1")
 
 COMMON = """
 import glob, random, shutil, torch, numpy as np
@@ -203,6 +205,62 @@ trainer = [train() for _ in "a"][0]
     assert "kept" in kernel.ok("seen")  # the new checkpoints have not pushed out the earlier attempt's
 
 
+@pytest.fixture(scope="module", params=["installed", "4.46.3", "4.47.1", "4.55.4"])
+def any_version(request, tmp_path_factory):
+    """A kernel with a version of Transformers. The older ones count their steps in other ways."""
+    if request.param == "installed":
+        yield request.getfixturevalue("kernel")
+        return
+    if not os.environ.get("LONG_TESTS"):
+        pytest.skip("installs another version of Transformers; set LONG_TESTS=1")
+    packages = tmp_path_factory.mktemp("older") / "site-packages"
+    tokenizers = "tokenizers==0.20.3" if request.param == "4.46.3" else "tokenizers==0.21.4"
+    pins = [f"transformers=={request.param}", tokenizers, "accelerate==1.2.1", "huggingface_hub==0.34.4"]
+    pins.append("datasets==3.2.0")  # Trainer imports it, and later versions need a later hub
+    subprocess.run(
+        [sys.executable, "-m", "uv", "pip", "install", "--no-deps", "--target", packages, *pins], check=True
+    )
+    with project(tmp_path_factory.mktemp("resumed")) as start:
+        kernel = start(PYTHONPATH=str(packages), HF_HUB_OFFLINE="1", **ALWAYS)
+        assert request.param in kernel.ok("import transformers", "transformers.__version__")
+        yield kernel
+
+
+UNEVEN = """
+def trainer_for(n_rows, batch, accumulated, *crash_at, **options):
+    options |= dict(per_device_train_batch_size=batch, gradient_accumulation_steps=accumulated)
+    args = arguments(**{"num_train_epochs": 6} | options)
+    return Trainer(Net(), args, train_dataset=rows[:n_rows], callbacks=[Watch(*crash_at)])
+"""
+EVERY_STEP = "from lakeshore.cells.resume import pace\npace._INNER_SECONDS = 600\n"
+
+
+@pytest.mark.parametrize(
+    ("start", "call"),
+    [
+        pytest.param("trainer = trainer_for(5, 1, 2, 2, 7)", "trainer.train()", id="incomplete-step"),
+        pytest.param(
+            "trainer = trainer_for(10, 2, 3, 3)", "trainer.train()", id="leftover-gradients", marks=long
+        ),
+        pytest.param(
+            "trainer = trainer_for(5, 1, 2, 7)", "hidden(lambda: trainer.train())", id="indirect", marks=long
+        ),
+        pytest.param(
+            "trainer_for(7, 1, 2, max_steps=1, save_strategy='epoch').train()\n"
+            "trainer = trainer_for(7, 1, 2, 2, num_train_epochs=2)",
+            "trainer.train(resume_from_checkpoint=True)",
+            id="own-checkpoint",
+            marks=long,
+        ),
+    ],
+)
+def test_a_trainer_is_exact_if_its_steps_do_not_divide_the_epoch(any_version, start, call):
+    text = resumed(
+        any_version, TRANSFORMERS + UNEVEN + start, EVERY_STEP + call, "summary(trainer)", crash=RAISE
+    )
+    assert "continued from a checkpoint" in text if "hidden" in call else is_exact(text)
+
+
 LIGHTNING = """
 import {package} as L, torchmetrics
 
@@ -265,7 +323,8 @@ trainer.fit(Lit(1, 10), loader(Noisy()), loader(rows))
 
 def test_lightning_in_several_processes_is_an_obstacle(kernel):
     obstacle = kernel.ok(
-        "import lightning\nfrom lakeshore.cells.resume.frameworks import lightning as saving, training",
+        "import lightning\nfrom lakeshore.cells.resume.frameworks import training",
+        "from lakeshore.integrations.lightning import resume as saving",
         "trainer = lightning.Trainer(accelerator='cpu', devices=2, strategy='ddp_notebook')",
         "saving.LightningTraining(training.Invocation(None, trainer, (), {}), None).obstacle()",
     )

@@ -10,6 +10,7 @@
 `inspection`     Reads a snapshot in another process.
 `aspects`        The interface for all state that ordinary pickles of the variables do not carry.
                  `files`, `frameworks`, `iterators`, `modes` and `process` implement it.
+`features`       What the integrations provide for their libraries.
 ===============  ====================================================================================
 
 A resumed cell must give the result of an uninterrupted run. State that cannot be carried is an `Obstacle`.

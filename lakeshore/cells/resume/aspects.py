@@ -5,12 +5,13 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
-from typing import Any, NamedTuple, NoReturn, Protocol
+from typing import Any, ClassVar, Final, NamedTuple, NoReturn, Protocol
 
 from lakeshore.cells.pickling.reductions import Reduction
 from lakeshore.cells.request import Cell
 from lakeshore.cells.resume.flow import Point
 from lakeshore.cells.resume.snapshots import Checkpoint
+from lakeshore.integrations.features import Feature
 from lakeshore.tracking.reads import Reads
 
 
@@ -137,8 +138,18 @@ class Aspect:
     """A kind of state. A subclass overrides the methods that it needs.
 
     The methods for saving may raise `Obstacle`, and those for resuming `CannotResume`. Saving must not change
-    what the cell computes.
+    what the cell computes. Snapshots store the state under the name of the class.
+
+    Attributes
+    ----------
+    SUBJECT : str or None
+        What messages call the state of a library, if a kernel also saves it between cells.
+    STARTS_PROCESSES : bool
+        Whether restoring starts processes, which must get a copy of what the other aspects restore.
     """
+
+    SUBJECT: ClassVar[str | None] = None
+    STARTS_PROCESSES: ClassVar[bool] = False
 
     def __init__(self, session: Session) -> None:
         self.session = session
@@ -177,3 +188,10 @@ class Aspect:
 
     def restore(self, objects: Any) -> None:
         """Receive the result of `objects` in a resuming job, after the variables have been loaded."""
+
+
+LIBRARY_ASPECTS: Final = Feature[type[Aspect]]("resume")
+"""State outside the variables. A job creates these aspects for its first snapshot, or to restore one.
+
+Their library may be imported later or never, so they check their needs with `obstacles.require`.
+"""

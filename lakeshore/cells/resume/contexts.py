@@ -12,6 +12,7 @@ from types import MethodType
 from typing import Any, Final
 
 from lakeshore.analysis.modules import MAIN_MODULES, is_own, is_users_definition
+from lakeshore.cells.resume.features import CLASSES, SUPPORT, Usage
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.integrations import libraries
 
@@ -20,43 +21,18 @@ _CLASSES: Final = (
     ("contextlib", "closing"),
     ("contextlib", "nullcontext"),
     ("contextlib", "suppress"),
-    ("tqdm.std", "tqdm"),
     # `lakeshore.cells.resume.files` opens these again.
     ("io", "IOBase"),
-    ("pandas.io.parsers.readers", "TextFileReader"),
     ("tempfile", "TemporaryDirectory"),
     ("tempfile", "_TemporaryFileWrapper"),
-    ("torch.utils.tensorboard.writer", "SummaryWriter"),
     # These change the settings that are sent with every cell, or the working directory.
     ("contextlib", "chdir"),
-    ("numpy", "errstate"),
-    ("pandas", "option_context"),
-    ("torch", "enable_grad"),
-    ("torch", "no_grad"),
-    ("torch", "set_grad_enabled"),
     ("warnings", "catch_warnings"),
     # These change what `lakeshore.cells.resume.modes` saves.
     ("contextlib", "redirect_stderr"),
     ("contextlib", "redirect_stdout"),
     ("joblib", "parallel_config"),
-    ("threadpoolctl", "_ThreadpoolLimiter"),
-    ("torch", "autocast"),
-    ("torch", "inference_mode"),
 )
-_FUNCTIONS: Final = frozenset(
-    {
-        ("accelerate", "Accelerator.accumulate"),
-        ("accelerate", "Accelerator.autocast"),
-        ("accelerate", "Accelerator.no_sync"),
-        ("matplotlib", "context"),
-        ("matplotlib", "rc_context"),
-        ("pandas", "option_context"),
-        ("sklearn", "config_context"),
-        ("torch", "fork_rng"),
-        ("torch", "sdpa_kernel"),
-    }
-)
-"""The package and the name of each such manager that is written with `contextlib.contextmanager`."""
 
 
 def check(manager: Any, where: str) -> None:
@@ -84,13 +60,14 @@ def _is_known_function(generator: Any) -> bool:
     module = generator.gi_frame.f_globals.get("__name__", "")
     package, _, _ = module.partition(".")
     is_users = module in MAIN_MODULES or is_own(sys.modules.get(module))
-    return is_users or (package, generator.__qualname__) in _FUNCTIONS
+    return is_users or any(generator.__qualname__ in each.managers for each in SUPPORT.for_module(package))
 
 
 def _is_known_class(manager: Any) -> bool:
     if libraries.is_instance(manager, "warnings", "catch_warnings") and manager._record:
         return False  # its list would no longer receive the warnings
-    if any(libraries.is_instance(manager, *kind) for kind in _CLASSES):
+    is_listed = any(libraries.is_instance(manager, *kind) for kind in _CLASSES)
+    if is_listed or CLASSES.for_class(type(manager)) is Usage.MANAGER:
         return True
     # A user's subclass of a library's manager still changes what that manager does.
     owners = (owner for owner in type(manager).__mro__ if "__exit__" in vars(owner))

@@ -47,7 +47,7 @@ class Latest(NamedTuple):
 
     @property
     def ending(self) -> Ending:
-        """Its changes, as if the cell had ended there without changing its surroundings."""
+        """Its changes, as if the cell had ended there without changing its process."""
         rest = Ending(deleted=[], refused={}, format=FORMAT, environment={}, imported=[], has_value=False)
         return rest | self.state["ending"]
 

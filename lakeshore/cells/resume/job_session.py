@@ -18,13 +18,14 @@ from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
 from lakeshore.cells.resume.pace import Pace
 from lakeshore.cells.resume.process.sources import SourceReader
 from lakeshore.cells.resume.report import Report
-from lakeshore.cells.resume.session import ASPECTS, Session, described, ticking
+from lakeshore.cells.resume.session import ASPECTS, Session, all_aspects, described, ticking
 from lakeshore.cells.resume.snapshots import Checkpoint, Snapshot, State
 from lakeshore.errors import ClaimLost
 from lakeshore.operations.stored import saving_frames
 from lakeshore.text import timestamp
 from lakeshore.tracking import accesses
 from lakeshore.tracking.reads import Reads
+from lakeshore.wire.parcel_records import label_of
 from lakeshore.worker.output import Sink
 from lakeshore.worker.sigterm_effects import watch
 
@@ -42,18 +43,18 @@ class JobSession(Session):
     sink: Sink
 
     def __init__(
-        self, cell: Cell, stay: JobVariables, sink: Sink, reads: Reads, earlier: Snapshot | None
+        self, cell: Cell, job_variables: JobVariables, sink: Sink, reads: Reads, earlier: Snapshot | None
     ) -> None:
         run = context.current()
         self.cell = cell
         report = Report(sink, lambda report: sink.variables(saving_frames(report)))
-        super().__init__(sink, stay.table.namespace, report, self._new_pace())
+        super().__init__(sink, job_variables.table.namespace, report, self._new_pace())
         self.job = run.invocation_id or ""
-        self.inputs = stay.table.objects
+        self.inputs = job_variables.table.objects
         self.reads = reads
         self.serial = 0 if earlier is None else earlier["serial"]
         self.checkpoint = None if earlier is None else earlier["checkpoint"]
-        self._stay = stay
+        self._job_variables = job_variables
         self._earlier = earlier
         self._state = None if earlier is None else earlier["state"]
         self.is_resumed = self._state is not None
@@ -66,6 +67,7 @@ class JobSession(Session):
             self._report.note_crashes()
         elif run.fence > 1:
             self._report.note_restart()
+        self._contexts = contextlib.ExitStack()
         self._use([kind(self) for kind in ASPECTS], cell["file"])
 
     def _new_pace(self) -> Pace:
@@ -78,7 +80,7 @@ class JobSession(Session):
     @contextlib.contextmanager
     def running(self) -> Iterator[None]:
         """Restore the earlier snapshot if there is one, and save the cell that runs in the block."""
-        with contextlib.ExitStack() as stack:
+        with self._contexts as stack:
             stack.enter_context(self.flow.installed())
             for aspect in self._aspects:
                 stack.enter_context(aspect.watching())
@@ -99,6 +101,16 @@ class JobSession(Session):
             stack.enter_context(watch.alerting(self._set_flags))
             stack.enter_context(ticking(self._tick))
             yield
+
+    def _add_library_aspects(self) -> None:
+        """Complete the aspects. Most cells end before their first snapshot, and need not load them."""
+        kinds = all_aspects()
+        aspects = {type(aspect): aspect for aspect in self._aspects}
+        for kind in kinds:
+            if kind not in aspects:
+                aspects[kind] = kind(self)
+                self._contexts.enter_context(aspects[kind].watching())
+        self._aspects = [aspects[kind] for kind in kinds]
 
     def _restore(self) -> None:
         assert self._earlier is not None
@@ -122,13 +134,18 @@ class JobSession(Session):
 
     @accesses.unobserved()
     def _load(self, state: State) -> None:
-        for aspect in self._aspects:
+        self._add_library_aspects()
+        # Another release, or a worker with other integrations, may have had other aspects.
+        saved = [aspect for aspect in self._aspects if variables.name_of(aspect) in state["facts"]]
+        for name in state["facts"].keys() - map(variables.name_of, saved):
+            raise CannotResume(f"this worker lacks the integration that has saved `{label_of(name)}`")
+        for aspect in saved:
             aspect.prepare(state["facts"][variables.name_of(aspect)])
         parcel = read_parcel(state["index"], self.sink.content.open)
         with without_collections():
-            values = variables.restore(self._stay, state["ending"], parcel)
+            values = variables.restore(self._job_variables, state["ending"], parcel)
         self.flow.resume(position.activations(state["frames"], values, self.namespace))
-        for aspect in reversed(self._aspects):
+        for aspect in reversed(saved):
             aspect.restore(values[variables.name_of(aspect)])
 
     def start_again(self, reason: str) -> NoReturn:
@@ -171,8 +188,9 @@ class JobSession(Session):
         """Store a snapshot, and return True, unless it would take too long for now."""
         began = time.monotonic()
         self.depth = depth
+        self._add_library_aspects()
         at = position.capture(self.flow, point, self.namespace, is_in_call=is_in_call)
-        preview = variables.pack(self._stay, self._aspects, at)
+        preview = variables.pack(self._job_variables, self._aspects, at)
         if self._pace.postpones(preview.parcel.size, time.monotonic() - began):
             return False
 
@@ -199,7 +217,7 @@ class JobSession(Session):
         return True
 
     def _commit(self, snapshot: Snapshot) -> None:
-        if watch.is_disturbed():  # the snapshot could record a killed script as finished
+        if watch.is_affected():  # the snapshot could record a killed script as finished
             self.sink.leave()
         self._writer.commit(snapshot)
         self._report.saved_at = snapshot["saved_at"]

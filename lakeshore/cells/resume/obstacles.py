@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from lakeshore.integrations.base import Needs
+
 
 class Obstacle(Exception):
     """The cell cannot be saved at this point. The message names the cause and the fix."""
@@ -9,3 +11,10 @@ class Obstacle(Exception):
 
 class CannotResume(Exception):
     """A snapshot cannot be used, so the cell must start again. The message can follow "because"."""
+
+
+def require(package: str, needs: Needs) -> None:
+    """Raise `Obstacle` if the imported version of a package lacks something that a snapshot needs."""
+    problem = needs.problem(package)
+    if problem is not None:
+        raise Obstacle(f"{problem}. Use another version, or `run.checkpoint`")

@@ -258,8 +258,8 @@ class _Rewriter:
             assert self._target is not None
             if self._target == Target(place.number, is_in_call=False):
                 self.result.resumes_at = place
-                arrival = ast.If(_skipping(), [ast.Expr(_flow("arrive"))], point)
-                block = [*_unless_skipping(block, statement), _at(statement, arrival)]
+                at_target = ast.If(_skipping(), [ast.Expr(_flow("arrive"))], point)
+                block = [*_unless_skipping(block, statement), _at(statement, at_target)]
             else:
                 block = _unless_skipping(block + point, statement)
             block += self._statement(place, scope)

@@ -11,14 +11,13 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, NoReturn
 
 from lakeshore.cells.pickling.table import without_collections
-from lakeshore.cells.resume.aspects import Aspect, Runner
+from lakeshore.cells.resume.aspects import LIBRARY_ASPECTS, Aspect, Runner
 from lakeshore.cells.resume.files.contents import FileContents
 from lakeshore.cells.resume.files.handles import OpenFiles
 from lakeshore.cells.resume.files.log_handlers import LogHandlers
 from lakeshore.cells.resume.files.records import FileRecords
 from lakeshore.cells.resume.flow import Flow, Point, where
 from lakeshore.cells.resume.frameworks.aspect import Frameworks
-from lakeshore.cells.resume.iterators import Iterators
 from lakeshore.cells.resume.lossy import LossyPickles
 from lakeshore.cells.resume.modes import Modes
 from lakeshore.cells.resume.obstacles import Obstacle
@@ -26,16 +25,14 @@ from lakeshore.cells.resume.pace import DEPTHS, Pace
 from lakeshore.cells.resume.process.activity import Activity
 from lakeshore.cells.resume.process.attributes import Attributes
 from lakeshore.cells.resume.process.caveats import Caveats
-from lakeshore.cells.resume.process.figures import Figures
-from lakeshore.cells.resume.process.graphs import Graphs
 from lakeshore.cells.resume.process.library_settings import LibrarySettings
 from lakeshore.cells.resume.process.omissions import Omissions
 from lakeshore.cells.resume.process.surroundings import Surroundings
 from lakeshore.cells.resume.process.trackers import Trackers
+from lakeshore.cells.resume.reducers import Reducers
 from lakeshore.cells.resume.report import Report
 from lakeshore.cells.settings.shown_warnings import keeping_shown
 from lakeshore.errors import ClaimLost
-from lakeshore.integrations.keras.keras_state import KerasObjects
 from lakeshore.patching import tolerating
 from lakeshore.text import first_line
 from lakeshore.tracking import accesses
@@ -45,7 +42,7 @@ from lakeshore.worker.sigterm_effects import watch
 ASPECTS: Final[tuple[type[Aspect], ...]] = (
     Surroundings,
     Modes,
-    Iterators,  # the workers of a data loader get a copy of all that the later aspects restore
+    Reducers,
     FileContents,
     FileRecords,
     OpenFiles,
@@ -54,25 +51,20 @@ ASPECTS: Final[tuple[type[Aspect], ...]] = (
     Trackers,
     Attributes,
     Activity,
-    Figures,
-    Graphs,
     Omissions,
     LossyPickles,
     Caveats,
-    KerasObjects,
     Frameworks,
 )
 """They are prepared in this order, and restored in the reverse order, so that the random states come last."""
 _LASTING: Final = {
     Modes: "the modes of PyTorch and the redirected output",
-    Iterators: "the workers of data loaders",
+    Reducers: "the iterators",
     OpenFiles: "the open files",
     LogHandlers: "the log files",
     LibrarySettings: "the settings of libraries",
     Activity: "the alarms and signal handlers",
-    Figures: "the open figures",
     LossyPickles: "the proxies",
-    KerasObjects: "the global state of Keras",
 }
 _TICK_SECONDS: Final = 0.1
 _OVERDUE_SECONDS: Final = 15.0
@@ -81,12 +73,17 @@ _OVERDUE_SECONDS: Final = 15.0
 
 def all_aspects() -> list[type[Aspect]]:
     """Return the aspects in their order, including those of libraries that are not imported yet."""
-    return list(ASPECTS)
+    kinds = list(ASPECTS)
+    for kind in LIBRARY_ASPECTS.declared():
+        following = Reducers if kind.STARTS_PROCESSES else Omissions
+        kinds.insert(kinds.index(following), kind)
+    return kinds
 
 
 def lasting_aspects() -> dict[type[Aspect], str]:
     """Return the aspects that are not about one cell, with what messages call them."""
-    return dict(_LASTING)
+    subjects = {kind: _LASTING.get(kind, kind.SUBJECT) for kind in all_aspects()}
+    return {kind: subject for kind, subject in subjects.items() if subject is not None}
 
 
 class Session(abc.ABC):
@@ -173,7 +170,7 @@ class Session(abc.ABC):
 
     def _on_point(self, point: Point) -> None:
         # The cell must not go on with what a killed script has left. Its own handler may still want to save.
-        if watch.is_suspected() and watch.is_disturbed(trusts_handler=True):
+        if watch.is_suspected() and watch.is_affected(trusts_handler=True):
             self.sink.leave()
         depth = point.place.depth
         if self._is_due(depth):

@@ -19,7 +19,7 @@ from lakeshore.operations.stored import Ending
 from lakeshore.wire.parcel_records import UPDATES, Kind, label_of
 
 
-def pack(stay: JobVariables, aspects: Sequence[Aspect], position: Position) -> Preview:
+def pack(job_variables: JobVariables, aspects: Sequence[Aspect], position: Position) -> Preview:
     """Pickle the cell's changes so far, its position, and the objects of the aspects.
 
     Raises
@@ -28,8 +28,8 @@ def pack(stay: JobVariables, aspects: Sequence[Aspect], position: Position) -> P
         If anything would be missing.
     """
     values = position.values | {name_of(aspect): aspect.objects() for aspect in aspects}
-    table = stay.table.fork(functools.partial(reduce_with, aspects))
-    preview = stay.preview(table, values)
+    table = job_variables.table.fork(functools.partial(reduce_with, aspects))
+    preview = job_variables.preview(table, values)
     ending = preview.ending
     for name, why in ending["refused"].items():
         if name not in position.dispensable:
@@ -88,9 +88,9 @@ def _lost_change(numbers: list[int], table: Table) -> str:
     )
 
 
-def restore(stay: JobVariables, ending: Ending, parcel: Parcel) -> dict[str, Any]:
+def restore(job_variables: JobVariables, ending: Ending, parcel: Parcel) -> dict[str, Any]:
     """Give the cell the variables of a snapshot. Return the other values of its parcel."""
-    table = stay.table.fork()  # the notebook does not know the objects that the parcel adds
+    table = job_variables.table.fork()  # the notebook does not know the objects that the parcel adds
     with live.resuming():
         applied = apply(ending, parcel, table, table.namespace)
     for name, error in applied.errors.items():
@@ -100,7 +100,7 @@ def restore(stay: JobVariables, ending: Ending, parcel: Parcel) -> dict[str, Any
         raise CannotResume(f"{subject} could not be loaded ({type(error).__name__}: {error})")
     if applied.stale:
         raise CannotResume("its changes to the notebook's objects could not be applied")
-    stay.note_replaced(ending["replaced"])
+    job_variables.note_replaced(ending["replaced"])
     return {name: value for name, value in applied.others.items() if Kind.CELL.includes(name)}
 
 

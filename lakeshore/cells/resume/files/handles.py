@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from lakeshore.cells.resume.aspects import Aspect, Rebuild, Session
-from lakeshore.cells.resume.files import csv_chunks, csv_files, paths, temporary, tensorboard, text_files
+from lakeshore.cells.resume.files import csv_files, paths, temporary, text_files
 from lakeshore.cells.resume.files.writers import descriptor_of
 from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
 from lakeshore.integrations import libraries
@@ -43,9 +43,7 @@ class OpenFiles(Aspect):
             return None if obj.closed else reduce(obj)
         if libraries.is_instance(obj, "gzip", "GzipFile"):
             return _reduce_gzip(obj)
-        if libraries.is_instance(obj, *csv_chunks.READER):
-            return csv_chunks.reduce(obj)
-        return csv_files.reduce(obj) or temporary.reduce(obj) or tensorboard.reduce(obj)
+        return csv_files.reduce(obj) or temporary.reduce(obj)
 
 
 def _job_stream(name: str) -> Any:

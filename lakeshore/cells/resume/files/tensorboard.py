@@ -1,30 +1,5 @@
-"""Rebuild PyTorch's `SummaryWriter`, which has a thread.
+"""Stored pickles refer to this module."""
 
-A writer that has been closed opens a new event file when it is next used, so that is how it is rebuilt. See
-``_get_file_writer`` in https://github.com/pytorch/pytorch/blob/main/torch/utils/tensorboard/writer.py
+from lakeshore.integrations.stored_names import aliases
 
-TensorBoard appends to its event file through `open`, so the steps of the lost part are removed like any other
-appended data. ``purge_step`` would not do that, as it assumes that all curves count the same steps.
-"""
-
-from __future__ import annotations
-
-from typing import Any
-
-from lakeshore.cells.resume.aspects import Rebuild
-from lakeshore.integrations import libraries
-
-
-def reduce(obj: Any) -> Rebuild | None:
-    """Flush a writer and return how to rebuild it. Return None for any other object."""
-    if not libraries.is_instance(obj, "torch.utils.tensorboard.writer", "SummaryWriter"):
-        return None
-    obj.flush()
-    attributes = vars(obj) | {"file_writer": None, "all_writers": None}
-    return Rebuild(_writer, (type(obj), attributes))
-
-
-def _writer(kind: type, attributes: dict[str, Any]) -> Any:
-    writer: Any = object.__new__(kind)
-    vars(writer).update(attributes)
-    return writer
+__getattr__ = aliases({"torch.snapshots.tensorboard": "_writer"})

@@ -10,18 +10,23 @@ from types import MethodType, ModuleType
 from typing import Any, Final, NamedTuple
 
 from lakeshore.cells.resume.aspects import Aspect, Session
+from lakeshore.cells.resume.features import intercept
 from lakeshore.cells.resume.flow import Point
-from lakeshore.cells.resume.frameworks.keras import KerasTraining
-from lakeshore.cells.resume.frameworks.lightning import LightningTraining
 from lakeshore.cells.resume.frameworks.saver import Saver
 from lakeshore.cells.resume.frameworks.training import Invocation, Saved, Training
-from lakeshore.cells.resume.frameworks.transformers import TransformersTraining
-from lakeshore.integrations import libraries
-from lakeshore.integrations.imports import patched
+from lakeshore.integrations.features import Feature
+from lakeshore.integrations.imports import Patch, patched
 from lakeshore.patching import Patches
 
-_KINDS: Final = (TransformersTraining, LightningTraining, KerasTraining)
-_METHODS: Final = frozenset(kind.METHOD for kind in _KINDS)
+TRAININGS: Final = Feature[Patch]("resume")
+"""The patches of training methods, which last for one cell. Integrations add them with `add_training`."""
+
+_watching: list[Frameworks] = []
+
+
+def add_training(module: str, kind: type[Training]) -> None:
+    """Save the calls of the training method of a class in this module."""
+    TRAININGS.add(module, lambda patches, loaded: _watching[-1].patch(kind, patches, loaded))
 
 
 class _Statement(NamedTuple):
@@ -44,6 +49,7 @@ class Frameworks(Aspect):
     def __init__(self, session: Session) -> None:
         super().__init__(session)
         self._thread = threading.get_ident()
+        self._classes: dict[str, list[type]] = {}  # by the name of their training method
         self._n_ended = 0
         self._statement: _Statement | None = None
         self._saver: Saver | None = None
@@ -52,27 +58,32 @@ class Frameworks(Aspect):
     @contextlib.contextmanager
     def watching(self) -> Iterator[None]:
         """Replace the training method of each framework once it is imported."""
-        with patched(
-            {name: functools.partial(self._patch, kind) for kind in _KINDS for name in kind.MODULES}
-        ):
-            yield
+        _watching.append(self)
+        try:
+            with patched(TRAININGS):
+                yield
+        finally:
+            _watching.remove(self)
 
-    def _patch(self, kind: type[Training], patches: Patches, module: ModuleType) -> None:
-        def replace(original: Callable[..., Any]) -> Callable[..., Any]:
-            @functools.wraps(original)
-            def method(owner: Any, /, *args: Any, **kwargs: Any) -> Any:
-                __tracebackhide__ = True
-                return self._train(kind, Invocation(original, owner, args, kwargs))
+    def patch(self, kind: type[Training], patches: Patches, module: ModuleType) -> None:
+        """Replace the training method of one framework."""
 
-            return method
+        def train(original: Callable[..., Any], owner: Any, /, *args: Any, **kwargs: Any) -> Any:
+            __tracebackhide__ = True
+            return self._train(kind, Invocation(original, owner, args, kwargs))
 
-        # A model of Keras inherits the method from its backend's class.
-        defining = next(base for base in getattr(module, kind.CLASS).__mro__ if kind.METHOD in vars(base))
-        patches.add(lambda: defining, kind.METHOD, replace)
+        trainer = getattr(module, kind.CLASS)
+        self._classes.setdefault(kind.METHOD, []).append(trainer)
+        defining = next(base for base in trainer.__mro__ if kind.METHOD in vars(base))
+        intercept(patches, defining, kind.METHOD, train)
+
+    def _is_training_method(self, method: MethodType) -> bool:
+        classes = self._classes.get(getattr(method.__func__, "__name__", ""), ())
+        return issubclass(type(method.__self__), tuple(classes))
 
     def callee(self, point: Point, function: Any) -> Any:
         """Return a wrapper of a training method that records which statement calls it."""
-        if type(function) is not MethodType or not _is_training_method(function):
+        if type(function) is not MethodType or not self._is_training_method(function):
             return function
         return functools.partial(self._call_from, point, function.__func__, function.__self__)
 
@@ -132,11 +143,3 @@ class Frameworks(Aspect):
     def restore(self, objects: Unfinished | None) -> None:
         """Keep the saved call until the cell arrives at its statement."""
         self._unfinished = objects
-
-
-def _is_training_method(method: MethodType) -> bool:
-    name = getattr(method.__func__, "__name__", None)
-    if name not in _METHODS:
-        return False
-    classes = ((module, kind.CLASS) for kind in _KINDS if name == kind.METHOD for module in kind.MODULES)
-    return any(libraries.is_instance(method.__self__, *each) for each in classes)

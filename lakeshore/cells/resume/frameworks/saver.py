@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import time
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
 from lakeshore.cells import generators
 from lakeshore.cells.resume.aspects import Session
@@ -57,6 +57,8 @@ class Saver:
         training = self.training
         obstacle = self._obstacle()
         if obstacle is not None:
+            if training.saved is not None:  # the call would train the restored model from the first step
+                self.start_again(obstacle)
             self._session.expect_obstacle(obstacle)
             return training.call()
         if training.saved is None:
@@ -109,6 +111,10 @@ class Saver:
     def note(self, text: str) -> None:
         """Tell the user how the resumed training may differ."""
         self._session.note(text)
+
+    def start_again(self, reason: str) -> NoReturn:
+        """End this process, since the call cannot continue from its saved state."""
+        self._session.start_again(reason)
 
     def between_epochs(self) -> None:
         """Save the training if that is due."""

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import contextlib
-import functools
+import inspect
 from collections.abc import Callable, Iterator, Mapping
-from typing import Any, ClassVar, Final, NamedTuple, Protocol
+from typing import Any, ClassVar, Final, NamedTuple, NoReturn, Protocol
 
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells import arrays, generators
-from lakeshore.integrations import libraries
+from lakeshore.cells.resume.features import intercept
+from lakeshore.integrations import libraries, registry
+from lakeshore.integrations.base import Role
 from lakeshore.patching import Patches
 
 _ABSENT: Final = object()
@@ -27,6 +29,10 @@ class Invocation(NamedTuple):
         """Make the call."""
         __tracebackhide__ = True
         return self.function(self.owner, *self.args, **self.kwargs)
+
+    def bind(self) -> inspect.BoundArguments:
+        """Return the arguments by the names of the parameters."""
+        return inspect.signature(self.function).bind(self.owner, *self.args, **self.kwargs)
 
 
 class Saved(NamedTuple):
@@ -70,6 +76,10 @@ class Listener(Protocol):
         """Tell the user how the resumed training may differ."""
         ...
 
+    def start_again(self, reason: str) -> NoReturn:
+        """End this process, since the call cannot continue from its saved state."""
+        ...
+
     def note_new_file(self, path: str) -> None:
         """Record for later attempts that the framework is about to create a file."""
         ...
@@ -85,15 +95,14 @@ class Training:
 
     Attributes
     ----------
-    MODULES : tuple of str
-        The modules that define the class named `CLASS`, which has the method named `METHOD`.
+    CLASS, METHOD : str
+        The names of the class and of its training method.
     CAN_SKIP_BATCHES : bool
         Whether the framework can continue in the middle of an epoch without the iterators over its data.
     saved : Saved or None
         The state from which the call continues, until the loop has arrived there.
     """
 
-    MODULES: ClassVar[tuple[str, ...]]
     CLASS: ClassVar[str]
     METHOD: ClassVar[str]
     CAN_SKIP_BATCHES: ClassVar[bool] = False
@@ -146,16 +155,7 @@ class Training:
 
     def intercept(self, kind: Any, name: str, handler: Callable[..., Any]) -> None:
         """Until `release`, replace a method by `handler`, which gets the original as its first argument."""
-
-        def replace(original: Callable[..., Any]) -> Callable[..., Any]:
-            @functools.wraps(original)
-            def method(*args: Any, **kwargs: Any) -> Any:
-                __tracebackhide__ = True
-                return handler(original, *args, **kwargs)
-
-            return method
-
-        self._patches.add(lambda: kind, name, replace)
+        intercept(self._patches, kind, name, handler)
 
     def release(self) -> None:
         """Restore the intercepted methods."""
@@ -198,7 +198,7 @@ def _is_data(value: Any, levels: int = 4) -> bool:
     if kind in (list, tuple, dict):
         items = [*value, *value.values()] if kind is dict else value
         return levels > 0 and all(_is_data(item, levels - 1) for item in items)
-    is_number = kind in ATOMS or libraries.is_instance(value, "numpy", "generic")
+    is_number = kind in ATOMS or registry.has_role(kind, Role.SCALAR)
     return is_number or arrays.is_array(value)
 
 

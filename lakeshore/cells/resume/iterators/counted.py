@@ -5,16 +5,15 @@ They have no side effects and their data is immutable, so it is enough to count 
 
 from __future__ import annotations
 
-import functools
 import importlib
 from collections.abc import Callable, Iterator
 from types import ModuleType
-from typing import Any, Final, NamedTuple
+from typing import Any, NamedTuple
 
 from lakeshore.analysis import suspended
 from lakeshore.cells.resume.aspects import Rebuild
+from lakeshore.cells.resume.features import PATCHES, intercept
 from lakeshore.cells.resume.iterators.wrappers import advanced
-from lakeshore.patching import Patches
 
 
 class _Source(NamedTuple):
@@ -34,28 +33,14 @@ class _Call(NamedTuple):
     kwargs: dict[str, Any]
 
 
-_SOURCES: Final = (
-    # Since pandas 3, this is how text is stored, including the names of columns.
-    _Source("pandas.core.arrays.arrow.array", "ArrowExtensionArray", "__iter__"),
-    # This is below the transforms of a `Dataset`, which may be random.
-    _Source("datasets.arrow_dataset", None, "table_iter"),
-)
+def count_items(module: str, kind: str | None, name: str) -> None:
+    """Declare such a generator function. If a version lacks it, its compiled generator is an obstacle."""
+    source = _Source(module, kind, name)
 
+    def start(original: Callable[..., Iterator[Any]], /, *args: Any, **kwargs: Any) -> Iterator[Any]:
+        return _counting(original, _Call(source, args, kwargs))
 
-def actions(patches: Patches) -> dict[str, Callable[[ModuleType], None]]:
-    """Return the function that patches each module, for an `ImportHook`."""
-    return {source.module: functools.partial(_patch, patches, source) for source in _SOURCES}
-
-
-def _patch(patches: Patches, source: _Source, module: ModuleType) -> None:
-    def replace(original: Callable[..., Iterator[Any]]) -> Callable[..., Iterator[Any]]:
-        @functools.wraps(original)
-        def start(*args: Any, **kwargs: Any) -> Iterator[Any]:
-            return _counting(original, _Call(source, args, kwargs))
-
-        return start
-
-    patches.add(lambda: source.owner(module), source.name, replace)
+    PATCHES.add(module, lambda patches, loaded: intercept(patches, source.owner(loaded), name, start))
 
 
 def _counting(original: Callable[..., Iterator[Any]], call: _Call) -> Iterator[Any]:

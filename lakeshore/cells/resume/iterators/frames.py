@@ -12,7 +12,8 @@ from typing import Any, Final
 from lakeshore.analysis import suspended
 from lakeshore.cells.resume import contexts
 from lakeshore.cells.resume.aspects import Rebuild
-from lakeshore.cells.resume.iterators import bars, counted
+from lakeshore.cells.resume.features import SUPPORT
+from lakeshore.cells.resume.iterators import counted
 from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
 from lakeshore.integrations import libraries
 
@@ -26,8 +27,11 @@ def reduce_generator(generator: Any, namespace: dict[str, Any]) -> Rebuild:
         return Rebuild(_finished, ())
     if counted.is_counted(generator):
         return counted.reduce(generator)
-    if bars.is_started_track(generator):
-        return bars.reduce_track(generator)
+    module = str(generator.gi_frame.f_globals.get("__name__"))
+    for support in SUPPORT.for_module(module):
+        rebuild: Rebuild | None = support.reduce_generator and support.reduce_generator(generator)
+        if rebuild is not None:
+            return rebuild
     subject = f"the generator `{generator.__qualname__}`"
     try:
         frame = suspended.read(generator)
@@ -36,7 +40,7 @@ def reduce_generator(generator: Any, namespace: dict[str, Any]) -> Rebuild:
     for manager in _managers(frame.stack):
         contexts.check(manager, f"line {generator.gi_frame.f_lineno} of {subject}")
     home = _home_of(frame.function, namespace)
-    if frame.function.__globals__.get("__name__") in _LISTS_DIRECTORIES:
+    if module in _LISTS_DIRECTORIES:
         _drop_listings(frame.variables)
     arguments = (frame.position, home, importlib.util.MAGIC_NUMBER)
     return Rebuild(_blank, arguments, frame.values(), suspended.fill)

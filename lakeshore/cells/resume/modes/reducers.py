@@ -1,39 +1,16 @@
-"""Rebuild the managers of other libraries, so that leaving their blocks restores what was set before."""
+"""Rebuild the managers of `warnings` and joblib, so that leaving their blocks restores what was set."""
 
 from __future__ import annotations
 
-import contextvars
-import importlib
 import sys
 import warnings
-from collections.abc import Callable
-from typing import Any, Final
+from typing import Any
 
 from lakeshore.cells.resume.aspects import Rebuild
 from lakeshore.integrations import libraries
+from lakeshore.integrations.stored_names import aliases
 
-
-def _reduce_inference_mode(manager: Any) -> Rebuild:
-    return Rebuild(type(manager), (manager.mode,))
-
-
-def _reduce_errstate(manager: Any) -> Rebuild | None:
-    token = getattr(manager, "_token", None)  # since NumPy 2, the earlier state is in a context variable
-    if token is None:
-        return None
-    context = contextvars.Context()
-    if token.old_value is not token.MISSING:
-        context.run(token.var.set, token.old_value)
-    return Rebuild(_entered_errstate, (context.run(sys.modules["numpy"].geterr),))
-
-
-def _entered_errstate(before: dict[str, str]) -> Any:
-    numpy = importlib.import_module("numpy")
-    current = numpy.seterr(**before)
-    manager = numpy.errstate()
-    manager.__enter__()
-    numpy.seterr(**current)
-    return manager
+__getattr__ = aliases({"numpy.resume": "_entered_errstate", "threadpoolctl.resume": "_entered_limiter"})
 
 
 def _reduce_catch_warnings(manager: Any) -> Rebuild | None:
@@ -62,31 +39,10 @@ def _joblib_default(name: str) -> Any:
     return sys.modules["joblib.parallel"].default_parallel_config[name]
 
 
-def _reduce_limiter(limiter: Any) -> Rebuild:
-    return Rebuild(_entered_limiter, (threads_in(limiter._original_info),))
-
-
-def threads_in(pools: list[dict[str, Any]]) -> dict[str, int]:
-    """Return the limits in a result of `threadpoolctl.threadpool_info`, as `threadpool_limits` takes them."""
-    return {pool["prefix"]: pool["num_threads"] for pool in pools}
-
-
-def _entered_limiter(before: dict[str, int]) -> Any:
-    threadpoolctl = importlib.import_module("threadpoolctl")
-    threadpoolctl.threadpool_limits(before)
-    return threadpoolctl.threadpool_limits().__enter__()
-
-
-LIMITER: Final = ("threadpoolctl", "_ThreadpoolLimiter")
-_BY_CLASS: Final[dict[tuple[str, str], Callable[[Any], Rebuild | None]]] = {
-    ("joblib.parallel", "_Sentinel"): _reduce_joblib_default,
-    ("numpy", "errstate"): _reduce_errstate,
-    ("torch", "inference_mode"): _reduce_inference_mode,
-    ("warnings", "catch_warnings"): _reduce_catch_warnings,
-    LIMITER: _reduce_limiter,
-}
-
-
-def reducer_for(obj: object) -> Callable[[Any], Rebuild | None] | None:
-    """Return the function that reduces the objects of this class, or None."""
-    return next((reduce for kind, reduce in _BY_CLASS.items() if libraries.is_instance(obj, *kind)), None)
+def reduce(obj: object) -> Rebuild | None:
+    """Return how to rebuild such a manager or one of its parts, or None for any other object."""
+    if issubclass(type(obj), warnings.catch_warnings):
+        return _reduce_catch_warnings(obj)
+    if libraries.is_instance(obj, "joblib.parallel", "_Sentinel"):
+        return _reduce_joblib_default(obj)
+    return None

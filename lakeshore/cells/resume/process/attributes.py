@@ -21,6 +21,7 @@ from lakeshore.cells.pickling.hashers import NoHash, try_to_read
 from lakeshore.cells.pickling.picklers import Probe
 from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.resume.aspects import Aspect, Rebuild, Session
+from lakeshore.cells.resume.features import CLASSES, SUPPORT, Usage
 from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
 from lakeshore.cells.resume.process import own_modules
 from lakeshore.cells.resume.process.addresses import ABSENT, Address, address_of
@@ -35,7 +36,6 @@ from lakeshore.text import some
 
 _STREAMS: Final = ("stdout", "stderr")
 _SUSPECT_BYTES: Final = 1 << 20
-_TORCH_MODULE: Final = "torch.nn.modules.module"
 
 
 class _Suspect(NamedTuple):
@@ -77,7 +77,10 @@ class Attributes(Aspect):
                 )
         for finding in self._survey.findings(code.attribute_names):
             self._add_finding(saved, finding)
-        for address in (*_assigned_by(code), *_global_hooks()):
+        for support in SUPPORT.active():
+            for module, name in support.changed_globals():
+                self._add_assignment(saved, Address(module, (name,)))
+        for address in _assigned_by(code):
             self._add_assignment(saved, address)
         for address in _containers_changed_by(code):
             self._add_items(saved, address)
@@ -130,8 +133,8 @@ class Attributes(Aspect):
         container = address.read()
         if not issubclass(type(container), (dict, list, set)) or is_own(sys.modules.get(address.module)):
             return
-        # These are among the surroundings, or belong to the process.
-        if address.module == "sys" or libraries.is_instance(container, "matplotlib", "RcParams"):
+        # These are among the settings, or belong to the process.
+        if address.module == "sys" or CLASSES.for_class(type(container)) is Usage.SETTINGS:
             return
         items = list(dict.items(container) if isinstance(container, dict) else container)
         if not self._can_pickle(items):
@@ -210,13 +213,6 @@ def _imported_as(name: Dotted, code: Code) -> Address | None:
         if value is not None and namespace_of(sys.modules.get(each.module)).get(name.variable) is value:
             return Address(each.module, (name.variable,))
     return None
-
-
-def _global_hooks() -> Iterator[Address]:
-    """Yield the tables of the hooks that apply to all modules of PyTorch."""
-    for name, hooks in list(namespace_of(sys.modules.get(_TORCH_MODULE)).items()):
-        if name.startswith("_global_") and isinstance(hooks, dict) and hooks:
-            yield Address(_TORCH_MODULE, (name,))
 
 
 def _has_own_attributes(address: Address) -> bool:

@@ -13,20 +13,14 @@ from lakeshore.analysis.primitives import ATOMS, PLAIN_TYPES
 from lakeshore.cells import arrays
 from lakeshore.cells.ending import variables_in
 from lakeshore.cells.pickling import passes
-from lakeshore.cells.pickling.reducers import reducer_for
+from lakeshore.cells.pickling.reducers import MODELS, REDUCERS
 from lakeshore.cells.resume.aspects import Aspect
+from lakeshore.cells.resume.features import CLASSES, SUPPORT, Usage
 from lakeshore.cells.resume.obstacles import Obstacle
-from lakeshore.cells.resume.process import graphs
 from lakeshore.cells.resume.process.user_code import Code, UserCode, ignoring_errors, is_users, layers_of
 from lakeshore.functions.capture import type_name
 from lakeshore.integrations import libraries
 
-_GENERATORS: Final = (
-    ("random", "Random"),
-    ("numpy.random", "Generator"),
-    ("numpy.random", "RandomState"),
-    ("torch", "Generator"),
-)
 _PICKLING_METHODS: Final = ("__getstate__", "__reduce__", "__reduce_ex__")
 _UNREPEATABLE: Final = re.compile(
     r"rand|^(sample|choices?|shuffle|permutation|normal|uniform|gauss|integers|bernoulli|multinomial|next)_?$"
@@ -61,9 +55,11 @@ class Omissions(Aspect):
             )
 
 
-def has_graph(objects: Sequence[Any]) -> bool:
+def has_graph(objects: Iterable[Any]) -> bool:
     """Return whether one of the objects has a graph for computing gradients, which no pickle contains."""
-    return graphs.has_graph(objects)
+    tests = [support.has_graph for support in SUPPORT.active() if support.has_graph]
+    listed = list(objects) if tests else []
+    return any(test(listed) for test in tests)
 
 
 def check_pickles(objects: Iterable[Any]) -> None:
@@ -87,7 +83,9 @@ def _check_class(instances: list[Any]) -> None:
         )
     methods = [vars(base).get(name) for base in kind.__mro__[:-1] for name in _PICKLING_METHODS]
     methods = [method for method in methods if method is not None]
-    if not methods or issubclass(kind, type) or reducer_for(kind) is not None:
+    if not methods or issubclass(kind, type):
+        return
+    if REDUCERS.for_class(kind) and not MODELS.for_class(kind):  # its own pickle is not used
         return
     # Libraries omit many caches that they compute again, but a generator cannot be.
     matters = _is_data if any(map(is_users, methods)) else _is_generator
@@ -102,7 +100,7 @@ def _check_class(instances: list[Any]) -> None:
 
 
 def _is_generator(value: object) -> bool:
-    return type(value) not in PLAIN_TYPES and any(libraries.is_instance(value, *each) for each in _GENERATORS)
+    return libraries.is_instance(value, "random", "Random") or CLASSES.for_class(type(value)) is Usage.RANDOM
 
 
 def _is_data(value: object) -> bool:
@@ -167,6 +165,6 @@ def _may_change(result: Any) -> bool:
         return any(map(_may_change, result))
     if arrays.is_tensor(result):
         return bool(result.requires_grad)
-    if type(result) in ATOMS or libraries.is_instance(result, "numpy", "generic"):
+    if type(result) in ATOMS or arrays.is_array(result):
         return False
-    return not (arrays.is_array(result) or libraries.is_instance(result, "PIL.Image", "Image"))
+    return CLASSES.for_class(type(result)) is not Usage.CONSTANT

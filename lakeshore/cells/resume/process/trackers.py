@@ -2,100 +2,86 @@
 
 from __future__ import annotations
 
+import functools
 import importlib
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
-from lakeshore.cells.resume.aspects import Aspect, Rebuild
+from lakeshore.cells.resume.aspects import Aspect, Rebuild, Session
 from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
 from lakeshore.cells.resume.process.user_code import UserCode, ignoring_errors
-from lakeshore.integrations import libraries
+from lakeshore.integrations import libraries, registry
+from lakeshore.integrations.features import Feature
 
-_Run = dict[str, Any]
+Run = dict[str, Any]
 """The arguments that continue a run. They contain no credentials."""
 
 
-class _Tracker(NamedTuple):
-    """Functions that take the tracker's module. `active` returns None if there is no run."""
+class Tracker(NamedTuple):
+    """How a run is continued. Each function takes the tracker's module.
 
-    active: Callable[[Any], _Run | None]
-    resume: Callable[[Any, _Run], object]
+    Attributes
+    ----------
+    active, resume : callable
+        Return the current run, or None, and continue it.
+    reduce : callable
+        Returns how to find an object again if it belongs to the current run, otherwise None.
+    read_config, write_config : callable
+        Return and set hyperparameters that `resume` does not restore. A snapshot has one set of them.
+    """
 
-
-def _active_wandb(wandb: Any) -> _Run | None:
-    run = wandb.run
-    if run is None:
-        return None
-    mode = run.settings.mode
-    return {"id": run.id, "project": run.project or None, "entity": run.entity or None, "mode": mode}
-
-
-def _resume_wandb(wandb: Any, run: _Run) -> None:
-    wandb.init(**run, resume="allow")  # https://docs.wandb.ai/guides/runs/resuming/
-
-
-def _active_mlflow(mlflow: Any) -> _Run | None:
-    run = mlflow.active_run()
-    if run is None:
-        return None
-    uri = mlflow.get_tracking_uri()
-    if "@" in uri or "mlflow.parentRunId" in run.data.tags:
-        raise Obstacle(
-            "the cell has a run of MLflow that is nested, or whose tracking URI has a password. Use "
-            "`run.checkpoint`, and continue it with `mlflow.start_run(run_id=...)`"
-        )
-    return {"uri": uri, "experiment_id": run.info.experiment_id, "run_id": run.info.run_id}
+    active: Callable[[Any], Run | None]
+    resume: Callable[[Any, Run], object]
+    reduce: Callable[[Any, Any], Rebuild | None]
+    read_config: Callable[[Any], dict[str, Any]] = lambda module: {}
+    write_config: Callable[[Any, dict[str, Any]], object] = lambda module, config: None
 
 
-def _resume_mlflow(mlflow: Any, run: _Run) -> None:
-    mlflow.set_tracking_uri(run["uri"])
-    mlflow.set_experiment(experiment_id=run["experiment_id"])
-    mlflow.start_run(run_id=run["run_id"])  # https://mlflow.org/docs/latest/python_api/mlflow.html
+class Connection(NamedTuple):
+    """A connection that needs no variable. Without a `tracker`, it prevents snapshots while it is open."""
+
+    module: str
+    is_open: Callable[[Any], object]
+    tracker: Tracker | None = None
 
 
-_TRACKERS: Final[Mapping[str, _Tracker]] = {
-    "wandb": _Tracker(_active_wandb, _resume_wandb),
-    "mlflow": _Tracker(_active_mlflow, _resume_mlflow),
-}
-_UNSUPPORTED: Final[Mapping[str, Callable[[Any], object]]] = {
-    "comet_ml": lambda comet: comet.get_running_experiment(),
-    "clearml": lambda clearml: clearml.Task.current_task(),
-    "torch.distributed": lambda distributed: distributed.is_initialized(),
-}
-"""For each library, whether it has a connection that needs no variable. A run of Neptune has a variable."""
+TRACKERS: Final = Feature[Connection]("resume")
 
 
 class Trackers(Aspect):
-    """The active runs of Weights & Biases and MLflow. A run that only a trainer uses is the trainer's."""
+    """The active runs of experiment trackers. A run that only a trainer uses is the trainer's."""
+
+    def __init__(self, session: Session) -> None:
+        super().__init__(session)
+        self._resumed: list[str] = []
+
+    @functools.cached_property
+    def _trackers(self) -> dict[str, Tracker]:
+        return {each.module: each.tracker for each in TRACKERS.declared() if each.tracker}
 
     def objects(self) -> dict[str, Any] | None:
-        """Return the configuration of the run of Weights & Biases, from which cells read hyperparameters."""
-        for name, is_active in _UNSUPPORTED.items():
-            if _holds(is_active, libraries.loaded(name)):
+        """Return the configuration of the runs, from which cells read hyperparameters."""
+        for name in connected():
+            if name not in self._trackers:
                 raise Obstacle(
                     f"the cell is connected through `{name}`, which cannot be saved. Use `run.checkpoint`"
                 )
-        if "wandb" not in self.facts():
-            return None
-        return dict(sys.modules["wandb"].config.as_dict())
+        config: dict[str, Any] = {}
+        for name in self.facts():
+            config |= self._trackers[name].read_config(sys.modules[name])
+        return config or None
 
     def reduce(self, obj: Any) -> Rebuild | None:
         """Refer to the active runs, which are continued before the variables are loaded."""
-        package = str(type(obj).__module__).partition(".")[0]
-        if package == "wandb":
-            wandb = sys.modules["wandb"]
-            for name in ("run", "config", "summary"):
-                if wandb.run is not None and obj is getattr(wandb, name):
-                    return Rebuild(getattr, (wandb, name))
-        if package == "mlflow" and obj is sys.modules["mlflow"].active_run():
-            return Rebuild(sys.modules["mlflow"].active_run, ())
-        return None
+        package = registry.package_of(type(obj).__module__)
+        tracker = self._trackers.get(package)
+        return None if tracker is None else tracker.reduce(sys.modules[package], obj)
 
-    def facts(self) -> dict[str, _Run]:
+    def facts(self) -> dict[str, Run]:
         """Return the active run of each tracker that the user's code names."""
         runs = {}
-        for name, tracker in _TRACKERS.items():
+        for name, tracker in self._trackers.items():
             module = libraries.loaded(name)
             if module is None or not self._is_used(module):
                 continue
@@ -110,11 +96,12 @@ class Trackers(Aspect):
             return True
         return any(self.session.namespace.get(name) is module for name in code.identifiers)
 
-    def prepare(self, facts: dict[str, _Run]) -> None:
+    def prepare(self, facts: dict[str, Run]) -> None:
         """Continue the runs."""
+        self._resumed = list(facts)
         for name, run in facts.items():
             try:
-                _TRACKERS[name].resume(importlib.import_module(name), run)
+                self._trackers[name].resume(importlib.import_module(name), run)
             except Exception as error:
                 reason = f"its run of {name} could not be continued ({type(error).__name__})"
                 raise CannotResume(reason) from error
@@ -123,16 +110,15 @@ class Trackers(Aspect):
     def restore(self, objects: dict[str, Any] | None) -> None:
         """Restore the configuration, which an offline run does not get from the server."""
         if objects is not None:
-            sys.modules["wandb"].config.update(objects, allow_val_change=True)
+            for name in self._resumed:
+                self._trackers[name].write_config(sys.modules[name], objects)
 
 
 def connected() -> list[str]:
     """Return the libraries that have an active run or connection."""
-    conditions = {"wandb": _active_wandb, "mlflow": lambda mlflow: mlflow.active_run(), **_UNSUPPORTED}
-    return [name for name, is_active in conditions.items() if _holds(is_active, libraries.loaded(name))]
-
-
-def _holds(condition: Callable[[Any], object], module: Any) -> bool:
-    with ignoring_errors():
-        return module is not None and bool(condition(module))
-    return False
+    names = []
+    for connection in TRACKERS.active():
+        with ignoring_errors():
+            if connection.is_open(sys.modules[connection.module]):
+                names.append(connection.module)
+    return names

@@ -16,10 +16,10 @@ from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.cells.resume.process.activity import Activity
 from lakeshore.cells.resume.process.attributes import Attributes
 from lakeshore.cells.resume.process.caveats import Caveats
-from lakeshore.cells.resume.process.graphs import Graphs
 from lakeshore.cells.resume.process.omissions import Omissions
 from lakeshore.cells.resume.process.surroundings import Surroundings
 from lakeshore.cells.updates import set_tensor
+from lakeshore.integrations.torch.snapshots.graphs import Graphs
 
 
 class StartedAgain(Exception):

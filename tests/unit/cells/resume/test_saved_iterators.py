@@ -18,8 +18,9 @@ from lakeshore.cells import generators
 from lakeshore.cells.parcel import Packer, Parcel, unpack
 from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.resume import live
-from lakeshore.cells.resume.iterators import Iterators, loaders
 from lakeshore.cells.resume.obstacles import CannotResume
+from lakeshore.cells.resume.reducers import Reducers
+from lakeshore.integrations.torch.snapshots import loaders
 
 needs_fork = pytest.mark.skipif(not hasattr(os, "fork"), reason="workers would have to import this module")
 
@@ -29,7 +30,9 @@ class Job:
 
     def __init__(self):
         self.notes = []
-        self.aspect = Iterators(types.SimpleNamespace(namespace=globals(), note=self.notes.append))
+        session = types.SimpleNamespace(namespace=globals(), note=self.notes.append)
+        self.aspect = Reducers(session)
+        self.workers = loaders.Iterators(session)
 
     def pack(self, value):
         def reduce(obj):
@@ -39,7 +42,7 @@ class Job:
         table = Table(globals())
         table.add(sys.modules[__name__])
         packer = Packer(table.fork(reduce))
-        packer.add("value", (value, self.aspect.objects()))
+        packer.add("value", (value, self.workers.objects()))
         parcel = packer.pack()
         self.refusal = packer.refused.get("value")
         return Parcel(parcel.records, [bytearray(part) for part in parcel.parts]), table
@@ -50,7 +53,8 @@ class Job:
             ((_, loaded, error),) = unpack(parcel, table)
         assert error is None
         value, objects = loaded
-        self.aspect.restore(objects)
+        self.aspect.restore(None)
+        self.workers.restore(objects)
         return value
 
     def copy(self, value):

@@ -13,8 +13,10 @@ from typing import Any, Final
 from lakeshore.analysis.modules import loaded_class
 from lakeshore.cells import arrays
 from lakeshore.cells.resume.aspects import Aspect, Session
+from lakeshore.cells.resume.features import intercept
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.cells.resume.process.user_code import ignoring_errors
+from lakeshore.integrations.base import Needs
 from lakeshore.integrations.torch import lost_graphs
 from lakeshore.patching import Patches
 
@@ -22,6 +24,10 @@ _RECENT_NODES: Final = 8
 """A graph is still growing if at most this many nodes were created since. Older ones are leftovers."""
 _EXAMINED_NODES: Final = 1000
 _EXAMINED_GRAPHS: Final = 100
+_NEEDS: Final = Needs(
+    "notice if `autograd.grad` needs a graph from before the snapshot",
+    ["torch.autograd:_engine_run_backward"],
+)
 _REASON: Final = "it computes gradients through a tensor from before the snapshot, whose graph was not saved"
 
 
@@ -70,20 +76,18 @@ class Graphs(Aspect):
         """Also guard against ``autograd.grad``, which skips the nodes that do not lead to its inputs."""
         self._loading.close()
         if self._guard.nodes:
-            self._patches.add(lambda: sys.modules["torch.autograd"], "_engine_run_backward", self._checking)
+            intercept(self._patches, sys.modules["torch.autograd"], "_engine_run_backward", self._backward)
+            if problem := _NEEDS.problem("torch"):
+                self.session.note(problem)
 
-    def _checking(self, run: Callable[..., Any]) -> Callable[..., Any]:
-        @functools.wraps(run)
-        def _engine_run_backward(outputs: Any, *args: Any, **kwargs: Any) -> Any:
-            # The arguments are the gradients, `retain_graph`, `create_graph` and the inputs.
-            inputs = args[3] if len(args) > 3 else ()
-            if inputs and self._guard.nodes:
-                needed = set(_nodes_below(_nodes_of(outputs))).difference(_nodes_of(inputs))
-                if not needed.isdisjoint(self._guard.nodes):
-                    self._guard.trigger()
-            return run(outputs, *args, **kwargs)
-
-        return _engine_run_backward
+    def _backward(self, original: Callable[..., Any], outputs: Any, *args: Any, **kwargs: Any) -> Any:
+        # The arguments are the gradients, `retain_graph`, `create_graph` and the inputs.
+        inputs = args[3] if len(args) > 3 else ()
+        if inputs and self._guard.nodes:
+            needed = set(_nodes_below(_nodes_of(outputs))).difference(_nodes_of(inputs))
+            if not needed.isdisjoint(self._guard.nodes):
+                self._guard.trigger()
+        return original(outputs, *args, **kwargs)
 
 
 def has_graph(objects: Iterable[Any]) -> bool:

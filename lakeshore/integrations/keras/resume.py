@@ -7,11 +7,13 @@ import sys
 from typing import Any, Final
 
 from lakeshore.cells.pickling.reductions import Reduction
-from lakeshore.cells.resume.aspects import Aspect, Session
+from lakeshore.cells.resume.aspects import LIBRARY_ASPECTS, Aspect, Session
+from lakeshore.cells.resume.frameworks.aspect import add_training
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.integrations import libraries
-from lakeshore.integrations.keras.keras_objects import reduce_for_snapshot, uses_tensorflow
-from lakeshore.integrations.keras.keras_parts import SAVEABLE, is_exact
+from lakeshore.integrations.keras.attributes import reduce_for_snapshot, uses_tensorflow
+from lakeshore.integrations.keras.parts import SAVEABLE, is_exact
+from lakeshore.integrations.keras.training import KerasTraining
 
 _GLOBAL_STATE: Final = "keras.src.backend.common.global_state"
 _GLOBALS: Final = ("global_seed_generator", "global_random_seed", "object_name_uids", "dtype_policy")
@@ -19,6 +21,8 @@ _GLOBALS: Final = ("global_seed_generator", "global_random_seed", "object_name_u
 
 class KerasObjects(Aspect):
     """The objects of Keras. Its fact is whether the snapshot has one as a saved file."""
+
+    SUBJECT = "the global state of Keras"
 
     def __init__(self, session: Session) -> None:
         super().__init__(session)
@@ -67,3 +71,7 @@ class KerasObjects(Aspect):
                 "a Keras model was restored from a saved file, so it has lost any attribute that is "
                 "neither a weight nor in its configuration"
             )
+
+
+LIBRARY_ASPECTS.add("keras", KerasObjects)
+add_training("keras.src.models.model", KerasTraining)

@@ -1,0 +1,5 @@
+"""A cache of images does not prevent a snapshot."""
+
+from lakeshore.cells.resume.features import CLASSES, Usage
+
+CLASSES.add("PIL.Image:Image", Usage.CONSTANT)

@@ -1,0 +1,1 @@
+"""Save the state of PyTorch in the middle of a cell."""
