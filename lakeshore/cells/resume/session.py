@@ -25,9 +25,8 @@ from lakeshore.cells.resume.pace import DEPTHS, Pace
 from lakeshore.cells.resume.process.activity import Activity
 from lakeshore.cells.resume.process.attributes import Attributes
 from lakeshore.cells.resume.process.caveats import Caveats
-from lakeshore.cells.resume.process.library_settings import LibrarySettings
 from lakeshore.cells.resume.process.omissions import Omissions
-from lakeshore.cells.resume.process.surroundings import Surroundings
+from lakeshore.cells.resume.process.surroundings import LibrarySettings, Surroundings
 from lakeshore.cells.resume.process.trackers import Trackers
 from lakeshore.cells.resume.reducers import Reducers
 from lakeshore.cells.resume.report import Report

@@ -15,6 +15,7 @@ from lakeshore.cells.resume.aspects import Aspect, Rebuild, Session
 from lakeshore.cells.resume.files import csv_files, paths, temporary, text_files
 from lakeshore.cells.resume.files.writers import descriptor_of
 from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
+from lakeshore.file_version import FileVersion
 from lakeshore.integrations import libraries
 
 _STREAMS: Final = ("stdin", "stdout", "stderr")
@@ -74,7 +75,7 @@ def _reduce_raw(file: io.FileIO) -> Rebuild:
             "instead of `TemporaryFile`, and close a file before you delete it"
         )
     return Rebuild(
-        _open_raw, (_Raw(path, file.name, file.mode, file.tell(), found.st_size, found.st_mtime_ns),)
+        _open_raw, (_Raw(path, file.name, file.mode, file.tell(), *FileVersion.of(found).portable),)
     )
 
 

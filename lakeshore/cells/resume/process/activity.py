@@ -14,10 +14,10 @@ from collections.abc import Callable, Iterator
 from types import FrameType
 from typing import Any, Final
 
-from lakeshore.analysis.modules import is_standard_or_ours
+from lakeshore.analysis.modules import is_standard_or_ours, is_users_module
 from lakeshore.cells.resume.aspects import Aspect, Session
 from lakeshore.cells.resume.obstacles import Obstacle
-from lakeshore.cells.resume.process.user_code import ignoring_errors, is_users, is_users_module
+from lakeshore.cells.resume.process.user_code import ignoring_errors, is_users
 from lakeshore.integrations import libraries
 from lakeshore.patching import Patches
 

@@ -10,10 +10,11 @@ from types import FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis import bytecode
-from lakeshore.analysis.modules import loaded_own_modules, namespace_of
+from lakeshore.analysis.modules import is_users_module, loaded_own_modules, namespace_of
+from lakeshore.analysis.parts import closure_of
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells.resume.process.addresses import Address
-from lakeshore.cells.resume.process.user_code import UserCode, closure_of, home_of, is_users_module, layers_of
+from lakeshore.cells.resume.process.user_code import UserCode, home_of, layers_of
 from lakeshore.integrations import libraries
 
 _CONSTANTS: Final = (str, bytes, tuple, frozenset, PurePath, enum.Enum)

@@ -12,9 +12,10 @@ from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
 from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis.modules import MAIN_MODULES, is_standard_or_ours, loaded_own_modules, namespace_of
+from lakeshore.analysis.parts import attributes_of_class
 from lakeshore.analysis.primitives import ATOMS, PLAIN_TYPES
 from lakeshore.cells.resume.process.addresses import Address
-from lakeshore.cells.resume.process.user_code import attributes_of_class, home_of, layers_of
+from lakeshore.cells.resume.process.user_code import home_of, layers_of
 
 _OURS: Final = "lakeshore"
 _NAMED: Final = (FunctionType, BuiltinFunctionType, type)
