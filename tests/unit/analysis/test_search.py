@@ -166,7 +166,7 @@ def test_a_survey_knows_keys_and_sizes(namespace):
 
 @pytest.mark.parametrize(
     "holder",
-    ["numpy.array([p], dtype='O')", "pandas.Series([p])", "pandas.DataFrame({'a': [p]})", "Mixed(p)"],
+    ["numpy.array([p], 'O')", "pandas.Series([p])", "pandas.DataFrame({'a': [p]})", "Mixed(p)"],
 )
 def test_paths_are_replaced_in_arrays_tables_and_slots(holder, namespace):
     value = eval(holder, namespace | {"p": "/old/project/a.csv"})
