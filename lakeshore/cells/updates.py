@@ -128,11 +128,25 @@ def _set_plain_state(target: object, state: Any) -> None:
     attributes, slots = state
     if attributes:
         vars(target).update(attributes)
+    set_slots(target, slots or {})
+
+
+def set_slots(target: object, values: dict[str, Any]) -> None:
+    """Replace the content of an object's ``__slots__``."""
     for slot in slots_of(type(target)):
         with contextlib.suppress(AttributeError):  # it was not set
             slot.__delete__(target)
-    for name, value in (slots or {}).items():
+    for name, value in values.items():
         object.__setattr__(target, name, value)
+
+
+def slot_values(obj: object) -> dict[str, Any]:
+    """Return the content of an object's ``__slots__``, by name."""
+    values = {}
+    for slot in slots_of(type(obj)):
+        with contextlib.suppress(AttributeError):  # it is not set
+            values[slot.__name__] = slot.__get__(obj)
+    return values
 
 
 def slots_of(kind: type) -> list[MemberDescriptorType]:

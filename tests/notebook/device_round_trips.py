@@ -108,6 +108,17 @@ def one():
     return Notebook(GPU, GPU)
 
 
+def test_a_subclass_of_parameter_returns_to_the_gpu(far):
+    far.plain(MODEL + "class P(nn.Parameter): pass\nmodel[0].bias = bias_ = P(torch.ones(4))\n" + OPTIMIZER)
+    far.run("model.to('gpu')\nmodel[0].bias.scale = torch.ones(1).to('gpu')\n" + TRAIN)
+    assert far.plain("type(bias_) is P, bias_ is model[0].bias, bias_.is_cpu") == (True, True, True)
+    far.plain("bias_.data = torch.zeros(4)")
+    seen = far.run(
+        "b = model[0].bias\ntype(b) is P, {t.device.type for t in (b, b.grad, b.scale)}, b.tolist()"
+    )
+    assert seen == (True, {"gpu"}, [0] * 4)
+
+
 def test_a_model_its_gradients_and_its_optimizer_return_to_the_gpu(far):
     far.plain(MODEL + OPTIMIZER + "first_ = model[0].weight")
     far.run("model.to('gpu')\n" + TRAIN)

@@ -6,21 +6,27 @@ from lakeshore.integrations.base import Needs
 from lakeshore.integrations.torch import compiled, loops, modules, tensors
 from lakeshore.integrations.torch.devices import reducers
 
+_TENSORS = Needs(
+    "keep the views, gradients and devices of tensors",
+    ["torch:_C.DisableTorchFunctionSubclass", "torch:_C._has_storage", "torch:Tensor._make_subclass"],
+)
 _SUBCLASSES = Needs(
-    "send subclasses of Tensor between devices",
+    "send subclasses of Tensor exactly",
     [
         "torch._tensor:_rebuild_from_type_v2",
         "torch._utils:_rebuild_wrapper_subclass",
         "torch._utils:_rebuild_tensor_v3",
+        "torch._utils:_rebuild_parameter_with_state",
     ],
 )
 _WORKERS = Needs("send a DataLoader with persistent workers", ["torch.utils.data:DataLoader._get_iterator"])
 _COMPILED = Needs("send compiled models", ["torch._dynamo.backends.registry:_COMPILER_FNS"])
 
-TENSORS.add("torch:Tensor", tensors)
+TENSORS.add("torch:Tensor", tensors, _TENSORS)
 MODELS.add("torch.nn:Module", Models(modules.sends_all_attributes, modules.hook_id))
 
 REDUCERS.add("torch:Tensor", reducers.reduce_subclass, _SUBCLASSES)
+REDUCERS.add("torch.nn:Parameter", tensors.reduce_parameter, _SUBCLASSES)
 REDUCERS.add("torch:Generator", reducers.reduce_generator)
 REDUCERS.add("torch:TypedStorage", reducers.reduce_storage)
 REDUCERS.add("torch:UntypedStorage", reducers.reduce_storage)

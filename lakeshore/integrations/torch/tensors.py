@@ -3,17 +3,22 @@
 from __future__ import annotations
 
 import importlib
+import operator
 import pickle
 import sys
 from typing import Any, NamedTuple
 
 from lakeshore.cells import arrays, updates
 from lakeshore.cells.arrays import Span
-from lakeshore.cells.pickling.reductions import Reduction
+from lakeshore.cells.pickling.reducers import Pickler
+from lakeshore.cells.pickling.reductions import Call, Reduction
 from lakeshore.cells.trained.left_behind import CanSend, stand_ins
 from lakeshore.integrations.stored_names import stored_as
 from lakeshore.integrations.torch import lost_graphs
-from lakeshore.integrations.torch.devices import backends, cpu_copies, records
+from lakeshore.integrations.torch.devices import backends, cpu_copies, records, reducers
+
+_State = tuple[Any, dict[str, Any], dict[str, Any]]
+"""The gradient, the ``__dict__``, and the hooks and slots by their names."""
 
 address_of = cpu_copies.address_of
 read_devices = cpu_copies.refresh
@@ -26,13 +31,22 @@ def write_to_device(array: Any) -> None:
         cpu_copy.push(*arrays.bounds(array))
 
 
+def _without_overrides() -> Any:
+    """Return a context in which no ``__torch_function__`` of a subclass can change or observe operations."""
+    return sys.modules["torch"]._C.DisableTorchFunctionSubclass()
+
+
 def is_dense(tensor: Any) -> bool:
-    """Return whether a tensor is a plain, dense tensor or parameter."""
+    """Return whether a tensor is dense, and is a plain one or a parameter without a pickle of its own."""
     torch = sys.modules["torch"]
     kind = type(tensor)
-    if kind is not torch.Tensor and kind is not torch.nn.Parameter:
+    if kind is not torch.Tensor and kind.__reduce_ex__ is not torch.nn.Parameter.__reduce_ex__:
         return False
-    return tensor.layout is torch.strided and not (tensor.is_quantized or tensor.is_nested or tensor.is_meta)
+    if kind.__torch_dispatch__ is not torch.Tensor.__torch_dispatch__:  # it may have no memory
+        return False
+    with _without_overrides():
+        is_special = tensor.is_quantized or tensor.is_nested or tensor.is_meta
+        return tensor.layout is torch.strided and not is_special
 
 
 class _Storage(NamedTuple):
@@ -55,11 +69,44 @@ class _Storage(NamedTuple):
 def reduce_tensor(tensor: Any, can_send: CanSend) -> Reduction:
     """Return how to pickle a tensor: its memory as an array of bytes, its gradient and its attributes."""
     torch = sys.modules["torch"]
+    with _without_overrides():
+        data = Call(make_tensor, _arguments_for(tensor))
+        if type(tensor) is not torch.Tensor and type(tensor) is not torch.nn.Parameter:
+            data = _with_class_of(tensor, data)
+        return *data, _state_of(tensor, can_send), None, None, fill_tensor
+
+
+def reduce_parameter(parameter: Any, pickler: Pickler) -> Any:
+    """Reduce a parameter that is not dense, such as one on the meta device, without losing its class."""
+    torch = sys.modules["torch"]
+    reduced = reducers.reduce_subclass(parameter, pickler) or parameter.__reduce_ex__(5)
+    utilities = torch._utils
+    lazy = torch.nn.UninitializedParameter
+    drops_class = reduced[0] in (utilities._rebuild_parameter, utilities._rebuild_parameter_with_state, lazy)
+    if not drops_class or type(parameter) in (torch.nn.Parameter, lazy):
+        return reduced
+    with _without_overrides():
+        data = torch.Tensor.detach(parameter)
+        if type(data) is type(parameter):  # it only wraps other tensors
+            return torch.Tensor.__reduce_ex__(parameter, 5)
+        state = _state_of(parameter, pickler.can_send)
+        return *_with_class_of(parameter, data), state, None, None, fill_tensor
+
+
+def _with_class_of(parameter: Any, data: object) -> Call:
+    """Return the call that gives data a parameter's class. The constructor may take anything, or quantize."""
+    make = Call(getattr, (sys.modules["torch"].Tensor, "_make_subclass"))
+    return Call(operator.call, (make, type(parameter), data, parameter.requires_grad))
+
+
+def _arguments_for(tensor: Any) -> tuple[Any, ...]:
+    """Return the arguments of `make_tensor`, and record where the tensor and its gradient belong."""
+    torch = sys.modules["torch"]
     devices = records.to_send(tensor)
-    plain = tensor.detach().resolve_conj().resolve_neg()
+    plain = torch.Tensor.detach(tensor).resolve_conj().resolve_neg()
     if plain.device.type != backends.CPU and not cpu_copies.is_needed(str(plain.device)):
         plain = plain.cpu()
-    is_parameter = type(tensor) is torch.nn.Parameter
+    is_parameter = type(tensor) is not torch.Tensor
     span = _memory_of(plain)
     if is_parameter:
         former = records.note_parameter(tensor, devices, address_of(plain))
@@ -70,12 +117,19 @@ def reduce_tensor(tensor: Any, can_send: CanSend) -> Reduction:
     step = None
     if tensor.grad_fn is not None:
         step = type(tensor.grad_fn).__name__
-    grad = tensor.grad if tensor.is_leaf else None  # PyTorch warns about reading that of another tensor
+    grad = _grad_of(tensor)
     if grad is not None and records.can_have(grad) and grad.device == tensor.device:
         records.put(grad, devices)
-    state = (grad, vars(tensor) | stand_ins(tensor, vars(tensor), can_send), _hooks_of(tensor))
-    arguments = (data, *form, is_parameter, tensor.requires_grad, step)
-    return make_tensor, arguments, state, None, None, fill_tensor
+    return data, *form, is_parameter, tensor.requires_grad, step
+
+
+def _grad_of(tensor: Any) -> Any:
+    return tensor.grad if tensor.is_leaf else None  # PyTorch warns about reading that of another tensor
+
+
+def _state_of(tensor: Any, can_send: CanSend) -> _State:
+    attributes = vars(tensor) | stand_ins(tensor, vars(tensor), can_send)
+    return _grad_of(tensor), attributes, _hooks_of(tensor) | updates.slot_values(tensor)
 
 
 def _memory_of(tensor: Any) -> Span | None:
@@ -129,9 +183,7 @@ def make_tensor(
             tensor = tensor.to(here)
     records.put(tensor, devices)
     if is_parameter:
-        parameter = torch.nn.Parameter(tensor, requires_grad)
-        records.note_parameter(parameter, devices, address_of(tensor))
-        return parameter
+        return torch.nn.Parameter(tensor, requires_grad)
     if step is None:
         return tensor.requires_grad_(requires_grad)
     return lost_graphs.attach(tensor, step)
@@ -162,44 +214,53 @@ def _storage_for(data: Any, device: str, item_bytes: int) -> tuple[Any, int]:
 
 
 @stored_as("cells.arrays")
-def fill_tensor(tensor: Any, state: tuple[Any, dict[str, Any], dict[str, Any]]) -> None:
+def fill_tensor(tensor: Any, state: _State) -> None:
     """Set the gradient, the attributes and the hooks of a rebuilt tensor."""
-    grad, attributes, hooks = state
-    for name, functions in hooks.items():
-        setattr(tensor, name, functions)
-    if grad is not None:
-        tensor.grad = grad if grad.device == tensor.device else grad.to(tensor.device)
+    torch = sys.modules["torch"]
+    grad, attributes, members = state
     vars(tensor).update(attributes)
+    with _without_overrides():
+        for name, value in members.items():
+            object.__setattr__(tensor, name, value)
+        if grad is not None:
+            tensor.grad = grad if grad.device == tensor.device else grad.to(tensor.device)
+        if type(tensor) is not torch.Tensor and is_dense(tensor):
+            records.note_parameter(tensor, records.to_send(tensor), address_of(tensor))
 
 
 @stored_as("cells.updates")
 def set_tensor(target: Any, new: Any) -> None:
-    """Give a tensor the memory, the gradient and the attributes of another."""
-    torch = sys.modules["torch"]
-    if torch.nn.parameter.is_lazy(target):  # as `materialize` does on a lazy module's first forward pass
-        target.data = new.data
-        target.__class__ = type(new)
-    has_same_form = _form_of(target) == _form_of(new)
-    if target.is_leaf:
-        # PyTorch refuses another shape or dtype for a tensor that has or requires a gradient.
-        target.grad = None
-        target.requires_grad_(False)
-    if not has_same_form or target.data_ptr() != new.data_ptr():  # otherwise its anchor has the update
-        target.data = new.data
+    """Give a tensor the class, the memory, the gradient and the attributes of another."""
+    with _without_overrides():
+        if type(target) is not type(new):  # as after a lazy module's first forward pass
+            target.__class__ = type(new)
+        if target.is_leaf:
+            # PyTorch refuses another shape or dtype for a tensor that has or requires a gradient.
+            target.grad = None
+            target.requires_grad = False
+        _set_memory(target, new)
+        if target.is_leaf and not new.is_leaf and lost_graphs.is_guarding():  # as after ``total += loss``
+            lost_graphs.attach(target, type(new.grad_fn).__name__)
+        if target.is_leaf:
+            target.requires_grad = new.requires_grad
+            target.grad = _grad_of(new)
+            for name, hooks in _hooks_of(new).items():
+                if getattr(target, name) is not hooks:
+                    setattr(target, name, hooks)
+    updates.set_vars(target, vars(new))
+    updates.set_slots(target, updates.slot_values(new))
+
+
+def _set_memory(target: Any, new: Any) -> None:
+    base = sys.modules["torch"].Tensor
+    data = base.detach(new)  # a subclass may redefine its `data` and its `shape`
+    if _place_of(base.detach(target)) != _place_of(data):  # otherwise its anchor has the update
+        base.data.__set__(target, data)
     devices = records.to_send(new)
     records.put(target, devices)
-    if type(target) is torch.nn.Parameter:
+    if type(target) is not base:
         records.note_parameter(target, devices, address_of(target))
-    if target.is_leaf and not new.is_leaf and lost_graphs.is_guarding():  # as after ``total += loss``
-        lost_graphs.attach(target, type(new.grad_fn).__name__)
-    if target.is_leaf:
-        target.requires_grad_(new.requires_grad)
-        target.grad = new.grad if new.is_leaf else None
-        for name, hooks in _hooks_of(new).items():
-            if getattr(target, name) is not hooks:
-                setattr(target, name, hooks)
-    updates.set_vars(target, vars(new))
 
 
-def _form_of(tensor: Any) -> tuple[Any, ...]:
-    return tensor.shape, tensor.stride(), tensor.dtype, tensor.device
+def _place_of(tensor: Any) -> tuple[Any, ...]:
+    return tensor.data_ptr(), tensor.shape, tensor.stride(), tensor.dtype, tensor.device

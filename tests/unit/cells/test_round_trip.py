@@ -241,6 +241,16 @@ TORCH = {
         "w.backward(); v.register_hook(lambda g: g * 3)",
         "w.grad, v.backward(), v.grad",
     ),
+    "class of a parameter": (
+        "w = w_ = torch.nn.Parameter(torch.ones(1))",
+        "class P(torch.nn.Parameter): pass\nw.__class__ = P",
+        "type(w_) is P",
+    ),
+    "lazy module": (
+        "m = torch.nn.LazyBatchNorm1d(); held_ = m.weight, m.running_mean",
+        "m(torch.ones(2, 3))",
+        "held_",
+    ),
     "frozen": ("m = torch.nn.Linear(1, 1); w_ = m.weight", "m.requires_grad_(False)", "w_.requires_grad"),
 }
 
@@ -264,6 +274,56 @@ def test_libraries(library, case):
     imports = {"numpy": "", "pandas": ", pandas as pd", "torch": ", torch"}[library]
     setup, cell, check = {"numpy": NUMPY, "pandas": PANDAS, "torch": TORCH}[library][case]
     same_as_plain(f"import numpy as np{imports}\n{setup}", cell, check)
+
+
+PARAMETERS = {
+    "empty": "pass",
+    "constructor": "def __new__(cls, *, scale): raise AssertionError",
+    "slots": "__slots__ = ('tag', 'old')",
+    "state": "def __getstate__(self): return {}\n    def __setstate__(self, state): pass",
+    "own function": "__torch_function__ = vars(torch.Tensor)['__torch_function__']",
+    "own members": "shape = property(lambda self: (9, 9))\n    def detach(self): raise AssertionError",
+}
+MAKE = "\ndef make(data):\n    p = torch.Tensor._make_subclass(P, data, True); p.tag = [1]; p.old = 0; return p\n"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("body", PARAMETERS)
+@pytest.mark.parametrize(
+    "change",
+    [
+        "w.grad = torch.ones(2); opt.step(); w.tag = 2; del w.old",
+        "w.requires_grad = False; w.data = torch.ones(3, dtype=torch.uint8)",
+    ],
+)
+def test_a_subclass_of_parameter_keeps_its_class_and_its_identity(body, change):
+    pytest.importorskip("torch")
+    same_as_plain(
+        f"import torch\nclass P(torch.nn.Parameter):\n    {PARAMETERS[body]}{MAKE}"
+        "m = torch.nn.Linear(2, 2); m.bias = w = w_ = make(torch.ones(2)); w.module = m\n"
+        "opt = torch.optim.SGD([w], 0.5)",
+        f"seen = type(m.bias) is P, w.tag, w.module is m; new = make(torch.ones(1)); {change}",
+        "seen, m.bias is w_, [(type(p) is P, p.tolist(), p.grad, p.is_leaf, p.requires_grad, p.tag, hasattr(p, 'old')) for p in (w_, new)]",
+    )
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:Sparse")
+@pytest.mark.parametrize(
+    ("base", "data"),
+    [
+        ("Parameter", "torch.ones(2, device='meta')"),
+        ("Parameter", "torch.eye(2).to_sparse()"),
+        ("UninitializedParameter", "torch.empty(0)"),
+    ],
+)
+def test_a_parameter_that_is_not_dense_keeps_its_class(base, data):
+    pytest.importorskip("torch")
+    same_as_plain(
+        f"import torch\nclass P(torch.nn.{base}): pass{MAKE}w = make({data})",
+        f"seen = type(w) is P, w.tag; w.tag = 2; new = make({data})",
+        "seen, [(type(p) is P, p.tag, p.is_leaf, p.requires_grad, p.device, p.layout) for p in (w, new)]",
+    )
 
 
 def test_a_fitted_pipeline_updates_its_steps():
