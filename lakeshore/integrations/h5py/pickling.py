@@ -13,10 +13,11 @@ import weakref
 from typing import Any, NamedTuple
 
 from lakeshore.cells.opened import reducers as opened
-from lakeshore.cells.opened.sources import Source, Version, is_in_job, located, version_of
+from lakeshore.cells.opened.sources import Source, is_in_job, located, version_of
 from lakeshore.cells.pickling.reducers import Pickler
 from lakeshore.cells.pickling.reductions import Reduction
 from lakeshore.cells.resume.obstacles import Obstacle
+from lakeshore.file_version import FileVersion
 from lakeshore.integrations.stored_names import stored_as
 
 
@@ -25,7 +26,7 @@ class _Kept(NamedTuple):
 
     reference: weakref.ref[Any]
     descriptor: int
-    version: Version
+    version: FileVersion
 
 
 _kept: dict[int, _Kept] = {}

@@ -12,6 +12,7 @@ from lakeshore.cells import arrays, updates
 from lakeshore.cells.arrays import Span
 from lakeshore.cells.pickling.reducers import Pickler
 from lakeshore.cells.pickling.reductions import Call, Reduction
+from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.cells.trained.left_behind import CanSend, stand_ins
 from lakeshore.integrations.stored_names import stored_as
 from lakeshore.integrations.torch import lost_graphs
@@ -80,10 +81,10 @@ def reduce_parameter(parameter: Any, pickler: Pickler) -> Any:
     """Reduce a parameter that is not dense, such as one on the meta device, without losing its class."""
     torch = sys.modules["torch"]
     reduced = reducers.reduce_subclass(parameter, pickler) or parameter.__reduce_ex__(5)
-    utilities = torch._utils
     lazy = torch.nn.UninitializedParameter
-    drops_class = reduced[0] in (utilities._rebuild_parameter, utilities._rebuild_parameter_with_state, lazy)
-    if not drops_class or type(parameter) in (torch.nn.Parameter, lazy):
+    drops_class = reduced[0] in (torch._utils._rebuild_parameter, torch._utils._rebuild_parameter_with_state)
+    drops_attributes = type(parameter).__reduce_ex__ is lazy.__reduce_ex__
+    if type(parameter) in (torch.nn.Parameter, lazy) or not (drops_class or drops_attributes):
         return reduced
     with _without_overrides():
         data = torch.Tensor.detach(parameter)
@@ -136,13 +137,19 @@ def _memory_of(tensor: Any) -> Span | None:
     """Return the bytes from a tensor's first item to its last, or None if it is empty."""
     if not tensor.numel():
         return None
+    last = sum((length - 1) * stride for length, stride in zip(tensor.shape, tensor.stride(), strict=True))
+    storage = tensor.untyped_storage()
+    # A ``resize_`` that fails still changes the shape, and reading such a tensor would crash the process.
+    if (tensor.storage_offset() + last + 1) * tensor.element_size() > storage.nbytes():
+        raise Obstacle(
+            "it has a tensor that is larger than its storage. To enlarge a tensor that came from another "
+            "process, call `clone()` before `resize_()`"
+        )
     owner = tensor if tensor.device.type == backends.CPU else cpu_copies.of(tensor).array
     low = address_of(tensor)
     assert low is not None
-    last = sum((length - 1) * stride for length, stride in zip(tensor.shape, tensor.stride(), strict=True))
     span = Span(low, low + (last + 1) * tensor.element_size(), owner, writable=True)
     if owner is tensor:
-        storage = tensor.untyped_storage()
         span.movable = _Storage(storage, storage.data_ptr())
     return span
 

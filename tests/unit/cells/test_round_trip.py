@@ -326,6 +326,20 @@ def test_a_parameter_that_is_not_dense_keeps_its_class(base, data):
     )
 
 
+@pytest.mark.slow
+def test_a_tensor_that_is_larger_than_its_storage_is_not_read():
+    torch = pytest.importorskip("torch")
+    trip = Trip(
+        "import contextlib, torch; t = torch.ones(2)",
+        "with contextlib.suppress(RuntimeError): t.resize_(20_000_000)\nother = 1",
+    )
+    assert (trip.names["t"].tolist(), trip.names["other"]) == ([1, 1], 1)
+    freed = torch.ones(2)
+    freed.untyped_storage().resize_(0)
+    digest = digest_of(freed, {})
+    assert digest is None
+
+
 def test_a_fitted_pipeline_updates_its_steps():
     pytest.importorskip("sklearn")
     setup = """
