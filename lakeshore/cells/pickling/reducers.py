@@ -13,7 +13,7 @@ class Pickler(Protocol):
     """What a reducer can use of the `VariablePickler` that calls it. Most reducers need none of it."""
 
     table: Table
-    root: object
+    root: Any
     files: set[str]
 
     def can_send(self, value: object) -> bool:
