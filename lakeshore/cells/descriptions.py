@@ -6,14 +6,12 @@ A description never calls `repr` on a user's object, and never shows a string, w
 from __future__ import annotations
 
 import contextlib
-import gc
 import re
-from collections import deque
 from collections.abc import Collection, Mapping
 from types import FunctionType, ModuleType
 from typing import Any, Final
 
-from lakeshore.analysis.primitives import ATOMS
+from lakeshore.analysis.search import Search
 from lakeshore.cells import arrays
 from lakeshore.integrations import registry
 from lakeshore.integrations.base import Trait
@@ -72,17 +70,8 @@ def length_in(description: str) -> int | None:
 
 def _holds(value: object, wanted: set[int], memory: arrays.Anchors) -> bool:
     """Return whether a value contains an object with one of these ids, or a view of this memory."""
-    seen: set[int] = set()
-    todo = deque([value])
-    while todo and len(seen) < _MOST_SEARCHED:
-        obj = todo.popleft()
-        if id(obj) in wanted or _is_view(obj, memory):
-            return True
-        if id(obj) not in seen and not issubclass(type(obj), tuple(_CODE)):
-            seen.add(id(obj))
-            if len(todo) < _MOST_SEARCHED:
-                todo += (part for part in gc.get_referents(obj)[:_MOST_SEARCHED] if type(part) not in ATOMS)
-    return False
+    parts = Search(_MOST_SEARCHED).through([value])
+    return any(id(obj) in wanted or _is_view(obj, memory) for obj in parts)
 
 
 def _is_view(obj: Any, memory: arrays.Anchors) -> bool:

@@ -48,7 +48,7 @@ from lakeshore.errors import JobCancelled, NotImportable, TransportError
 from lakeshore.install import install_command
 from lakeshore.operations.stored import Ending, files_frames, hardware_frames
 from lakeshore.patching import tolerating
-from lakeshore.planes.place import machine_id
+from lakeshore.planes.place import is_this_machine, machine_id
 from lakeshore.shipping.job_imports import importing
 from lakeshore.shipping.moved_values import with_paths_of_host
 from lakeshore.tracking import accesses, network
@@ -139,7 +139,7 @@ def _result(shell: JobShell, variables: str) -> Any:
 
 def _is_beside_kernel(cell: Cell) -> bool:
     """Return whether the kernel's paths mean the same here."""
-    return cell["machine"] == machine_id()
+    return is_this_machine(cell["machine"])
 
 
 @contextlib.contextmanager

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 from lakeshore import settings
 from lakeshore.kernel.host.record_file import read_records, write_records
 from lakeshore.kernel.options import KernelFolder
-from lakeshore.planes.place import machine_id
+from lakeshore.planes.place import is_this_machine, machine_id
 from lakeshore.posix import is_private
 
 Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
@@ -50,6 +50,6 @@ class Address(NamedTuple):
 
             return await GateAddress(**self.gate).dial(CONNECT)
         # After a reboot, another user could create the same path.
-        if self.machine != machine_id() or not is_private(Path(self.socket).parents[1].lstat()):
+        if not is_this_machine(self.machine) or not is_private(Path(self.socket).parents[1].lstat()):
             raise ConnectionRefusedError
         return await asyncio.open_unix_connection(self.socket)

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import gc
-import math
-import operator
 import sys
 import threading
 from collections.abc import Iterable, Iterator
@@ -14,6 +12,7 @@ from typing import Any, Final
 
 from lakeshore.analysis.modules import loaded_own_modules, namespace_of
 from lakeshore.analysis.primitives import ATOMS
+from lakeshore.analysis.search import Search
 from lakeshore.cells import arrays
 from lakeshore.cells.pickling.hashers import NoHash
 from lakeshore.cells.pickling.picklers import Probe
@@ -86,7 +85,7 @@ def cover(ledger: Ledger) -> list[Group]:
     ends = {id(ledger.shell), *map(id, ledger.places()), *map(id, ledger.placeholders())}
 
     def reached_from(values: Iterable[Any]) -> set[int]:
-        parts = list(parts_of(values, namespace, ends, most=math.inf))
+        parts = list(parts_of(values, namespace, ends))
         needs = outdated.among(parts)
         if not needs:  # other values need not search them again
             ends.update(map(id, parts))
@@ -130,21 +129,14 @@ def _values(ledger: Ledger) -> list[tuple[str, Any]]:
 def _outside_variables(ledger: Ledger) -> list[Any]:
     """Return all objects that modules and other threads can reach without the notebook's variables."""
     shell = ledger.shell
-    level: list[Any] = [each for each in list(sys.modules.values()) if each is not shell.user_module]
-    level += [shell.events.callbacks, *_of_other_threads()]
-    seen = {id(shell), id(shell.displayhook), *map(id, ledger.places())}
-    found: list[Any] = []
-    # With PyTorch imported there are millions of references, so each step is one call into C for a level.
-    while level:
-        is_leaf = map(_NOT_ENTERED.__contains__, map(type, level))
-        level = list(compress(level, map(operator.not_, is_leaf)))
-        is_seen = map(seen.__contains__, map(id, level))
-        level = list(compress(level, map(operator.not_, is_seen)))
-        new = dict(zip(map(id, level), level, strict=True))
-        seen.update(new)
-        found += new.values()
-        level = gc.get_referents(*new.values())
-    return found
+    roots: list[Any] = [each for each in list(sys.modules.values()) if each is not shell.user_module]
+    roots += [shell.events.callbacks, *_of_other_threads()]
+    search = Search(
+        code=gc.get_referents,
+        skips=lambda kind: issubclass(kind, (Placeholder, Claim, Group, Ledger)),
+        without=[shell, shell.displayhook, *ledger.places()],
+    )
+    return list(search.through(roots))
 
 
 def _of_other_threads() -> list[Any]:

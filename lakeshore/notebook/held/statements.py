@@ -22,7 +22,7 @@ _MAGIC_CALLS: Final = frozenset({"run_line_magic", "run_cell_magic", "system", "
 _TIMERS: Final = frozenset({"time", "timeit", "prun"})
 _LOOKING_MAGICS: Final = frozenset({"lakeshore", "who", "whos", "who_ls", "reset", "reset_selective", "xdel"})
 """Magics that look at all variables, but use none of them."""
-_MOST_SEARCHED: Final = 10_000
+_MOST_SEARCHED: Final = 50_000
 """The maximum number of objects of a variable that are searched for the notebook's functions."""
 
 
