@@ -166,6 +166,7 @@ def test_the_last_good_save_survives_a_device_side_assert(nb):
     nb.ok("for n in range(3):\n    later = abs(n)")
     nb.restart()
     nb.ok("%lakeshore kernel restore")
+    assert "for n in range(3)" in nb.run("pass").text  # the list of the cells that were not saved
     assert nb.ok("model(torch.tensor([2]).to('gpu')).sum().item(), 'later' in dir()") == "(4.0, False)"
 
 

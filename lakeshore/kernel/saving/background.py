@@ -10,8 +10,9 @@ from types import FrameType, ModuleType
 from typing import Any
 
 from lakeshore.analysis import bytecode
+from lakeshore.analysis.modules import is_users_module
 from lakeshore.analysis.primitives import ATOMS
-from lakeshore.cells.resume.process.user_code import Code, UserCode, is_users, is_users_module
+from lakeshore.cells.resume.process.user_code import Code, UserCode, is_users
 from lakeshore.integrations import libraries
 
 
