@@ -11,6 +11,7 @@ import signal
 import subprocess
 import sys
 import textwrap
+from contextlib import closing
 
 import apsw
 import moved_store
@@ -236,6 +237,16 @@ def test_one_database_to_another(source, fresh):
         assert plane.count("q") > 0
     with pytest.raises(LakeshoreError):
         PostgresDispatch(second)
+
+
+def test_rows_are_removed_by_their_whole_key(source, fresh):
+    move(source, fresh, keep=True)
+    for where in (source, fresh):
+        with closing(side(where)) as store:
+            for table in TABLES:
+                rows = list(store.rows(table, transfer.Selection()))
+                store.put(table, [row[1 : 1 + table.key] for row in rows[:1]], [])
+                assert list(store.rows(table, transfer.Selection())) == rows[1:], table.name
 
 
 def test_one_namespace(source, fresh, filled):
