@@ -24,6 +24,7 @@ from typing import Any, NamedTuple, cast
 
 from lakeshore import hooks, settings
 from lakeshore.errors import ClaimLost, KeyContractError
+from lakeshore.file_version import FileVersion
 from lakeshore.keys import KeyNotFound, absolute, check_prefix, inside, join, mirror, normal, strings
 
 __all__ = ["RunContext", "current", "job_context", "run", "scope"]
@@ -691,6 +692,7 @@ def stamp_of(path: Path) -> str:
     """Return a fingerprint that changes with any write to the file, or to any file in the directory."""
     digest = hashlib.sha256()
     for file in _files(path):
-        stat, name = file.lstat(), os.fsencode(file.relative_to(path))
-        digest.update(b"%s\0%d %d %d\0" % (name, stat.st_ino, stat.st_size, stat.st_mtime_ns))
+        version = FileVersion.of(file.lstat())
+        name = os.fsencode(file.relative_to(path))
+        digest.update(b"%s\0%d %d %d\0" % (name, version.inode, *version.portable))
     return digest.hexdigest()

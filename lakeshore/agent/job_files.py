@@ -15,6 +15,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final
 
+from lakeshore.file_version import FileVersion
 from lakeshore.operations.stored import StoredFacts
 from lakeshore.planes import host_files
 from lakeshore.planes.contract import Plane
@@ -61,7 +62,7 @@ def _piece(wanted: Range) -> Piece | None:
                 file.seek(wanted.start)
                 content = file.read(wanted.n_bytes)
                 found = os.fstat(file.fileno())
-            return Piece(content, found.st_size, found.st_mtime_ns, bool(found.st_mode & stat.S_IXUSR))
+            return Piece(content, *FileVersion.of(found).portable, bool(found.st_mode & stat.S_IXUSR))
     return None
 
 

@@ -27,7 +27,7 @@ import psutil
 
 from lakeshore.agent.layout import Layout, open_private
 from lakeshore.agent.slurm.commands import own_allocation
-from lakeshore.planes.place import machine_id
+from lakeshore.planes.place import is_this_machine, machine_id
 from lakeshore.planes.ssh.protocol import known_fields
 from lakeshore.planes.workers import boot_id, pid_namespace, start_mark
 from lakeshore.text import timestamp
@@ -84,7 +84,7 @@ class Owner:
         """What this machine can prove about the owner."""
         if self.has_file(_RELEASED):
             return "gone"
-        if self.machine != machine_id():
+        if not is_this_machine(self.machine):
             return "unknown"
         if self.boot != boot_id():  # cloned machines may share an id, but one did not boot after the other
             return "gone" if psutil.boot_time() > self.started_at else "unknown"

@@ -138,7 +138,7 @@ class Delivery:
 
     def _is_within_reach(self, name: str) -> bool:
         """Return whether a path is in the project, or is one beyond it that the user has sent or fetched."""
-        return not _is_outside(name) or name in self._job.sent or name in self._returned.arrivals
+        return not _is_outside(name) or name in self._job.sent or name in self._returned.results
 
     def _is_edited(self, path: Path) -> bool:
         return path.lstat().st_ctime > self._submitted_at

@@ -25,6 +25,7 @@ from packaging.requirements import InvalidRequirement, Requirement
 from packaging.utils import canonicalize_name
 
 from lakeshore.errors import NotSupported
+from lakeshore.file_version import FileVersion
 from lakeshore.install import NAME, install_command
 from lakeshore.integrations.features import Feature
 from lakeshore.planes.place import short_id
@@ -211,10 +212,9 @@ class Environment:
         """Return the top-level modules and packages of the editable installations, except for lakeshore."""
         return [root for package in self._editable for root in package.roots]
 
-    def _sources_modified(self) -> dict[Path, tuple[int, int]]:
+    def _sources_modified(self) -> dict[Path, FileVersion]:
         roots = self.editable_roots()
-        found = {path: path.stat() for root in roots for _, path in walk(root)}
-        return {path: (each.st_size, each.st_ctime_ns) for path, each in found.items()}
+        return {path: FileVersion.of(path.stat()) for root in roots for _, path in walk(root)}
 
     @property
     def is_current(self) -> bool:
