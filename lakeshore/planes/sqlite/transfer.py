@@ -137,9 +137,7 @@ class SqliteEndpoint(Endpoint):
 
     def _contents(self, tx: Connection, params: dict[str, Any]) -> Iterator[Row]:
         """Yield the rows of `content` as they would be in a store that keeps all content in rows."""
-        for _, ns, name, size, received, is_stored in tx.execute(
-            _CONTENT.statement(self._sql, "rows"), params
-        ).fetchall():
+        for _, ns, name, size, received, is_stored in tx.query(_CONTENT.statement(self._sql, "rows"), params):
             if self._place(tx, ns, name) != "lost":
                 yield ns, ns, name, size, size, 1
             elif is_stored or received == size:
