@@ -49,7 +49,8 @@ class Columns:
         if not self.starts or view.nbytes < LARGE or not is_array(owner):
             return view
         low = owner.__array_interface__["data"][0]
-        marked = owner.view(_marked_class(type(owner)))
+        kind: type = type(owner)
+        marked = owner.view(_marked_class(kind))
         marked.cuts = [start - low for start in self.starts if low < start < low + view.nbytes]
         return pickle.PickleBuffer(marked).raw()
 

@@ -23,7 +23,7 @@ from lakeshore.functions import bundles, capture, outlines, reducers, registries
 from lakeshore.functions.body import BodyWrapper
 from lakeshore.functions.branches import heavy_branches
 from lakeshore.functions.columns import Columns
-from lakeshore.functions.layouts import LAYOUTS
+from lakeshore.functions.layouts import LAYOUTS, Layout
 from lakeshore.functions.reference import by_reference
 from lakeshore.functions.separate import Entangled, SeparatingPickler
 from lakeshore.functions.source import Block, annotations_of, block_of, extra_globals, traveling_file
@@ -133,6 +133,7 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         self.blocks: dict[tuple[str, int], Block] = {}
         self._source_bytes = 0
         self._cells: dict[int, tuple[CellType, CellType]] = {}
+        self._accepted: dict[int, tuple[type, Layout | None]] = {}  # by `id`, as a class may be unhashable
         self._label = label
         self._files: dict[str, str] = {}
         self._local_modules = {"__main__": False, "builtins": False, engine.__name__: False}
@@ -173,10 +174,12 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             if (kind.__module__, kind.__name__) == ("sqlite3", "Row"):
                 return reducers.make_row, (obj.keys(), tuple(obj))
             self.last = obj
-            if capture.is_refused(kind):
-                raise Culprit(f"a {capture.type_name(obj)} cannot be sent to another process")
+            if id(kind) not in self._accepted:
+                if capture.is_refused(kind):
+                    raise Culprit(f"a {capture.type_name(obj)} cannot be sent to another process")
+                self._accepted[id(kind)] = kind, LAYOUTS.for_class(kind)
+            _, layout = self._accepted[id(kind)]
             self.risky = self.risky or not _always_loads(kind.__module__)
-            layout = LAYOUTS.for_class(kind)
             if layout is not None:
                 self.columns.starts += layout.column_starts(obj)
                 if self._splits is not None:

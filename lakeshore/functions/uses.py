@@ -21,6 +21,7 @@ from lakeshore.analysis.modules import (
 )
 from lakeshore.analysis.parsing import compile_source
 from lakeshore.analysis.primitives import ATOMS
+from lakeshore.file_version import FileVersion
 from lakeshore.inventory import Inventory, canonical, current_inventory, distributions_in
 from lakeshore.planes.requirements import Package
 from lakeshore.wire.registry import CODECS
@@ -119,12 +120,12 @@ def _imported_by(name: str) -> set[str]:
         file = location_of(sys.modules.get(each)).file
         if file is not None and file.endswith(".py"):
             with contextlib.suppress(OSError):
-                found |= _imports_in(file, Path(file).stat().st_mtime_ns)
+                found |= _imports_in(file, FileVersion.of(Path(file).stat()))
     return {each for each in found if each.partition(".")[0] in sys.modules}
 
 
 @functools.lru_cache(maxsize=1024)
-def _imports_in(file: str, modified_ns: int) -> frozenset[str]:
+def _imports_in(file: str, version: FileVersion) -> frozenset[str]:
     code = compile_source(Path(file).read_bytes())
     if code is None:
         return frozenset()

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any, Final, NoReturn
 
 from lakeshore import posix
-from lakeshore.planes.place import machine_id
+from lakeshore.planes.place import is_this_machine
 from lakeshore.worker.outcome import user_traceback
 
 ProcessToken = tuple[int, int]
@@ -164,7 +164,7 @@ def owns_the_process() -> bool:
 def folder_of(cfg: Mapping[str, Any]) -> str | None:
     """Return the directory of the notebook that submitted a job, or None if it is not on this machine."""
     origin = cfg.get("origin")
-    if not isinstance(origin, dict) or origin.get("machine") != machine_id():
+    if not isinstance(origin, dict) or not is_this_machine(origin.get("machine")):
         return None
     folder = origin.get("folder")
     return folder if isinstance(folder, str) and Path(folder).is_dir() else None
