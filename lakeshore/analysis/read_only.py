@@ -9,7 +9,7 @@ from typing import Final
 
 from lakeshore.analysis.syntax import called_name
 from lakeshore.integrations import registry
-from lakeshore.integrations.method_names import OF_PYTHON
+from lakeshore.integrations.base import OF_PYTHON
 from lakeshore.integrations.registry import facts_of
 
 _IN_PLACE: Final = ("inplace", "out", "copy", "overwrite_input", None)

@@ -1,4 +1,5 @@
 """What an integration declares: plain facts about its library, and what each feature needs of it."""
+# ruff: noqa: SIM905 - a list would take a line for each name
 
 from __future__ import annotations
 
@@ -11,6 +12,33 @@ from typing import Final, NamedTuple
 from lakeshore.integrations.libraries import version_of
 
 _NOTHING: Final = "(?!)"
+
+# For `Integration.read_only`: the usual owners, and the names that libraries usually give to such functions.
+EVERYWHERE: Final = ".*"
+FUNCTIONS: Final = "[^:]*"
+
+OF_PYTHON: Final = frozenset(
+    """
+    print pprint display repr str len type id float int bool round abs format isinstance range enumerate zip
+    list tuple dict set sorted iter next min max sum any all Counter items keys values get join
+    count title info summary sample mean median groupby filter
+    """.split()
+)
+OF_ARRAYS: Final = OF_PYTHON.union(
+    "std var quantile unique bincount select astype size item tolist reshape squeeze".split()
+)
+OF_PLOTS: Final = OF_PYTHON.union(
+    """
+    plot hist bar barh box boxplot line scatter imshow matshow heatmap figure subplot subplots set_title
+    xlabel ylabel legend axis show
+    """.split()
+)
+OF_TABLES: Final = (OF_ARRAYS | OF_PLOTS).union(
+    """
+    head tail describe glimpse value_counts nunique n_unique isna isnull notna null_count duplicated corr agg
+    memory_usage group_by sort_values sort_index nlargest to_string to_frame to_pandas
+    """.split()
+)
 
 
 class Trait(enum.Enum):
@@ -64,7 +92,7 @@ class Integration(NamedTuple):
         Functions that ask the user for input: always, or only if they are called without arguments.
     read_only : mapping
         The functions and methods that leave their arguments unchanged. Each key is a regular expression for
-        their owners, as ``"module"`` or ``"module:Class"``. `method_names` has the usual keys and names.
+        their owners, as ``"module"`` or ``"module:Class"``.
     tensor_getters : collection of str
         Those of these methods that only return tensors, whatever else their object contains.
     attribute_tables : collection of str

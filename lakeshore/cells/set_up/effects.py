@@ -118,8 +118,8 @@ class Probe:
                 numbers += map(id, list(dict.values(value) if kind is dict else kind.__iter__(value)))
         elif depth and type(value) is not FunctionType and package_of(home_of(value)) == self._package:
             for name, each in list(libraries.attributes_of(value).items()):
-                may_be_counter = type(each) is int and issubclass(type(value), type)
-                if not (may_be_counter and _is_untracked(f"{home_of(value)}.{value.__name__}.{name}")):
+                is_class_data = type(each) in (int, dict) and issubclass(type(value), type)
+                if not (is_class_data and _is_untracked(f"{home_of(value)}.{value.__name__}.{name}")):
                     numbers += self._numbers_of(each, depth - 1)
         return numbers
 

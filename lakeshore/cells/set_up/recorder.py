@@ -13,11 +13,11 @@ from types import CodeType
 from typing import Any, Final
 
 from lakeshore.analysis import bytecode, parsing, syntax
-from lakeshore.analysis.modules import namespace_of
+from lakeshore.analysis.modules import is_users_module, namespace_of
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.analysis.side_effects import Dotted
 from lakeshore.cells.resume.process.addresses import Address, address_of
-from lakeshore.cells.resume.process.user_code import Code, UserCode, home_of, ignoring_errors, is_users_module
+from lakeshore.cells.resume.process.user_code import Code, UserCode, home_of, ignoring_errors
 from lakeshore.cells.resume.rewrite import timed_magic
 from lakeshore.cells.set_up import effects, statements
 from lakeshore.cells.set_up.effects import Probe

@@ -1,7 +1,6 @@
 """The integration of JAX."""
 
-from lakeshore.integrations.base import Integration, Trait
-from lakeshore.integrations.method_names import EVERYWHERE, OF_ARRAYS
+from lakeshore.integrations.base import EVERYWHERE, OF_ARRAYS, Integration, Trait
 
 INTEGRATION = Integration(
     traits={Trait.HAS_SHAPES, Trait.USES_GPUS},

@@ -1,7 +1,6 @@
 """The integration of Keras."""
 
-from lakeshore.integrations.base import Integration
-from lakeshore.integrations.method_names import EVERYWHERE
+from lakeshore.integrations.base import EVERYWHERE, Integration
 
 INTEGRATION = Integration(
     carried_calls=r"keras\.(src\.)?(config|backend|mixed_precision|dtype_policies)\.|.*set_random_seed",

@@ -1,7 +1,6 @@
 """The integration of matplotlib."""
 
-from lakeshore.integrations.base import Integration, Role
-from lakeshore.integrations.method_names import EVERYWHERE, OF_ARRAYS, OF_PLOTS
+from lakeshore.integrations.base import EVERYWHERE, OF_ARRAYS, OF_PLOTS, Integration, Role
 
 INTEGRATION = Integration(
     classes={Role.FIGURE: "matplotlib.figure:Figure"},

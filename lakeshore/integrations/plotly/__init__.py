@@ -1,6 +1,5 @@
 """The integration of Plotly."""
 
-from lakeshore.integrations.base import Integration
-from lakeshore.integrations.method_names import EVERYWHERE, OF_PLOTS
+from lakeshore.integrations.base import EVERYWHERE, OF_PLOTS, Integration
 
 INTEGRATION = Integration(read_only={EVERYWHERE: OF_PLOTS | {"size"}})

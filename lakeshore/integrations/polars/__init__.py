@@ -1,7 +1,6 @@
 """The integration of polars."""
 
-from lakeshore.integrations.base import Integration, Role, Trait
-from lakeshore.integrations.method_names import EVERYWHERE, OF_TABLES
+from lakeshore.integrations.base import EVERYWHERE, OF_TABLES, Integration, Role, Trait
 
 INTEGRATION = Integration(
     traits={Trait.HAS_SHAPES, Trait.ALWAYS_LOADS},

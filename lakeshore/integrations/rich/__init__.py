@@ -1,6 +1,5 @@
 """The integration of Rich."""
 
-from lakeshore.integrations.base import Integration
-from lakeshore.integrations.method_names import FUNCTIONS
+from lakeshore.integrations.base import FUNCTIONS, Integration
 
 INTEGRATION = Integration(resumable_calls=r".*", read_only={FUNCTIONS: {"print", "pprint"}})

@@ -2,4 +2,8 @@
 
 from lakeshore.integrations.base import Integration
 
-INTEGRATION = Integration(untracked=r".*\.Dummy\._count", carried_calls=r".*init_printing")
+INTEGRATION = Integration(
+    # Any computation may create a dummy symbol, or import a module that adds to that mapping.
+    untracked=r".*\.(Dummy\._count|Basic\._constructor_postprocessor_mapping)",
+    carried_calls=r".*init_printing",
+)

@@ -1,7 +1,6 @@
 """The integration of TensorFlow."""
 
-from lakeshore.integrations.base import Integration, Trait
-from lakeshore.integrations.method_names import EVERYWHERE
+from lakeshore.integrations.base import EVERYWHERE, Integration, Trait
 
 INTEGRATION = Integration(
     traits={Trait.USES_GPUS},

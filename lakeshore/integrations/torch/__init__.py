@@ -1,9 +1,6 @@
 """The integration of PyTorch."""
 
-from lakeshore.integrations.base import Integration, Role, Trait
-from lakeshore.integrations.method_names import EVERYWHERE, FUNCTIONS, OF_ARRAYS
-
-_OF_TENSORS = OF_ARRAYS | {"dim", "numel", "cpu", "detach", "permute", "scatter"}
+from lakeshore.integrations.base import EVERYWHERE, FUNCTIONS, OF_ARRAYS, Integration, Role, Trait
 
 INTEGRATION = Integration(
     traits={Trait.HAS_SHAPES, Trait.PICKLES_CHEAPLY, Trait.ALWAYS_LOADS, Trait.USES_GPUS},
@@ -22,8 +19,10 @@ INTEGRATION = Integration(
     ),
     unrepeatable_calls=r"torch\.distributed",
     read_only={
-        FUNCTIONS: _OF_TENSORS,
-        r"torch:(Tensor|Size)|torch\._C\b.*": _OF_TENSORS,  # a module's `float` and `cpu` convert it
+        # Modules are left out, because their `float` and `cpu` convert them.
+        rf"{FUNCTIONS}|torch:(Tensor|Size)|torch\._C\b.*": (
+            OF_ARRAYS | {"dim", "numel", "cpu", "detach", "permute", "scatter"}
+        ),
         EVERYWHERE: {"parameters", "named_parameters", "numpy"},
     },
     tensor_getters=("parameters", "named_parameters", "detach"),

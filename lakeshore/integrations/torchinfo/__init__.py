@@ -1,6 +1,5 @@
 """The integration of torchinfo."""
 
-from lakeshore.integrations.base import Integration
-from lakeshore.integrations.method_names import FUNCTIONS
+from lakeshore.integrations.base import FUNCTIONS, Integration
 
 INTEGRATION = Integration(read_only={FUNCTIONS: {"summary"}})

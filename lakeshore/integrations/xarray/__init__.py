@@ -1,6 +1,5 @@
 """The integration of xarray."""
 
-from lakeshore.integrations.base import Integration
-from lakeshore.integrations.method_names import EVERYWHERE, OF_TABLES
+from lakeshore.integrations.base import EVERYWHERE, OF_TABLES, Integration
 
 INTEGRATION = Integration(read_only={EVERYWHERE: OF_TABLES})
