@@ -106,7 +106,6 @@ class Returned:
         self.results = {
             name: JobResults(Origin(*origin), state) for name, (origin, state) in _read(self._file)
         }
-        self.arrivals = self.results
         self._unsaved: dict[str, JobResults] = {}
 
     def is_unchanged(self, name: str, *, on: str | None = None) -> bool:

@@ -34,7 +34,6 @@ class Source(NamedTuple):
     content: bytes | int
 
 
-Version = FileVersion
 _opened: dict[FileVersion, Source] = {}
 """The files that pickles have opened in this process."""
 

@@ -12,12 +12,16 @@ from types import CodeType, FunctionType, MethodType, ModuleType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from lakeshore.analysis import bytecode, dynamic, imports, parsing
-from lakeshore.analysis.modules import is_own, namespace_of
-from lakeshore.analysis.modules import is_users_module as is_users_module
-from lakeshore.analysis.parts import CACHED_FUNCTION as CACHED_FUNCTION
-from lakeshore.analysis.parts import CONTAINERS, decorated_by, first_items, held_by, is_of_the_process
-from lakeshore.analysis.parts import attributes_of_class as attributes_of_class
-from lakeshore.analysis.parts import closure_of as closure_of
+from lakeshore.analysis.modules import is_own, is_users_module, namespace_of
+from lakeshore.analysis.parts import (
+    CACHED_FUNCTION,
+    CONTAINERS,
+    attributes_of_class,
+    decorated_by,
+    first_items,
+    held_by,
+    is_of_the_process,
+)
 from lakeshore.analysis.search import DEFINITIONS, Search
 from lakeshore.analysis.side_effects import Dotted, SideEffects, side_effects_of
 from lakeshore.integrations import libraries
