@@ -50,7 +50,7 @@ CONTENTS: Final = Feature[Contents]("contents")
 
 def is_of_the_process(kind: type, *others: str) -> bool:
     """Return whether instances lead to the state of the whole process. `others` are prefixes like "os."."""
-    return f"{kind.__module__}.".startswith(_OF_THE_PROCESS + others)
+    return f"{getattr(kind, '__module__', '')}.".startswith(_OF_THE_PROCESS + others)
 
 
 def container_base(kind: type) -> Any:

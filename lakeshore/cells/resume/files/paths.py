@@ -33,15 +33,16 @@ def version_of(path: str | Path) -> Version | None:
 
 def is_folder(path: str) -> bool:
     """Return whether a path is a directory, and not a link to one."""
-    return stat.S_ISDIR(_mode_of(path))
+    return stat.S_ISDIR(mode_of(path))
 
 
 def is_special(path: str) -> bool:
     """Return whether a path is a pipe, a socket or a device."""
-    return stat.S_IFMT(_mode_of(path)) not in (0, stat.S_IFREG, stat.S_IFDIR, stat.S_IFLNK)
+    return stat.S_IFMT(mode_of(path)) not in (0, stat.S_IFREG, stat.S_IFDIR, stat.S_IFLNK)
 
 
-def _mode_of(path: str) -> int:
+def mode_of(path: str) -> int:
+    """Return the mode of a file or link, or 0 if there is none."""
     try:
         return os.lstat(path).st_mode
     except OSError:

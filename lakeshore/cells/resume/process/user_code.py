@@ -83,8 +83,8 @@ class UserCode:
             value = self._waiting.pop()
             if type(value) is str:
                 self._words.add(value)
-            for kind, objects in search.by_class([value]):
-                with contextlib.suppress(Exception):  # a metaclass may raise anything
+            with contextlib.suppress(Exception):  # a metaclass may raise anything
+                for kind, objects in search.by_class([value]):
                     self._add_objects(kind, objects)
             if not self._waiting:
                 self._add_looked_up()
@@ -140,7 +140,7 @@ class UserCode:
             self.caches += filter(is_users, objects)
         elif not _is_skipped(kind):
             self._unread += objects
-            if is_users_module(kind.__module__):  # the limit may come before the class
+            if is_users_module(home_of(kind)):  # the limit may come before the class
                 self._waiting.append(kind)
 
 
