@@ -175,8 +175,6 @@ class Watch:
         self._handled_at = None
         return False
 
-    is_disturbed = is_affected
-
     def _await_signal(self, *, has_failed: bool) -> None:
         self._look_for_exits()
         now = time.monotonic()
