@@ -24,7 +24,6 @@ _LAST_STANDARD_STREAM: Final = 2
 _COMPRESSED: Final = {"gzip": "myfileobj", "bz2": "_fp", "lzma": "_fp"}
 """For each module of compressed files, the attribute that has the file on the disk."""
 
-
 CLOSERS: Final = Feature[Callable[[], None]]("pickling")
 """The functions that `close_outdated` calls."""
 

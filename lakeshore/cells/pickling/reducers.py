@@ -51,8 +51,3 @@ class Models(NamedTuple):
 
 MODELS: Final = Feature[Models]("pickling")
 """The base classes of models. Their reducers use `lakeshore.cells.trained.left_behind`."""
-
-
-def reducer_for(kind: type) -> Reducer | None:
-    """Return the reducer of a class other than a model."""
-    return None if MODELS.for_class(kind) else REDUCERS.for_class(kind)

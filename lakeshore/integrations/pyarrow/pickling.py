@@ -21,9 +21,8 @@ def _reduce_file(file: Any, pickler: Pickler) -> Reduction | None:
     if file.closed or file.writable():
         return None
     function = "OSFile" if type(file).__name__ == "OSFile" else "memory_map"
-    return opened.at(
-        file.tell(), opened.open_with, "pyarrow", function, opened.source_for(pickler, file.fileno()), {}
-    )
+    source = opened.source_for(pickler, file.fileno())
+    return opened.at(file.tell(), opened.open_with, "pyarrow", function, source, {})
 
 
 def _note_dataset(dataset: Any, pickler: Pickler) -> None:
@@ -38,12 +37,8 @@ def _reduce_parquet(file: Any, pickler: Pickler) -> Reduction | None:
     arrow = sys.modules["pyarrow"]
     categorical = [field.name for field in file.schema_arrow if arrow.types.is_dictionary(field.type)]
     source = opened.source_for(pickler, _descriptor_of_parquet(file))
-    return opened.open_with, (
-        "pyarrow.parquet",
-        "ParquetFile",
-        source,
-        {"read_dictionary": categorical or None},
-    )
+    options = {"read_dictionary": categorical or None}
+    return opened.open_with, ("pyarrow.parquet", "ParquetFile", source, options)
 
 
 def _descriptor_of_parquet(file: Any) -> int:

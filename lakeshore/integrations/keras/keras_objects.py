@@ -1,7 +1,0 @@
-"""Stored pickles refer to this module."""
-
-from lakeshore.integrations.stored_names import aliases
-
-__getattr__ = aliases(
-    {"keras.attributes": "fill_container ids_of indices_by_id node_keys reduce_for_snapshot uses_tensorflow"}
-)

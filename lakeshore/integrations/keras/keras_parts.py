@@ -1,5 +1,0 @@
-"""Stored pickles refer to this module."""
-
-from lakeshore.integrations.stored_names import aliases
-
-__getattr__ = aliases({"keras.parts": "SAVEABLE is_exact"})
