@@ -15,7 +15,7 @@ from lakeshore.cells.descriptions import descriptions
 from lakeshore.cells.parcel import Packer, Parcel, unpack
 from lakeshore.cells.pickling.changes import Changes
 from lakeshore.cells.pickling.hashers import NoHash
-from lakeshore.cells.pickling.picklers import can_pickle, digest_of
+from lakeshore.cells.pickling.picklers import Probe, can_pickle, digest_of
 from lakeshore.cells.pickling.table import MISSING, Table
 from lakeshore.cells.stored import write_ending
 from lakeshore.cells.trained.left_behind import left_behind_note
@@ -57,11 +57,14 @@ class Outcome(NamedTuple):
         The variables to assign.
     others : mapping
         Values that are not variables, by their names in the parcel.
+    probes : mapping
+        The probes that have already read some of the values or all updates, by their names in the parcel.
     """
 
     values: Mapping[str, Any]
     changes: Changes
     others: Mapping[str, Any]
+    probes: Mapping[str, Probe] = {}
 
 
 def assigned_variables(table: Table, before: Mapping[str, Any], changes: Changes) -> dict[str, Any]:
@@ -87,9 +90,12 @@ def pack_outcome(table: Table, before: Mapping[str, Any], outcome: Outcome) -> t
     now = variables_in(table.namespace)
     changes = outcome.changes
     packer = Packer(table, hasher=NoHash)
+    for name, probe in outcome.probes.items():
+        packer.add_probed(name, probe)
     lost = changes.lost + _add_updates(packer, changes.updates, table)
     for name, value in outcome.values.items():
-        packer.add(name, value)
+        if name not in packer.probes:
+            packer.add(name, value)
     for name, value in outcome.others.items():
         packer.add(name, value, loose=True)
     parcel = packer.pack(first=(UPDATES,))
@@ -112,7 +118,7 @@ def pack_outcome(table: Table, before: Mapping[str, Any], outcome: Outcome) -> t
 
 def _add_updates(packer: Packer, updates: list[Update], table: Table) -> list[int]:
     """Add the updates that can be pickled. Return the numbers of the targets of the others."""
-    if not updates or packer.add(UPDATES, updates) is not None:
+    if not updates or UPDATES in packer.probes or packer.add(UPDATES, updates) is not None:
         return []
     fit = []
     lost = []

@@ -27,6 +27,7 @@ from lakeshore.cells import arrays
 from lakeshore.cells.bulks.reading import Bulk
 from lakeshore.cells.bulks.transfer import Loaded
 from lakeshore.cells.pickling import passes
+from lakeshore.cells.pickling.hashers import NoHash, PartsProbe
 from lakeshore.cells.pickling.input_digests import InputProbe
 from lakeshore.cells.pickling.picklers import Hasher, Probe, TooLarge, VariablePickler
 from lakeshore.cells.pickling.reductions import Call
@@ -35,7 +36,8 @@ from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.errors import DispatchError
 from lakeshore.functions import capture, columns
 from lakeshore.functions.pickler import Culprit, Unpickler
-from lakeshore.integrations import libraries
+from lakeshore.integrations import libraries, registry
+from lakeshore.integrations.base import Role
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.text import first_line, size
@@ -149,7 +151,7 @@ class _PartsPickler(VariablePickler):
     """Also gives each column of plain Python objects its own buffer. Digests do not depend on this."""
 
     def reducer_override(self, obj: Any) -> Any:
-        if not columns.has_objects(obj) or self.table.is_for_old_kernel or self.table.sliced is not None:
+        if not columns.has_objects(obj) or self.table.is_for_old_kernel or self.table.is_for_save:
             return super().reducer_override(obj)
         lines: list[Any] = columns.lines_of(obj)
         for place, line in enumerate(lines):
@@ -227,16 +229,22 @@ class Packer:
         except Exception as error:  # noqa: BLE001 - a user's object may raise anything
             self.refused[name] = _reason(name, value, probe.last, error)
             return None
-        self.refused.pop(name, None)
-        self._values[name] = value
-        self.probes[name] = probe
+        self.add_probed(name, probe)
         if loose:
             self._loose.add(name)
         return probe
 
+    def add_probed(self, name: str, probe: Probe) -> None:
+        """Add the value that a probe has read in this pass, with a table of the same objects."""
+        self.refused.pop(name, None)
+        self._values[name] = probe.root
+        self.probes[name] = probe
+
     def _new_probe(self, limit: float) -> Probe:
         if self._hasher is None:
             return InputProbe(self._table, self._anchors, limit)
+        if self._hasher is NoHash and limit == math.inf:
+            return PartsProbe(self._table, self._anchors, self.probes.values())
         return Probe(self._table, self._anchors, limit, self._hasher())
 
     @property
@@ -362,17 +370,13 @@ def _lasting(pickler: VariablePickler, probe: Probe, carriers: set[int]) -> dict
     return {slot: lasting[slot] for slot in sorted(lasting)}
 
 
-def _is_bar(value: object) -> bool:
-    return libraries.is_instance(value, "tqdm.std", "tqdm")
-
-
 def _reason(name: str, value: object, culprit: object, error: Exception) -> str:
     """Return why a value cannot be pickled, including the path to the offending part."""
     if isinstance(error, Obstacle):
         return str(error)
     if isinstance(error, RecursionError):
         return "it is nested too deeply to be pickled"
-    if _is_bar(value):
+    if registry.has_role(type(value), Role.PROGRESS_BAR):
         return PROGRESS_BAR
     # The last object that the pickler saw is only to blame if the error is about its type.
     names_it = isinstance(error, TypeError) and type(culprit).__name__ in str(error)

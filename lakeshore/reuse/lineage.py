@@ -12,10 +12,11 @@ import functools
 import time
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
 from itertools import islice
-from types import CodeType
+from types import CodeType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis import clock
+from lakeshore.analysis.modules import names_installed_module
 from lakeshore.analysis.parsing import parse_source
 from lakeshore.cells import generators
 from lakeshore.cells.own_modules import module_origins
@@ -23,6 +24,7 @@ from lakeshore.patching import Patches
 from lakeshore.reuse.derivations import Derivations, Entry, Trace, may_share
 from lakeshore.reuse.statement import Statement
 from lakeshore.reuse.step import ModuleStates, Step
+from lakeshore.reuse.survey import home_of
 from lakeshore.tracking import accesses
 from lakeshore.tracking.activity import Activity
 from lakeshore.tracking.patches import reporting_entropy
@@ -67,6 +69,12 @@ class Job(NamedTuple):
     changes: Mapping[str, LastChange]
     may_redraw: bool
     has_entropy: bool
+
+
+def _is_imported(name: str, value: Any) -> bool:
+    """Return whether a variable is a library's module, or its function or class under its own name."""
+    is_definition = issubclass(type(value), (type, FunctionType)) and value.__name__ == name
+    return (is_definition or issubclass(type(value), ModuleType)) and names_installed_module(home_of(value))
 
 
 class Lineage:
@@ -205,6 +213,8 @@ class Lineage:
                 timers |= clock.timers_of(cell.body, statement.words)
         for name in job.assigned & values.keys():
             entry = Entry(origin, id(values[name]), trace, reads=reads, traits=traits, is_from_job=True)
+            if _is_imported(name, values[name]):  # importing a library creates a generator, but draws nothing
+                entry.trace = Trace(origin)
             entry.is_timer = name in timers
             self.variables.assign(name, entry)
         for name, entry in self.variables.entries_of(job.changes).items():

@@ -49,7 +49,7 @@ class Contents(NamedTuple):
     extras: list[Any]
 
 
-class ResultSplit(NamedTuple):
+class ByType(NamedTuple):
     """A column, divided by type. `codes` tells which list each entry is in, unless all are in one."""
 
     atoms: list[Any]
@@ -80,7 +80,7 @@ def _joined(iterables: Iterable[Iterable[Any]]) -> list[Any]:
     return list(chain.from_iterable(iterables))
 
 
-def divide(column: list[Any], kinds: Collection[type], inner: Collection[type]) -> ResultSplit:
+def divide(column: list[Any], kinds: Collection[type], inner: Collection[type]) -> ByType:
     """Divide a column whose entries have these `kinds`. Those of the `inner` types form groups.
 
     Raises
@@ -89,10 +89,10 @@ def divide(column: list[Any], kinds: Collection[type], inner: Collection[type]) 
         If there would be more than 254 groups.
     """
     if ATOMS.issuperset(kinds):
-        return ResultSplit(column, [], [])
+        return ByType(column, [], [])
     of_groups = [kind for kind in kinds if kind in inner]
     if len(kinds) == len(of_groups) == 1:
-        return ResultSplit([], [], [Group(of_groups[0], column)])
+        return ByType([], [], [Group(of_groups[0], column)])
     code_of = {kind: _ATOM if kind in ATOMS else _FOREIGN for kind in kinds}
     code_of |= {kind: code for code, kind in enumerate(of_groups, _FOREIGN + 1)}
     codes = bytes(map(code_of.__getitem__, map(type, column)))
@@ -105,7 +105,7 @@ def divide(column: list[Any], kinds: Collection[type], inner: Collection[type]) 
         return list(compress(column, codes.translate(mask)))
 
     groups = [Group(kind, having(code_of[kind])) for kind in of_groups]
-    return ResultSplit(having(_ATOM), having(_FOREIGN), groups, codes)
+    return ByType(having(_ATOM), having(_FOREIGN), groups, codes)
 
 
 def kinds_in(column: list[Any]) -> Collection[type]:

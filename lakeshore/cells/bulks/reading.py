@@ -10,15 +10,16 @@ import pickle
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from itertools import chain, compress, count, islice, repeat
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import xxhash
 
 from lakeshore.analysis.primitives import ATOMS
+from lakeshore.cells.arrays import named_nans
 from lakeshore.cells.bulks.columns import CONTAINERS, SETS, Contents, Group, contents_of, divide, kinds_in
 from lakeshore.cells.bulks.scalars import exact_values, is_scalar
 from lakeshore.cells.pickling import passes
-from lakeshore.cells.pickling.table import LONG_TUPLE, named_nans
+from lakeshore.cells.pickling.table import LONG_TUPLE
 
 ROOTS: Final = CONTAINERS | {frozenset}
 LEAST_ITEMS: Final = 200
@@ -34,10 +35,26 @@ _MOST_BYTES_PER_OBJECT: Final = 1024
 _TUPLE_HOOKS: Final = frozenset(
     {"__reduce__", "__reduce_ex__", "__getstate__", "__setstate__", "__iter__", "__len__"}
 )
-_WITHOUT_REFERENCES: Final = 2
+WITHOUT_REFERENCES: Final = 2
 """The last version of `marshal` that records neither shared nor interned objects."""
 
 Seen = dict[int, tuple[int, Any]]
+
+
+class Cut(NamedTuple):
+    """The form of one slice of a container.
+
+    Attributes
+    ----------
+    depth : int or None
+        The number of levels of containers in its items, or None for a foreign item.
+    classes : tuple of type
+        The types in it that `marshal` is not used for.
+    """
+
+    n_items: int
+    depth: int | None
+    classes: tuple[type, ...] = ()
 
 
 @dataclass(eq=False)
@@ -60,8 +77,10 @@ class Bulk:
         Whether it has one of the `named_nans`.
     is_shared : bool
         Whether the value that has the container also refers into it, so that it cannot be pickled separately.
-    slices : list
+    slices, cuts : list
         Its serialized items, if `lakeshore.cells.bulks.slices` has read it. It then has no parts.
+    n_private : int
+        The number of containers and instances in those slices.
     """
 
     root: Any
@@ -77,6 +96,8 @@ class Bulk:
     has_tuples_in_sets: bool = False
     is_shared: bool = False
     slices: list[Any] = field(default_factory=list)
+    cuts: list[Cut] = field(default_factory=list)
+    n_private: int = 0
 
     @property
     def outside(self) -> tuple[Any, ...]:
@@ -208,17 +229,17 @@ class _Reader:
         for kind in kinds:
             if kind not in self._examined:
                 self._examine(next(each for each in column if type(each) is kind))
-        division = divide(column, kinds, self._inner)
-        shared = self._add_parts(division.groups)
+        by_type = divide(column, kinds, self._inner)
+        shared = self._add_parts(by_type.groups)
         if shared:
             return self._read_without(column, shared)
-        if len(division.foreign) == self._n_objects > 0:  # little would be gained
+        if len(by_type.foreign) == self._n_objects > 0:  # little would be gained
             raise _NoBulk
-        self._add_foreign(division.foreign)
-        self._add((division.codes, len(division.groups), len(division.foreign), division.atoms))
+        self._add_foreign(by_type.foreign)
+        self._add((by_type.codes, len(by_type.groups), len(by_type.foreign), by_type.atoms))
         if float in kinds:
-            self._look_for_nans(division.atoms)
-        return division.groups
+            self._look_for_nans(by_type.atoms)
+        return by_type.groups
 
     def _read_without(self, column: list[Any], shared: set[int]) -> list[Group]:
         """Read a column in which the objects with these ids are foreign, whatever their types."""
@@ -232,7 +253,7 @@ class _Reader:
     def _examine(self, obj: object) -> None:
         kind = type(obj)
         self._examined.add(kind)
-        if _is_named_tuple(kind) or is_scalar(kind) or self._is_plain(obj):
+        if is_named_tuple(kind) or is_scalar(kind) or self._is_plain(obj):
             self._inner.add(kind)
 
     def _add_parts(self, groups: list[Group]) -> set[int]:
@@ -298,7 +319,7 @@ class _Reader:
         if kinds == {str}:
             encoded = map(str.encode, items)
         else:
-            encoded = map(marshal.dumps, items, repeat(_WITHOUT_REFERENCES))
+            encoded = map(marshal.dumps, items, repeat(WITHOUT_REFERENCES))
         hashes = map(xxhash.xxh3_64_intdigest, encoded)
         sums = list(map(sum, map(islice, repeat(hashes), contents.lengths)))
         self._add((kinds == {str}, sums))
@@ -310,10 +331,10 @@ class _Reader:
             self._look_for_nans(items)
         if ATOMS.issuperset(kinds):
             return
-        division = divide(items, kinds, {tuple})
-        if division.foreign:
+        by_type = divide(items, kinds, {tuple})
+        if by_type.foreign:
             raise _NoBulk
-        (tuples,) = division.groups
+        (tuples,) = by_type.groups
         self._bulk.has_tuples_in_sets = True
         _check_tuples(tuples.objects)
         inner = list(chain.from_iterable(tuples.objects))
@@ -333,6 +354,7 @@ def _check_tuples(tuples: list[Any]) -> None:
         raise _NoBulk
 
 
-def _is_named_tuple(kind: type) -> bool:
+def is_named_tuple(kind: type) -> bool:
+    """Return whether a class is a named tuple that is pickled as its items."""
     attributes = vars(kind)
     return kind.__bases__ == (tuple,) and "_fields" in attributes and _TUPLE_HOOKS.isdisjoint(attributes)

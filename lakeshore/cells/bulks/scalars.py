@@ -7,40 +7,44 @@ import decimal
 import operator
 import pathlib
 import zoneinfo
+from collections.abc import Callable, Iterable
 from typing import Any, Final
 
-from lakeshore.analysis.modules import loaded_class
+from lakeshore.integrations.features import Feature
 
 _WITH_ZONES: Final = (datetime.datetime, datetime.time)
 _ZONES: Final = frozenset({type(None), datetime.timezone, zoneinfo.ZoneInfo})
-_WITH_EXACT_REPR: Final = frozenset(
+STANDARD_SCALARS: Final = frozenset(
     {*_WITH_ZONES, datetime.date, datetime.timedelta, decimal.Decimal, pathlib.PosixPath, pathlib.WindowsPath}
 )
-_OF_NUMPY: Final = ("bool_", "integer", "float16", "float32", "float64", "str_")
+"""The scalars of the standard library. Their `repr` is exact."""
+_Converter = Callable[[Any], object]
+CONVERTERS: Final = Feature[Callable[[type], _Converter | None]]("bulks")
+"""Given a library's class of scalars, returns what converts them to atoms without loss, or None."""
+
+
+def _converter_for(kind: type) -> _Converter | None:
+    if kind in STANDARD_SCALARS:
+        return repr
+    find = CONVERTERS.for_class(kind)
+    return None if find is None else find(kind)
 
 
 def is_scalar(kind: type) -> bool:
     """Return whether `exact_values` can describe the instances of a type."""
-    if kind in _WITH_EXACT_REPR:
-        return True
-    # A `timedelta64` is an integer, but also has a unit.
-    if kind.__module__ != "numpy" or kind.__name__ == "timedelta64":
-        return False
-    bases = tuple(filter(None, (loaded_class("numpy", name) for name in _OF_NUMPY)))
-    return issubclass(kind, bases)
+    return _converter_for(kind) is not None
+
+
+def have_known_zones(kind: type, scalars: Iterable[Any]) -> bool:
+    """Return whether scalars refer to no time zone other than those of the standard library."""
+    return kind not in _WITH_ZONES or _ZONES.issuperset(
+        map(type, map(operator.attrgetter("tzinfo"), scalars))
+    )
 
 
 def exact_values(kind: type, scalars: list[Any]) -> list[Any] | None:
     """Return an atom that identifies each scalar, or None if one of them refers to another kind of object."""
-    if kind not in _WITH_EXACT_REPR:
-        return list(map(_python_type(kind), scalars))
-    if kind in _WITH_ZONES and not _ZONES.issuperset(map(type, map(operator.attrgetter("tzinfo"), scalars))):
+    convert = _converter_for(kind)
+    if convert is None or not have_known_zones(kind, scalars):
         return None
-    return list(map(repr, scalars))
-
-
-def _python_type(kind: type) -> Any:
-    """Return the function that converts a NumPy scalar to an atom without loss."""
-    if issubclass(kind, str):
-        return str.encode
-    return int if hasattr(kind, "__index__") else float
+    return list(map(convert, scalars))

@@ -1,7 +1,8 @@
 """Serialize a large container of plain data in short steps, without remembering each of its objects.
 
-An object needs no number if nothing else refers to it, which its reference count shows. A slice of items that
-consist only of such objects is marshaled. The few other items are the foreign objects of the bulk.
+An object is *private* if only its owner refers to it, which its reference count shows. It needs no number,
+unless another process will update it. A slice of items that consist only of such objects is serialized in one
+call. The few other items are the foreign objects of the bulk.
 """
 
 from __future__ import annotations
@@ -9,143 +10,297 @@ from __future__ import annotations
 import collections
 import dataclasses
 import gc
-import importlib
 import io
 import marshal
 import pickle
 import sys
-from collections.abc import Iterable, Iterator
+import weakref
+from collections.abc import Callable, Collection, Iterable, Iterator
 from itertools import chain, compress, islice
 from typing import Any, Final
 
 import xxhash
 
-from lakeshore.analysis.modules import loaded_class
-from lakeshore.cells.bulks.reading import Bulk
-from lakeshore.cells.bulks.transfer import BulkUnpickler, Loaded, NanPickler
+from lakeshore.cells import arrays
+from lakeshore.cells.bulks.reading import Bulk, Cut, is_named_tuple
+from lakeshore.cells.bulks.scalars import STANDARD_SCALARS, have_known_zones
+from lakeshore.cells.bulks.transfer import FOR_MARSHAL, BulkUnpickler, Loaded, load_bulk, pickler_for
 from lakeshore.cells.pickling import passes
-from lakeshore.cells.pickling.table import named_nans
+from lakeshore.cells.pickling.reductions import Call
+from lakeshore.cells.pickling.table import LONG_TEXT, LONG_TUPLE
+from lakeshore.integrations.features import Feature
+from lakeshore.integrations.stored_names import aliases
 
-_Known = dict[int, tuple[Any, Bulk | None]]
+__getattr__ = aliases({"numpy.bulks": "load_array"})
 
-_ROOTS: Final = (list, set, dict, collections.Counter)
-_CONTAINERS: Final = frozenset({list, dict, tuple})
+Known = dict[int, tuple[Any, Bulk | None]]
+"""The containers that have been examined, each with its bulk, by `id`."""
+SLICED_REDUCERS: Final = Feature[Callable[[Any, Known], Any]]("bulks")
+"""For a save of a kernel, returns the reduction of a library's container in slices, or None."""
+
+SLICE_ITEMS: Final = 2048
+_ROOTS: Final = (list, set, dict, collections.Counter, collections.defaultdict, collections.OrderedDict)
 _TEXTS: Final = frozenset({str, bytes})
-_PLAIN: Final = _CONTAINERS | _TEXTS | {int, float, bool, type(None)}
-_SLICE_ITEMS: Final = 2048
+_ATOMS: Final = _TEXTS | {int, float, bool, type(None)}
+_LEAVES: Final = _ATOMS | STANDARD_SCALARS
 _MOST_OBJECTS: Final = 100_000
 _MOST_TEXT: Final = 8 << 20
 _MOST_LEVELS: Final = 20
 _FOREIGN_ITEMS: Final = 128
 _FOREIGN_SHARE: Final = 0.02
 """With more foreign items than the sum of these two allows, a container is not read in slices."""
+_OWN_REFERENCES: Final = 4
+"""The owner of an object, the two lists of its `_Level`, and the argument of `sys.getrefcount`."""
 
 
-def read(root: Any, known: _Known) -> Bulk | None:
-    """Return the bulk of a container, or None if it is not suitable. `known` has the earlier results."""
-    if type(root) not in _ROOTS or getattr(root, "__dict__", None):
+class _Level:
+    """The objects at one depth of a slice. Those that contain others are `inner`."""
+
+    def __init__(self, objects: list[Any]) -> None:
+        self.objects = objects
+        self._types = list(map(type, objects))
+        self.kinds = set(self._types)
+        self.inner = list(self.select(self.kinds - _LEAVES))
+        self._classes = self.kinds - _LEAVES - FOR_MARSHAL
+
+    def select(self, wanted: Collection[type]) -> Iterable[Any]:
+        """Return the objects of these types."""
+        if self.kinds.issubset(wanted):
+            return self.objects
+        if self.kinds.isdisjoint(wanted):
+            return ()
+        return compress(self.objects, map(wanted.__contains__, self._types))
+
+    def shared(self) -> Iterator[Any]:
+        """Yield the objects that are not private, if their identity matters."""
+        counts = list(map(sys.getrefcount, self.inner))
+        if max(counts, default=0) > _OWN_REFERENCES:
+            for obj in compress(self.inner, map(_OWN_REFERENCES.__lt__, counts)):
+                if not (type(obj) is tuple and len(obj) <= LONG_TUPLE and _ATOMS.issuperset(map(type, obj))):
+                    yield obj
+        yield from filter(weakref.getweakrefcount, self.select(self._classes))
+
+    def contents(self) -> list[Any] | None:
+        """Return the objects of the next level, or None if there are too many for one step."""
+        of_instances = {kind for kind in self._classes if kind.__dictoffset__}
+        built_in = list(self.select(FOR_MARSHAL)) if self._classes else self.inner
+        others = list(self.select(self._classes - of_instances))
+        if sum(map(len, built_in + others)) > _MOST_OBJECTS:
+            return None
+        contents = gc.get_referents(*built_in)
+        contents += chain(*others, map(vars, self.select(of_instances)))
+        return contents
+
+
+def read(root: Any, known: Known, is_plain: Callable[[object], bool]) -> Bulk | None:
+    """Return the bulk of a container, or None if it is not suitable. `is_plain` is that of `read_bulk`."""
+    if not _is_suitable(root):
         return None
-    return _read_once(root, chain(root, root.values()) if isinstance(root, dict) else iter(root), known)
+    return read_items(root, _items_of(root), known, is_plain)
 
 
-def _read_once(root: Any, items: Iterator[Any], known: _Known) -> Bulk | None:
+def _is_suitable(root: Any) -> bool:
+    return type(root) in _ROOTS and not getattr(root, "__dict__", None)
+
+
+def _items_of(root: Any) -> Iterator[Any]:
+    return chain(root, root.values()) if isinstance(root, dict) else iter(root)
+
+
+def _empty_bulk(root: Any) -> Bulk:
+    bulk = Bulk(root, len(root))
+    if type(root) is collections.defaultdict:
+        bulk.foreign[id(root.default_factory)] = root.default_factory
+    return bulk
+
+
+def read_items(
+    root: Any, items: Iterator[Any], known: Known, is_plain: Callable[[object], bool] | None = None
+) -> Bulk | None:
+    """Return the bulk of any object that has these items. Without `is_plain`, a slice can only have atoms."""
     if id(root) not in known:
-        known[id(root)] = root, _read(root, items)
+        known[id(root)] = root, _Slicer(root, is_plain).read(items)
     _, bulk = known[id(root)]
     return bulk and dataclasses.replace(bulk)
 
 
-def _read(root: Any, items: Iterator[Any]) -> Bulk | None:
-    bulk = Bulk(root, len(root))
-    digest = xxhash.xxh3_128()
-    # The views of an array share its items without a reference of their own.
-    n_levels = _MOST_LEVELS if type(root) in _ROOTS else 1
-    n_foreign = 0
-    n_read = 0
-    while (waiting := [list(islice(items, _SLICE_ITEMS))])[0]:
-        n_read += _SLICE_ITEMS
-        while waiting:
-            passes.step()
-            some = waiting.pop()
-            data = _serialized(some, n_levels)
-            if data is not None:
-                bulk.slices.append(data)
-                bulk.size_bytes += len(data)
-                digest.update(data)
-            elif len(some) > 1:
-                waiting += [some[len(some) // 2 :], some[: len(some) // 2]]
-            else:
+class _Slicer:
+    def __init__(self, root: Any, is_plain: Callable[[object], bool] | None) -> None:
+        self._bulk = _empty_bulk(root)
+        self._is_plain = is_plain
+
+    def read(self, items: Iterator[Any]) -> Bulk | None:
+        bulk = self._bulk
+        room: float = _FOREIGN_ITEMS
+        while (waiting := [list(islice(items, SLICE_ITEMS))])[0]:
+            room += _FOREIGN_SHARE * SLICE_ITEMS
+            while waiting:
+                passes.step()
+                some = waiting.pop()
+                if self._add_slice(some):
+                    continue
+                if len(some) > 1:
+                    waiting += [some[len(some) // 2 :], some[: len(some) // 2]]
+                    continue
                 bulk.slices.append(some)
+                bulk.cuts.append(Cut(1, depth=None))
                 bulk.foreign[id(some[0])] = some[0]
-                n_foreign += 1
-                if n_foreign > _FOREIGN_ITEMS + _FOREIGN_SHARE * n_read:
+                room -= 1
+                if room < 0:
                     return None
-    bulk.digest = digest.digest()
-    return bulk
+        return bulk
+
+    def _add_slice(self, items: list[Any]) -> bool:
+        """Serialize items if they are small, plain and private. Return whether they are."""
+        level = _Level(items)
+        kinds: set[type] = set()
+        has_nan = False
+        n_private = 0
+        for depth in range(_MOST_LEVELS):
+            if not self._accepts(level):
+                break
+            kinds |= level.kinds
+            if float in level.kinds:  # a NaN equals nothing, so `in` finds only the very object
+                has_nan |= any(nan in level.objects for nan in arrays.named_nans().values())
+            if not level.inner:
+                del level  # `marshal` is slower for an object that has a second reference
+                self._serialize(items, Cut(len(items), depth, tuple(kinds - _ATOMS - FOR_MARSHAL)), has_nan)
+                self._bulk.n_private += n_private
+                return True
+            n_private += len(level.inner)
+            if (contents := level.contents()) is None:
+                break
+            level = _Level(contents)
+            del contents
+        return False
+
+    def _accepts(self, level: _Level) -> bool:
+        if next(level.shared(), None) is not None:
+            return False
+        if not all(self._is_known(kind, level) for kind in level.kinds - _ATOMS):
+            return False
+        length = sum(map(len, level.select(_TEXTS)))
+        if length < LONG_TEXT:
+            return True
+        return length <= _MOST_TEXT and max(map(len, level.select(_TEXTS))) < LONG_TEXT
+
+    def _is_known(self, kind: type, level: _Level) -> bool:
+        """Return whether a level's objects of one type need none of our reducers."""
+        if self._is_plain is None:
+            return False
+        objects = iter(level.select({kind}))
+        if kind in STANDARD_SCALARS:
+            return have_known_zones(kind, objects)
+        if kind.__dictoffset__:
+            return self._is_plain(next(objects))
+        return kind in FOR_MARSHAL or kind is set or is_named_tuple(kind)
+
+    def _serialize(self, items: list[Any], cut: Cut, has_nan: bool) -> None:
+        bulk = self._bulk
+        if has_nan or cut.classes:
+            file = io.BytesIO()
+            pickler_for(file, cut.classes, has_named_nan=has_nan).dump(items)
+            data = file.getvalue()
+        else:
+            data = marshal.dumps(items)
+        bulk.digest = xxhash.xxh3_128_digest(bulk.digest + data)
+        bulk.slices.append(data)
+        bulk.cuts.append(cut)
+        bulk.kinds |= dict.fromkeys(cut.classes, 0)
+        bulk.size_bytes += len(data)
 
 
-def _serialized(items: list[Any], n_levels: int) -> bytes | None:
-    """Return None unless items are small plain data, whose containers have only their owner's reference."""
-    level = items
-    has_nan = False
-    references = 4  # the owner, `level`, `inner` and the argument of `getrefcount`
-    for _ in range(n_levels):
-        types = list(map(type, level))
-        kinds = set(types)
-        if not kinds <= _PLAIN:
-            return None
-        has_nan |= float in kinds and any(nan in level for nan in named_nans().values())
-        if sum(map(len, _select(_TEXTS, level, types, kinds))) > _MOST_TEXT:
-            return None
-        if not kinds & _CONTAINERS:
-            level = inner = []  # `marshal` is slower for an object that has a second reference
-            return _with_nans(items) if has_nan else marshal.dumps(items)
-        inner = list(_select(_CONTAINERS, level, types, kinds))
-        if max(map(sys.getrefcount, inner)) > references or sum(map(len, inner)) > _MOST_OBJECTS:
-            return None
-        level = gc.get_referents(*inner)
-    return None
+class _Digest:
+    """The digest of the contents of slices."""
+
+    def __init__(self) -> None:
+        self.hash = xxhash.xxh3_128()
+        self._room = 0
+
+    def add(self, value: object, classes: tuple[type, ...] = ()) -> None:
+        self._room = 8 * _MOST_TEXT
+        pickler = pickler_for(self, classes)
+        pickler.fast = True  # no memo, which would show which strings are shared
+        pickler.dump(value)
+
+    def write(self, data: Any) -> None:
+        self._room -= memoryview(data).nbytes
+        if self._room < 0:  # each item may have got the same model
+            raise pickle.PicklingError("a slice no longer consists of small items")
+        self.hash.update(data)
 
 
-def _select(wanted: frozenset[type], items: list[Any], types: list[type], kinds: set[type]) -> Iterable[Any]:
-    """Return the items of the `wanted` types. `types` has the type of each item, and `kinds` is their set."""
-    if kinds <= wanted:
-        return items
-    if kinds.isdisjoint(wanted):
-        return ()
-    return compress(items, map(wanted.__contains__, types))
+def reread(root: Any, cuts: list[Cut], shared: list[int]) -> Bulk | None:
+    """Return the digest and the outside of a container that had these `cuts`, or None if they do not fit.
 
-
-def _with_nans(items: list[Any]) -> bytes:
-    file = io.BytesIO()
-    NanPickler(file, 5).dump(items)
-    return file.getvalue()
-
-
-def reduce_array(array: Any, known: _Known) -> tuple[Any, ...] | None:
-    """Return the reduction of a large NumPy array of plain objects, or None for any other object."""
-    is_plain = type(array) is loaded_class("numpy", "ndarray")
-    if not is_plain or array.dtype != object or array.size < _SLICE_ITEMS:
+    Unlike the slices, the digest does not depend on reference counts. Instead, `shared` gets the `id` of each
+    object that is no longer private, once for each path that leads to it.
+    """
+    if not _is_suitable(root):
         return None
-    bulk = _read_once(array, array.flat, known)
-    if bulk is None or bulk.foreign:  # those may lead back to the array
-        return None
-    return load_array, (array.shape, list(map(pickle.PickleBuffer, bulk.slices)))
+    bulk = _empty_bulk(root)
+    digest = _Digest()
+    digest.add((type(root), len(root)))
+    items = _items_of(root)
+    for index, cut in enumerate(cuts):
+        some = list(islice(items, cut.n_items))
+        if cut.depth is None:
+            bulk.foreign[-index] = some  # by position, since an item may be repeated
+            continue
+        found = _shared_within(some, cut)
+        if found is None:
+            return None
+        shared += found
+        bulk.kinds |= dict.fromkeys(cut.classes, 0)
+        digest.add(some, cut.classes)
+    bulk.digest = digest.hash.digest()
+    return None if list(islice(items, 1)) else bulk
 
 
-def load_array(shape: tuple[int, ...], slices: list[Any]) -> Any:
-    """Load the result of `reduce_array`."""
-    return importlib.import_module("numpy").fromiter(load(list, slices).root, object).reshape(shape)
+def _shared_within(items: list[Any], cut: Cut) -> list[int] | None:
+    """Return the ids of a slice's shared objects and of all that they contain, or None if it has changed."""
+    found: list[int] = []
+    below: set[int] = set()
+    objects: list[Any] | None = items
+    for remaining in reversed(range(cut.depth or 0)):
+        if objects is None:
+            return None
+        level = _Level(objects)
+        if not (level.kinds - _ATOMS - FOR_MARSHAL).issubset(cut.classes):
+            return None
+        keys = below.union(map(id, level.shared()))
+        if keys:
+            shared = [obj for obj in level.inner if id(obj) in keys]
+            found += (id(obj) for obj in shared if not isinstance(obj, tuple) or len(obj) > LONG_TUPLE)
+            below = set(map(id, _Level(shared).contents() or ()))
+        if remaining:  # the last level had only atoms, so the digest shows any other object in it
+            objects = level.contents()
+    return found
 
 
 def reduce(bulk: Bulk) -> tuple[Any, ...]:
-    """Return the reduction of a result of `read`, which loads as `Loaded`."""
-    slices = [pickle.PickleBuffer(each) if type(each) is bytes else each for each in bulk.slices]
-    return load, (type(bulk.root), slices)
+    """Return the reduction of a result of `read`. It calls only functions that release 0.2 has too."""
+    kind = type(bulk.root)
+    lists = tuple(map(_as_list, bulk.slices, bulk.cuts))
+    items = Call(list, (Call(chain, lists),))
+    if issubclass(kind, dict):
+        values = Call(islice, (items, bulk.length, None))
+        items = Call(dict, (Call(zip, (items, values)),))
+    factory = (bulk.root.default_factory,) if kind is collections.defaultdict else ()
+    return Loaded, (Call(kind, (*factory, items)), [])
+
+
+def _as_list(data: Any, cut: Cut) -> object:
+    """Return what loads as the items of a slice."""
+    if cut.depth is None:
+        return data
+    is_marshaled = data[:1] != pickle.PROTO
+    loaded = Call(load_bulk, (pickle.PickleBuffer(data), is_marshaled, cut.classes, (), 0))
+    return Call(getattr, (loaded, "root"))
 
 
 def load(kind: Any, slices: list[Any]) -> Loaded:
-    """Load the result of `reduce`."""
+    """Load slices that have no classes, as those of arrays and in the saves of release 0.3."""
     items: list[Any] = []
     for each in slices:
         if type(each) is list:

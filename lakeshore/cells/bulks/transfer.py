@@ -10,14 +10,14 @@ import pickle
 from itertools import compress
 from typing import Any, Final, NamedTuple
 
+from lakeshore.cells.arrays import named_nans
 from lakeshore.cells.bulks.columns import SETS, Group, contents_of, divide, kinds_in
 from lakeshore.cells.bulks.reading import Bulk
 from lakeshore.cells.bulks.scalars import is_scalar
 from lakeshore.cells.pickling import passes
-from lakeshore.cells.pickling.table import named_nans
 
 _MARSHAL_VERSION: Final = 4
-_FOR_MARSHAL: Final = frozenset({list, tuple, dict})
+FOR_MARSHAL: Final = frozenset({list, tuple, dict})
 """`marshal` writes these three times as fast as `pickle`, since it records only shared objects."""
 
 
@@ -32,12 +32,12 @@ def reduce_bulk(bulk: Bulk) -> tuple[Any, ...]:
     """Return the reduction of a bulk, which loads as `Loaded`."""
     passes.step(2 * bulk.size_bytes)
     outside = tuple({id(obj): obj for obj in bulk.outside}.values())
-    is_marshaled = _FOR_MARSHAL.issuperset(bulk.kinds) and not outside and not bulk.has_named_nan
+    is_marshaled = FOR_MARSHAL.issuperset(bulk.kinds) and not outside and not bulk.has_named_nan
     data = marshal.dumps(bulk.root, _MARSHAL_VERSION) if is_marshaled else _pickled(bulk, outside)
     return load_bulk, (pickle.PickleBuffer(data), is_marshaled, outside, tuple(bulk.kinds), len(bulk.parts))
 
 
-class NanPickler(pickle.Pickler):
+class _NanPickler(pickle.Pickler):
     """Keeps the identity of the `named_nans`, at the cost of a call for each object."""
 
     def __init__(self, file: io.BytesIO, protocol: int) -> None:
@@ -49,12 +49,18 @@ class NanPickler(pickle.Pickler):
         return self._modules.get(id(obj))
 
 
-def _pickled(bulk: Bulk, outside: tuple[Any, ...]) -> bytes:
-    file = io.BytesIO()
-    make = NanPickler if bulk.has_named_nan else pickle.Pickler
+def pickler_for(file: Any, outside: tuple[Any, ...], *, has_named_nan: bool = False) -> pickle.Pickler:
+    """Return a pickler whose output a `BulkUnpickler` loads."""
+    make = _NanPickler if has_named_nan else pickle.Pickler
     pickler = make(file, 5)
     # The pickler refers to the objects outside by their indexes, as if it had already written them.
     pickler.memo = {id(obj): (index, obj) for index, obj in enumerate(outside)}
+    return pickler
+
+
+def _pickled(bulk: Bulk, outside: tuple[Any, ...]) -> bytes:
+    file = io.BytesIO()
+    pickler = pickler_for(file, outside, has_named_nan=bulk.has_named_nan)
     # The memo takes most of the time, and the atoms in one set are all different.
     pickler.fast = len(bulk.kinds) == 1 and type(bulk.root) in SETS and not bulk.has_tuples_in_sets
     pickler.dump(bulk.root)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import operator
 from collections.abc import Iterator
-from itertools import groupby
+from itertools import accumulate, chain, compress, groupby, repeat
 from typing import Any, Final
 
 from lakeshore.cells.bulks.columns import Contents, Group, contents_of
@@ -22,19 +22,31 @@ class Batch:
         self._before = contents_of(group)
 
     def changed(self) -> Iterator[int]:
-        """Yield the numbers of the objects that have changed since the batch was made."""
+        """Yield the numbers of the objects that have changed since the batch was made, some of them twice."""
         before = self._before
         objects = self._group.objects
-        if set(map(type, objects)) == {self.kind} and _is_same(before, contents_of(self._group)):
+        is_of_kind = set(map(type, objects)) == {self.kind}
+        now = contents_of(self._group) if is_of_kind else None
+        if now is not None and _is_same(before, now):
             return
-        start = 0
-        for index, obj in enumerate(objects):
-            end = start + before.lengths[index]
-            columns = [column[start:end] for column in before.columns]
-            own = Contents([end - start], columns, before.extras[index : index + 1])
-            if type(obj) is not self.kind or not _is_same(own, contents_of(Group(self.kind, [obj]))):
+        if now is not None and now.lengths == before.lengths and not before.extras:
+            owners = list(chain.from_iterable(map(repeat, self.numbers, before.lengths)))
+            for old, new in zip(before.columns, now.columns, strict=True):
+                yield from dict.fromkeys(compress(owners, map(operator.is_not, old, new)))
+            return
+        for index, end in enumerate(accumulate(before.lengths)):
+            has_other_length = now is not None and now.lengths[index] != before.lengths[index]
+            if has_other_length or self._has_changed(index, end):
                 yield self.numbers[index]
-            start = end
+
+    def _has_changed(self, index: int, end: int) -> bool:
+        """Compare one object, whose entries in the columns have this `end`."""
+        before = self._before
+        obj = self._group.objects[index]
+        length = before.lengths[index]
+        columns = [column[end - length : end] for column in before.columns]
+        own = Contents([length], columns, before.extras[index : index + 1])
+        return type(obj) is not self.kind or not _is_same(own, contents_of(Group(self.kind, [obj])))
 
 
 def batches_of(objects: list[Any], numbers: range) -> Iterator[Batch]:

@@ -95,8 +95,7 @@ class Watch:
         self._differ = Differ(table, portable=self._portable)
         with warnings.catch_warnings(action="ignore"):
             for batch in self._batches:
-                for n in batch.changed():
-                    self._before.setdefault(n, _unread_part(batch.kind))
+                self._compare(batch)
             for n, before in self._before.items():
                 obj = table.objects[n]
                 is_shared = table is not own and obj is own.objects[n]  # such as a module
@@ -108,6 +107,18 @@ class Watch:
             differing = {*self._changed, *self._lost, *self._outdated}
             arrays.note_unchanged(table.objects[n] for n in self._before.keys() - differing)
             return self._with_holders()
+
+    def _compare(self, batch: Batch) -> None:
+        """Note the changes to the parts of a bulk. Packing finds those that can no longer be pickled."""
+        table = self._differ.table
+        unread = _unread_part(batch.kind)
+        is_plain = batch.kind in (list, dict, set) or batch.kind in table.ordinary
+        for n in batch.changed():
+            obj = table.objects[n]
+            if is_plain and type(obj) is batch.kind and n not in self._before:
+                self._changed[n] = self._differ.update(obj, unread, unread)
+            else:
+                self._before.setdefault(n, unread)
 
     def resend(self, numbers: Iterable[int], rebuilt: Collection[int]) -> Changes:
         """Return the result of `changes` with updates for these outdated objects.

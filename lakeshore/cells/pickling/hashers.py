@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import warnings
-from typing import Any
+from collections.abc import Iterable
+from typing import Any, Final
 
 import xxhash
 
 from lakeshore.cells.arrays import Anchors
 from lakeshore.cells.pickling.picklers import Hasher, Probe
+from lakeshore.cells.pickling.reducers import REDUCERS
 from lakeshore.cells.pickling.table import Table
+
+_LEAST_REUSED: Final = 1000
 
 
 class NoHash:
@@ -21,6 +25,37 @@ class NoHash:
     def digest(self) -> bytes:
         """Return no bytes."""
         return b""
+
+
+class PartsProbe(Probe):
+    """Finds the parts of a value and about its size, without reading the values of `earlier` probes again.
+
+    A figure has thousands of objects, and each of its axes leads to all of them.
+    """
+
+    def __init__(self, table: Table, anchors: Anchors, earlier: Iterable[Probe]) -> None:
+        super().__init__(table, anchors, hasher=NoHash())
+        large = (each for each in earlier if len(each.seen) >= _LEAST_REUSED and not each.bulks)
+        # A reducer may treat a variable's value differently from a part.
+        self._earlier = {id(each.root): each for each in large if not REDUCERS.for_class(type(each.root))}
+
+    def reducer_override(self, obj: Any) -> Any:
+        """Take over the findings for the value of an earlier probe."""
+        other = self._earlier.pop(id(obj), None) if self._earlier and not self.bulks else None
+        if other is None:
+            return super().reducer_override(obj)
+        self.seen |= other.seen
+        self.arrays += other.arrays
+        self.numbered |= other.numbered
+        self.codes |= other.codes
+        self.modules |= other.modules
+        self.used |= other.used
+        self.files |= other.files
+        self.by_value |= other.by_value
+        self.left_behind |= other.left_behind
+        self._hash.count(other.size)
+        self._earlier = {}  # they may overlap with this one, so that their sizes would count twice
+        return tuple, ()
 
 
 def fast_hash() -> Hasher:

@@ -186,8 +186,10 @@ class VariablePickler(Pickler):
             return arrays.reduce_array(
                 obj, arrays.Anchors() if id(obj) in self.table.unshared else self.anchors
             )
-        if self.table.sliced is not None and (sliced := slices.reduce_array(obj, self.table.sliced)):
-            return sliced
+        if self.table.sliced is not None and self.table.is_for_save:
+            reduce = slices.SLICED_REDUCERS.for_class(kind)
+            if reduce is not None and (sliced := reduce(obj, self.table.sliced)):
+                return sliced
         if self.table.shares_files and arrays.is_mapped(obj):
             self.files.add(str(obj.filename))
             return arrays.reduce_mapped(obj)
@@ -526,17 +528,25 @@ class Probe(VariablePickler):
             return None
         key = id(container)
         self.seen.setdefault(key, (len(self.seen) + 1, container))
-        bulk = None if self.table.sliced is None else slices.read(container, self.table.sliced)
+        bulk = self._read_slices(container)
         bulk = bulk or read_bulk(container, self.seen, self.table.numbers, self._is_ordinary)
         if bulk is not None:
             self.bulks[key] = bulk
             self._hash.count(bulk.size_bytes)
         return bulk
 
+    def _read_slices(self, container: Any) -> Bulk | None:
+        if self.table.sliced is None:
+            return None
+        return slices.read(container, self.table.sliced, self._is_ordinary)
+
     def _is_ordinary(self, obj: object) -> bool:
         kind = type(obj)
+        if kind in self.table.ordinary:
+            return True
         if not names_installed_module(kind.__module__) and _has_plain_state(kind):
             self.reducer_override(obj)  # it finds out
+            self.last = None  # a further reference would make it look shared
         return kind in self.table.ordinary
 
     def reducer_override(self, obj: Any) -> Any:

@@ -22,8 +22,6 @@ from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells import arrays
 from lakeshore.cells.pickling import passes
 
-named_nans = arrays.named_nans
-
 LONG_TEXT: Final = 64 * 1024
 """Strings and bytes of at least this length are numbered too, so that they are sent only once."""
 LONG_TUPLE: Final = 64
@@ -72,6 +70,8 @@ class Table:
         Whether the user's modules are pickled with their whole state, which earlier releases cannot load.
     is_for_old_kernel : bool
         Whether the other process is of a release that can load neither bulks nor the `named_nans`.
+    is_for_one_pass : bool
+        Whether a reducer may add a view to `unshared` instead of copying an array.
     shares_files : bool
         Whether the other process is on this machine, so that a memory map can be sent as a file name.
     ordinary : set of type
@@ -95,6 +95,7 @@ class Table:
         self.summaries: dict[int, tuple[Any, ...]] = {}
         self.has_module_places = True
         self.is_for_old_kernel = False
+        self.is_for_one_pass = False
         self.ordinary: set[type] = set()
         self.reduce_live: Callable[[object], Any] | None = None
         self.sliced: dict[int, Any] | None = None
@@ -135,6 +136,19 @@ class Table:
         table.reduce_live = reduce_live
         table._globals = {}  # the cell may have imported more, or assigned to a module
         return table
+
+    def for_one_pass(self, sliced: dict[int, Any] | None = None) -> Table:
+        """Return a table that shares this one's objects, and that is dropped before any cell runs."""
+        table = copy.copy(self)
+        table.is_for_one_pass = True
+        table.sliced = sliced
+        table.unshared = {}
+        return table
+
+    @property
+    def is_for_save(self) -> bool:
+        """Whether the table serves a save of a whole kernel."""
+        return self.sliced is not None and self.reduce_live is not None
 
     def truncate(self, length: int) -> None:
         """Forget the objects that were added since the table had this length."""

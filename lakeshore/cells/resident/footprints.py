@@ -8,12 +8,14 @@ from dataclasses import dataclass, field
 from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
-from lakeshore.analysis.modules import is_own, loaded_class
+from lakeshore.analysis.modules import is_own
 from lakeshore.cells import arrays
 from lakeshore.cells.pickling.hashers import NoHash, try_to_read
 from lakeshore.cells.pickling.picklers import Probe
 from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.reachable import notebook_code, parts_of
+from lakeshore.integrations import registry
+from lakeshore.integrations.base import Role
 
 Storage = tuple[str, int]
 """The device and the address of a tensor's memory."""
@@ -44,17 +46,16 @@ class Footprint:
     numbered: set[int] = field(default_factory=set)
 
     def tensors(self) -> list[Any]:
-        """Return the PyTorch tensors among the objects."""
+        """Return the tensors among the objects."""
         return tensors_among(self.objects.values())
 
 
 def tensors_among(objects: Iterable[Any]) -> list[Any]:
-    """Return the objects that are PyTorch tensors."""
-    tensor = loaded_class("torch", "Tensor")
-    if tensor is None:
+    """Return the objects that are tensors whose memory lakeshore knows."""
+    if not arrays.TENSORS.active():
         return []
     candidates = list(objects)  # there may be millions
-    kinds = {kind for kind in set(map(type, candidates)) if issubclass(kind, tensor)}
+    kinds = set(filter(arrays.TENSORS.for_class, set(map(type, candidates))))
     if not kinds:
         return []
     return [obj for obj in candidates if type(obj) in kinds]
@@ -73,7 +74,7 @@ class Surveyor:
     """Finds the footprints of the values of one namespace."""
 
     def __init__(self, namespace: dict[str, Any]) -> None:
-        self._table = Table(namespace)
+        self._table = Table(namespace).for_one_pass()
         self._is_named: dict[type, bool] = {}
 
     def footprint(self, value: object) -> Footprint:
@@ -127,7 +128,7 @@ class Surveyor:
         return found
 
     def _is_pickled_by_name(self, obj: Any) -> bool:
-        """Return whether each process has its own counterpart of an object, as of ``torch.float32``."""
+        """Return whether each process has its own counterpart of an object, as of a tensor's dtype."""
         kind = type(obj)
         if kind not in self._is_named:
             self._is_named[kind] = issubclass(kind, (type, FunctionType, ModuleType)) or _reduces_to_name(obj)
@@ -137,7 +138,8 @@ class Surveyor:
 def _reduces_to_name(obj: Any) -> bool:
     kind = type(obj)
     # Such objects are implemented in C and have no state. Reducing any other object may copy much data.
-    if kind.__dictoffset__ or kind.__module__ not in ("torch", "builtins"):
+    is_of_tensors = Role.TENSOR in registry.facts_of(str(kind.__module__)).classes
+    if kind.__dictoffset__ or not (is_of_tensors or kind.__module__ == "builtins"):
         return False
     try:
         return "__reduce__" in vars(kind) and isinstance(obj.__reduce__(), str)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
+from itertools import permutations
 from typing import Any, Final, NamedTuple
 
 from lakeshore.cells.descriptions import descriptions
@@ -316,10 +317,14 @@ class JobVariables:
         deleted = self._put_back_wanted()
         changes = self._watch.changes()
         pieces = self._pieces(changes, others)
-        changed = [taken for taken in self._groups if self._has_changed(taken, changes, pieces)]
-        if changed:
+        changed: list[_JobGroup] = []
+        altered = self._altered(changes, pieces)
+        while altered:
+            changed = [taken for taken in self._groups if taken in changed or taken in altered]
             changes = self._dissolve(changed)
             pieces = self._pieces(changes, others)
+            # A changed group may have got an object of another one.
+            altered = [taken for taken in self._groups if taken not in changed and _overlaps(taken, pieces)]
 
         results = self._divide(pieces, split)
         code = _code_by_name(results.returned)
@@ -373,21 +378,25 @@ class JobVariables:
         table = self.table
         pieces = Pieces(table)
         pieces.add_variables(assigned_variables(table, self._before, changes))
-        pieces.add_changes(changes.updates, [table.objects[n] for n in changes.lost])
+        pieces.add_changes(changes.updates, [table.objects[n] for n in changes.lost], self._request["keep"])
         if VALUE in others:  # it is held if it is large, as the model is after `model.eval()`
             least_bytes = self._request["large_bytes"] // _VALUE_FRACTION
             pieces.add_if_large(value_name(self._job), others[VALUE], least_bytes)
         return pieces
+
+    def _altered(self, changes: Changes, pieces: Pieces) -> list[_JobGroup]:
+        """Return the groups that have changed, or that share an object with something else."""
+        same = [taken for taken in self._groups if not self._has_changed(taken, changes, pieces)]
+        joined = [one for one, other in permutations(same, 2) if one.live.has_objects_of(other.live)]
+        return [taken for taken in self._groups if taken not in same or taken in joined]
 
     def _has_changed(self, taken: _JobGroup, changes: Changes, pieces: Pieces) -> bool:
         live = taken.live
         replaced = {id(self.table.objects[n]) for n in changes.replaced}
         if taken.must_store or not replaced.isdisjoint(map(id, live.base)):
             return True
-        if any(live.overlaps(piece.footprint) for piece in pieces.all):
-            return True
         # The cell cannot have changed what only the other variables of the group refer to.
-        return not live.is_unchanged(taken.wanted, self.table)
+        return not live.is_unchanged(taken.wanted, self.table) or _overlaps(taken, pieces)
 
     def _divide(self, pieces: Pieces, split: Split) -> ResultSplit:
         namespace = self.table.namespace
@@ -395,7 +404,7 @@ class JobVariables:
             name: value for name, value in self._before.items() if namespace.get(name, MISSING) is value
         }
         large_bytes = self._request["large_bytes"]
-        may_hold = sum(piece.size_bytes for piece in pieces.all) * _VALUE_FRACTION >= large_bytes
+        may_hold = pieces.weight_bytes * _VALUE_FRACTION >= large_bytes
         if may_hold and not split.is_possible():  # a control plane of an earlier release
             large_bytes = sys.maxsize
         return divide(pieces, self.table, inputs, large_bytes, self._request["keep"])
@@ -422,15 +431,17 @@ class JobVariables:
         self, results: ResultSplit, changes: Changes, others: dict[str, Any]
     ) -> tuple[Ending, Parcel]:
         held = [piece for group in results.groups for piece in group]
-        for piece in results.returned:
-            piece.footprint = Footprint()  # it may have large temporary objects
         values = {piece.name: piece.value for piece in results.returned if piece.name is not None}
         values.pop(value_name(self._job), None)
         if any(piece.name == value_name(self._job) for piece in held):
             others = {name: value for name, value in others.items() if name != VALUE}
-        updates = [piece.value for piece in results.returned if piece.is_update]
+        updates = results.returned_updates(changes.updates)
         lost = [self.table.numbers[id(piece.value)] for piece in held if _is_lost(piece)]
-        outcome = Outcome(values, Changes(updates, changes.replaced, lost), others)
+        outcome = Outcome(
+            values, Changes(updates, changes.replaced, lost), others, results.returned_probes(values)
+        )
+        for piece in results.returned:
+            piece.release()
         return pack_outcome(self.table, self._before, outcome)
 
     def _settle(
@@ -478,6 +489,10 @@ def _code_by_name(returned: list[Piece]) -> dict[str, HeldCode]:
     for piece in returned:
         footprints.setdefault(piece.name or UPDATES, []).append(piece.footprint)
     return {name: code_of(each) for name, each in footprints.items()}
+
+
+def _overlaps(taken: _JobGroup, pieces: Pieces) -> bool:
+    return any(taken.live.overlaps(piece.footprint) for piece in pieces.all)
 
 
 def _is_rebuilt(piece: Piece) -> bool:

@@ -7,12 +7,14 @@ from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
 from lakeshore.cells import arrays
+from lakeshore.cells.bulks import slices
+from lakeshore.cells.bulks.reading import Bulk, Cut
 from lakeshore.cells.parcel import Packer, Parcel
 from lakeshore.cells.pickling.hashers import NoHash, fast_hash, try_to_read
 from lakeshore.cells.pickling.picklers import Probe
 from lakeshore.cells.pickling.states import Differ, State, content_of
 from lakeshore.cells.pickling.table import Table
-from lakeshore.cells.resident.footprints import Footprint, Storage, storage_of, tensors_among
+from lakeshore.cells.resident.footprints import Footprint, Storage, Surveyor, storage_of, tensors_among
 from lakeshore.cells.resident.group_parcels import table_of
 from lakeshore.cells.updates import Update
 from lakeshore.wire.held_records import HeldGroup
@@ -27,6 +29,31 @@ class _Fingerprint(NamedTuple):
     storages: frozenset[Storage | None]
 
 
+class _Rereader(Probe):
+    """Reads the containers with known `cuts` in the same slices, and notes what is `shared` in each."""
+
+    def __init__(
+        self,
+        table: Table,
+        anchors: arrays.Anchors,
+        cuts: Mapping[int, list[Cut]],
+        shared: dict[int, list[int]],
+    ) -> None:
+        super().__init__(table, anchors, hasher=fast_hash())
+        self._cuts = cuts
+        self._shared = shared
+
+    def _read_slices(self, container: Any) -> Bulk | None:
+        key = id(container)
+        if key not in self._cuts:
+            return None
+        self._shared[key] = []
+        bulk = slices.reread(container, self._cuts[key], self._shared[key])
+        if bulk is None:
+            raise ValueError("the container has changed")
+        return bulk
+
+
 class Packed(NamedTuple):
     """The parcel of a group, the table that has its base and its objects, and what it lacks."""
 
@@ -36,9 +63,15 @@ class Packed(NamedTuple):
     left_behind: list[str]
 
 
-def pack_group(base: list[Any], values: Mapping[str, Any], updates: list[Update], like: Table) -> Packed:
+def pack_group(
+    base: list[Any],
+    values: Mapping[str, Any],
+    updates: list[Update],
+    like: Table,
+    sliced: slices.Known | None = None,
+) -> Packed:
     """Pickle the stored variables and the updates of a group."""
-    table = table_of(base, like)
+    table = table_of(base, like).for_one_pass(sliced)
     packer = Packer(table, hasher=NoHash)
     if updates:
         packer.add(UPDATES, updates)
@@ -90,16 +123,28 @@ class LiveGroup:
         self._value_ids = {name: id(value) for name, value in values.items()}
 
         objects = table.objects[1 + len(base) :]
+        sliced = table.sliced
+        if sliced is None and group.get("is_sliced"):  # it was loaded, and may now be cut in other places
+            sliced = {}
+            objects += self._public_objects(table_of(base, table).for_one_pass(sliced))
+        self._cuts = {key: bulk.cuts for key, (_, bulk) in (sliced or {}).items() if bulk is not None}
+        self._shared: dict[int, list[int]] = {}
         self._storages = set(filter(None, map(storage_of, tensors_among(objects))))
         self._memory = sorted(arrays.bounds(obj) for obj in objects if arrays.is_array(obj))
         self._ids = frozenset(map(id, objects))
-        of_base = table_of(base, table)
+        of_base = table_of(base, table).for_one_pass()
         anchors = of_base.anchors()
         self._fingerprints = {name: self._fingerprint(values[name], of_base, anchors) for name in self.stored}
         self._of_outdated = self._fingerprint(list(map(content_of, self._outdated)), of_base, anchors)
         # The other objects of the table were temporary, so their ids will be reused.
         known = filter(None, [*self._fingerprints.values(), self._of_outdated])
         self._ids = frozenset[int]().union(*(fingerprint.ids for fingerprint in known))
+        self._cuts = {key: cuts for key, cuts in self._cuts.items() if key in self._ids}
+
+    def _public_objects(self, table: Table) -> list[Any]:
+        """Return the objects of the stored variables that are in no slice."""
+        values = [self.values[name] for name in self.stored]
+        return list(Surveyor(table.namespace).boundary(values, table).objects.values())
 
     def drop(self, name: str) -> None:
         """Free a variable that the notebook no longer has."""
@@ -139,19 +184,36 @@ class LiveGroup:
 
     def is_unchanged(self, names: Iterable[str], like: Table) -> bool:
         """Return whether the outdated objects, and these stored variables, are as they were."""
-        table = table_of(self.base, like)
+        self._shared = {}
+        table = table_of(self.base, like).for_one_pass()
         anchors = table.anchors()
         for name in names:
             before = self._fingerprints.get(name)
             if before is None or before != self._fingerprint(self.values[name], table, anchors):
                 return False
+        # The digest of a slice does not show that an object was replaced by an equal one from elsewhere.
+        shared = self._shared_ids()
+        is_repeated = len(shared) < sum(map(len, self._shared.values()))
+        if is_repeated or not self._ids.isdisjoint(shared) or not like.numbers.keys().isdisjoint(shared):
+            return False
         if not self._outdated:
             return True
         now = self._fingerprint(list(map(content_of, self._outdated)), table, anchors)
         return now is not None and now == self._of_outdated
 
+    def _shared_ids(self) -> set[int]:
+        """Return the objects in slices for which `is_unchanged` has found a further reference."""
+        return set[int]().union(*self._shared.values())
+
+    def has_objects_of(self, other: LiveGroup) -> bool:
+        """Return whether a slice has got an object of another group. Call `is_unchanged` of both first."""
+        shared = self._shared_ids()
+        return not (other._ids.isdisjoint(shared) and other._shared_ids().isdisjoint(shared))
+
     def overlaps(self, footprint: Footprint) -> bool:
-        """Return whether a value outside the group has one of its objects, or a part of their memory."""
+        """Return whether a value outside has one of the group's objects or views, after `is_unchanged`."""
+        if not footprint.objects.keys().isdisjoint(self._shared_ids()):
+            return True
         if not self._ids.isdisjoint(footprint.objects) or not self._storages.isdisjoint(footprint.storages):
             return True
         return bool(self._memory) and any(map(self._has_memory_of, footprint.arrays))
@@ -162,7 +224,7 @@ class LiveGroup:
         return any(end > low for _, end in reversed(starting_before))
 
     def _fingerprint(self, value: object, table: Table, anchors: arrays.Anchors) -> _Fingerprint | None:
-        reader = Probe(table, anchors, hasher=fast_hash())
+        reader = _Rereader(table, anchors, self._cuts, self._shared)
         if not try_to_read(reader, value):
             return None
         ids = self._ids.intersection(reader.seen)

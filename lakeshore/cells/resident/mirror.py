@@ -10,22 +10,28 @@ no harm. An object is only updated in place if it is known to be the same one, a
 from __future__ import annotations
 
 import contextlib
+import marshal
 import warnings
 import weakref
 from collections import defaultdict
 from collections.abc import Collection, Hashable, Iterable, Mapping
 from dataclasses import dataclass, field
-from types import CellType, FunctionType
+from types import CellType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
+import xxhash
+
+from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells import arrays
-from lakeshore.cells.bulks.reading import LEAST_ITEMS, ROOTS
+from lakeshore.cells.bulks.reading import LEAST_ITEMS, ROOTS, WITHOUT_REFERENCES
+from lakeshore.cells.bulks.transfer import FOR_MARSHAL
 from lakeshore.cells.parcel import Packer, Parcel
 from lakeshore.cells.pickling.changes import in_update_order
 from lakeshore.cells.pickling.hashers import NoHash, fast_hash
 from lakeshore.cells.pickling.picklers import Probe
+from lakeshore.cells.pickling.reductions import NEW_OBJECT, state_of
 from lakeshore.cells.pickling.states import NAMESPACES, Differ, State, can_change, content_of, names_of
-from lakeshore.cells.pickling.table import MISSING, Table
+from lakeshore.cells.pickling.table import LONG_TEXT, MISSING, Table
 from lakeshore.cells.updates import Update
 from lakeshore.wire.held_records import HeldGroup
 from lakeshore.wire.parcel_records import UPDATES
@@ -33,6 +39,8 @@ from lakeshore.wire.parcel_records import UPDATES
 MOST_OBJECTS: Final = 50_000
 """Of a job with more objects, only the bases of groups are mirrored, because loading the rest is faster."""
 _RESERVED: Final = 1 << 32
+_MOST_LEVELS: Final = 2
+_TEXTS: Final = (str, bytes)
 _PLAIN_CONTAINERS: Final = (list, dict, set, bytearray)
 
 
@@ -58,6 +66,9 @@ class _Shape(NamedTuple):
     layout: object = None
     parts: frozenset[int] = frozenset()
     has_own_code: bool = False
+
+
+_NO_CLASS: Final = _Shape(b"")
 
 
 @dataclass(slots=True)
@@ -109,8 +120,6 @@ class Plan:
         The serial of each mirrored object of the job, by its number in the job's table.
     next_serial : int
         The first of the serials that are reserved for `result_serials`.
-    alive : list of int
-        The serials that the process must keep, in ascending order.
     delta : Delta or None
         None if the process has none of the job's objects.
     """
@@ -118,7 +127,6 @@ class Plan:
     after: str | None
     serials: dict[int, int]
     next_serial: int
-    alive: list[int] = field(default_factory=list)
     delta: Delta | None = None
     entries: dict[Hashable, _Entry] = field(default_factory=dict)
 
@@ -132,31 +140,81 @@ class _Shapes:
         table.objects = {0: like.namespace, **objects}  # type: ignore[assignment]
         table.numbers.update((id(obj), serial) for serial, obj in objects.items())
         self.differ = Differ(table, portable=True)
+        self._reducer = Probe(table, self.differ.anchors)
+        self._of_classes: dict[type, _Shape] = {}
 
     def renumber(self, obj: object, serial: int) -> None:
         """Give an object another serial."""
         table = self.differ.table
         table.objects[serial] = obj
         table.numbers[id(obj)] = serial
+        self._of_classes.clear()
 
     def of(self, obj: Any, summary: tuple[Any, ...] | None = None) -> _Shape:
         """Return the shape of an object, given its entry in `Table.summaries` if that is current."""
-        differ = self.differ
-        reader = Probe(differ.table, differ.anchors, hasher=fast_hash())
         try:
             summary = summary or self._summary(obj)
-            if summary is None:
-                reader.dump(self._content(obj))
-                form = differ.form(obj) if can_change(obj) else None
-            else:
-                reader.dump(list(summary))
-                form = reader.digest
-            layout = self._layout(obj)
+            if summary is not None:
+                shape = self._read(list(summary))
+                return shape._replace(form=shape.digest)
+            return self._of_simple(obj) or self._of_any(obj)
         except Exception:  # noqa: BLE001 - a user's object may raise anything when pickled
             return _Shape(None)
-        is_module = issubclass(type(obj), NAMESPACES) and not issubclass(type(obj), type)
-        parts = frozenset(reader.numbered - {0})
-        return _Shape(reader.digest, form, layout, parts, is_module or bool(reader.modules))
+
+    def _of_any(self, obj: Any) -> _Shape:
+        shape = self._read(self._content(obj))
+        form = self.differ.form(obj) if can_change(obj) else None
+        has_own_code = shape.has_own_code or issubclass(type(obj), ModuleType)
+        return _Shape(shape.digest, form, self._layout(obj), shape.parts, has_own_code)
+
+    def _of_simple(self, obj: Any) -> _Shape | None:
+        """Return the shape of a short list or dict, or of an instance with a plain state. This is faster."""
+        kind = type(obj)
+        if kind is list or kind is dict:
+            return self._with_items(_NO_CLASS, obj) if len(obj) < LEAST_ITEMS else None
+        if not kind.__dictoffset__ or kind.__new__ is not object.__new__:
+            return None
+        reduced = self._reducer.reduction(obj)
+        state = state_of(reduced)
+        if not state or reduced[0] is not NEW_OBJECT or reduced[1] != (kind,) or any(reduced[3:]):
+            return None
+        if kind not in self._of_classes:
+            self._of_classes[kind] = self._read(kind)._replace(form=self.differ.form(obj))
+        return self._with_items(self._of_classes[kind], [state])
+
+    def _with_items(self, of_class: _Shape, container: Any) -> _Shape:
+        parts = set(of_class.parts)
+        others: list[Any] = []
+        items = self._as_atoms(container, parts, others, _MOST_LEVELS)
+        rest = self._read(others) if others else _NO_CLASS
+        data = marshal.dumps((of_class.digest, items, rest.digest), WITHOUT_REFERENCES)
+        has_own_code = of_class.has_own_code or rest.has_own_code
+        return _Shape(xxhash.xxh3_128_digest(data), of_class.form, None, rest.parts | parts, has_own_code)
+
+    def _as_atoms(self, container: Any, parts: set[int], others: list[Any], n_levels: int) -> object:
+        """Describe a container for `marshal`. Add the serials in it to `parts`, and the rest to `others`."""
+        numbers = self.differ.table.numbers
+        items = [*container, *container.values()] if type(container) is dict else list(container)
+        for index, item in enumerate(items):
+            kind = type(item)
+            if kind in ATOMS and (kind not in _TEXTS or len(item) < LONG_TEXT):
+                continue
+            if serial := numbers.get(id(item)):
+                parts.add(serial)
+                items[index] = [serial]
+            elif serial is None and n_levels and kind in FOR_MARSHAL and len(item) < LEAST_ITEMS:
+                items[index] = self._as_atoms(item, parts, others, n_levels - 1)
+            else:
+                others.append(item)
+                items[index] = ...
+        return type(container).__name__, items
+
+    def _read(self, value: object) -> _Shape:
+        reader = Probe(self.differ.table, self.differ.anchors, hasher=fast_hash())
+        reader.dump(value)
+        return _Shape(
+            reader.digest, parts=frozenset(reader.numbered - {0}), has_own_code=bool(reader.modules)
+        )
 
     def _summary(self, obj: Any) -> tuple[Any, ...] | None:
         """Return the summary of a bulk without parts, or None for any other object."""
@@ -185,9 +243,8 @@ class _Shapes:
             return obj.flags.writeable, differ.table.numbers[id(anchor)], offset, obj.strides
         if issubclass(type(obj), type):  # its update neither deletes attributes nor sets special ones
             attributes = names_of(obj)
-            reader = Probe(differ.table, differ.anchors, hasher=fast_hash())
-            reader.dump({name: value for name, value in attributes.items() if name.startswith("__")})
-            return tuple(attributes), reader.digest
+            special = {name: value for name, value in attributes.items() if name.startswith("__")}
+            return tuple(attributes), self._read(special).digest
         return None
 
     def is_built_from_parts(self, obj: object) -> bool:
@@ -274,7 +331,6 @@ class Mirror:
             comparison = _Comparison(self, table, numbers, pinned, ahead)
             comparison.compare(has_unmirrored_parts=is_crowded)
             plan = Plan(self.last_job, comparison.serials, self.allocate(_RESERVED))
-            plan.alive = self.serials()
             plan.entries = comparison.entries()
             if comparison.known:
                 plan.delta = _delta(table, values, comparison)

@@ -9,6 +9,7 @@ from typing import Any
 
 from lakeshore.analysis import bytecode, dynamic
 from lakeshore.cells import updates
+from lakeshore.cells.bulks.slices import Known
 from lakeshore.cells.descriptions import descriptions
 from lakeshore.cells.ending import variables_in
 from lakeshore.cells.pickling.changes import names_holding
@@ -17,6 +18,7 @@ from lakeshore.cells.reachable import referents
 from lakeshore.cells.resident.footprints import Footprint, Surveyor, storage_of, tensors_among
 from lakeshore.cells.resident.group_parcels import split_off
 from lakeshore.cells.resident.live_groups import LiveGroup, layout_of, pack_group
+from lakeshore.cells.resident.mirror import MOST_OBJECTS
 from lakeshore.cells.resident.split_results import Piece
 from lakeshore.wire.content import Split
 from lakeshore.wire.held_records import HeldCode, HeldGroup, HeldVariable
@@ -55,12 +57,15 @@ class GroupMaker:
 
     def make(self, pieces: list[Piece]) -> tuple[HeldGroup, LiveGroup]:
         """Return the description of a group, and what the process keeps of it."""
+        sliced = _slices_for(pieces)
         group = self._outline(pieces)
         base = [self._table.objects[n] for n in group["base"]]
         stored = [piece for piece in pieces if piece.why_not_stored is None]
         stored_values = {piece.name: piece.value for piece in stored if piece.name is not None}
         stored_updates = [piece.value for piece in stored if piece.is_update]
-        packed = pack_group(base, stored_values, stored_updates, self._table)
+        packed = pack_group(base, stored_values, stored_updates, self._table, sliced)
+        if sliced is not None:
+            group["is_sliced"] = True
         for piece in stored:  # pickling may fail although the probe has succeeded
             piece.why_not_stored = packed.refused.get(piece.name or UPDATES)
         self.left_behind.update(packed.left_behind)
@@ -81,9 +86,7 @@ class GroupMaker:
         """Return the parts of a group's description that depend on the objects in it."""
         footprints = [self._footprint(piece) for piece in pieces]
         for piece, footprint in zip(pieces, footprints, strict=True):
-            piece.footprint = (
-                Footprint()
-            )  # it may have large temporary objects, such as a copy of a DataFrame
+            piece.release()
             if piece.why_not_stored is not None:
                 _flush_files(footprint)
         tensors = [tensor for footprint in footprints for tensor in footprint.tensors()]
@@ -115,7 +118,8 @@ class GroupMaker:
             return self._surveyor.references(values, numbers)
         if numbers.keys().isdisjoint(piece.footprint.objects):  # none of its objects has returned
             return piece.footprint
-        return self._surveyor.boundary(piece.value, self._table)
+        sliced = None if piece.probe is None else piece.probe.table.sliced
+        return self._surveyor.boundary(piece.value, self._table.for_one_pass(sliced))
 
     def _base_numbers(self, pieces: list[Piece], footprints: list[Footprint]) -> list[int]:
         table = self._table
@@ -151,6 +155,17 @@ class GroupMaker:
                 cell = group["variables"][name]["cell"]
         description = descriptions({name: piece.value}, [name])[name]
         return HeldVariable(description=description, cell=cell, why_not_stored=piece.why_not_stored)
+
+
+def _slices_for(pieces: list[Piece]) -> Known | None:
+    """Return the slices that the probes of a group have made, or None if all its objects need numbers.
+
+    They do if the kernel will mirror them after fetching the group.
+    """
+    probes = [piece.probe for piece in pieces if piece.probe is not None and piece.why_not_stored is None]
+    if len(probes) < len(pieces) or all(piece.n_parts <= MOST_OBJECTS for piece in pieces):
+        return None
+    return probes[0].table.sliced
 
 
 def _flush_files(footprint: Footprint) -> None:

@@ -3,6 +3,8 @@
 Each variable is a *result*, and so are the updates of each input. Results return, the smallest first, until
 their total size reaches a limit. All others are held, and so is whatever shares much memory with a large
 result, such as one layer of a model. Held results that share any object or memory form one group.
+
+A variable with very many small containers counts as large, since returning it takes time for each of them.
 """
 
 from __future__ import annotations
@@ -20,11 +22,17 @@ from lakeshore.cells.pickling.picklers import Probe
 from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.reachable import referents
 from lakeshore.cells.resident.footprints import Footprint, Surveyor
-from lakeshore.cells.updates import Update, target_of
+from lakeshore.cells.resident.mirror import MOST_OBJECTS
+from lakeshore.cells.updates import Update, set_items, set_vars, target_of
+from lakeshore.wire.parcel_records import UPDATES
 
 NOT_KEPT: Final = "--keep excluded it"
 _SHARED_FRACTION: Final = 32
 """A result is held with a large one if they share more than the limit divided by this number."""
+_BYTES_PER_PART: Final = 640
+"""What each container within a bulk counts for. About `MOST_OBJECTS` of them reach the default limit."""
+_LEAST_BATCHED: Final = 1000
+_MOST_BYTES_PER_BATCHED: Final = 4096
 _DEFINITIONS: Final = (ModuleType, type, FunctionType)
 
 Keep = Collection[str] | int | None
@@ -44,6 +52,8 @@ class Piece:
         The reason, if it will exist only in this process.
     memory : dict
         The size of each new block of memory that it has a view of, by the `id` of an array of that block.
+    probe : Probe or None
+        The probe that has read it, until it is packed.
     """
 
     name: str | None
@@ -53,6 +63,19 @@ class Piece:
     why_not_stored: str | None = None
     is_update: bool = False
     memory: dict[int, int] = field(default_factory=dict)
+    probe: Probe | None = None
+
+    @property
+    def n_parts(self) -> int:
+        """The number of containers and instances within the bulks of a variable."""
+        if self.probe is None:
+            return 0
+        return sum(len(bulk.parts) + bulk.n_private for bulk in self.probe.bulks.values())
+
+    def release(self) -> None:
+        """Forget what was read, which may have large temporary objects."""
+        self.footprint = Footprint()
+        self.probe = None
 
     @property
     def target(self) -> Any:
@@ -74,6 +97,12 @@ class _Result:
         memory = self.memory()
         return max(sum(piece.size_bytes for piece in self.pieces), sum(memory.values()))
 
+    @property
+    def weight_bytes(self) -> int:
+        """The size that counts toward the limit."""
+        n_parts = sum(piece.n_parts for piece in self.pieces)
+        return max(self.size_bytes, n_parts * _BYTES_PER_PART if n_parts > MOST_OBJECTS else 0)
+
     def memory(self) -> dict[int, int]:
         return {key: size for piece in self.pieces for key, size in piece.memory.items()}
 
@@ -85,28 +114,34 @@ class Pieces:
     ----------
     all : list of Piece
         The pieces so far.
+    batch : Piece or None
+        The one among them that stands for the updates of many small containers. It always returns.
     """
 
     def __init__(self, table: Table) -> None:
         self.all: list[Piece] = []
         self.surveyor = Surveyor(table.namespace)
-        self._table = table
+        self.batch: Piece | None = None
+        self._table = table.for_one_pass()
+        self._slicing = table.for_one_pass(sliced={})
 
     def add_variables(self, values: Mapping[str, Any]) -> None:
         """Add variables."""
-        packer = Packer(self._table, hasher=NoHash)
+        packer = Packer(self._slicing, hasher=NoHash)
         for name, value in values.items():
             probe = packer.add(name, value)
             if probe is None:
                 footprint = self.surveyor.references([value], self._table.numbers)
                 self.all.append(Piece(name, value, footprint, why_not_stored=packer.refused[name]))
             else:
-                self.all.append(Piece(name, value, self.surveyor.of_probe(probe), probe.size))
+                self.all.append(Piece(name, value, self.surveyor.of_probe(probe), probe.size, probe=probe))
 
-    def add_changes(self, updates: Iterable[Update], lost: Iterable[Any]) -> None:
+    def add_changes(self, updates: list[Update], lost: Iterable[Any], keep: Keep) -> None:
         """Add the updates of inputs, and the inputs that can no longer be pickled."""
         anchors = self._table.anchors()
         lost = list(lost)
+        if keep is None:
+            updates = self._add_batch(updates, anchors)
         for update in updates:
             reader = Probe(self._table, anchors, hasher=NoHash())
             if try_to_read(reader, update):
@@ -119,11 +154,30 @@ class Pieces:
             footprint = self.surveyor.references(referents(obj), self._table.numbers)
             self.all.append(Piece(None, obj, footprint, why_not_stored="it can no longer be pickled"))
 
+    def _add_batch(self, updates: list[Update], anchors: arrays.Anchors) -> list[Update]:
+        """Make the `batch`, if that is worthwhile. Return the other updates."""
+        plain = [update for update in updates if update[0] in (set_items, set_vars)]
+        if len(plain) < _LEAST_BATCHED:
+            return updates
+        reader = Probe(self._table, anchors, len(plain) * _MOST_BYTES_PER_BATCHED, NoHash())
+        # A view may have to be held with the array that it is of.
+        if not try_to_read(reader, plain) or any(array.base is not None for array in reader.arrays):
+            return updates
+        others = [update for update in updates if update[0] not in (set_items, set_vars)]
+        self.batch = Piece(None, plain, self.surveyor.of_probe(reader), probe=None if others else reader)
+        self.all.append(self.batch)
+        return others
+
+    @property
+    def weight_bytes(self) -> int:
+        """The total size that counts toward the limit."""
+        return _Result(None, self.all).weight_bytes
+
     def add_if_large(self, name: str, value: object, least_bytes: int) -> None:
         """Add a variable if it can be pickled, and if its pickle has at least this size."""
-        probe = Packer(self._table, hasher=NoHash).add(name, value)
+        probe = Packer(self._slicing, hasher=NoHash).add(name, value)
         if probe is not None and probe.size >= least_bytes:
-            self.all.append(Piece(name, value, self.surveyor.of_probe(probe), probe.size))
+            self.all.append(Piece(name, value, self.surveyor.of_probe(probe), probe.size, probe=probe))
 
 
 @dataclass(slots=True)
@@ -132,6 +186,20 @@ class ResultSplit:
 
     returned: list[Piece]
     groups: list[list[Piece]]
+
+    def returned_updates(self, updates: list[Update]) -> list[Update]:
+        """Return the updates whose targets no group has."""
+        held = {id(piece.target) for group in self.groups for piece in group}
+        return [update for update in updates if id(target_of(update)) not in held]
+
+    def returned_probes(self, names: Collection[str]) -> dict[str, Probe]:
+        """Return `Outcome.probes` for these variables. What returns needs numbers, which slices lack."""
+        return {
+            piece.name or UPDATES: piece.probe
+            for piece in self.returned
+            if piece.name is None or piece.name in names
+            if piece.probe is not None and not any(bulk.slices for bulk in piece.probe.bulks.values())
+        }
 
 
 def divide(
@@ -143,14 +211,15 @@ def divide(
     results.sort(key=lambda result: result.size_bytes)
     if keep is not None:
         results = _kept(results, keep)
-    large = [result for result in results if result.size_bytes >= large_bytes]
+    large = [result for result in results if result.weight_bytes >= large_bytes]
     of_held = {key for result in large for key in result.memory()}
 
-    returned = _fitting(results, of_held, large_bytes)
+    batch = set() if pieces.batch is None else {pieces.batch}
+    returned = batch | _fitting(results, of_held, large_bytes)
     # A view that returned without the held array that it is of would be a copy.
     while not (viewed := _only_viewed(pieces.all, returned)) <= of_held:
         of_held |= viewed
-        returned = _fitting(results, of_held, large_bytes)
+        returned = batch | _fitting(results, of_held, large_bytes)
     held = [piece for piece in pieces.all if piece not in returned]
     in_order = [piece for piece in pieces.all if piece in returned]
     return ResultSplit(in_order, _groups(held, in_order, results, table))
@@ -163,8 +232,8 @@ def _fitting(results: list[_Result], of_held: set[int], large_bytes: int) -> set
     for result in results:
         shared = sum(size for key, size in result.memory().items() if key in of_held)
         new = _Result(result.name, [piece for piece in result.pieces if piece not in returned])
-        if new.size_bytes < room and shared * _SHARED_FRACTION < large_bytes:
-            room -= new.size_bytes
+        if new.weight_bytes < room and shared * _SHARED_FRACTION < large_bytes:
+            room -= new.weight_bytes
             returned.update(new.pieces)
     return returned
 

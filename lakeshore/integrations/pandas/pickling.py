@@ -9,7 +9,7 @@ from lakeshore.cells.pickling.reducers import REDUCERS, Pickler
 from lakeshore.integrations.base import Needs
 
 
-def _reduce(table: Any, _: Pickler) -> Any:
+def _reduce(table: Any, pickler: Pickler) -> Any:
     """Copy a table, because pandas lets tables share memory until one is changed, and a pickle cannot say so.
 
     ``copy(deep=True)`` would merge the blocks and reorder their memory. Those decide whether ``to_numpy``
@@ -17,11 +17,21 @@ def _reduce(table: Any, _: Pickler) -> Any:
     """
     copy = table.copy(deep=False)
     manager = copy._mgr
-    manager.blocks = tuple(map(_copy_of_block, manager.blocks))
+    manager.blocks = tuple(_copy_of_block(block, pickler) for block in manager.blocks)
     return copy.__reduce_ex__(5)
 
 
-def _copy_of_block(block: Any) -> Any:
+def _copy_of_block(block: Any, pickler: Pickler) -> Any:
+    values = block.values
+    if (
+        pickler.table.is_for_one_pass
+        and arrays.is_array(values)
+        and values.flags.forc
+        and values.flags.writeable
+    ):
+        view = values.view()  # it has the same pickle as a copy
+        pickler.table.unshared[id(view)] = view
+        return block.make_block_same_class(view)
     if arrays.is_any_array(block.values):
         return block.make_block_same_class(block.values.copy(order="K"))
     return block.copy(deep=True)

@@ -32,7 +32,7 @@ def remaining(ledger: Ledger, link: Link, groups: Iterable[Group], after: str | 
     """Describe the mirrored objects and the `groups` that a process must keep."""
     found = Remaining(
         after=after,
-        alive=to_runs(sorted(entry.serial for entry in link.mirror._entries.values())),
+        alive=to_runs(link.mirror.serials()),
         held={group.version: ledger.names_in(group) for group in groups},
         fetched=dict(link.fetched),
     )

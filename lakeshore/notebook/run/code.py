@@ -5,9 +5,12 @@ from __future__ import annotations
 import ast
 import functools
 import re
+import sys
 import tokenize
 from dataclasses import dataclass
+from importlib.util import find_spec
 from io import StringIO
+from itertools import takewhile
 from types import CodeType
 from typing import Any, Final
 
@@ -15,8 +18,11 @@ from IPython.core.error import UsageError
 
 from lakeshore.analysis.cell_names import CellNames, Magic
 from lakeshore.analysis.imports import modules_named_by
+from lakeshore.analysis.modules import names_installed_module
 from lakeshore.analysis.parsing import compile_tree
+from lakeshore.integrations import registry
 from lakeshore.notebook.submit.source import FUTURES
+from lakeshore.tracking.accesses import is_users_file
 
 _INSTALLERS: Final = frozenset({"pip", "conda", "mamba", "micromamba", "uv"})
 INSTALLS: Final = re.compile(r"\b(pip[\d.]*|conda|(micro)?mamba)\s+(-\S+\s+)*(un)?install\b")
@@ -64,6 +70,15 @@ class Code:
         """The modules that the cell imports at its top level, in order."""
         return [name for statement in self.tree.body for name in modules_named_by(statement)]
 
+    def libraries_to_preload(self) -> list[str]:
+        """Return the first `imports`, which the kernel can load while the job runs instead of afterwards.
+
+        Any other statement or module may prepare for a later import, as by setting an environment variable.
+        """
+        if not all(isinstance(each, (ast.Import, ast.ImportFrom)) for each in self.tree.body):
+            return []
+        return list(takewhile(_is_known_library, self.imports))
+
     @property
     def is_quiet(self) -> bool:
         """Whether the cell ends in a semicolon, which hides its last value."""
@@ -76,6 +91,20 @@ class Code:
             if each.type not in ignored
         ]
         return bool(tokens) and tokens[-1].string == ";"
+
+
+def _is_known_library(module: str) -> bool:
+    package = registry.package_of(module)
+    if package not in registry.packages() and package not in sys.stdlib_module_names:
+        return False
+    if package in sys.modules:
+        return names_installed_module(package)
+    spec = find_spec(package)
+    return (
+        spec is not None
+        and spec.origin is not None
+        and not (spec.has_location and is_users_file(spec.origin))
+    )
 
 
 def read(shell: Any, body: str, *, filename: str, flags: int, has_header: bool = True) -> Code:

@@ -11,7 +11,7 @@ from IPython.core.error import UsageError
 from lakeshore import settings
 from lakeshore.analysis.parsing import WORD
 from lakeshore.cells.ending import Applied
-from lakeshore.cells.settings import environment
+from lakeshore.cells.settings import environment, process_settings
 from lakeshore.cells.stored import Stored
 from lakeshore.errors import (
     Detached,
@@ -102,7 +102,7 @@ class Run:
         status.cancels_on_interrupt = self._options.on_interrupt == "cancel"
         if self._options.notify:
             page_notice.ask_permission(id)
-        row, stored = self._follow(id, status, earlier, changeable)
+        row, stored = self._follow(id, status, earlier, changeable, cell.code)
         if self._options.notify:
             page_notice.notify(self._plane, row)
         self._session.jobs.note_finished(cell.key, row)
@@ -242,7 +242,7 @@ class Run:
         warn_if_low(self._plane, has_grown=True)
 
     def _follow(
-        self, id: str, status: Status, earlier: Earlier | None, variables: set[str]
+        self, id: str, status: Status, earlier: Earlier | None, variables: set[str], code: cell_code.Code
     ) -> tuple[JobRow, Stored]:
         """Show the job until it finishes, and read its variables. An interrupt detaches or cancels it."""
         plane = self._plane
@@ -254,6 +254,7 @@ class Run:
                 if earlier is not None:
                     follower.read_place()
                 status.show(None if earlier is None else earlier.row)
+                process_settings.import_all(code.libraries_to_preload())
                 row = follower.follow()
             except KeyboardInterrupt:
                 if self._options.on_interrupt != "cancel":
