@@ -452,9 +452,13 @@ class Reads:
         """Return the uses of directories and patterns. The job's own new files must not make it stale."""
         with_inputs = {_parent(path) for path in record.read if path not in record.written}
         with_outputs = set(map(_parent, record.written))
-        listed = {path: FileUse("read", stamp) for path, stamp in record.read.items()}
+        listed = {path: use for path, use in record.others.items() if path not in record.read}
+        removed = {folder for folder in with_inputs if _was_removed(folder, record)}
+        for path, stamp in record.read.items():  # most files of a data set need no second look
+            if stamp is not None and (stamp.is_folder or path in record.written or _parent(path) in removed):
+                listed[path] = FileUse("read", stamp)
         uses = {}
-        for path, use in (record.others | listed).items():
+        for path, use in listed.items():
             if use.kind == "pattern":
                 uses[path] = _use_of_pattern(path, record)
             elif use.kind == "exists" and not os.path.lexists(path):  # such as a temporary directory

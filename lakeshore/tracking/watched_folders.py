@@ -70,13 +70,16 @@ class WatchedFolders:
     def poll(self) -> None:
         """Record the events that have arrived."""
         opened = []
+        included = None  # one read raises several events
         for event in self._source.events():
             if event.mask & inotify.OVERFLOW:
                 self._unwatched = self._roots
                 self._reads.note_unobserved(self._unwatched, self._started_ns)
-            elif is_clutter(event.path.rpartition("/")[2]) or not self._places.includes(event.path):
                 continue
-            elif event.mask & inotify.IS_FOLDER:
+            if event.path != included and not self._includes(event.path):
+                continue
+            included = event.path
+            if event.mask & inotify.IS_FOLDER:
                 self._take_folder(event)
             elif event.path.endswith(".py"):
                 self._code[event] = None
@@ -85,6 +88,9 @@ class WatchedFolders:
                 opened.append(event.path)
         for path in self._undecided.intersection(opened):  # a data set may stay open for hours
             self._reads.note_open(path)
+
+    def _includes(self, path: str) -> bool:
+        return not is_clutter(path.rpartition("/")[2]) and self._places.includes(path)
 
     def finish(self, *, counts_code: bool) -> None:
         """Record the last events, and stop watching.
@@ -153,7 +159,7 @@ class WatchedFolders:
         # The listing is older than the watch, so a file may have been created between the two.
         with os.scandir(folder) as entries:
             for entry in entries:
-                if is_clutter(entry.name) or not self._places.includes(entry.path):
+                if not self._includes(entry.path):
                     continue
                 if not entry.is_dir():
                     self._opened.add(entry.path)

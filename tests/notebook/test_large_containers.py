@@ -34,3 +34,82 @@ def test_which_of_two_equal_parts_a_variable_is_counts(start):
     first = run_all(3)
     assert run_all(3) == first
     assert run_all(4)[:2] == (4, 4)
+
+
+RECORDS = """
+import collections, dataclasses, datetime
+@dataclasses.dataclass
+class Row:
+    id: int
+    meta: dict
+Pair = collections.namedtuple("Pair", "id meta")
+def meta(row): return row["meta"] if type(row) is dict else row[1] if type(row) is tuple else row.meta
+common = {"n": 0}
+"""
+SHAPES = {
+    "dicts": "[{'id': i, 'meta': {'n': 0}} for i in range(30_000)]",
+    "instances": "[Row(i, {'n': 0}) for i in range(30_000)]",
+    "tuples": "collections.defaultdict(list, {i: ((), {'n': 0}) for i in range(30_000)})",
+    "named": "{i: Pair(datetime.date.min, {'n': 0}) for i in range(30_000)}",
+}
+ALIASES = [
+    ("row = rows[5]", "meta(row)['n'] = 1"),
+    ("part = meta(rows[6])", "part['n'] = 2"),
+    ("meta(rows[7])['n'] = 0.0", "pass"),
+]
+
+
+@pytest.fixture(scope="module")
+def kernel(tmp_path_factory):
+    with project(tmp_path_factory.mktemp("records")) as start:
+        yield start()
+
+
+def version(kernel):
+    """Return what identifies the stored groups, in a cell that does not fetch them."""
+    return kernel.ok("%versions")
+
+
+def hold(kernel, cell):
+    magic = """
+from lakeshore.notebook.run.apply_result import ledger_of
+versions = lambda line: sorted(ledger_of(get_ipython()).groups)
+get_ipython().register_magic_function(versions, magic_name="versions")
+"""
+    kernel.ok("%reset -f", RECORDS, magic, RUN + cell)
+    assert version(kernel) != "[]"
+
+
+@pytest.mark.parametrize("shape", SHAPES)
+def test_many_records_stay_with_the_worker_and_keep_their_aliases(kernel, shape):
+    hold(kernel, f"rows = {SHAPES[shape]}")
+    first = version(kernel)
+    kernel.ok(RUN + "rows[0]", RUN + "keys = [key for i in range(9) for key in meta(rows[i])]")
+    assert version(kernel) == first
+    if shape in ("dicts", "instances"):  # the next job loads them from the store
+        kernel.ok("%lakeshore release", RUN + "rows[1]")
+        assert version(kernel) == first
+    kernel.ok(*(RUN + cell for cell, _ in ALIASES), *(change for _, change in ALIASES))
+    check = "[meta(rows[i])['n'] for i in range(4, 8)], len(rows)"
+    assert kernel.ok(check) == "([0, 1, 2, 0.0], 30000)"
+    assert kernel.ok(f"type(rows) is type({SHAPES[shape]})") == "True"
+
+
+@pytest.mark.parametrize("equal", ["rows[20_000]['meta']", "common", "others[3]['meta']", "large[1]"])
+def test_replacing_a_part_by_an_equal_object_is_a_change(kernel, equal):
+    dicts = SHAPES["dicts"]
+    hold(kernel, f"rows = {dicts}; others = {dicts}; large = [bytes(40_000_000), dict(n=0)]")
+    assert kernel.ok(RUN + f"rows[1]['meta'] = {equal}", f"rows[1]['meta'] is {equal}") == "True"
+
+
+def test_a_part_that_moves_to_another_large_variable_is_still_shared(kernel):
+    hold(kernel, f"rows = {SHAPES['dicts']}; large = [bytes(40_000_000)]")
+    assert kernel.ok(RUN + "large.append(rows[9])", "large[1] is rows[9]") == "True"
+
+
+@pytest.mark.parametrize("shape", ["dicts", "instances"])
+def test_a_job_changes_each_record_of_the_notebook_in_place(kernel, shape):
+    kernel.ok("%reset -f", RECORDS, f"rows = {SHAPES[shape]}[:3000]; kept = meta(rows[7])")
+    kernel.ok(RUN + "new = []\nfor row in rows: meta(row)['new'] = new")
+    kernel.ok(RUN + "for i, row in enumerate(rows): meta(row)['n'] = i")
+    assert kernel.ok("kept, kept['new'] is new, row is rows[-1]") == "({'n': 7, 'new': []}, True, True)"

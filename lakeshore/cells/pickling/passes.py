@@ -18,7 +18,7 @@ class Pass:
     Attributes
     ----------
     refreshed : dict
-        The shadows that are up to date, by `id`.
+        The CPU copies of storages that are up to date, by `id`.
     unchanged : dict
         The arrays that have the same bytes in the process that will load this pass's pickles, by `id`.
     at_end : ExitStack
@@ -26,7 +26,7 @@ class Pass:
     on_step : callable or None
         Receives the calls of `step`, and may raise an exception to abandon the pass.
     is_transient : bool
-        Whether no other process keeps copies of the values, so that new shadows end with the pass.
+        Whether no other process keeps copies of the values, so that new CPU copies end with the pass.
     """
 
     refreshed: dict[int, object] = field(default_factory=dict)

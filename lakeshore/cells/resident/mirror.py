@@ -29,6 +29,7 @@ from lakeshore.cells.parcel import Packer, Parcel
 from lakeshore.cells.pickling.changes import in_update_order
 from lakeshore.cells.pickling.hashers import NoHash, fast_hash
 from lakeshore.cells.pickling.picklers import Probe
+from lakeshore.cells.pickling.reducers import REDUCERS
 from lakeshore.cells.pickling.reductions import NEW_OBJECT, state_of
 from lakeshore.cells.pickling.states import NAMESPACES, Differ, State, can_change, content_of, names_of
 from lakeshore.cells.pickling.table import LONG_TEXT, MISSING, Table
@@ -172,7 +173,8 @@ class _Shapes:
         kind = type(obj)
         if kind is list or kind is dict:
             return self._with_items(_NO_CLASS, obj) if len(obj) < LEAST_ITEMS else None
-        if not kind.__dictoffset__ or kind.__new__ is not object.__new__:
+        is_plain = kind.__new__ is object.__new__ and kind.__reduce__ is object.__reduce__
+        if not is_plain or not kind.__dictoffset__ or REDUCERS.for_class(kind):
             return None
         reduced = self._reducer.reduction(obj)
         state = state_of(reduced)

@@ -154,7 +154,8 @@ def _mark_fetched(group: Group, table: Table, *, is_whole: bool) -> None:
     mirror = group.link.mirror
     first = 1 + len(group.base)
     has_remains = bool(description["lost"]) or not all(map(group.is_stored, description["variables"]))
-    if group.epoch is mirror.epoch and (has_remains or (is_whole and len(table.objects) <= MOST_OBJECTS)):
+    is_crowded = description.get("is_sliced") or len(table.objects) > MOST_OBJECTS
+    if group.epoch is mirror.epoch and (has_remains or (is_whole and not is_crowded)):
         serial = mirror.allocate(len(table.objects) - first)
         group.link.fetched[group.version] = serial
         new = {n: serial + n - first for n in range(first, len(table.objects))}

@@ -76,25 +76,25 @@ class ResultApplier:
         ending = result.ending
         cell = inputs.cell if earlier is None else earlier.cell
         is_own = earlier is None or earlier.envelope.cfg["process"] == jobs.process
-        arrival = JobResults(
-            ledger_of(shell), self._link, self._id, cell, inputs.table, inputs.departure.plan, is_own
+        job_results = JobResults(
+            ledger_of(shell), self._link, self._id, cell, inputs.table, inputs.job_inputs.plan, is_own
         )
-        arrival.restore_groups()
-        ending, applied, notes = results.take(arrival, ending, result.parcel())
+        job_results.restore_groups()
+        ending, applied, notes = results.take(job_results, ending, result.parcel())
         self._notes += notes
         touched: set[str] = set()
         if result.snapshot is None:
             touched = _changed_by_groups(ending, inputs)  # before they are replaced by placeholders
-            self._notes += arrival.record(ending, applied)
+            self._notes += job_results.record(ending, applied)
         else:
             changed = {name: shell.user_ns.get(name) for name in ending["descriptions"]}
             self._notes += incomplete_notes(changed, shell.user_ns)
             # If the user requeues the job, the cell should attach to it although these have changed.
             digests = {name: input_digest(value, shell.user_ns) for name, value in changed.items()}
             jobs.note_loaded(self._id, digests)
-            self._notes += arrival.record_snapshot(result.snapshot["superseded"], applied)
+            self._notes += job_results.record_snapshot(result.snapshot["superseded"], applied)
         lineage.imports |= dict.fromkeys(name for name in cell["own_imports"] if name in sys.modules)
-        read = {*cell["firm"], *inputs.departure.claims}
+        read = {*cell["firm"], *inputs.job_inputs.claims}
         touched.update(applied.assigned, ending.get("descriptions", ()))
         changes = {name: LastChange(self._id, name in read) for name in touched}
         is_complete = result.snapshot is None and not ending["traceback"]

@@ -7,6 +7,7 @@ import functools
 import re
 import sys
 import tokenize
+from collections.abc import Callable
 from dataclasses import dataclass
 from importlib.util import find_spec
 from io import StringIO
@@ -21,6 +22,7 @@ from lakeshore.analysis.imports import modules_named_by
 from lakeshore.analysis.modules import names_installed_module
 from lakeshore.analysis.parsing import compile_tree
 from lakeshore.integrations import registry
+from lakeshore.integrations.features import Feature
 from lakeshore.notebook.submit.source import FUTURES
 from lakeshore.tracking.accesses import is_users_file
 
@@ -32,6 +34,8 @@ _KERNEL_MAGICS: Final = frozenset({
 })  # fmt: skip
 """Magics that act on the kernel or interact with the user. A job has neither."""
 _KERNEL_EXTENSIONS: Final = ("lakeshore", "autoreload")
+MAGIC_REFUSALS: Final = Feature[Callable[[str], str | None]]("magics")
+"""For the arguments of a magic that is named after a library, returns why a job cannot run it, or None."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -177,6 +181,5 @@ def refusal_of(magic: Magic) -> str | None:
             f"%{name} acts on the kernel, so it cannot run in a job. Run it in a separate cell without "
             "%%lakeshore."
         )
-    if name == "matplotlib" and arguments.strip() not in ("", "inline"):
-        return "a job can only show static figures. Use %matplotlib inline."
-    return None
+    refusals = (refuse(arguments) for refuse in MAGIC_REFUSALS.declared([name]))
+    return next(filter(None, refusals), None)

@@ -52,8 +52,10 @@ class Collector:
         For each held variable that the cell may read but cannot get, the reason.
     """
 
-    def __init__(self, shell: Any, table: Table, departure: JobInputs, origins: Mapping[str, Origin]) -> None:
-        self.departure = departure
+    def __init__(
+        self, shell: Any, table: Table, job_inputs: JobInputs, origins: Mapping[str, Origin]
+    ) -> None:
+        self.job_inputs = job_inputs
         self.unavailable: dict[str, str] = {}
         self.packer = Packer(table)
         self.codes: set[CodeType] = set()
@@ -86,20 +88,20 @@ class Collector:
             self._want(name)
         self._want_named_modules(code)
         self._want_found(guesses, guesses.tables, math.inf)
-        self.firm = {*self.packer.probes, *self.packer.refused, *self.departure.claims}
+        self.firm = {*self.packer.probes, *self.packer.refused, *self.job_inputs.claims}
         self._required = ()
         # What follows is sent in case the cell reads it.
         self._own = set()
         for name in sorted(self._postponed):
             self._want(name)
         lookups = self._want_spares(code, guesses, without)
-        if self._has_graph and self.departure.link.mirror.last_job is not None:
+        if self._has_graph and self.job_inputs.link.mirror.last_job is not None:
             # `loss.backward()` changes parameters that the cell does not name, if the worker has the graph.
             for name, value in self._variables.items():
-                is_wanted = name in self.packer.probes or name in self.departure.claims
+                is_wanted = name in self.packer.probes or name in self.job_inputs.claims
                 if not (
                     is_wanted or name.startswith("_") or name in _OF_IPYTHON
-                ) and self.departure.has_leaves(name, value):
+                ) and self.job_inputs.has_leaves(name, value):
                     self._want(name)
         self._want_named_modules(code)
         self._want_changed_modules()
@@ -114,7 +116,7 @@ class Collector:
         return [sys.modules[name] for name in sorted(names) if name in sys.modules]
 
     def _sent(self) -> set[str]:
-        return self._variables.keys() & {*self.packer.probes, *self.departure.claims}
+        return self._variables.keys() & {*self.packer.probes, *self.job_inputs.claims}
 
     def _want_found(self, guesses: Guesses, find: Callable[[], set[str]], limit: float) -> None:
         """Add the variables that a method of `guesses` finds, until they lead to no further ones."""
@@ -176,20 +178,20 @@ class Collector:
             value = self._variables[name]
             if type(value) is Placeholder:
                 self._want_held(name, value, limit)
-            elif limit < math.inf and self.departure.has_lost_changes(value):
+            elif limit < math.inf and self.job_inputs.has_lost_changes(value):
                 self.unavailable[name] = "an earlier job has changed it, and that change no longer exists"
             else:
                 self._add(name, value, limit=limit)
 
     def _want_held(self, name: str, placeholder: Placeholder, limit: float) -> None:
-        if name in self.departure.claims:
+        if name in self.job_inputs.claims:
             return
         if claim_of(placeholder).group.description["size_bytes"] > limit:
             self.unavailable[name] = (
                 "it is large, and the cell does not refer to it by name. Mention it in the cell"
             )
             return
-        problem = self.departure.want_held(name, placeholder, is_required=name in self._required)
+        problem = self.job_inputs.want_held(name, placeholder, is_required=name in self._required)
         if problem is None:
             self.unavailable.pop(name, None)
         else:
@@ -198,7 +200,7 @@ class Collector:
 
     def _add_groups(self) -> None:
         """Add what the groups that the job has just got refer to."""
-        while new := [group for group in self.departure.groups if group not in self._groups]:
+        while new := [group for group in self.job_inputs.groups if group not in self._groups]:
             group = new[0]
             self._groups.add(group)
             code = group.description["code"]
@@ -247,7 +249,7 @@ class Collector:
         if probe is None:
             return
         if not loose:
-            self.departure.want_owners(name, value, probe.seen)
+            self.job_inputs.want_owners(name, value, probe.seen)
             self._add_groups()
             tensors = tensors_among(obj for _, obj in probe.seen.values())
             self._has_graph |= any(tensor.grad_fn is not None for tensor in tensors)

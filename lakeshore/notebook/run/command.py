@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import argparse
+import gc
+import sys
 from collections.abc import Collection, Mapping
-from typing import Any
+from typing import Any, Final
 
 from IPython.core.error import UsageError
 
@@ -53,6 +55,8 @@ from lakeshore.states import TERMINAL, State
 from lakeshore.text import nearest, some
 from lakeshore.wire.large import LARGE
 from lakeshore.wire.parcel_records import ERROR, FRAMES, VALUE
+
+_MANY_MODULES: Final = 200
 
 
 class Run:
@@ -213,7 +217,7 @@ class Run:
             id = earlier.row["id"]
             self._queue = earlier.row["queue"]  # `--attach` may name a job of another queue
             outdated = lookups.outdated_spares(earlier, inputs.cell, namespace)
-            if inputs.departure.fetch_as_for(earlier.cell) or outdated:
+            if inputs.job_inputs.fetch_as_for(earlier.cell) or outdated:
                 inputs = self.collect(cell._replace(options=cell.options._replace(without=outdated)))
             # They are no inputs of that job, so its values must not replace them.
             inputs.names = [name for name in inputs.names if name not in earlier.unused]
@@ -254,7 +258,7 @@ class Run:
                 if earlier is not None:
                     follower.read_place()
                 status.show(None if earlier is None else earlier.row)
-                process_settings.import_all(code.libraries_to_preload())
+                _preload(code.libraries_to_preload())
                 row = follower.follow()
             except KeyboardInterrupt:
                 if self._options.on_interrupt != "cancel":
@@ -289,9 +293,9 @@ class Run:
         if result is None:
             return Applied()
         require_consent(shell, self._plane, row["id"], is_given=self._options.allow_pickled)
-        taker = ResultApplier(shell, self._ledger.link(self._plane, self._queue), row["id"], self.notes)
+        applier = ResultApplier(shell, self._ledger.link(self._plane, self._queue), row["id"], self.notes)
         with self._ledger.revealed():
-            applied = taker.take(result, inputs, earlier)
+            applied = applier.take(result, inputs, earlier)
             if result.ending["has_value"]:
                 value = applied.others.get(VALUE, _LeftBehind())
                 shell.displayhook.update_user_ns(value)
@@ -318,6 +322,14 @@ class _LeftBehind:
 
     def __repr__(self) -> str:
         return "<the value of the cell could not be transferred from the worker>"
+
+
+def _preload(modules: list[str]) -> None:
+    """Import modules while the job imports them too."""
+    n_before = len(sys.modules)
+    process_settings.import_all(modules)
+    if len(sys.modules) > n_before + _MANY_MODULES:
+        gc.collect()  # their objects make a full collection due, which would delay one of the next cells
 
 
 def _check_keep(keep: object, body: str, namespace: dict[str, Any]) -> None:

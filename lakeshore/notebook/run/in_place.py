@@ -97,7 +97,7 @@ class InPlace:
             return True
         results = changed_by(self._ending)
         # These have another job's results, or other random numbers, and get this job's inputs first.
-        restorable = (differing & results & ours.keys()).difference(self._edited, inputs.departure.claims)
+        restorable = (differing & results & ours.keys()).difference(self._edited, inputs.job_inputs.claims)
         register_sources(self._shell, sources_of(self._job.cell))
         numbering = number_like(self._job, inputs, restorable)
         if numbering is None:

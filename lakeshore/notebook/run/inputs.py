@@ -139,7 +139,7 @@ class Inputs:
     shipment: Shipment | None
     used: set[str]
     references: dict[str, list[int]]
-    departure: JobInputs
+    job_inputs: JobInputs
     last_changes: dict[str, LastChange]
     notes: list[str]
 
@@ -273,7 +273,7 @@ def collect(
         shipment=shipment,
         used=_used_modules(code, collector, job_inputs, shell.compile.flags & FUTURES),
         references=packer.references,
-        departure=job_inputs,
+        job_inputs=job_inputs,
         last_changes=lineage.variables.last_changes({*collector.firm, *job_inputs.claims}),
         notes=notes,
     )

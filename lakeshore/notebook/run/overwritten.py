@@ -15,7 +15,7 @@ from lakeshore.operations.summary import listed_envelope
 from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.default import agent_url
 from lakeshore.planes.host_files import AgentFiles, Range
-from lakeshore.planes.place import machine_id, working_folder
+from lakeshore.planes.place import is_this_machine, working_folder
 from lakeshore.reuse.stale_files import LocalFiles
 from lakeshore.shipping.returned import Returned
 from lakeshore.states import State
@@ -39,7 +39,7 @@ def overwritten_notes(plane: Plane, id: str) -> list[str]:
     with unobserved():
         if is_hosted:
             return _on_host(row, stored)
-        if stored.machine in (None, machine_id()):
+        if stored.machine is None or is_this_machine(stored.machine):
             return _on_this_machine(stored)
         return _on_other_machine(stored)
 

@@ -27,7 +27,7 @@ def is_repeatable(row: JobRow, stored: Stored, inputs: Inputs) -> bool:
     if row["state"] == State.CANCELLED or stored.written or stored.removed:
         return False
     has_started = stored.hardware is not None
-    if has_started and inputs.departure.groups:  # it may have changed variables that only its worker has
+    if has_started and inputs.job_inputs.groups:  # it may have changed variables that only its worker has
         return False
     return (row["finished_at"] or 0.0) - (row["started_at"] or 0.0) < _MOST_SECONDS or not has_started
 

@@ -33,18 +33,18 @@ class Taken(NamedTuple):
 
 
 @without_collections()
-def take(arrival: JobResults, ending: Ending, parcel: Parcel) -> Taken:
+def take(job_results: JobResults, ending: Ending, parcel: Parcel) -> Taken:
     """Apply a job's changes to the notebook."""
-    shell = arrival.ledger.shell
-    table = arrival.table
-    imports = arrival.cell["own_imports"]
+    shell = job_results.ledger.shell
+    table = job_results.table
+    imports = job_results.cell["own_imports"]
     namespace = table.namespace
-    _take_surroundings(ending, imports)  # first, because loading a variable may import a module
+    _apply_process_settings(ending, imports)  # first, because loading a variable may import a module
     early_settings.apply(parcel)
     names_before = set(namespace)
     applied = apply(ending, parcel, table, namespace)
     drop_live(applied, namespace)
-    ending = unloadable.hold(arrival, ending, parcel, applied)
+    ending = unloadable.hold(job_results, ending, parcel, applied)
     for name in _held_names(ending):  # they get placeholders, and notes of their own
         applied.missing.pop(name, None)
     notes = [*ending["notes"], *apply_settings(shell, applied.others)]
@@ -67,7 +67,7 @@ def _held_names(ending: Ending) -> list[str]:
     return [name for group in ending["resided"]["groups"] for name in group["variables"]]
 
 
-def _take_surroundings(ending: Ending, imports: list[str]) -> None:
+def _apply_process_settings(ending: Ending, imports: list[str]) -> None:
     environment.apply(ending["environment"])
     sys.path[:0] = [entry for entry in ending.get("prepended", ()) if entry not in sys.path]
     sys.path += [entry for entry in ending.get("appended", ()) if entry not in sys.path]

@@ -26,7 +26,7 @@ from lakeshore.operations.saving import Saving
 from lakeshore.operations.stored import Hardware
 from lakeshore.operations.summary import run_time
 from lakeshore.planes.contract import Plane
-from lakeshore.planes.place import machine_id
+from lakeshore.planes.place import is_this_machine
 from lakeshore.planes.ssh.address import SshAddress
 from lakeshore.states import TERMINAL, State
 from lakeshore.text import duration, timestamp, visible
@@ -54,7 +54,7 @@ def place_text(hardware: Hardware, agent: str | None) -> str:
     address = None if agent is None else SshAddress.read(agent)
     if address is not None and not address.is_local and not hardware["is_node"]:
         host = address.host  # the name by which the user knows it
-    elif hardware["machine"] == machine_id():
+    elif is_this_machine(hardware["machine"]):
         host = settings.kernel_host() or "this machine"
     else:
         host = hardware["host"]

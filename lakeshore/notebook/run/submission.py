@@ -195,8 +195,8 @@ class Submitter:
 
     def _call(self, cell: Prepared, inputs: Inputs, parts: list[Any], batch: Batch) -> Thunk:
         options = self._options
-        departure = inputs.departure
-        departure.check()
+        job_inputs = inputs.job_inputs
+        job_inputs.check()
         _check_size(inputs.parcel)
         if not options.no_resume:
             inputs.cell["snapshots"] = Snapshots(every=settings.snapshot_every())
@@ -204,7 +204,7 @@ class Submitter:
         if store is not None:
             inputs.cell["own_files"] = [str(store)]
         modules = inputs.cell["identity"]["modules"]
-        inputs.cell["resident"] = departure.request(
+        inputs.cell["resident"] = job_inputs.request(
             inputs.table, inputs.values, modules, options.keep, batch.split
         )
         result = {} if cell.result is None else {"result": cell.result}
@@ -220,10 +220,10 @@ class Submitter:
             process=self._process,
             kernel=_kernel_id(),
             lazy_content=True,
-            holds=[*departure.contents(), *batch.split.parts],
+            holds=[*job_inputs.contents(), *batch.split.parts],
             shown=[
                 wire.pack([]),
-                wire.pack(parameters_of(inputs.cell, inputs.table.namespace, departure.claims)),
+                wire.pack(parameters_of(inputs.cell, inputs.table.namespace, job_inputs.claims)),
             ],
             params=[],
             logging=None,
@@ -232,7 +232,7 @@ class Submitter:
             call = call.with_cfg(files=inputs.shipment)
         if kernel_seed() is not None:
             call = call.with_cfg(hash_seed=kernel_seed())
-        holder = departure.holder()
+        holder = job_inputs.holder()
         if holder is not None:
             call = call.with_cfg(holder=holder)
         if inputs.last_changes:

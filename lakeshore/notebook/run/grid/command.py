@@ -177,7 +177,7 @@ class GridRun:
             swept[name] = Swept(
                 path=list(axis.path), literal=value.literal, is_in_notebook=axis.is_in_notebook
             )
-        parameters = parameters_of(inputs.cell, self._shell.user_ns, inputs.departure.claims)
+        parameters = parameters_of(inputs.cell, self._shell.user_ns, inputs.job_inputs.claims)
         # The swept values come first, because listings show only the beginning.
         shown = labels | {name: value for name, value in parameters.items() if name not in labels}
         return {"grid": swept, "shown": [wire.pack([]), wire.pack(shown)]}
@@ -201,11 +201,11 @@ def _import_generators(imports: list[str]) -> None:
 
 def _check_stored(inputs: Inputs) -> None:
     """Reject inputs that exist only in a worker's process, since the first job would use them up."""
-    departure = inputs.departure
-    departure.check()
-    holder = departure.holder()
+    job_inputs = inputs.job_inputs
+    job_inputs.check()
+    holder = job_inputs.holder()
     if holder is not None and holder["is_required"]:
-        names = listed([name for name, claim in departure.claims.items() if not claim.can_fetch])
+        names = listed([name for name, claim in job_inputs.claims.items() if not claim.can_fetch])
         raise UsageError(
             f"each job of a sweep needs its own copy of {names or 'the inputs'}, but an earlier job has left "
             "that only in its worker's process. Create it in this cell, or run the earlier cell again "
