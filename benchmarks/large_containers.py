@@ -1,6 +1,6 @@
 """The CPU time of a cell under `%%lakeshore run` that reads a large container, beside a pickle round trip.
 
-python benchmarks/large_containers.py [--items N] [--only NAME,...] [--cell CODE]
+python benchmarks/large_containers.py [--items N] [--only NAME,...] [--cell CODE] [--in-job]
 """
 
 from __future__ import annotations
@@ -65,13 +65,15 @@ def cost(client: Any, folder: str, code: str) -> float:
     return cpu_seconds(folder) - before
 
 
-def compare(client: Any, folder: str, name: str, cell: str) -> None:
+def compare(client: Any, folder: str, name: str, cell: str, *, is_in_job: bool) -> None:
     """Print the cost of the first cell that reads a container, and of later ones."""
     cost(client, folder, f"big = {SHAPES[name]}")
-    trips = []
+    trips = [cost(client, folder, ROUND_TRIP) for _ in range(ROUNDS)]
+    if is_in_job:
+        cost(client, folder, "del big")
+        cost(client, folder, f"%%lakeshore run bench\nbig = {SHAPES[name]}")
     cells = []
     for number in range(ROUNDS):
-        trips.append(cost(client, folder, ROUND_TRIP))
         cells.append(cost(client, folder, f"%%lakeshore run bench\nnumber = {number}\n{cell}"))
     trip = sorted(trips)[ROUNDS // 2]
     first = cells[0] / trip
@@ -87,6 +89,7 @@ def main() -> None:
     parser.add_argument("--items", type=int, default=1_000_000)
     parser.add_argument("--only", default=",".join(SHAPES))
     parser.add_argument("--cell", default="len(big)")
+    parser.add_argument("--in-job", action="store_true", help="create each container in a job")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as folder:
         environment = os.environ | {"LAKESHORE_HOME": folder}
@@ -99,7 +102,7 @@ def main() -> None:
             for code in ("%load_ext lakeshore", SET_UP, f"N = {options.items}", "%%lakeshore run bench\nN"):
                 cost(client, folder, code)
             for name in options.only.split(","):
-                compare(client, folder, name, options.cell)
+                compare(client, folder, name, options.cell, is_in_job=options.in_job)
         finally:
             client.stop_channels()
             manager.shutdown_kernel(now=True)

@@ -133,11 +133,7 @@ class Reads:
         return self._record.written | self._record.databases
 
     def _stamp(self, path: str) -> Stamp | None:
-        identity = stamps.identity_of(path)
-        if identity in self._in_use:
-            stamp = stamps.stamp_of_open(path, self._in_use[identity], hashed_bytes=self._room)
-        else:
-            stamp = stamp_of(path, hashed_bytes=self._room)
+        stamp = stamp_of(path, hashed_bytes=self._room, in_use=self._in_use)
         if stamp is not None and stamp.digest is not None:
             self._room -= stamp.size_bytes
         return stamp

@@ -6,7 +6,7 @@ import contextlib
 import glob
 import os
 import stat
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from itertools import islice
 from typing import Any, Final, Literal, NamedTuple
 
@@ -19,7 +19,8 @@ UseKind = Literal[
 ]
 
 _DIGEST_BYTES: Final = 16
-_PIECE_BYTES: Final = 1 << 20
+_PIECE_BYTES: Final = 1 << 16
+"""A larger buffer would be mapped and unmapped for each read, which takes longer than a small file does."""
 _MOST_MATCHES: Final = 100_000
 _NO_FILE: Final = (OSError, ValueError)
 """The errors for a missing file, and for a text with a character that no path can have."""
@@ -52,11 +53,15 @@ class Stamp(NamedTuple):
         return self.size_bytes == other.size_bytes and self.modified_ns == other.modified_ns
 
 
-def stamp_of(path: str, *, hashed_bytes: float = -1) -> Stamp | None:
+def stamp_of(
+    path: str, *, hashed_bytes: float = -1, in_use: Mapping[tuple[int, int], int] = {}
+) -> Stamp | None:
     """Return the stamp of a path, or None if it is missing or cannot be read.
 
     A file gets a digest if it has at most `hashed_bytes` bytes. `lakeshore.tracking.accesses` ignores the
     calls that this module makes itself, so it must not open files through `pathlib`.
+
+    `in_use` is a result of `open_files`.
     """
     try:
         found = os.stat(path)  # noqa: PTH116 - see the docstring
@@ -64,7 +69,8 @@ def stamp_of(path: str, *, hashed_bytes: float = -1) -> Stamp | None:
             return stamp_of_names(names_in(path))
         digest = None
         if stat.S_ISREG(found.st_mode) and found.st_size <= hashed_bytes:
-            digest = _digest_of_file(path)
+            descriptor = in_use.get((found.st_dev, found.st_ino))
+            digest = _digest_of_file(path) if descriptor is None else _digest_of_open(descriptor, found)
     except _NO_FILE:
         return None
     return Stamp(*FileVersion.of(found).portable, digest)
@@ -120,23 +126,19 @@ def open_files() -> dict[tuple[int, int], int]:
     return {(status.st_dev, status.st_ino): descriptor for descriptor, status in open_descriptors()}
 
 
-def stamp_of_open(path: str, descriptor: int, *, hashed_bytes: float) -> Stamp | None:
-    """Like `stamp_of`, but read the file through a descriptor that this process already has.
+def _digest_of_open(descriptor: int, found: os.stat_result) -> bytes | None:
+    """Read the file through a descriptor that this process already has.
 
     Closing a second descriptor would release the locks that a database holds on the file:
     https://www.sqlite.org/howtocorrupt.html#posix_close_bug
     """
-    stamp = stamp_of(path)
-    if stamp is None or stamp.is_folder or not 0 < stamp.size_bytes <= hashed_bytes:
-        return stamp
     content = blake3()
     with contextlib.suppress(OSError):  # it is only open for writing, or has been closed
-        for offset in range(0, stamp.size_bytes, _PIECE_BYTES):
+        for offset in range(0, found.st_size, _PIECE_BYTES):
             content.update(os.pread(descriptor, _PIECE_BYTES, offset))
-        status = os.fstat(descriptor)
-        if (status.st_dev, status.st_ino) == identity_of(path):  # the number may have been reused
-            return stamp._replace(digest=content.digest(_DIGEST_BYTES))
-    return stamp
+        if found.st_size and os.path.samestat(os.fstat(descriptor), found):  # the number may have been reused
+            return content.digest(_DIGEST_BYTES)
+    return None
 
 
 def identity_of(path: str) -> tuple[int, int] | None:
@@ -150,9 +152,12 @@ def identity_of(path: str) -> tuple[int, int] | None:
 
 def _digest_of_file(path: str) -> bytes:
     content = blake3()
-    with open(path, "rb") as file:  # noqa: PTH123 - see `stamp_of`
-        while piece := file.read(_PIECE_BYTES):
+    descriptor = os.open(path, os.O_RDONLY | getattr(os, "O_BINARY", 0))  # `open` makes three more calls
+    try:
+        while piece := os.read(descriptor, _PIECE_BYTES):
             content.update(piece)
+    finally:
+        os.close(descriptor)
     return content.digest(_DIGEST_BYTES)
 
 

@@ -82,7 +82,7 @@ class _Level:
 
     def contents(self) -> list[Any] | None:
         """Return the objects of the next level, or None if there are too many for one step."""
-        of_instances = {kind for kind in self._classes if kind.__dictoffset__}
+        of_instances = {kind for kind in self._classes if not issubclass(kind, (tuple, set))}
         built_in = list(self.select(FOR_MARSHAL)) if self._classes else self.inner
         others = list(self.select(self._classes - of_instances))
         if sum(map(len, built_in + others)) > _MOST_OBJECTS:
@@ -191,9 +191,7 @@ class _Slicer:
         objects = iter(level.select({kind}))
         if kind in STANDARD_SCALARS:
             return have_known_zones(kind, objects)
-        if kind.__dictoffset__:
-            return self._is_plain(next(objects))
-        return kind in FOR_MARSHAL or kind is set or is_named_tuple(kind)
+        return kind in FOR_MARSHAL or kind is set or is_named_tuple(kind) or self._is_plain(next(objects))
 
     def _serialize(self, items: list[Any], cut: Cut, has_nan: bool) -> None:
         bulk = self._bulk

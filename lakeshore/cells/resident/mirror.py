@@ -141,6 +141,7 @@ class _Shapes:
         table.objects = {0: like.namespace, **objects}  # type: ignore[assignment]
         table.numbers.update((id(obj), serial) for serial, obj in objects.items())
         self.differ = Differ(table, portable=True)
+        self._anchor_ids = set(map(id, self.differ.anchors))
         self._reducer = Probe(table, self.differ.anchors)
         self._of_classes: dict[type, _Shape] = {}
 
@@ -169,10 +170,12 @@ class _Shapes:
         return _Shape(shape.digest, form, self._layout(obj), shape.parts, has_own_code)
 
     def _of_simple(self, obj: Any) -> _Shape | None:
-        """Return the shape of a short list or dict, or of an instance with a plain state. This is faster."""
+        """Return the shape of an array, a short list or dict, or a plain instance, mostly without a probe."""
         kind = type(obj)
         if kind is list or kind is dict:
             return self._with_items(_NO_CLASS, obj) if len(obj) < LEAST_ITEMS else None
+        if arrays.is_array(obj):
+            return self._of_anchor(obj)
         is_plain = kind.__new__ is object.__new__ and kind.__reduce__ is object.__reduce__
         if not is_plain or not kind.__dictoffset__ or REDUCERS.for_class(kind):
             return None
@@ -183,6 +186,13 @@ class _Shapes:
         if kind not in self._of_classes:
             self._of_classes[kind] = self._read(kind)._replace(form=self.differ.form(obj))
         return self._with_items(self._of_classes[kind], [state])
+
+    def _of_anchor(self, array: Any) -> _Shape | None:
+        if array.dtype.kind not in "biuf" or array.dtype.metadata or id(array) not in self._anchor_ids:
+            return None
+        digest = xxhash.xxh3_128(arrays.raw(array))
+        digest.update(repr((array.shape, array.flags.fnc)).encode())
+        return _Shape(digest.digest(), self.differ.form(array), layout=array.flags.writeable)
 
     def _with_items(self, of_class: _Shape, container: Any) -> _Shape:
         parts = set(of_class.parts)
