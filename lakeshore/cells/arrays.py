@@ -24,7 +24,7 @@ from lakeshore.integrations import libraries
 from lakeshore.integrations.features import Feature
 from lakeshore.integrations.stored_names import aliases
 
-__getattr__ = aliases({"torch.tensors": "fill_tensor make_tensor"})
+__getattr__ = aliases(__name__)
 
 _COPIED_BYTES: Final = 1 << 20
 """Arrays below this size are copied out of the buffer, so that they own their data like new arrays."""

@@ -18,7 +18,7 @@ from lakeshore.cells.pickling.table import Table
 from lakeshore.functions import registries
 from lakeshore.integrations.stored_names import aliases
 
-__getattr__ = aliases({"torch.tensors": "set_tensor"})
+__getattr__ = aliases(__name__)
 
 Update = tuple[Any, ...]
 """``(function, target, *arguments)``. It is pickled, and earlier releases know no class for it."""

@@ -2,4 +2,4 @@
 
 from lakeshore.integrations.stored_names import aliases
 
-__getattr__ = aliases({"numpy.pickling": "view"})
+__getattr__ = aliases(__name__)

@@ -22,7 +22,7 @@ from lakeshore.wire.large import LARGE
 
 _LEAST_OBJECTS: Final = 256
 
-__getattr__ = aliases({"numpy.functions": "fill_objects"})
+__getattr__ = aliases(__name__)
 
 
 class ObjectArrays(NamedTuple):

@@ -17,7 +17,7 @@ from lakeshore.analysis.modules import names_installed_module
 from lakeshore.functions.reference import by_reference
 from lakeshore.integrations.stored_names import aliases
 
-__getattr__ = aliases({"torch.functions": "make_tensor"})
+__getattr__ = aliases(__name__)
 
 
 def _lru_cache(cached: Any) -> Any:

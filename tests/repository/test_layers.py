@@ -63,16 +63,15 @@ IMPORTED_IN = {
     "typer": ("lakeshore/cli/",),
 }
 NAMES_A_LIBRARY = {
+    "cells/arrays.py": "numpy",  # shared memory is described by arrays, also that of tensors
     "cli/output.py": "rich pandas",  # it draws with rich, and prints a table as a result
     "functions/track.py": "rich",
-    "metrics/bars.py": "keras tqdm",  # these two parse text, which may come from another program
-    "metrics/lines.py": "keras",
+    "metrics/lines.py": "keras",  # it parses text, which may come from another program
     "notebook/held/placeholder.py": "torch",  # ``__torch_function__``
     "tracking/accesses.py": "matplotlib",  # its cache directory
     # `table` and `curves` return data frames.
     "notebook/command_table.py": "pandas",
     "operations/tables.py": "pandas",
-    "queues/aio.py": "pandas",
     "queues/sync.py": "pandas",
 }
 """The only files outside `integrations` whose code names a user's library."""

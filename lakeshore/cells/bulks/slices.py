@@ -31,7 +31,7 @@ from lakeshore.cells.pickling.table import LONG_TEXT, LONG_TUPLE
 from lakeshore.integrations.features import Feature
 from lakeshore.integrations.stored_names import aliases
 
-__getattr__ = aliases({"numpy.bulks": "load_array"})
+__getattr__ = aliases(__name__)
 
 Known = dict[int, tuple[Any, Bulk | None]]
 """The containers that have been examined, each with its bulk, by `id`."""

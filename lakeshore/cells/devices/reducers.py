@@ -2,4 +2,4 @@
 
 from lakeshore.integrations.stored_names import aliases
 
-__getattr__ = aliases({"torch.devices.reducers": "make_device make_generator make_storage"})
+__getattr__ = aliases(__name__)

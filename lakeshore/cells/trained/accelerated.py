@@ -2,6 +2,4 @@
 
 from lakeshore.integrations.stored_names import aliases
 
-__getattr__ = aliases(
-    {"accelerate.pickling": "loader_device process_attribute", "transformers.pickling": "arguments_attribute"}
-)
+__getattr__ = aliases(__name__)

@@ -2,4 +2,4 @@
 
 from lakeshore.integrations.stored_names import aliases
 
-__getattr__ = aliases({"torch.compiled": "decorated make_context make_script"})
+__getattr__ = aliases(__name__)

@@ -2,4 +2,4 @@
 
 from lakeshore.integrations.stored_names import aliases
 
-__getattr__ = aliases({"torch.modules": "AbsentDevices device_ids hook_id"})
+__getattr__ = aliases(__name__)

@@ -2,4 +2,4 @@
 
 from lakeshore.integrations.stored_names import aliases
 
-__getattr__ = aliases({"keras.pickling": "load_custom load_layer"})
+__getattr__ = aliases(__name__)

@@ -2,4 +2,4 @@
 
 from lakeshore.integrations.stored_names import aliases
 
-__getattr__ = aliases({"pandas.resume": "_reopen"})
+__getattr__ = aliases(__name__)

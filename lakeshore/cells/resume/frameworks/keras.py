@@ -2,4 +2,4 @@
 
 from lakeshore.integrations.stored_names import aliases
 
-__getattr__ = aliases({"keras.training": "Checkpoint Progress"})
+__getattr__ = aliases(__name__)

@@ -2,4 +2,4 @@
 
 from lakeshore.integrations.stored_names import aliases
 
-__getattr__ = aliases({"keras.attributes": "fill_container ids_of indices_by_id node_keys"})
+__getattr__ = aliases(__name__)

@@ -2,4 +2,4 @@
 
 from lakeshore.integrations.stored_names import aliases
 
-__getattr__ = aliases({"tqdm.resume": "_blank_bar _fill_bar", "rich.resume": "_continue_track"})
+__getattr__ = aliases(__name__)

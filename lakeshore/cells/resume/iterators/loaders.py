@@ -2,6 +2,4 @@
 
 from lakeshore.integrations.stored_names import aliases
 
-__getattr__ = aliases(
-    {"torch.snapshots.loaders": "_Epoch _History _Saved _blank _fill_without_workers _postpone"}
-)
+__getattr__ = aliases(__name__)

@@ -2,4 +2,4 @@
 
 from lakeshore.integrations.stored_names import aliases
 
-__getattr__ = aliases({"torch.snapshots.modes": "Saved _Autocast _Autograd _Inference"})
+__getattr__ = aliases(__name__)

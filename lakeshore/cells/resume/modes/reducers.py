@@ -10,7 +10,7 @@ from lakeshore.cells.resume.aspects import Rebuild
 from lakeshore.integrations import libraries
 from lakeshore.integrations.stored_names import aliases
 
-__getattr__ = aliases({"numpy.resume": "_entered_errstate", "threadpoolctl.resume": "_entered_limiter"})
+__getattr__ = aliases(__name__)
 
 
 def _reduce_catch_warnings(manager: Any) -> Rebuild | None:
