@@ -66,8 +66,9 @@ NAMES_A_LIBRARY = {
     "cells/arrays.py": "numpy",  # shared memory is described by arrays, also that of tensors
     "cli/output.py": "rich pandas",  # it draws with rich, and prints a table as a result
     "functions/track.py": "rich",
-    "metrics/lines.py": "keras",  # it parses text, which may come from another program
+    "metrics/lines.py": "keras safetensors",  # it parses text, which may come from another program
     "notebook/held/placeholder.py": "torch",  # ``__torch_function__``
+    "pools/threads.py": "threadpoolctl",  # it limits the threads of any library with this
     "tracking/accesses.py": "matplotlib",  # its cache directory
     # `table` and `curves` return data frames.
     "notebook/command_table.py": "pandas",
