@@ -41,7 +41,8 @@ def api(*names: str) -> str:
 
 def _members(kind: type) -> Iterator[tuple[str, Any]]:
     """Yield the documented members, also of the bases among which the HTTP client is split."""
-    parts = [base for base in kind.__mro__[1:] if base.__module__.startswith("lakeshore.planes.http.")]
+    is_client = kind.__name__ == "HttpDispatch"
+    parts = [base for base in kind.__mro__ if is_client and base.__name__.startswith("Http")]
     for name in dict.fromkeys(name for owner in (kind, *parts) for name in vars(owner)):
         value = None if name.startswith("_") else getattr(kind, name)
         is_property = isinstance(value, (property, functools.cached_property))
