@@ -72,9 +72,8 @@ def compare(client: Any, folder: str, name: str, cell: str, *, is_in_job: bool) 
     if is_in_job:
         cost(client, folder, "del big")
         cost(client, folder, f"%%lakeshore run bench\nbig = {SHAPES[name]}")
-    cells = []
-    for number in range(ROUNDS):
-        cells.append(cost(client, folder, f"%%lakeshore run bench\nnumber = {number}\n{cell}"))
+    codes = [f"%%lakeshore run bench\nnumber = {number}\n{cell}" for number in range(ROUNDS)]
+    cells = [cost(client, folder, code) for code in codes]
     trip = sorted(trips)[ROUNDS // 2]
     first = cells[0] / trip
     later = min(cells[1:]) / trip

@@ -246,7 +246,7 @@ def reread(root: Any, cuts: list[Cut], shared: list[int]) -> Bulk | None:
             bulk.foreign[-index] = some  # by position, since an item may be repeated
             continue
         found = _shared_within(some, cut)
-        if found is None:
+        if found is None or len(shared) > _MOST_OBJECTS:
             return None
         shared += found
         bulk.kinds |= dict.fromkeys(cut.classes, 0)

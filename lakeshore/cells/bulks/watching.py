@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import operator
 from collections.abc import Iterator
 from itertools import accumulate, chain, compress, groupby, repeat
@@ -10,6 +11,7 @@ from typing import Any, Final
 from lakeshore.cells.bulks.columns import Contents, Group, contents_of
 
 _BATCH: Final = 2048
+_EXACT_KEYS: Final = frozenset({str, int})
 
 
 class Batch:
@@ -34,18 +36,35 @@ class Batch:
             for old, new in zip(before.columns, now.columns, strict=True):
                 yield from dict.fromkeys(compress(owners, map(operator.is_not, old, new)))
             return
-        for index, end in enumerate(accumulate(before.lengths)):
+        for index, number in enumerate(self.numbers):
             has_other_length = now is not None and now.lengths[index] != before.lengths[index]
-            if has_other_length or self._has_changed(index, end):
-                yield self.numbers[index]
+            if has_other_length or self._has_changed(index):
+                yield number
 
-    def _has_changed(self, index: int, end: int) -> bool:
-        """Compare one object, whose entries in the columns have this `end`."""
+    @functools.cached_property
+    def _starts(self) -> list[int]:
+        return list(accumulate(self._before.lengths, initial=0))
+
+    def _former_columns(self, index: int) -> list[list[Any]]:
+        start, end = self._starts[index : index + 2]
+        return [column[start:end] for column in self._before.columns]
+
+    def assigned_items(self, number: int) -> dict[Any, Any] | None:
+        """Return the items that were assigned in a dict, or None if it has changed in another way."""
+        index = number - self.numbers.start
+        obj = self._group.objects[index]
+        keys, values = self._former_columns(index)
+        if len(obj) < len(keys) or not all(map(operator.is_, keys, obj)):
+            return None
+        are_new = chain(map(operator.is_not, values, obj.values()), repeat(True))
+        assigned = dict(compress(obj.items(), are_new))
+        # The copy of another key, such as a NaN, may not be equal to the one that the other process has.
+        return assigned if _EXACT_KEYS.issuperset(map(type, assigned)) else None
+
+    def _has_changed(self, index: int) -> bool:
         before = self._before
         obj = self._group.objects[index]
-        length = before.lengths[index]
-        columns = [column[end - length : end] for column in before.columns]
-        own = Contents([length], columns, before.extras[index : index + 1])
+        own = Contents([before.lengths[index]], self._former_columns(index), before.extras[index : index + 1])
         return type(obj) is not self.kind or not _is_same(own, contents_of(Group(self.kind, [obj])))
 
 

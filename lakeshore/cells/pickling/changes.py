@@ -115,10 +115,12 @@ class Watch:
         is_plain = batch.kind in (list, dict, set) or batch.kind in table.ordinary
         for n in batch.changed():
             obj = table.objects[n]
-            if is_plain and type(obj) is batch.kind and n not in self._before:
-                self._changed[n] = self._differ.update(obj, unread, unread)
-            else:
+            if not is_plain or type(obj) is not batch.kind or n in self._before:
                 self._before.setdefault(n, unread)
+            elif batch.kind is dict and (items := batch.assigned_items(n)):
+                self._changed[n] = dict.update, obj, items
+            else:
+                self._changed[n] = self._differ.update(obj, unread, unread)
 
     def resend(self, numbers: Iterable[int], rebuilt: Collection[int]) -> Changes:
         """Return the result of `changes` with updates for these outdated objects.

@@ -171,7 +171,7 @@ class _Shapes:
 
     def _of_simple(self, obj: Any) -> _Shape | None:
         """Return the shape of an array, a short list or dict, or a plain instance, mostly without a probe."""
-        kind = type(obj)
+        kind: Any = type(obj)
         if kind is list or kind is dict:
             return self._with_items(_NO_CLASS, obj) if len(obj) < LEAST_ITEMS else None
         if arrays.is_array(obj):
@@ -203,7 +203,7 @@ class _Shapes:
         has_own_code = of_class.has_own_code or rest.has_own_code
         return _Shape(xxhash.xxh3_128_digest(data), of_class.form, None, rest.parts | parts, has_own_code)
 
-    def _as_atoms(self, container: Any, parts: set[int], others: list[Any], n_levels: int) -> object:
+    def _as_atoms(self, container: Any, parts: set[int], others: list[Any], n_levels: int) -> Any:
         """Describe a container for `marshal`. Add the serials in it to `parts`, and the rest to `others`."""
         numbers = self.differ.table.numbers
         items = [*container, *container.values()] if type(container) is dict else list(container)

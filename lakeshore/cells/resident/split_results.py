@@ -31,6 +31,7 @@ _SHARED_FRACTION: Final = 32
 """A result is held with a large one if they share more than the limit divided by this number."""
 _BYTES_PER_PART: Final = 640
 """What each container within a bulk counts for. About `MOST_OBJECTS` of them reach the default limit."""
+_BATCHED: Final = (dict.update, set_items, set_vars)
 _LEAST_BATCHED: Final = 1000
 _MOST_BYTES_PER_BATCHED: Final = 4096
 _DEFINITIONS: Final = (ModuleType, type, FunctionType)
@@ -142,7 +143,7 @@ class Pieces:
         lost = list(lost)
         if keep is None:
             updates = self._add_batch(updates, anchors)
-        for update in updates:
+        for update in map(_complete, updates):
             reader = Probe(self._table, anchors, hasher=NoHash())
             if try_to_read(reader, update):
                 self.all.append(
@@ -156,14 +157,14 @@ class Pieces:
 
     def _add_batch(self, updates: list[Update], anchors: arrays.Anchors) -> list[Update]:
         """Make the `batch`, if that is worthwhile. Return the other updates."""
-        plain = [update for update in updates if update[0] in (set_items, set_vars)]
+        plain = [update for update in updates if update[0] in _BATCHED]
         if len(plain) < _LEAST_BATCHED:
             return updates
         reader = Probe(self._table, anchors, len(plain) * _MOST_BYTES_PER_BATCHED, NoHash())
         # A view may have to be held with the array that it is of.
         if not try_to_read(reader, plain) or any(array.base is not None for array in reader.arrays):
             return updates
-        others = [update for update in updates if update[0] not in (set_items, set_vars)]
+        others = [update for update in updates if update[0] not in _BATCHED]
         self.batch = Piece(None, plain, self.surveyor.of_probe(reader), probe=None if others else reader)
         self.all.append(self.batch)
         return others
@@ -178,6 +179,12 @@ class Pieces:
         probe = Packer(self._slicing, hasher=NoHash).add(name, value)
         if probe is not None and probe.size >= least_bytes:
             self.all.append(Piece(name, value, self.surveyor.of_probe(probe), probe.size, probe=probe))
+
+
+def _complete(update: Update) -> Update:
+    """Return an update that refers to all parts of its target, as that of a held group must."""
+    target = target_of(update)
+    return (set_items, target, dict(target)) if update[0] is dict.update else update
 
 
 @dataclass(slots=True)

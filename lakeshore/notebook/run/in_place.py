@@ -53,7 +53,7 @@ class InPlace:
         self._ledger = ledger_of(shell)
         self._link = self._ledger.link(job.plane, job.row["queue"])
         self._notes: list[str] = []
-        self._taker = ResultApplier(shell, self._link, job.row["id"], self._notes)
+        self._applier = ResultApplier(shell, self._link, job.row["id"], self._notes)
 
     def load(self) -> list[str] | None:
         """Update the notebook and return notes. Return None if only copies of all variables can be loaded."""
@@ -93,7 +93,7 @@ class InPlace:
         ours = digests_of(inputs.cell)
         differing = {name for name, digest in digests_of(self._job.cell).items() if ours.get(name) != digest}
         if differing and self._is_equivalent(inputs, differing):
-            self._taker.take(self._result(inputs), inputs, self._job)
+            self._applier.take(self._result(inputs), inputs, self._job)
             return True
         results = changed_by(self._ending)
         # These have another job's results, or other random numbers, and get this job's inputs first.
@@ -160,7 +160,7 @@ class InPlace:
         replaced = [namespace[name] for name in names if name in namespace]
         namespace.update((name, numbering.copies[name]) for name in names)
         inputs.table = numbering.table
-        self._taker.apply(result, inputs, self._job)
+        self._applier.apply(result, inputs, self._job)
         self._notes += old_holders(replaced, namespace, REPLACED)
         return set(names)
 
