@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable, Iterator, Mapping
+from itertools import islice
 from pathlib import PurePath
 from types import FunctionType, ModuleType
 from typing import Any, Final
@@ -50,7 +51,10 @@ def _with_strings(obj: Any) -> Iterator[Any]:
     if issubclass(type(obj), DEFINITIONS):
         yield from (part for part in users_parts(obj) if type(part) is str)
     elif issubclass(type(obj), parts.CONTAINERS):
-        yield from (item for _, item in parts.first_items(obj, MOST_ITEMS) if type(item) is str)
+        # The pairs of `parts.first_items` would start garbage collections, which are slow beside much data.
+        base = parts.container_base(type(obj))
+        items = list(islice(dict.values(obj) if base is dict else base.__iter__(obj), MOST_ITEMS))
+        yield from (item for item in items if type(item) is str)
 
 
 def is_text(value: object) -> bool:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import _thread
 import builtins
+import functools
 import gc
 import math
 import operator
@@ -93,6 +94,8 @@ class VariablePickler(Pickler):
     def __init__(
         self, file: Any, table: Table, anchors: arrays.Anchors, buffer_callback: Callable[[Any], object]
     ) -> None:
+        # The pickler looks up the class of each instance, for which a `ChainMap` runs Python code.
+        self.dispatch_table = functools.reduce(operator.or_, reversed(Pickler.dispatch_table.maps))
         super().__init__(file, "", buffer_callback)
         self.table = table
         self.anchors = anchors
