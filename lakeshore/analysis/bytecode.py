@@ -5,16 +5,17 @@ Instructions change with each Python version. Only the modules of this package k
 
 from __future__ import annotations
 
-import dis
 import functools
 import inspect
 from collections.abc import Container, Iterable, Iterator
 from dataclasses import dataclass, field
+from dis import Instruction, get_instructions
 from types import CodeType
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 GLOBAL_LOADS: Final = frozenset({"LOAD_GLOBAL", "LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS"})
 """Instructions that may read a global. In a class body, the last two look in the class first."""
+ATTRIBUTE_LOADS: Final = frozenset({"LOAD_ATTR", "LOAD_METHOD"})
 _READS: Final = GLOBAL_LOADS | {"DELETE_GLOBAL"}
 _SKIP_CLASS: Final = frozenset({"LOAD_GLOBAL", "DELETE_GLOBAL"})
 _VARIABLE_LOADS: Final = (*GLOBAL_LOADS, "LOAD_FAST", "LOAD_DEREF", "LOAD_CLASSDEREF", "LOAD_FROM_DICT_OR_")
@@ -25,28 +26,15 @@ _TAKE_NAMES: Final = frozenset({"IMPORT_NAME", "CALL_KW"})
 _SET_BY_COMPILER: Final = frozenset({"__doc__", "__qualname__", "__static_attributes__"})
 
 
-class Instruction(NamedTuple):
-    """One instruction. `argument` is the name or constant that it refers to."""
-
-    name: str
-    argument: Any
-    offset: int
-    line: int | None
-
-
 @functools.lru_cache(maxsize=128)  # decoding is slow, and callers ask several questions in a row
 def instructions(code: CodeType) -> tuple[Instruction, ...]:
     """Return the instructions of `code` itself, without the prefixes that only extend an argument."""
-    found = []
-    for each in dis.get_instructions(code):
-        if each.opname == "EXTENDED_ARG":
-            continue
-        argument = each.argval
-        if each.opname == "BINARY_OP":  # the symbol, such as "+=", is stable and its number is not
-            argument = each.argrepr
-        line = each.positions.lineno if each.positions else None
-        found.append(Instruction(each.opname, argument, each.offset, line))
-    return tuple(found)
+    return tuple(step for step in get_instructions(code) if step.opname != "EXTENDED_ARG")
+
+
+def line_of(step: Instruction) -> int:
+    """Return the line of an instruction, or 0 if it has none."""
+    return (step.positions and step.positions.lineno) or 0
 
 
 def arguments_of(codes: Iterable[CodeType], names: Container[str]) -> tuple[Any, ...]:
@@ -54,8 +42,8 @@ def arguments_of(codes: Iterable[CodeType], names: Container[str]) -> tuple[Any,
     found: dict[Any, None] = {}
     for code in codes:
         for each in instructions(code):
-            if each.name in names:
-                found[each.argument] = None
+            if each.opname in names:
+                found[each.argval] = None
     return tuple(found)
 
 
@@ -118,11 +106,11 @@ def dotted_reads(code: CodeType) -> tuple[tuple[str, ...], ...]:
     reads: list[list[str]] = []
     is_in_read = False
     for step in instructions(code):
-        if step.name in GLOBAL_LOADS:
-            reads.append([step.argument])
+        if step.opname in GLOBAL_LOADS:
+            reads.append([step.argval])
             is_in_read = True
-        elif is_in_read and step.name in ("LOAD_ATTR", "LOAD_METHOD"):
-            reads[-1].append(step.argument)
+        elif is_in_read and step.opname in ATTRIBUTE_LOADS:
+            reads[-1].append(step.argval)
         else:
             is_in_read = False
     return tuple(dict.fromkeys(map(tuple, reads)))
@@ -134,34 +122,32 @@ def operands_after(code: CodeType, name: str) -> set[str]:
     for each in all_codes(code):
         steps = instructions(each) if name in each.co_names else ()
         for index, step in enumerate(steps):
-            if step.argument == name:
+            if step.argval == name:
                 following = steps[index + 1 : index + 3]
-                found.update(later.argument for later in following if type(later.argument) is str)
+                found.update(later.argval for later in following if type(later.argval) is str)
     return found
 
 
 def only_indexes_result(code: CodeType, function: str) -> bool:
     """Return whether a global function is only used as in ``f().get``, ``f()[key]`` or ``key in f()``."""
     for each in all_codes(code):
-        steps = [step for step in instructions(each) if step.name not in ("PUSH_NULL", "PRECALL")]
+        steps = [step for step in instructions(each) if step.opname not in ("PUSH_NULL", "PRECALL")]
         for index, step in enumerate(steps):
-            if step.name in GLOBAL_LOADS and step.argument == function and not _indexes(steps[index + 1 :]):
+            if step.opname in GLOBAL_LOADS and step.argval == function and not _indexes(steps[index + 1 :]):
                 return False
     return True
 
 
 def _indexes(steps: list[Instruction]) -> bool:
     """Return whether instructions call a function without arguments, and look up one key in its result."""
-    if steps[0].name != "CALL":
+    if steps[0].opname != "CALL":
         return False
     first = steps[1]
-    if first.name == "CONTAINS_OP" or (
-        first.name in ("LOAD_ATTR", "LOAD_METHOD") and first.argument == "get"
-    ):
+    if first.opname == "CONTAINS_OP" or (first.opname in ATTRIBUTE_LOADS and first.argval == "get"):
         return True
-    if not first.name.startswith(("LOAD_CONST", *_VARIABLE_LOADS)):
+    if not first.opname.startswith(("LOAD_CONST", *_VARIABLE_LOADS)):
         return False
-    return steps[2].name == "BINARY_SUBSCR" or (steps[2].name, steps[2].argument) == ("BINARY_OP", "[]")
+    return steps[2].opname == "BINARY_SUBSCR" or (steps[2].opname, steps[2].argrepr) == ("BINARY_OP", "[]")
 
 
 def last_line(code: CodeType) -> int:
@@ -228,18 +214,18 @@ def global_uses(code: CodeType) -> GlobalUses:
 def _add_uses(code: CodeType, uses: GlobalUses, local: set[str], *, runs_now: bool) -> None:
     """Add the uses of one code object. `local` holds the names that its class or module has assigned."""
     for step in instructions(code):
-        argument = step.argument
+        argument = step.argval
         if isinstance(argument, CodeType):
             if is_function(argument):
                 is_called = argument.co_name.startswith(_RUN_AT_ONCE)
                 _add_uses(argument, uses, local, runs_now=runs_now and is_called)
             else:
                 _add_uses(argument, uses, set(), runs_now=runs_now)
-        elif step.name == "STORE_NAME":
+        elif step.opname == "STORE_NAME":
             local.add(argument)
-        elif step.name == "STORE_GLOBAL" and runs_now:
+        elif step.opname == "STORE_GLOBAL" and runs_now:
             uses.assigned.add(argument)
-        elif step.name in _READS and (step.name in _SKIP_CLASS or argument not in local):
+        elif step.opname in _READS and (step.opname in _SKIP_CLASS or argument not in local):
             if not runs_now:
                 uses.later.add(argument)
             elif argument not in uses.assigned:
@@ -251,12 +237,12 @@ def first_line_reading(code: CodeType, variable: str) -> int:
     lines = []
     for each in all_codes(code):
         for step in instructions(each):
-            if step.line is None or not step.name.startswith(_VARIABLE_LOADS):
+            if not line_of(step) or not step.opname.startswith(_VARIABLE_LOADS):
                 continue
             # Since Python 3.13, one instruction may load two local variables.
-            loaded = step.argument if type(step.argument) is tuple else (step.argument,)
+            loaded = step.argval if type(step.argval) is tuple else (step.argval,)
             if variable in loaded:
-                lines.append(step.line)
+                lines.append(line_of(step))
     return min(lines, default=code.co_firstlineno)
 
 
@@ -294,7 +280,7 @@ def strings_passed_to(code: CodeType, function: str) -> frozenset[str]:
         for index in range(len(steps)):
             # One instruction that prepares the call may stand between the function and its argument.
             before = steps[max(0, index - 2) : index]
-            if any(step.argument == function for step in before):
+            if any(step.argval == function for step in before):
                 found.update(_strings_loaded(steps, index))
     return frozenset(found)
 
@@ -302,15 +288,15 @@ def strings_passed_to(code: CodeType, function: str) -> frozenset[str]:
 def _strings_loaded(steps: tuple[Instruction, ...], index: int) -> list[str]:
     """Return the strings of the user's that one instruction loads."""
     step = steps[index]
-    if not step.name.endswith("_CONST"):
+    if not step.opname.endswith("_CONST"):
         return []
     if index + 1 < len(steps):
         consumer = steps[index + 1]
-        if consumer.name in _TAKE_NAMES:
+        if consumer.opname in _TAKE_NAMES:
             return []
-        if consumer.name == "STORE_NAME" and consumer.argument in _SET_BY_COMPILER:
+        if consumer.opname == "STORE_NAME" and consumer.argval in _SET_BY_COMPILER:
             return []
-    return list(_strings_in(step.argument))
+    return list(_strings_in(step.argval))
 
 
 def _strings_in(constant: object) -> Iterator[str]:

@@ -35,7 +35,7 @@ def effects_of(code: CodeType) -> Effects:
     steps = instructions(code)
     inner = list(nested_codes(code))
     stores = frozenset(arguments_of([code], {"STORE_NAME", "STORE_GLOBAL"}))
-    does_more = any(step.name in _MORE_THAN_ASSIGNING for step in steps)
+    does_more = any(step.opname in _MORE_THAN_ASSIGNING for step in steps)
     return Effects(
         loads=frozenset(arguments_of([code], GLOBAL_LOADS)),
         stores=stores,
@@ -57,4 +57,4 @@ def only_loads_and_calls(code: CodeType) -> bool:
         "POP_TOP",
         "RETURN_",
     )
-    return all(step.name.startswith(allowed) for step in instructions(code))
+    return all(step.opname.startswith(allowed) for step in instructions(code))

@@ -6,17 +6,16 @@ import __future__
 import ast
 import copy
 import functools
-import inspect
 import linecache
-import operator
 import sys
 from collections.abc import Collection, Iterator, Mapping
 from types import CellType, CodeType, FrameType, FunctionType
 from typing import Any, Final, NamedTuple
 
-from lakeshore.analysis.parsing import compile_tree, parse_source, without_warnings
+from lakeshore.analysis.bytecode import nested_codes, suspends
+from lakeshore.analysis.parsing import compile_tree, without_warnings
+from lakeshore.analysis.syntax import first_line_of, parsed
 
-_SUSPENDS: Final = inspect.CO_GENERATOR | inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR
 _FUTURES: Final = __future__.annotations.compiler_flag
 
 
@@ -30,7 +29,7 @@ class Definition(NamedTuple):
 
 def definition_of(code: CodeType, names: dict[str, Any]) -> Definition | None:
     """Return the definition of an ordinary function with the globals `names`, or None if it is unknown."""
-    if code.co_flags & _SUSPENDS:
+    if suspends(code):
         return None
     # `super()` needs the first parameter, which a resumed copy lacks if that is a closure's variable.
     if "__class__" in code.co_freevars and not set(code.co_varnames[:1]).isdisjoint(code.co_cellvars):
@@ -41,21 +40,15 @@ def definition_of(code: CodeType, names: dict[str, Any]) -> Definition | None:
 
 @functools.lru_cache(maxsize=256)
 def _find(code: CodeType, text: str) -> Definition | None:
-    tree = _parse(text)
-    if tree is None:
-        return None
-    for statement in tree.body:
+    statements = parsed(text)
+    for statement in statements:
         for node, class_name in _functions_in(statement, None):
-            first_line = min([node.lineno, *(each.lineno for each in node.decorator_list)])
-            if node.name != code.co_name or first_line != code.co_firstlineno:
+            if node.name != code.co_name or first_line_of(node) != code.co_firstlineno:
                 continue
             # The file may have been edited since. IPython compiles each statement by itself.
-            if _compiles_to([statement], code) or _compiles_to(tree.body, code):
+            if _compiles_to([statement], code) or _compiles_to(statements, code):
                 return Definition(code, node, class_name)
     return None
-
-
-_parse = functools.lru_cache(maxsize=16)(parse_source)
 
 
 def _functions_in(node: ast.AST, class_name: str | None) -> Iterator[tuple[ast.FunctionDef, str | None]]:
@@ -73,19 +66,12 @@ def _compiles_to(statements: list[ast.stmt], code: CodeType) -> bool:
         compiled = _compile(statements, code)
     except SyntaxError:
         return False
-    return any(map(functools.partial(operator.eq, code), _codes_in(compiled)))
+    return code in nested_codes(compiled)
 
 
 def _compile(statements: list[ast.stmt], like: CodeType) -> CodeType:
     with without_warnings():  # they were shown when the function was defined
         return compile_tree(ast.Module(statements, []), like.co_flags & _FUTURES, like.co_filename)
-
-
-def _codes_in(code: CodeType) -> Iterator[CodeType]:
-    for constant in code.co_consts:
-        if isinstance(constant, CodeType):
-            yield constant
-            yield from _codes_in(constant)
 
 
 def for_resuming(definition: Definition, variables: Collection[str], shared: Collection[str]) -> Definition:
@@ -175,7 +161,7 @@ def compile_copy(
         around.body = [outer]
         outer = around
     compiled = _compile([outer], code)
-    found = next(each for each in _codes_in(compiled) if each.co_name == code.co_qualname)
+    found = next(each for each in nested_codes(compiled) if each.co_name == code.co_qualname)
     return found.replace(co_name=code.co_name, co_qualname=code.co_qualname)
 
 

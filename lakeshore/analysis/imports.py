@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from types import CodeType
 from typing import Any, Final, NamedTuple
 
-from lakeshore.analysis.bytecode import Instruction, all_codes, instructions, strings_passed_to
+from lakeshore.analysis.bytecode import all_codes, instructions, strings_passed_to
 
 _IMPORT_NAME: Final = dis.opmap["IMPORT_NAME"]
 _IMPORT_ERRORS: Final = frozenset({"ImportError", "ModuleNotFoundError", "Exception"})
@@ -62,11 +62,11 @@ def direct_imports(code: CodeType) -> list[Import]:
     steps = instructions(code)
     found = []
     for index, step in enumerate(steps):
-        if step.name == "IMPORT_NAME":
+        if step.opname == "IMPORT_NAME":
             # The two instructions before it load the number of leading dots, and the members or None.
-            dots = "." * steps[index - 2].argument
-            members = steps[index - 1].argument or ()
-            found.append(Import(dots + step.argument, members, _has_fallback(code, steps, step.offset)))
+            dots = "." * steps[index - 2].argval
+            members = steps[index - 1].argval or ()
+            found.append(Import(dots + step.argval, members, _has_fallback(code, steps, step.offset)))
     return found
 
 
@@ -78,17 +78,17 @@ def imported_variables(code: CodeType) -> dict[str, tuple[str, ...]]:
     module = ""
     attributes: list[str] = []
     for index, step in enumerate(steps):
-        if step.name == "IMPORT_NAME" and not steps[index - 2].argument:
-            has_members = bool(steps[index - 1].argument)
-            module = step.argument if has_members else step.argument.partition(".")[0]
-        elif module and step.name == "IMPORT_FROM":
-            attributes.append(step.argument)
-        elif module and step.name.startswith("STORE_"):
+        if step.opname == "IMPORT_NAME" and not steps[index - 2].argval:
+            has_members = bool(steps[index - 1].argval)
+            module = step.argval if has_members else step.argval.partition(".")[0]
+        elif module and step.opname == "IMPORT_FROM":
+            attributes.append(step.argval)
+        elif module and step.opname.startswith("STORE_"):
             # Since Python 3.13, one instruction may store a variable and load another.
-            variable = step.argument[0] if type(step.argument) is tuple else step.argument
+            variable = step.argval[0] if type(step.argval) is tuple else step.argval
             found[variable] = (module, *attributes)
             attributes = []
-            if steps[index + 1].name != "IMPORT_FROM":
+            if steps[index + 1].opname != "IMPORT_FROM":
                 module = ""
     return found
 
@@ -112,7 +112,7 @@ def modules_named_by(node: ast.AST) -> list[str]:
     return []
 
 
-def _has_fallback(code: CodeType, steps: Sequence[Instruction], offset: int) -> bool:
+def _has_fallback(code: CodeType, steps: Sequence[dis.Instruction], offset: int) -> bool:
     """Return whether an instruction is in a ``try`` that has an ``except``, or in that ``except``."""
     bytecode: Any = dis.Bytecode(code)  # the stubs lack `exception_entries`
     entries = bytecode.exception_entries
@@ -123,7 +123,7 @@ def _has_fallback(code: CodeType, steps: Sequence[Instruction], offset: int) -> 
         if entry is None:
             break
         start = bisect.bisect_left(steps, entry.target, key=lambda step: step.offset)
-        target = [step.name for step in steps[start : start + _LONGEST_CLAUSE]]
+        target = [step.opname for step in steps[start : start + _LONGEST_CLAUSE]]
         starts_handler = target[0] == "PUSH_EXC_INFO"
         if starts_handler and _catches(target[1:], suppresses=suppresses):
             return True

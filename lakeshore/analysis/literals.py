@@ -5,11 +5,12 @@ from __future__ import annotations
 import dis
 import functools
 import sys
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from types import CodeType
 from typing import Final
 
-from lakeshore.analysis.bytecode import all_codes, string_literals
+from lakeshore.analysis.bytecode import ATTRIBUTE_LOADS, all_codes, instructions, string_literals
 
 MOST_FIELDS: Final = 4
 """A sequence of up to this length may be a record, such as a path and its label."""
@@ -48,12 +49,11 @@ def literals_of(code: CodeType) -> Literals:
     found = Literals()
     of_user = string_literals(code)
     for each in all_codes(code):
-        steps = [step for step in dis.get_instructions(each) if step.opname != "EXTENDED_ARG"]
-        _sort(steps, of_user, found)
+        _sort(instructions(each), of_user, found)
     return found
 
 
-def _sort(steps: list[dis.Instruction], of_user: frozenset[str], found: Literals) -> None:
+def _sort(steps: Sequence[dis.Instruction], of_user: frozenset[str], found: Literals) -> None:
     """Find the role of each instruction by its index, and then add the strings to `found`."""
     joined: set[int] = set()  # within a join, after its start
     components: set[int] = set()  # whole arguments of a join
@@ -68,7 +68,7 @@ def _sort(steps: list[dis.Instruction], of_user: frozenset[str], found: Literals
             components.update(_direct(steps, arguments))
         elif name == "print":
             words.update(_direct(steps, _arguments(steps, index)))
-        elif name in _TAKE_LABELS and step.opname in ("LOAD_ATTR", "LOAD_METHOD"):
+        elif name in _TAKE_LABELS and step.opname in ATTRIBUTE_LOADS:
             # It may be a plain attribute before a path, as in `plot(config.title, "data/a.csv")`.
             arguments = _direct(steps, _arguments(steps, index))
             words.update(each for each in arguments if str(steps[each].argval).isidentifier())
@@ -99,7 +99,7 @@ def _sort(steps: list[dis.Instruction], of_user: frozenset[str], found: Literals
     found.values.update(of_user.intersection(step.argval for step in steps if step.opname == "RETURN_CONST"))
 
 
-def _parts_of_path(steps: list[dis.Instruction], first: int, components: set[int]) -> list[int]:
+def _parts_of_path(steps: Sequence[dis.Instruction], first: int, components: set[int]) -> list[int]:
     """Return the indexes of the strings that form one path, as in ``Path("..", "data") / "a.csv"``."""
     parts = [first]
     is_path = "Path" in map(_name_loaded, steps[max(0, first - 2) : first])
@@ -149,7 +149,7 @@ def _is_lookup(step: dis.Instruction) -> bool:
     return step.opname.endswith(_LOOKUPS) or _operator(step) == "[]"  # the latter since Python 3.14
 
 
-def _arguments(steps: list[dis.Instruction], function: int) -> list[int]:
+def _arguments(steps: Sequence[dis.Instruction], function: int) -> list[int]:
     """Return the indexes of the instructions between the one that loads a function and its call."""
     indexes: list[int] = []
     depth = 0
@@ -164,7 +164,7 @@ def _arguments(steps: list[dis.Instruction], function: int) -> list[int]:
     return indexes
 
 
-def _direct(steps: list[dis.Instruction], arguments: list[int]) -> list[int]:
+def _direct(steps: Sequence[dis.Instruction], arguments: list[int]) -> list[int]:
     """Return those of a call's `_arguments` whose values reach the call, and not an inner expression."""
     stack: list[int] = []
     for index in arguments:

@@ -15,8 +15,8 @@ from blake3 import blake3
 
 from lakeshore.analysis.imports import likely_imports
 from lakeshore.analysis.parsing import parse_source
+from lakeshore.analysis.scopes import DEFINITIONS, name_of_alias
 
-_DEFINITIONS: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)
 _MAIN_GUARD: Final = "__name__ == '__main__'"
 
 
@@ -71,7 +71,7 @@ def _standard_names(tree: ast.Module) -> set[str]:
 
 def _has_effect(node: ast.AST, standard: Collection[str]) -> bool:
     """Return whether a statement is a bare call, assigns to an object, or applies a library's decorator."""
-    if isinstance(node, _DEFINITIONS):
+    if isinstance(node, DEFINITIONS):
         roots = (ast.unparse(each).partition("(")[0].partition(".")[0] for each in node.decorator_list)
         return any(root not in standard for root in roots)
     if isinstance(node, ast.If) and ast.unparse(node.test) == _MAIN_GUARD:
@@ -84,10 +84,10 @@ def _has_effect(node: ast.AST, standard: Collection[str]) -> bool:
 
 
 def _defined_by(node: ast.AST) -> set[str]:
-    if isinstance(node, _DEFINITIONS):
+    if isinstance(node, DEFINITIONS):
         return {node.name}
     if isinstance(node, ast.alias):
-        return {node.asname or node.name.partition(".")[0]}
+        return {name_of_alias(node)}
     if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store):
         return {node.id}
     return set().union(*map(_defined_by, ast.iter_child_nodes(node)))
@@ -112,7 +112,7 @@ def plain_definitions(source: bytes) -> frozenset[str]:
 
 
 def _plain_definitions(body: list[ast.stmt], prefix: str, rebound: set[str]) -> Iterator[str]:
-    last = {node.name: node for node in body if isinstance(node, _DEFINITIONS)}
+    last = {node.name: node for node in body if isinstance(node, DEFINITIONS)}
     for name, node in last.items():
         decorators = set(map(ast.unparse, node.decorator_list))
         if name not in rebound and decorators <= {"staticmethod", "classmethod"}:

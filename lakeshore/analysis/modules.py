@@ -263,7 +263,9 @@ def is_users_definition(definition: Any) -> bool:
 
 def is_users_module(name: object) -> bool:
     """Return whether a module name is that of the notebook, or of one of the user's own modules."""
-    return type(name) is str and (name in MAIN_MODULES or is_own(sys.modules.get(name)))
+    if type(name) is not str or name == "builtins":  # searches ask for this one most often
+        return False
+    return name in MAIN_MODULES or is_own(sys.modules.get(name))
 
 
 _own: dict[str, tuple[object, bool]] = {}

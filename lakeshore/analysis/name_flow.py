@@ -12,6 +12,7 @@ from lakeshore.analysis.bytecode import GlobalUses, global_uses
 from lakeshore.analysis.dynamic import REACHES_NAMES
 from lakeshore.analysis.parsing import compile_tree, future_flags
 from lakeshore.analysis.scopes import as_module, bindings, has_star_import, loads, names_bound_by
+from lakeshore.analysis.syntax import called_name
 
 _GIVEN: Final = frozenset({"__name__", "__builtins__"})
 """Names that every module has."""
@@ -195,7 +196,7 @@ class NameFlow:
             self._expression(item.optional_vars, assigned)
         managers = [item.context_expr for item in statement.items]
         with self._tolerating(any(_CATCHES_NAME_ERROR & loads(each) for each in managers)):
-            if any(map(_is_suppress, managers)):  # the block may end early
+            if "suppress" in map(called_name, managers):  # the block may end early
                 self._branch(statement.body, assigned)
             else:
                 self._block(statement.body, assigned)
@@ -240,10 +241,3 @@ class NameFlow:
         assigned |= uses.assigned
         # Another branch may define the same name differently.
         self.later.setdefault(statement.name, set()).update(uses.later)
-
-
-def _is_suppress(manager: ast.expr) -> bool:
-    match manager:
-        case ast.Call(func=ast.Name(id="suppress") | ast.Attribute(attr="suppress")):
-            return True
-    return False

@@ -48,15 +48,12 @@ def compile_source(source: str | bytes) -> CodeType | None:
     """Return the code of a module or a cell without magics, or None if it is invalid."""
     try:
         with without_warnings():
-            code: CodeType = compile(
-                source, "<source>", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT, dont_inherit=True
-            )
+            return compile_tree(source, 0)
     except _INVALID:
         return None
-    return code
 
 
-def compile_tree(tree: ast.Module, flags: int, filename: str = "<source>") -> CodeType:
+def compile_tree(tree: ast.Module | str | bytes, flags: int, filename: str = "<source>") -> CodeType:
     """Compile a cell, which may await, with these `__future__` flags. This may raise `SyntaxError`."""
     code: CodeType = compile(
         tree, filename, "exec", flags | ast.PyCF_ALLOW_TOP_LEVEL_AWAIT, dont_inherit=True

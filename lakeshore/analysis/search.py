@@ -11,7 +11,7 @@ import gc
 import math
 import sys
 import weakref
-from collections import defaultdict, deque
+from collections import deque
 from collections.abc import Callable, Container, Iterable, Iterator
 from itertools import chain, islice, repeat
 from types import CodeType, FrameType, FunctionType, ModuleType, TracebackType
@@ -105,7 +105,7 @@ class Search:
         """Return the objects of a level that have not been found yet, grouped by their class."""
         seen = self._seen
         most_seen = len(seen) + room
-        groups = defaultdict[int, list[Any]](list)
+        groups: dict[int, list[Any]] = {}
         last_kind = None
         for obj in level:
             # Each call of `id` runs the audit hooks, so the most common cases do without it.
@@ -120,7 +120,7 @@ class Search:
                 break
             if kind is not last_kind:
                 last_kind = kind
-                group = groups[id(kind)]  # hashing a class would call its metaclass
+                group = groups.setdefault(id(kind), [])  # hashing a class would call its metaclass
             seen[key] = obj
             group.append(obj)
         return list(groups.values())

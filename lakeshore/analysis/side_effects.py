@@ -10,9 +10,8 @@ from collections.abc import Iterator, Sequence
 from types import CodeType
 from typing import Final, NamedTuple
 
-from lakeshore.analysis.bytecode import GLOBAL_LOADS, is_function
+from lakeshore.analysis.bytecode import ATTRIBUTE_LOADS, GLOBAL_LOADS, instructions, is_function, line_of
 
-_ATTRIBUTE_LOADS: Final = frozenset({"LOAD_ATTR", "LOAD_METHOD"})
 _ATTRIBUTE_CHANGES: Final = frozenset({"STORE_ATTR", "DELETE_ATTR"})
 _ITEM_CHANGES: Final = frozenset({"STORE_SUBSCR", "DELETE_SUBSCR"})
 _LOCAL_LOADS: Final = ("LOAD_FAST", "LOAD_DEREF", "STORE_FAST_LOAD_FAST")
@@ -81,7 +80,7 @@ class _Read(NamedTuple):
 @functools.lru_cache(maxsize=4096)
 def side_effects_of(code: CodeType) -> SideEffects:
     """Return the side effects of `code` itself."""
-    steps = [step for step in dis.get_instructions(code) if step.opname != "EXTENDED_ARG"]
+    steps = instructions(code)
     reads = list(_reads(steps))
     assigned = list(_assigned(steps, reads))
     if is_function(code):  # at the top level of a cell, such a call is repeated instead
@@ -101,7 +100,7 @@ def _reads(steps: Sequence[dis.Instruction]) -> Iterator[_Read]:
         if not is_local and step.opname not in GLOBAL_LOADS:
             continue
         end = start + 1
-        while steps[end].opname in _ATTRIBUTE_LOADS:
+        while steps[end].opname in ATTRIBUTE_LOADS:
             end += 1
         attributes = tuple(each.argval for each in steps[start + 1 : end])
         yield _Read(Dotted(_last_variable(step), attributes, is_local), start, end)
@@ -172,17 +171,13 @@ def _bare_calls(steps: Sequence[dis.Instruction], reads: Sequence[_Read]) -> Ite
         within = [read for read in reads if start <= read.start < index]
         if within and within[0].start == start:
             names = [read.name for read in within]
-            yield BareCall(names[0], tuple(names[1:]), _line_of(step))
+            yield BareCall(names[0], tuple(names[1:]), line_of(step))
 
 
 def _leaves_block(steps: Sequence[dis.Instruction], index: int) -> bool:
     """Return whether a discarded result is that of ``__exit__(None, None, None)``."""
     before = [step for step in steps[max(0, index - 5) : index - 1] if step.opname != "PRECALL"]
     return [(step.opname, step.argval) for step in before[-3:]] == 3 * [("LOAD_CONST", None)]
-
-
-def _line_of(step: dis.Instruction) -> int:
-    return (step.positions and step.positions.lineno) or 0
 
 
 def _loops(steps: Sequence[dis.Instruction]) -> list[range]:
@@ -199,7 +194,7 @@ def _ordered(steps: Sequence[dis.Instruction], reads: Sequence[_Read]) -> Iterat
     for read in reads:
         if _may_need_order(steps, read):
             step = steps[read.start]
-            yield Use(read.name.variable, _line_of(step), any(step.offset in loop for loop in loops))
+            yield Use(read.name.variable, line_of(step), any(step.offset in loop for loop in loops))
 
 
 def _may_need_order(steps: Sequence[dis.Instruction], read: _Read) -> bool:

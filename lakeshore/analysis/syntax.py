@@ -14,14 +14,15 @@ Function = ast.FunctionDef | ast.AsyncFunctionDef | ast.Lambda
 
 
 @functools.lru_cache(maxsize=64)
-def _parsed(text: str) -> list[ast.stmt]:
+def parsed(text: str) -> list[ast.stmt]:
+    """Return the statements of a source, or none if it is invalid. Callers must not change them."""
     tree = parse_source(text)
     return [] if tree is None else tree.body
 
 
 def statements_in(file: str) -> list[ast.stmt]:
     """Return the top-level statements of a file or a cell, or none if its source is not available."""
-    return _parsed("".join(linecache.getlines(file)))
+    return parsed("".join(linecache.getlines(file)))
 
 
 def statements_of(code: CodeType) -> list[ast.stmt]:
@@ -40,13 +41,14 @@ def functions_of(code: CodeType) -> list[Function]:
     """Return the definition of a function. Lambdas that start on one line cannot be told apart."""
     found = []
     for statement in statements_in(code.co_filename):
-        if _first_line(statement) <= code.co_firstlineno <= (statement.end_lineno or 0):
+        if first_line_of(statement) <= code.co_firstlineno <= (statement.end_lineno or 0):
             functions = (node for node in ast.walk(statement) if isinstance(node, Function))
-            found += [node for node in functions if _first_line(node) == code.co_firstlineno]
+            found += [node for node in functions if first_line_of(node) == code.co_firstlineno]
     return found
 
 
-def _first_line(node: ast.stmt | ast.expr) -> int:
+def first_line_of(node: ast.stmt | ast.expr) -> int:
+    """Return the line on which a node starts, including its decorators."""
     return min(each.lineno for each in (node, *getattr(node, "decorator_list", ())))
 
 

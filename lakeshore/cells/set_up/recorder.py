@@ -15,6 +15,7 @@ from typing import Any, Final
 from lakeshore.analysis import bytecode, parsing, syntax
 from lakeshore.analysis.modules import is_users_module, namespace_of
 from lakeshore.analysis.primitives import ATOMS
+from lakeshore.analysis.scopes import DEFINITIONS
 from lakeshore.analysis.side_effects import Dotted
 from lakeshore.cells.resume.process.addresses import Address, address_of
 from lakeshore.cells.resume.process.user_code import Code, UserCode, home_of, ignoring_errors
@@ -22,7 +23,7 @@ from lakeshore.cells.resume.rewrite import timed_magic
 from lakeshore.cells.set_up import effects, statements
 from lakeshore.cells.set_up.effects import Probe
 from lakeshore.cells.set_up.record import current, is_same
-from lakeshore.cells.set_up.statements import DEFINITIONS, Arguments, Part
+from lakeshore.cells.set_up.statements import Arguments, Part
 from lakeshore.cells.settings.base import RECORDERS, used_names
 from lakeshore.integrations.imports import patched
 from lakeshore.integrations.registry import package_of

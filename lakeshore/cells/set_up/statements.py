@@ -9,6 +9,7 @@ import re
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
+from lakeshore.analysis.scopes import DEFINITIONS
 from lakeshore.cells.resume.process.addresses import Address
 from lakeshore.cells.set_up import effects
 from lakeshore.cells.set_up.record import Call, current, has_credential, is_plain, texts_in
@@ -19,7 +20,6 @@ from lakeshore.tracking import accesses
 Locate = Callable[[str], Address | None]
 """Returns the part of a library that a variable is."""
 
-DEFINITIONS: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)
 _SQL_SETTING: Final = re.compile(r"(?im)(^|;)\s*(set|reset|load|use|pragma\s+(\w+\s*=|(en|dis)able))")
 _SQL_CHANGE: Final = re.compile(r"(?im)(^|;)\s*(create|insert|update|delete|drop|alter|attach)\b")
 

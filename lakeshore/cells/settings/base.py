@@ -1,7 +1,9 @@
 """How an integration declares a setting of its library, which then travels between a kernel and its jobs."""
 
 from collections.abc import Callable
+from types import FunctionType
 from typing import Any, Final, NamedTuple
+from weakref import WeakSet
 
 from lakeshore.integrations.features import Feature
 from lakeshore.integrations.imports import Patch
@@ -45,3 +47,5 @@ RECORDERS: Final = Feature[Patch]("settings")
 
 used_names: Final[set[str]] = set()
 """The identifiers in the code that the user has run. They tell a choice from an equal default."""
+loaded_functions: Final[WeakSet[FunctionType]] = WeakSet()
+"""The functions that pickles have made, until `set_up.recorder` has read what they may assign."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-import importlib
+import logging
 import os
 import sys
 from pathlib import Path
@@ -23,30 +23,31 @@ class _Handler(NamedTuple):
     level: int
     format: str | None
     date_format: str | None
-    style: str
+    style: Any
 
 
 _Loggers = dict[str, tuple[int, bool, list[tuple[Any, ...]]]]
 """The level, the propagation flag and each `_Handler` as a plain tuple, by the name of the logger."""
 
 
-def _loggers(logging: Any) -> dict[str, Any]:
+def by_name() -> dict[str, Any]:
+    """Return all loggers. The name of the root is empty."""
     known = {"": logging.root, **logging.root.manager.loggerDict}
     return {name: each for name, each in known.items() if issubclass(type(each), logging.Logger)}
 
 
-def read(logging: Any) -> _Loggers:
+def read() -> _Loggers:
     """Return the loggers that have a level or a handler."""
     configured: _Loggers = {}
-    for name, logger in _loggers(logging).items():
+    for name, logger in by_name().items():
         is_set_up = logger.level or logger.handlers
         if is_set_up and name not in KERNEL_LOGGERS and Trait.LOGS_EACH_RUN not in facts_of(name).traits:
-            forms = [_form_of(logging, handler) for handler in logger.handlers]
+            forms = [_form_of(handler) for handler in logger.handlers]
             configured[name] = (logger.level, logger.propagate, [tuple(form) for form in forms if form])
     return configured
 
 
-def _form_of(logging: Any, handler: Any) -> _Handler | None:
+def _form_of(handler: Any) -> _Handler | None:
     """Describe a standard handler. Return None for any other, since a library sets up its own subclasses."""
     if type(handler) is logging.FileHandler:
         target = handler.baseFilename
@@ -54,7 +55,7 @@ def _form_of(logging: Any, handler: Any) -> _Handler | None:
         target = "stdout" if handler.stream is sys.stdout else "stderr"
     else:
         return None
-    formatter = handler.formatter
+    formatter: Any = handler.formatter
     if "_style" not in libraries.attributes_of(formatter):  # None, or any object with a method `format`
         formatter = logging.Formatter()
     styles = {logging.StrFormatStyle: "{", logging.StringTemplateStyle: "$"}
@@ -62,36 +63,36 @@ def _form_of(logging: Any, handler: Any) -> _Handler | None:
     return _Handler(target, handler.level, formatter._fmt, formatter.datefmt, style)
 
 
-def write(logging: Any, loggers: _Loggers) -> None:
+def write(loggers: _Loggers) -> None:
     """Configure the loggers."""
     for name, (level, propagates, forms) in loggers.items():
         logger = logging.getLogger(name)
         if logger.level != level:  # setting it clears the caches of all loggers
             logger.setLevel(level)
         logger.propagate = propagates
-        _put_handlers(logging, logger, [_Handler(*form) for form in forms])
+        _put_handlers(logger, [_Handler(*form) for form in forms])
 
 
-def _put_handlers(logging: Any, logger: Any, wanted: list[_Handler]) -> None:
+def _put_handlers(logger: Any, wanted: list[_Handler]) -> None:
     """Give a logger these standard handlers. One that it already has for a target is kept and adjusted."""
     own = {}
     for handler in logger.handlers:
-        form = _form_of(logging, handler)
+        form = _form_of(handler)
         if form is not None:
             own[form.target] = handler
     for target in own.keys() - {form.target for form in wanted}:
         logger.removeHandler(own[target])
     for form in wanted:
-        handler = own.get(form.target) or _new_handler(logging, form.target)
+        handler = own.get(form.target) or _new_handler(form.target)
         if handler is None:
             continue
-        if _form_of(logging, handler) != form:
+        if _form_of(handler) != form:
             handler.setLevel(form.level)
             handler.setFormatter(logging.Formatter(form.format, form.date_format, form.style))
         logger.addHandler(handler)
 
 
-def _new_handler(logging: Any, target: str) -> Any:
+def _new_handler(target: str) -> Any:
     """Return a handler for a target, or None if this machine lacks the directory of its file."""
     if target in ("stdout", "stderr"):
         return logging.StreamHandler(getattr(sys, target))
@@ -102,9 +103,8 @@ def _new_handler(logging: Any, target: str) -> Any:
 
 def follow_log_files() -> None:
     """Seek the file handlers of `logging` to the end, since a job may have appended to their files."""
-    logging = importlib.import_module("logging")
     with tolerating("follow the files of logging"):
-        for logger in _loggers(logging).values():
+        for logger in by_name().values():
             for handler in logger.handlers:
                 if type(handler) is logging.FileHandler and handler.stream is not None:
                     with contextlib.suppress(OSError, ValueError):  # it is closed, or not a regular file

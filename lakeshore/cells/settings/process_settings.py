@@ -99,7 +99,9 @@ _RECORDED: Final = (
 )
 _OF_PYTHON: Final = {
     "decimal": Setting("decimal context", _get_decimal, _put_decimal, affects_results=True),
-    "logging": Setting("logging set-up", loggers.read, loggers.write, is_input=False),
+    "logging": Setting(
+        "logging set-up", lambda _: loggers.read(), lambda _, v: loggers.write(v), is_input=False
+    ),
     "warnings": Setting("warning filters", _get_filters, _put_filters, is_input=False),
     "sys": Setting(
         "recursion limit",

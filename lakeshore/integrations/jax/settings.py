@@ -24,15 +24,15 @@ def _plain_options(jax: Any) -> dict[str, Any]:
 
 def _portable_options(jax: Any) -> dict[str, Any]:
     """Return the options in `jax.config`, apart from those that only make sense on this machine."""
+    plain = _plain_options(jax)
     options = {}
     for name, value in jax.config.values.items():
         # Every machine has a CPU. JAX could not even load an array with a platform that is missing.
         chooses_cpu = value == "cpu" and name.upper() not in os.environ
         if _OF_ONE_MACHINE.search(name) and not chooses_cpu:
             continue
-        plain = value.value if isinstance(value, enum.Enum) else value
-        if type(plain) in ATOMS:
-            options[name] = plain
+        if name in plain:
+            options[name] = plain[name]
         elif name == "jax_default_device":
             with unread.reading("default device of JAX"):
                 options[name] = (value.platform, jax.devices(value.platform).index(value))
