@@ -9,6 +9,7 @@ import contextlib
 import functools
 import json
 import os
+import stat
 from collections import defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -74,21 +75,22 @@ class FirstLog(UndoLog):
         """Record a look at a path, or a read of it."""
         folder, name = os.path.split(given)
         path = os.path.join(self._real_folder(folder), name)  # noqa: PTH118 - this runs for each read
-        if os.path.islink(path):  # noqa: PTH114 - as above
+        mode = paths.mode_of(path)
+        if stat.S_ISLNK(mode):
             path = paths.target_of(path)
-        if access == "read" and paths.is_folder(path):
+            mode = paths.mode_of(path)
+        if access == "read" and stat.S_ISDIR(mode):
             self.add_use("listed", path)
         elif access == "database":
             self.add_use("loaded", path)
         elif path in self._files:
             if access == "read" and path in self._appended:
                 self.add_use("loaded", path)
-        elif len(self._seen) < _MOST_PATHS or paths.version_of(path) is None:
-            self._note_before_change(access, path)
+        elif len(self._seen) < _MOST_PATHS or not mode:
+            self._note_before_change(access, path, is_missing=not mode)
 
-    def _note_before_change(self, access: Access, path: str) -> None:
+    def _note_before_change(self, access: Access, path: str, *, is_missing: bool) -> None:
         self._seen.add(path)
-        is_missing = paths.version_of(path) is None
         if access == "read":
             self._read.add(path)
             if is_missing or path in self._checked:
