@@ -205,7 +205,15 @@ trainer = [train() for _ in "a"][0]
     assert "kept" in kernel.ok("seen")  # the new checkpoints have not pushed out the earlier attempt's
 
 
-@pytest.fixture(scope="module", params=["installed", "4.46.3", "4.47.1", "4.55.4"])
+OLDER = {
+    "4.46.3": ["accelerate==1.2.1", "tokenizers==0.20.3"],
+    "4.47.1": ["accelerate==1.2.1", "tokenizers==0.21.4"],
+    "4.55.4": ["accelerate==1.10.1", "tokenizers==0.21.4"],
+    "4.57.1": ["accelerate==1.10.1", "tokenizers==0.22.1"],
+}
+
+
+@pytest.fixture(scope="module", params=["installed", *OLDER])
 def any_version(request, tmp_path_factory):
     """A kernel with a version of Transformers. The older ones count their steps in other ways."""
     if request.param == "installed":
@@ -214,9 +222,8 @@ def any_version(request, tmp_path_factory):
     if not os.environ.get("LONG_TESTS"):
         pytest.skip("installs another version of Transformers; set LONG_TESTS=1")
     packages = tmp_path_factory.mktemp("older") / "site-packages"
-    tokenizers = "tokenizers==0.20.3" if request.param == "4.46.3" else "tokenizers==0.21.4"
-    pins = [f"transformers=={request.param}", tokenizers, "accelerate==1.2.1", "huggingface_hub==0.34.4"]
-    pins.append("datasets==3.2.0")  # Trainer imports it, and later versions need a later hub
+    pins = [f"transformers=={request.param}", *OLDER[request.param], "huggingface_hub==0.34.4"]
+    pins += ["datasets==3.2.0", "kernels==0.9.0"]  # Trainer imports these, which must match the hub
     subprocess.run(
         [sys.executable, "-m", "uv", "pip", "install", "--no-deps", "--target", packages, *pins], check=True
     )
@@ -247,6 +254,7 @@ EVERY_STEP = "from lakeshore.cells.resume import pace\npace._INNER_SECONDS = 600
         ),
         pytest.param(
             "trainer_for(7, 1, 2, max_steps=1, save_strategy='epoch').train()\n"
+            "os.remove('out/checkpoint-1/rng_state.pth')\n"  # 4.46 cannot load it with a current PyTorch
             "trainer = trainer_for(7, 1, 2, 2, num_train_epochs=2)",
             "trainer.train(resume_from_checkpoint=True)",
             id="own-checkpoint",

@@ -2,7 +2,8 @@
 
 The position cannot be computed from the step, because the versions count differently. Before 4.52, the number
 of steps in an epoch is rounded down, although the loop makes the incomplete one. After a checkpoint within
-an epoch, older versions count the batches (before 4.57) and the updates (before 5.3) from zero again. See
+an epoch, older versions count the batches (before 4.57) and the updates (before 5.3) from zero again.
+Version 4.46 also counts the batches across epochs. See
 https://github.com/huggingface/transformers/blob/v4.47.1/src/transformers/trainer.py
 """
 

@@ -41,7 +41,9 @@ _COUNTERS: Final = (
     "_initial_global_step", "_initial_num_input_tokens_seen",
 )  # fmt: skip
 """The attributes of a trainer that its loop changes."""
-_LOCAL_COUNTERS: Final = ("tr_loss", "grad_norm", "learning_rate", "step", "steps_skipped", "update_step")
+_LOCAL_COUNTERS: Final = (
+    "tr_loss", "grad_norm", "learning_rate", "step", "steps_skipped", "update_step", "total_batched_samples",
+)  # fmt: skip
 """The local variables that the loop changes, and does not derive from a checkpoint, before version 5.3."""
 _REPLACED: Final = ("get_batch_samples", "_evaluate", "_load_callback_state", "_load_from_checkpoint")
 _NEEDS: Final = Needs(
@@ -247,8 +249,16 @@ class TransformersTraining(Training):
             self.listener.start_again("this version of Trainer cannot continue at the saved step")
         if self._counters:
             loop.write(self._counters)
-        elif "steps_skipped" in variables:  # the snapshots of lakeshore 0.3 and earlier have no counters
+        elif "tr_loss" in variables:
+            self._derive_counters(variables)
+
+    def _derive_counters(self, variables: dict[str, Any]) -> None:
+        """Set the counts of batches, which the snapshots of lakeshore 0.3 and earlier lack."""
+        if "steps_skipped" in variables:
             loop.write({"step": variables["steps_skipped"] - 1, "steps_skipped": 0})
+        is_uneven = self._n_batches % self._trainer.args.gradient_accumulation_steps != 0
+        if "total_batched_samples" in variables and self._epoch and is_uneven:
+            self.listener.start_again("its snapshot lacks the count of batches that Transformers 4.46 needs")
 
     def _arrive(self) -> None:
         """Give the trainer the state that it had at the saved step."""
