@@ -185,6 +185,7 @@ class TransformersTraining(Training):
         if self.saved is None:
             return self.call()
         self.intercept(module.Trainer, "_finalize_training", self._finalize)
+        self.intercept(module, "skip_first_batches", self._skip_batches)
         progress = self.saved.progress
         if isinstance(progress, LocalProgress):
             progress, self._counters = progress
@@ -238,6 +239,13 @@ class TransformersTraining(Training):
         position.epoch = self._epoch
         position.step = self._step
         self._trainer.state.global_step = position
+
+    def _skip_batches(self, original: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+        """Give the shortened loader its epoch. Version 4 would shuffle it as in the first one."""
+        loader = original(*args, **kwargs)
+        if self.saved is not None and hasattr(loader, "set_epoch"):
+            loader.set_epoch(self._epoch)
+        return loader
 
     def _restore_loop(self) -> None:
         """Verify the position of the loop, and give it its local counters."""
