@@ -10,30 +10,18 @@ import functools
 import importlib
 import operator
 import pickle
-from collections.abc import Callable
 from itertools import compress, count, repeat
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
+from lakeshore.functions.layouts import LAYOUTS
 from lakeshore.integrations import registry
 from lakeshore.integrations.base import Role
-from lakeshore.integrations.features import Feature
 from lakeshore.integrations.stored_names import aliases
 from lakeshore.wire.large import LARGE
 
 _LEAST_OBJECTS: Final = 256
 
 __getattr__ = aliases(__name__)
-
-
-class ObjectArrays(NamedTuple):
-    """How to pickle a library's arrays of Python objects."""
-
-    reduce: Callable[[Any, list[Any]], tuple[Any, ...]]
-    nan_module: str  # its ``nan`` stands for a missing item
-
-
-OBJECT_ARRAYS: Final = Feature[ObjectArrays]("functions")
-"""The arrays that can have objects, by class."""
 
 
 class Columns:
@@ -63,7 +51,7 @@ def _marked_class(kind: type) -> type:
 def is_array(obj: object) -> bool:
     """Return whether `obj` is an array, and not of a subclass. This is fast for any other object."""
     kind = type(obj)
-    return OBJECT_ARRAYS.for_class(kind) is not None and registry.has_role(kind, Role.ARRAY, exactly=True)
+    return LAYOUTS.for_class(kind) is not None and registry.has_role(kind, Role.ARRAY, exactly=True)
 
 
 def has_objects(obj: Any) -> bool:
@@ -78,17 +66,17 @@ def lines_of(array: Any) -> list[list[Any]]:
     return lines
 
 
-def reduce_objects(array: Any, lines: list[Any]) -> tuple[Any, ...]:
+def reduce_objects(array: Any, lines: list[Any]) -> Any:
     """Return how to pickle an array of objects, given what loads as its `lines_of`."""
-    library = OBJECT_ARRAYS.for_class(type(array))
-    assert library is not None
-    return library.reduce(array, lines)
+    layout = LAYOUTS.for_class(type(array))
+    assert layout is not None
+    return layout.reduce_objects(array, lines)
 
 
 def reduce_atoms(line: list[Any]) -> tuple[Any, ...]:
     """Return how to pickle a list of `ATOMS` as a buffer, so that ``item is np.nan`` still holds."""
     nans = {}
-    for module in ("math", *(library.nan_module for library in OBJECT_ARRAYS.active())):
+    for module in ("math", *(layout.nan_module for layout in LAYOUTS.active() if layout.nan_module)):
         nan = importlib.import_module(module).nan
         nans[module] = list(compress(count(), map(operator.is_, line, repeat(nan))))
     return load_atoms, (pickle.PickleBuffer(pickle.dumps((line, nans), 5)),)

@@ -180,13 +180,14 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
                 self._accepted[id(kind)] = kind, LAYOUTS.for_class(kind)
             _, layout = self._accepted[id(kind)]
             self.risky = self.risky or not _always_loads(kind.__module__)
-            if layout is not None:
-                self.columns.starts += layout.column_starts(obj)
-                if self._splits is not None:
-                    reduce = layout.as_buffer(obj, self._least_bytes)
-                    if reduce is not None and self._splits():
-                        return reduce()
-            return NotImplemented
+            if layout is None:
+                return NotImplemented
+            self.columns.starts += layout.column_starts(obj)
+            if self._splits is not None:
+                reduce = layout.as_buffer(obj, self._least_bytes)
+                if reduce is not None and self._splits():
+                    return reduce()
+            return layout.reduce(obj)
         return super().reducer_override(obj)
 
     def _with_registration(self, cls: type, reduced: tuple[Any, ...]) -> tuple[Any, ...]:

@@ -5,12 +5,13 @@ from collections.abc import Callable
 from itertools import chain
 from typing import Any
 
-from lakeshore.functions.columns import OBJECT_ARRAYS, ObjectArrays
 from lakeshore.functions.layouts import LAYOUTS, Layout
 from lakeshore.integrations.stored_names import stored_as
 
 
 class _Arrays(Layout):
+    nan_module = "numpy"
+
     def as_buffer(self, obj: Any, least_bytes: int) -> Callable[[], tuple[Any, ...]] | None:
         kind = type(obj)
         if kind is not getattr(sys.modules.get("numpy"), "ndarray", None) or obj.nbytes < least_bytes:
@@ -21,10 +22,9 @@ class _Arrays(Layout):
             return lambda: obj.copy().__reduce_ex__(5)
         return None
 
-
-def _reduce_objects(array: Any, lines: list[Any]) -> tuple[Any, ...]:
-    arguments = (array.shape, array.dtype, "F" if array.flags.fnc else "C")
-    return sys.modules["numpy"].empty, arguments, tuple(lines), None, None, fill_objects
+    def reduce_objects(self, array: Any, lines: list[Any]) -> tuple[Any, ...]:
+        arguments = (array.shape, array.dtype, "F" if array.flags.fnc else "C")
+        return sys.modules["numpy"].empty, arguments, tuple(lines), None, None, fill_objects
 
 
 @stored_as("functions.columns")
@@ -35,4 +35,3 @@ def fill_objects(array: Any, lines: tuple[list[Any], ...]) -> None:
 
 
 LAYOUTS.add("numpy:ndarray", _Arrays())
-OBJECT_ARRAYS.add("numpy:ndarray", ObjectArrays(_reduce_objects, nan_module="numpy"))

@@ -1,5 +1,6 @@
 """Pickle tensors without needless copies, and carry a class's registration as a pytree."""
 
+import operator
 import pickle
 import sys
 from collections.abc import Callable
@@ -10,6 +11,7 @@ from lakeshore.functions.layouts import LAYOUTS, Layout
 from lakeshore.functions.outlines import has_imported_hook
 from lakeshore.functions.reference import is_installed_global
 from lakeshore.functions.registries import Entry, Registry, add_registry
+from lakeshore.integrations.base import Needs
 from lakeshore.integrations.stored_names import stored_as
 
 
@@ -28,6 +30,24 @@ class _Tensors(Layout):
         if not is_dense(obj) or obj.is_meta:
             return NotImplemented
         return _from_array, (obj.detach().cpu().numpy(), str(obj.device), obj.requires_grad)
+
+
+class _Parameters(Layout):
+    def reduce(self, obj: Any) -> Any:
+        """Keep the class of a subclass. Its constructor is not called, since it may quantize the data."""
+        torch = sys.modules["torch"]
+        kind = type(obj)
+        if kind is torch.nn.Parameter:
+            return NotImplemented
+        with torch._C.DisableTorchFunctionSubclass():
+            reduced = obj.__reduce_ex__(5)
+        if reduced[0] not in (torch._utils._rebuild_parameter, torch._utils._rebuild_parameter_with_state):
+            return reduced
+        data, requires_grad, _, *state = reduced[1]
+        make = operator.methodcaller("_make_subclass", kind, data, requires_grad)
+        if not state:
+            return make, (torch.Tensor,)
+        return torch._tensor._rebuild_from_type_v2, (make, kind, (torch.Tensor,), *state)
 
 
 def _from_array(array: Any, device: str, requires_grad: bool) -> Any:
@@ -60,5 +80,12 @@ def _write(trees: Any, cls: type, entry: Entry) -> None:
         trees.register_pytree_node(cls, **entry)
 
 
+_PRIVATE = [
+    "torch:_C.DisableTorchFunctionSubclass",
+    "torch:Tensor._make_subclass",
+    "torch._tensor:_rebuild_from_type_v2",
+    "torch._utils:_rebuild_parameter_with_state",
+]
 LAYOUTS.add("torch:Tensor", _Tensors())
+LAYOUTS.add("torch.nn:Parameter", _Parameters(), Needs("send subclasses of Parameter exactly", _PRIVATE))
 add_registry(Registry("torch.utils._pytree", "SUPPORTED_NODES", _read, _write, order=2))
