@@ -35,6 +35,10 @@ _AHEAD_WAIT: Final = 20
 _ENDS: Final = ("done", "failed", "stopped")
 """The kinds of message that report a job's outcome."""
 _READ: Final = 65536
+_SMALL_READ: Final = 4096
+_BURST_READS: Final = 100
+_GATHER_WAIT: Final = 2
+"""Milliseconds for which a stream's text may pile up, after `_BURST_READS` small reads of it in a row."""
 _INT: Final = struct.Struct("i")
 
 
@@ -67,6 +71,8 @@ class ChildProcess:
         self._sent = 0
         self._job = 0  # the sequence number of the current job, modulo `pipe.DRAINS`
         self._outputs: dict[int, str] = {}
+        self._last_output = -1
+        self._n_small_reads = 0  # of that descriptor, in a row
         self._decoders = {
             name: codecs.getincrementaldecoder("utf-8")("backslashreplace") for name in ("stdout", "stderr")
         }
@@ -169,8 +175,9 @@ class ChildProcess:
                 if descriptor == self._line:
                     reading = True
                 else:
-                    self._read(descriptor, printed, _READ)
+                    self._read_gathering(descriptor, printed)
         if reading:
+            self._n_small_reads = 0
             is_open = self._inbox.receive()
         else:  # processes that the child started may still print, or keep the socket open, after it exits
             is_open = self.alive()
@@ -188,6 +195,20 @@ class ChildProcess:
         n = next((n for n, message in enumerate(messages, 1) if message[0] in _ENDS), len(messages))
         self._messages = messages[n:]
         return messages[:n]
+
+    def _read_gathering(self, descriptor: int, printed: Callable[[str, str], None]) -> None:
+        """Read a stream. A loop of prints would be slow if each of its words had to wake this process."""
+        if descriptor != self._last_output:
+            self._last_output = descriptor
+            self._n_small_reads = 0
+        if not 0 < self._read(descriptor, printed, _READ) < _SMALL_READ:
+            return
+        self._n_small_reads += 1
+        if self._n_small_reads > _BURST_READS:
+            self._poll.modify(descriptor, 0)
+            self._poll.poll(_GATHER_WAIT)  # the other stream or a message ends the wait, to keep the order
+            self._poll.modify(descriptor, select.POLLIN)
+            self._read(descriptor, printed, _READ)
 
     def _read(self, descriptor: int, printed: Callable[[str, str], None], limit: int) -> int:
         name = self._outputs[descriptor]
@@ -244,10 +265,10 @@ class ChildProcess:
         """Return whether the process is running."""
         return self._process.poll() is None
 
-    def lives_on(self) -> bool:
+    def lives_on(self, seconds: float = _DYING) -> bool:
         """Return whether the process survives the closing of its socket, rather than being about to exit."""
         try:
-            self._process.wait(_DYING)
+            self._process.wait(seconds)
         except subprocess.TimeoutExpired:
             return True
         return False
@@ -289,17 +310,12 @@ class ChildProcess:
         self.kill()
         self.close()
 
-    def close(self, wait: float = CLOSE_WAIT) -> int:
-        """Stop the child, killing it after `wait` seconds. Return its exit code (negative for a signal)."""
+    def close(self) -> int:
+        """Stop the child, killing it after `CLOSE_WAIT`. Return its exit code (negative for a signal)."""
         with self._lock:
             self._ahead.clear()
             self._spawned.close_lines()
-        try:
-            code = self._process.wait(wait)
-        except subprocess.TimeoutExpired:
+        if self.lives_on(CLOSE_WAIT):
             self.kill()
-            code = self._process.wait()
-        for stream in (self._process.stdin, self._process.stdout, self._process.stderr):
-            assert stream is not None
-            stream.close()
-        return code
+        self._spawned.close()
+        return self._process.returncode

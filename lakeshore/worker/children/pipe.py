@@ -210,7 +210,7 @@ class Spawned:
             os.close(descriptor)
 
     def close(self) -> None:
-        """Kill a child that was never used."""
+        """Kill the child unless it has exited, and close everything that connects to it."""
         self.close_lines()
         self.process.kill()
         self.process.wait()

@@ -314,3 +314,18 @@ print(faults())
 """
     ran = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     assert int(ran.stdout) < 5000
+
+
+@pytest.mark.slow
+def test_a_burst_of_small_writes_reaches_the_log_although_the_process_dies(plane):
+    def body():
+        for n in range(1000):
+            print(n, end=" ")
+            time.sleep(0.0002)
+        os._exit(3)
+
+    q = SyncQueue("gpu", dispatch=plane)
+    id = q.submit(thunk(body))
+    run_worker(q, once=True, isolation="process", retries=0)
+    items = [wire.Frame.from_bytes(frame).body for _, frame in plane.journal_read(f"{id}.log", timeout=0)]
+    assert "".join(item["text"] for item in items if item).split() == [str(n) for n in range(1000)]
