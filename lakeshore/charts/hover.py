@@ -37,9 +37,8 @@ def strips_html(lines: Sequence[tuple[str, Sequence[Point]]], x: Axis, x_name: s
         if place is None:
             place = _nearest([(each, 0.0) for each in places], centre)[0]
         text = "\n".join([f"{x_name} {_place(place)}", *_rows(lines, place, goal)])
-        half_way = (
-            ' class="lk-half"' if n == intervals // 2 else ""
-        )  # later strips show their values on the left
+        # Later strips show their values on the left.
+        half_way = ' class="lk-half"' if n == intervals // 2 else ""
         strips.append(f'<i{half_way} data-values="{escape(text)}"></i>')
     return "".join(strips)
 

@@ -11,7 +11,7 @@ import weakref
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextvars import Context, copy_context
-from types import TracebackType, coroutine
+from types import coroutine
 from typing import Any, NoReturn
 
 from lakeshore import posix
@@ -150,9 +150,7 @@ class carrying:
     def __enter__(self) -> None:
         _patches.enter(self)
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *exc_info: object) -> None:
         _patches.leave(self)
 
 
@@ -279,54 +277,41 @@ def _step(context: BodyContext, advance: Callable[..., Any], *args: Any) -> Any:
         return context.run(advance, *args)
 
 
+@coroutine
+def _stepped(body: Any, context: BodyContext, keys: set[str] | None = None) -> Generator[Any, Any, Any]:
+    """Act like ``yield from body``, but run each step in `context`, and collect the yielded `keys`."""
+    advance, argument = body.send, None
+    while True:
+        try:
+            value = _step(context, advance, argument)
+        except StopIteration as stop:
+            return stop.value
+        if keys is not None:
+            keys.update(strings(value))
+        try:
+            argument = yield value
+            advance = body.send
+        except GeneratorExit:
+            _step(context, body.close)
+            raise
+        except BaseException as thrown:  # noqa: BLE001 - forwarded to the body by `throw`
+            advance, argument = body.throw, thrown
+
+
 def _generator(
     body: Generator[Any, Any, Any], context: BodyContext, run: RunContext
 ) -> Generator[Any, Any, Any]:
     keys: set[str] = set()
-    advance, argument = body.send, None
     try:
-        while True:
-            try:
-                value = _step(context, advance, argument)
-            except StopIteration as stop:
-                result = stop.value
-                break
-            keys.update(strings(value))
-            try:
-                argument = yield value
-                advance = body.send
-            except GeneratorExit:
-                raise
-            except BaseException as thrown:  # noqa: BLE001 - forwarded to the generator by `throw`
-                advance, argument = body.throw, thrown
+        result = yield from _stepped(body, context, keys)
     finally:
         _step(context, body.close)
     run.check_keys(result, keys)
     return result
 
 
-@coroutine
-def _awaited(context: BodyContext, awaitable: Awaitable[Any]) -> Generator[Any, Any, Any]:
-    """Await `awaitable`, running each of its steps in `context`."""
-    inner: Any = awaitable.__await__()
-    advance, argument = inner.send, None
-    while True:
-        try:
-            pending = _step(context, advance, argument)
-        except StopIteration as stop:
-            return stop.value
-        try:
-            argument = yield pending
-            advance = inner.send
-        except GeneratorExit:
-            _step(context, inner.close)
-            raise
-        except BaseException as thrown:  # noqa: BLE001 - forwarded to the awaitable by `throw`
-            advance, argument = inner.throw, thrown
-
-
 async def _coroutine(body: Coroutine[Any, Any, Any], context: BodyContext, run: RunContext) -> Any:
-    result = await _awaited(context, body)
+    result = await _stepped(body.__await__(), context)
     run.check_keys(result)
     return result
 
@@ -344,7 +329,7 @@ class _AsyncBody(AsyncGenerator[Any, Any]):
 
     async def _advance(self, step: Awaitable[Any]) -> Any:
         try:
-            value = await _awaited(self._context, step)
+            value = await _stepped(step.__await__(), self._context)
         except StopAsyncIteration:
             self._run.check_keys(None, self._keys)
             raise
@@ -358,4 +343,4 @@ class _AsyncBody(AsyncGenerator[Any, Any]):
         return await self._advance(self._body.athrow(*error))
 
     async def aclose(self) -> None:
-        await _awaited(self._context, self._body.aclose())
+        await _stepped(self._body.aclose().__await__(), self._context)

@@ -3,24 +3,15 @@
 from __future__ import annotations
 
 import pickle
-from dataclasses import dataclass
 from typing import Any, Final
 
-from lakeshore.wire.codecs import load_pickle
+from lakeshore.wire.codecs import LoadsAs, load_pickle
 from lakeshore.wire.large import LARGE
 from lakeshore.wire.pieces import Segmented
 
 LEAST_BYTES: Final = LARGE // 8
 """Less than this of a large value may be stored again with each job."""
 _ALIGNMENT: Final = 64
-
-
-@dataclass(slots=True)
-class _Bundled:
-    arguments: tuple[Any, ...]
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return load_bundled, self.arguments
 
 
 def bundled(data: bytes, buffers: list[memoryview]) -> tuple[bytes, list[memoryview]]:
@@ -39,7 +30,7 @@ def bundled(data: bytes, buffers: list[memoryview]) -> tuple[bytes, list[memoryv
     if len(bundle) >= LEAST_BYTES:
         outside.insert(0, memoryview(bundle))
     outer = pickle.dumps(
-        _Bundled((data, pickle.PickleBuffer(bundle), places)),
+        LoadsAs(load_bundled, (data, pickle.PickleBuffer(bundle), places)),
         5,
         buffer_callback=lambda buffer: buffer.raw().nbytes < LEAST_BYTES,
     )

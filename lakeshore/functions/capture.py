@@ -16,13 +16,7 @@ from lakeshore.analysis.dynamic import may_use_undefined_names
 from lakeshore.analysis.modules import is_installed, names_installed_module
 from lakeshore.functions.body import BodyWrapper
 from lakeshore.functions.reference import reference_of
-from lakeshore.functions.source import (
-    block_of,
-    extra_globals,
-    inner_function,
-    label_of,
-    shown_file,
-)
+from lakeshore.functions.source import block_of, extra_globals, inner_function, label_of, shown_file
 
 MAX_SEARCHED = 20_000
 """The maximum number of objects that `path_to` visits."""

@@ -61,8 +61,6 @@ class Pooled:
         """Call the function."""
         try:
             result = self._fn(*args, **kwargs)
-        except _NOT_THE_CALLS:
-            raise
         except BaseException as error:  # noqa: BLE001 - re-raised after it is stored
             return self._raise(error)
         return self._finish(result)
@@ -84,8 +82,6 @@ class Pooled:
     def _generator(self, generator: Generator[Any, Any, Any]) -> Generator[Any, Any, Any]:
         try:
             result = yield from generator
-        except _NOT_THE_CALLS:
-            raise
         except BaseException as error:
             yield from self._stored(error)
             raise
@@ -97,8 +93,6 @@ class Pooled:
             async with aclosing(generator):
                 async for value in generator:
                     yield value
-        except _NOT_THE_CALLS:
-            raise
         except Exception as error:
             for record in self._stored(error):
                 yield record
@@ -107,8 +101,6 @@ class Pooled:
     async def _awaited(self, awaitable: Awaitable[Any]) -> Any:
         try:
             result = await awaitable
-        except _NOT_THE_CALLS:
-            raise
         except Exception as error:  # noqa: BLE001 - as above
             return self._raise(error)
         return self._finish(result)
@@ -118,8 +110,8 @@ class Pooled:
         raise error
 
     def _stored(self, error: BaseException) -> list[dict[str, Any]]:
-        """Return the record to yield for an exception, or no record in a child that the function forked."""
-        if os.getpid() != self._pid:
+        """Return the record to yield for an exception, unless the worker raised it or this is a fork."""
+        if isinstance(error, _NOT_THE_CALLS) or os.getpid() != self._pid:
             return []
         try:
             data = [current().fence, exceptions.as_data(error)]

@@ -13,14 +13,13 @@ import io
 import pickle
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
 from itertools import compress
 from types import FunctionType, ModuleType
 from typing import Any, Final
 
 from lakeshore.analysis.primitives import ATOMS, PLAIN_TYPES
 from lakeshore.functions import columns
-from lakeshore.wire.codecs import ResultOf
+from lakeshore.wire.codecs import LoadsAs, ResultOf
 from lakeshore.wire.large import LARGE
 from lakeshore.wire.memo import Memo
 from lakeshore.wire.pieces import Segmented
@@ -35,12 +34,6 @@ _ALWAYS_OUTSIDE: Final = (type, FunctionType, ModuleType, ResultOf)
 
 class Entangled(Exception):
     """An object outside a container refers back to it, so neither can be loaded first."""
-
-
-@dataclass(slots=True, eq=False)
-class _Call:
-    function: Callable[..., Any]
-    arguments: tuple[Any, ...]
 
 
 class _Container(pickle.Pickler):
@@ -158,7 +151,7 @@ class SeparatingPickler(pickle.Pickler):
         self._seen: dict[int, object] = {}
         self._owners: dict[int, _Container] = {}
         self._reduced: set[_Container] = set()
-        self._texts: dict[int, tuple[object, _Call]] = {}
+        self._texts: dict[int, tuple[object, LoadsAs]] = {}
 
     def has(self, key: int) -> bool:
         """Return whether the object with this `id` is in the outer pickle or in one of its containers."""
@@ -184,16 +177,16 @@ class SeparatingPickler(pickle.Pickler):
                 self._seen[key] = obj
             return None
         if obj is container.data.origin:
-            return _Call(getattr, (container, "root"))
+            return LoadsAs(getattr, (container, "root"))
         index, _ = container.places[key]
-        return _Call(member, (container, index))
+        return LoadsAs(member, (container, index))
 
-    def _text(self, text: str | bytes | bytearray) -> _Call:
+    def _text(self, text: str | bytes | bytearray) -> LoadsAs:
         if id(text) not in self._texts:
             if isinstance(text, str):
-                call = _Call(str, (pickle.PickleBuffer(text.encode(*_ENCODING)), *_ENCODING))
+                call = LoadsAs(str, (pickle.PickleBuffer(text.encode(*_ENCODING)), *_ENCODING))
             else:
-                call = _Call(type(text), (pickle.PickleBuffer(text),))
+                call = LoadsAs(type(text), (pickle.PickleBuffer(text),))
             self._texts[id(text)] = text, call
         _, call = self._texts[id(text)]
         return call
@@ -222,7 +215,7 @@ class SeparatingPickler(pickle.Pickler):
     def reducer_override(self, obj: Any) -> Any:
         """Return the reduction of `obj`. The pickler calls this for each object."""
         kind = type(obj)
-        if kind is _Call:
+        if kind is LoadsAs:
             return obj.function, obj.arguments
         if kind is _Container or kind is _MixedContainer:
             if obj in self._reduced:

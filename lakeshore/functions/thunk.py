@@ -24,13 +24,7 @@ from lakeshore.functions.reference import by_reference, with_code
 from lakeshore.functions.source import label_of, signature_of
 from lakeshore.ids import new_id
 from lakeshore.planes.base import capabilities
-from lakeshore.planes.contract import (
-    Plane,
-    check_id,
-    check_name,
-    check_number,
-    check_tags,
-)
+from lakeshore.planes.contract import Plane, check_id, check_name, check_number, check_tags
 from lakeshore.planes.hosted import host_of
 from lakeshore.planes.place import working_folder
 from lakeshore.warning import warn_user

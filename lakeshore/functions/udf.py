@@ -458,14 +458,13 @@ class Results(Iterator[Any]):
         try:
             result = self._q.result(jobs[0], timeout=timeout)
         except _JOB_ERRORS:
-            jobs.popleft()
-            self._submit_next()
+            self._replace_first(jobs)
             raise
-        jobs.popleft()
-        self._submit_next()
+        self._replace_first(jobs)
         return result
 
-    def _submit_next(self) -> None:
+    def _replace_first(self, jobs: deque[str]) -> None:
+        jobs.popleft()
         if self._all_submitted:
             return
         try:

@@ -8,7 +8,7 @@ from functools import lru_cache
 from itertools import pairwise
 from typing import Any, Final, NamedTuple, NotRequired, TypedDict
 
-from lakeshore.metrics.advance import Advance, AdvanceState
+from lakeshore.metrics.advance import Advance
 from lakeshore.metrics.bars import Bar, epoch_bar, html_bar, html_rows, loop_bar
 from lakeshore.metrics.curves import Curves
 from lakeshore.metrics.hints import Unplotted
@@ -31,7 +31,7 @@ _MOST_DOUBTED: Final = 100
 """The number of values that are held back for a key that may not be a metric."""
 _LEAST_UNNAMED: Final = 3
 """The number of lines in which an unnamed number must rise before it counts as their counter."""
-_EPOCH_SUMMARY: Final = re.compile(r" - \d+s - ")  # of Keras
+_EPOCH_SUMMARY: Final = re.compile(r" - \d+s - ")
 """Matches the line for each epoch that Keras 2 prints instead of a bar."""
 
 _Point = tuple[float, str, float]
@@ -64,7 +64,7 @@ class _Description(NamedTuple):
 class CaptureState(TypedDict):
     """The attributes of a `Capture` as plain values. A loop is listed after the three parts of its key."""
 
-    advance: AdvanceState
+    advance: dict[str, Any]
     labels: dict[str, list[str]] | None
     streams: dict[str, dict[str, Any]]
     loops: list[list[Any]]

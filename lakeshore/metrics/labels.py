@@ -48,13 +48,10 @@ class Labels:
                 labelled.append(pair)
             elif key:
                 labelled.append(pair._replace(key=key))
-        return self._remember(label, pairs, tuple(labelled))
-
-    def _remember(self, label: str, pairs: _Pairs, labelled: _Pairs) -> _Pairs:
         if len(self._known) >= _MOST_KEYS:
             self._known.clear()
-        self._known[label, pairs] = labelled
-        return labelled
+        known = self._known[label, pairs] = tuple(labelled)
+        return known
 
     def name_first(self, key: str, label: str) -> None:
         """Give a label to the values of a key that has had none so far."""

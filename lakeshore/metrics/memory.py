@@ -26,12 +26,12 @@ _UNRECLAIMABLE: Final = {
 _KILLS: Final = re.compile(r"^oom_kill (\d+)$", re.MULTILINE)
 
 
-def _group_files(*names: str) -> list[Path]:
-    """Return the files with these names in this process's memory control group and its ancestors."""
+def group_files(controller: str, *names: str) -> list[Path]:
+    """Return the files with these names in this process's group of a controller, and in its ancestors."""
     try:
         groups = [line.split(":", 2) for line in OWN_GROUPS.read_text().splitlines()]
         # Version 1 has a hierarchy for each kind of resource. Version 2 has one for all, without a kind.
-        paths = [f"memory{path}" for _, kinds, path in groups if "memory" in kinds.split(",")]
+        paths = [controller + path for _, kinds, path in groups if controller in kinds.split(",")]
         paths += [path.lstrip("/") for _, kinds, path in groups if not kinds]
         # A container sees its own group at the top, so the lower directories may not exist.
         folders = [GROUPS / each for path in paths[:1] for each in (Path(path), *Path(path).parents)]
@@ -45,7 +45,7 @@ def memory_limit() -> int:
     import psutil
 
     limits = [int(psutil.virtual_memory().total)]
-    for file in _group_files("memory.max", "memory.limit_in_bytes"):
+    for file in group_files("memory", "memory.max", "memory.limit_in_bytes"):
         with contextlib.suppress(OSError, ValueError):  # "max" means no limit
             limits.append(int(file.read_text()))
     return min(limits)
@@ -57,7 +57,7 @@ def free_memory() -> int:
 
     machine = psutil.virtual_memory()
     free = [int(machine.available)]
-    for file in _group_files("memory.max", "memory.limit_in_bytes"):
+    for file in group_files("memory", "memory.max", "memory.limit_in_bytes"):
         with contextlib.suppress(OSError, ValueError):  # "max" means no limit
             limit = int(file.read_text())
             if limit < machine.total:
@@ -70,7 +70,9 @@ class MemoryKills:
     """Watches the number of processes in this control group that the kernel killed for lack of memory."""
 
     def __init__(self) -> None:
-        self._file = next(iter(_group_files("memory.events", "memory.oom_control")), MACHINE_COUNTERS)
+        self._file = next(
+            iter(group_files("memory", "memory.events", "memory.oom_control")), MACHINE_COUNTERS
+        )
         self._counts: deque[tuple[float, int | None]] = deque([(time.monotonic(), self._count())])
 
     def _count(self) -> int | None:

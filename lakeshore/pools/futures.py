@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Any, Final, TypeVar
 
+from lakeshore import posix
 from lakeshore.errors import (
     Detached,
     InvocationCancelled,
@@ -259,5 +260,4 @@ def _after_fork() -> None:
         watcher._reset()
 
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_after_fork)
+posix.after_fork(_after_fork)

@@ -290,7 +290,8 @@ class Pickled:
             return self
         import pickle  # few values need it
 
-        data = pickle.dumps(_Joined(self.data, [pickle.PickleBuffer(view) for view in self.buffers]), 5)
+        buffers = [pickle.PickleBuffer(view) for view in self.buffers]
+        data = pickle.dumps(LoadsAs(load_pickle, (self.data, buffers)), 5)
         return Pickled(self.type, self.text, data, self.numbers)
 
     def load(self, *, copy: bool = True) -> Any:
@@ -327,13 +328,15 @@ def load_pickle(data: bytes, buffers: list[Any]) -> Any:
     return hooks.load_pickled(data, buffers)
 
 
-@dataclass(slots=True)
-class _Joined:
-    data: bytes
-    buffers: list[Any]
+@dataclass(slots=True, eq=False)
+class LoadsAs:
+    """An object whose pickle loads as the result of a call."""
+
+    function: Callable[..., Any]
+    arguments: tuple[Any, ...]
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return load_pickle, (self.data, self.buffers)
+        return self.function, self.arguments
 
 
 def _encode_pickled(value: Pickled) -> Any:

@@ -285,10 +285,9 @@ def _packed_around(table: dict[str, Any]) -> bytes | None:
 
 def _packed(table: dict[str, Any]) -> bytes | None:
     try:
-        data = plain_packb(table)
+        return plain_packb(table)
     except Exception:  # noqa: BLE001 - `pack` then finds the reason, outside this handler
         return None
-    return data
 
 
 def _fault(table: dict[str, Any]) -> str | None:

@@ -36,7 +36,7 @@ from lakeshore.wire.pieces import Assembled, Recipe
 MAX_DEPTH = 512
 _FAST_EXTS = 4  # the nesting depth of ExtTypes at which Python takes over, as each level uses C stack
 _TUPLE, _SET, _FROZENSET, _SCALAR, _SLICE = 5, 15, 16, 17, 23
-_ARRAY, _TABLE, _PICKLED, _STORED, _RESULT_OF = 1, 19, 26, 27, 28
+_ARRAY, _TABLE, _PICKLED, _STORED = 1, 19, 26, 27
 _READS_VIEWS = frozenset({19, 21})
 """The ext codes of tables, whose decoders can read from a view without copying."""
 _MOST_SPLIT = 1000
@@ -659,16 +659,9 @@ def _make_hook(level: int) -> Callable[[int, bytes], Any]:
             if level == _FAST_EXTS:
                 raise _Walk
             return _build(code, load(data, _hooks[level + 1]))
-        if code == large.TOKEN_CODE and (leaf := large.leaf_of(data)) is not None:
-            code, data = leaf
-            if code == large.BYTES:
-                return data
-        decode = registry.decoder(code)
-        if decode is not None:
-            return _load_stored(decode(data)) if code == _STORED else decode(data)
-        if registry.user_decoder(code) is not None:
+        if code in registry.USER_CODES and registry.user_decoder(code) is not None:
             raise _Walk
-        return ExtType(code, data)
+        return _decode_leaf(code, data)
 
     return hook
 
@@ -684,8 +677,6 @@ def load_small(data: bytes) -> Any:
             return _build(code, load(body, hook))
         if code == _SCALAR and (decode := registry.decoder(code)) is not None:
             return decode(body).item()
-        if code == _RESULT_OF and (decode := registry.decoder(code)) is not None:
-            return decode(body)
         return DECODERS[code](body) if code in DECODERS else ExtType(code, body)
 
     return load(data, hook)
@@ -750,6 +741,8 @@ def _decode_item(items: list[Any], index: int, depth: int) -> None:
 def _decode_leaf(code: int, data: Any) -> Any:
     if code == large.TOKEN_CODE and (leaf := large.leaf_of(data)) is not None:
         code, data = leaf
+        if code == large.BYTES:
+            return data
     decode = registry.decoder(code)
     if decode is not None:
         return _load_stored(decode(data)) if code == _STORED else decode(data)

@@ -291,7 +291,7 @@ class Reports:
         """Return the values of earlier attempts."""
         if self._is_first_claim:
             return []
-        return [wire.unpack(packed) for packed in self._ask("remembered")]
+        return list(wire.unpack(self._ask("remembered")))
 
     def _ask(self, kind: str, *fields: Any) -> Any:
         """Send a message, and return the parent's answer or raise its error."""
@@ -308,10 +308,8 @@ class Reports:
 
     def yielded_keys(self, n_frames: int) -> bytes | None:
         """Return the packed manifest of the keys yielded by all attempts, or None if a value is not a key."""
-        with self._cancel.shield(), self._asking:
-            self._line.send("yielded_keys", *self._name, n_frames)
-            packed: bytes | None = self._reply()
-            return packed
+        packed: bytes | None = self._ask("yielded_keys", n_frames)
+        return packed
 
     def result_of(self, id: str, read: Callable[[Iterable[bytes]], T]) -> T:
         """Call `read` with another job's packed result, followed by its pieces if the result is large."""
@@ -505,9 +503,8 @@ class ChildMain:
             for name, fn in registry.items()
         }
         self._rules = Rules(root=Path(root), registry=functions, **gates)
-        self._state = ProcessState(
-            environ=True
-        )  # keep the changes made by importing the registered functions
+        # Keep the changes made by importing the registered functions.
+        self._state = ProcessState(environ=True)
         os_process.exit_if_forked(self._line.process)  # a module may fork while it is imported
         self._line.send("ready", "", 0)
 

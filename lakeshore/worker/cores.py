@@ -6,15 +6,14 @@ import contextlib
 import math
 import os
 from collections.abc import Iterator, Mapping
-from pathlib import Path
 from typing import Final
+
+from lakeshore.metrics.memory import group_files
 
 _OPENMP: Final = "OMP_NUM_THREADS"
 _FOLLOW_OPENMP: Final = ("OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "BLIS_NUM_THREADS", "NUMEXPR_NUM_THREADS")
 """Each of these takes precedence over OMP_NUM_THREADS in its library."""
 _OTHERS: Final = ("VECLIB_MAXIMUM_THREADS", "NUMBA_NUM_THREADS")
-_CGROUPS: Final = Path("/sys/fs/cgroup")
-_MEMBERSHIP: Final = Path("/proc/self/cgroup")
 
 
 def thread_limits(processes: int, variables: Mapping[str, str] = os.environ) -> dict[str, str]:
@@ -37,20 +36,9 @@ def usable_cores() -> int:
 
 def _quotas() -> Iterator[int]:
     """Yield the CPU quotas, in cores, of this process's cgroup and of its ancestors (see cgroups(7))."""
-    try:
-        memberships = [line.split(":", 2) for line in _MEMBERSHIP.read_text().splitlines()]
-    except OSError:
-        return
-    for _, controllers, path in memberships:
-        if not controllers:  # version 2
-            root, files = _CGROUPS, ["cpu.max"]
-        elif "cpu" in controllers.split(","):
-            root, files = _CGROUPS / "cpu", ["cpu.cfs_quota_us", "cpu.cfs_period_us"]
-        else:
-            continue
-        group = Path(path.lstrip("/"))
-        for folder in (group, *group.parents):
-            with contextlib.suppress(OSError, ValueError):  # no such file, or the quota is "max"
-                quota, period = (int(n) for name in files for n in (root / folder / name).read_text().split())
-                if quota > 0:
-                    yield math.ceil(quota / period)
+    for file in group_files("cpu", "cpu.max", "cpu.cfs_quota_us"):
+        with contextlib.suppress(OSError, ValueError):  # the quota is "max"
+            quota, _, period = file.read_text().partition(" ")
+            period = period or file.with_name("cpu.cfs_period_us").read_text()  # version 1
+            if int(quota) > 0:
+                yield math.ceil(int(quota) / int(period))

@@ -18,10 +18,7 @@ from typing import Final, Protocol, TypeVar
 from lakeshore.errors import ClaimLost, DispatchError, PlaneUnavailable, StoreMoved
 from lakeshore.locks import Lock
 from lakeshore.planes.base import capabilities
-from lakeshore.planes.contract import (
-    Claimed,
-    Plane,
-)
+from lakeshore.planes.contract import Claimed, Plane
 from lakeshore.retry import Backoff, retry
 from lakeshore.states import State
 from lakeshore.worker.outcome import Reason

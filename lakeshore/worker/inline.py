@@ -7,7 +7,6 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from lakeshore import wire
 from lakeshore.functions.body import carrying
 from lakeshore.planes.contract import Claimed, Plane
 from lakeshore.worker import display, patches
@@ -129,6 +128,7 @@ class InlineRunner:
 class _InlineJournals(Journals):
     """The sink of a job that runs in this process: its journals, plus the formatting of displayed objects."""
 
+    _cancel: CancelScope
     process: ProcessToken
     figures: Any = None
     is_automatic = False
@@ -146,23 +146,13 @@ class _InlineJournals(Journals):
 
     def finish(self, *, has_failed: bool = False) -> None:
         """Disable cancellation, so that the cell's variables can be stored."""
-        assert self._cancel is not None
         if self._cancel.reason is None and watch.is_affected(has_failed=has_failed):
             self.leave()
         self._cancel.close()
 
     def leave(self) -> NoReturn:
         """Return the job to its queue. The stack unwinds, because the process belongs to the worker."""
-        assert self._cancel is not None
         self._cancel.end_saved()
-
-    def remember(self, value: Any) -> None:
-        """Store a small value for later attempts."""
-        self.remember_packed(wire.pack(value))
-
-    def remembered(self) -> list[Any]:
-        """Return the values of earlier attempts."""
-        return [wire.unpack(packed) for packed in self.remembered_packed()]
 
     def show(self, obj: object, id: str | None = None) -> None:
         """Format `obj` and write it to the log."""

@@ -75,24 +75,20 @@ class Daemon:
         command += _MODULE
         if self.detached is not None:
             command += ["--detached", str(self.detached)]
-        if self.once:
-            command.append("--once")
-        if self.queue is not None:
-            command.append(f"--queue={self.queue}")
-        if self.drain_on_eof:
-            command.append("--drain-on-eof")
-        if self.file is not None:
-            command.append(f"--file={self.file}")
-        if self.root is not None:
-            command.append(f"--root={Path(self.root).expanduser().absolute()}")
-        if self.isolation is not None:
-            command.append(f"--isolation={self.isolation}")
-        if self.grace is not None:
-            command.append(f"--grace={self.grace}")
-        if self.allow_pickled:
-            command.append("--allow-pickled")
-        if self.no_run_cells:
-            command.append("--no-run-cells")
+        flags = {
+            "--once": self.once,
+            "--queue": self.queue,
+            "--drain-on-eof": self.drain_on_eof,
+            "--file": self.file,
+            "--root": None if self.root is None else Path(self.root).expanduser().absolute(),
+            "--isolation": self.isolation,
+            "--grace": self.grace,
+            "--allow-pickled": self.allow_pickled,
+            "--no-run-cells": self.no_run_cells,
+        }
+        for flag, value in flags.items():
+            if value not in (None, False):
+                command.append(flag if value is True else f"{flag}={value}")
         command += self.arguments
         if self.after is not None:  # it comes last, to override an --after among the user's arguments
             command += ["--after", str(self.after)]

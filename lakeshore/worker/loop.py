@@ -31,10 +31,8 @@ from lakeshore.worker.reporting.journals import Flusher
 from lakeshore.worker.slot import CLAIM_WAIT, Runner, Shared, Slot
 
 if TYPE_CHECKING:
-    from lakeshore.planes.remote import RemotePlane
     from lakeshore.queues.sync import SyncQueue
     from lakeshore.worker.children.pipe import Spawned
-    from lakeshore.worker.remote import RemoteFiles
 
 PRUNE_AFTER: Final = 5.0
 PRUNE_EVERY: Final = 600.0
@@ -208,6 +206,11 @@ class Worker:
         self._keep = settings.read().keep
         remote = capabilities(self.plane).remote
         require_own_workers(self.plane)
+        files = None
+        if remote is not None:
+            from lakeshore.worker.remote import RemoteFiles  # only needed with a control plane
+
+            files = RemoteFiles(remote, code_mounts=options.code_mounts)
         trusted = self.plane.trusted
         self.rules = Rules(
             root=options.root,
@@ -219,7 +222,7 @@ class Worker:
             max_payload=settings.payload_limit(),
             job_folders=options.job_folders,
             is_automatic=share is not None and share.environment is not None,
-            remote=None if remote is None else _remote_files(remote, code_mounts=options.code_mounts),
+            remote=files,
         )
         self.flusher = Flusher()
         quick = self.plane if remote is None else remote.with_timeout(max(2.0, options.lease / 3))
@@ -434,12 +437,6 @@ class Worker:
                 _log.warning("could not prune old jobs, will retry: %s", exc)
         if self.on_idle is not None:
             self.on_idle(self)
-
-
-def _remote_files(plane: RemotePlane, *, code_mounts: bool) -> RemoteFiles:
-    from lakeshore.worker.remote import RemoteFiles  # only needed with a control plane
-
-    return RemoteFiles(plane, code_mounts=code_mounts)
 
 
 def expire_leases_of(plane: Plane, queue: str, pid: int | None = None) -> list[str]:

@@ -19,7 +19,7 @@ from lakeshore.errors import InputRefused, LakeshoreError, NotImportable, Unpack
 from lakeshore.metrics.memory import MemoryKills, memory_limit
 from lakeshore.planes.contract import POISON_LOSSES, Claimed, Ending, Plane
 from lakeshore.retry import JITTER
-from lakeshore.text import size
+from lakeshore.text import encodable, size
 from lakeshore.wire.envelope import NewerFormat
 from lakeshore.worker.reporting import checkpoints
 
@@ -188,7 +188,7 @@ def user_traceback(exc: BaseException) -> str | None:
             trace = tracebacks.TracebackException.from_exception(exc, compact=True)
             _keep_user_frames(trace, set())
             text = "".join(trace.format())
-        text = _clean(text, None)
+        text = encodable(text)
     except BaseException:  # noqa: BLE001 - the attributes of a user's exception may raise anything
         return None
     if len(text.encode()) > TRACEBACK_LIMIT:
@@ -245,9 +245,9 @@ def _message(exc: BaseException) -> str:
         return f"(calling str() on the exception raised {type(error).__name__})"
 
 
-def _clean(text: str, limit: int | None) -> str:
-    text = text.encode("utf-8", "backslashreplace").decode()
-    return text if limit is None or len(text) <= limit else f"{text[:limit]}… ({len(text)} characters)"
+def _clean(text: str, limit: int) -> str:
+    text = encodable(text)
+    return text if len(text) <= limit else f"{text[:limit]}… ({len(text)} characters)"
 
 
 RETRIES_CAP: Final = 100

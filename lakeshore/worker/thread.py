@@ -182,10 +182,6 @@ class WorkerThread:
         kind = "thread" if slots == 1 else f"{slots} threads"
         hooks.show_worker(self, plane=self._worker.plane, kind=kind)
 
-    def _stop_at_exit(self) -> None:
-        if not self.stop(drain=False, timeout=EXIT_WAIT):
-            self._worker.release_running()
-
 
 def start_worker(q: SyncQueue, **options: Any) -> WorkerThread:
     """Start a worker thread. This implements `q.worker()`.
@@ -211,4 +207,5 @@ def _stop_all() -> None:
     for worker in workers:
         worker._worker.drain(at_once=True)
     for worker in workers:
-        worker._stop_at_exit()
+        if not worker.stop(drain=False, timeout=EXIT_WAIT):
+            worker._worker.release_running()

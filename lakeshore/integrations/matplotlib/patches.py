@@ -23,15 +23,11 @@ class Figures:
         self.managers: OrderedDict[Any, Any] = OrderedDict()
         self.seen: set[int] = set()
 
-    def show(self, figure: object) -> None:
-        """Write one figure to the job's log."""
-        self._sink.show(figure)
-
     def show_all(self) -> None:
         """Display and close all figures, as a notebook does."""
         while self.managers:
             _, manager = self.managers.popitem(last=False)
-            self.show(manager.canvas.figure)
+            self._sink.show(manager.canvas.figure)
 
     def show_unseen(self) -> None:
         """Close all figures when the job function finishes, and display those that are new or changed."""
@@ -41,7 +37,7 @@ class Figures:
             if id(figure) in self.seen and not figure.stale:
                 continue
             try:
-                self.show(figure)
+                self._sink.show(figure)
             except Exception as exc:  # noqa: BLE001 - an implicit display must not fail the job
                 error = f"{type(exc).__name__}: {exc}"
                 self._sink.write("stderr", f"[lakeshore: could not display figure {number}: {error}]\n")
@@ -110,9 +106,9 @@ def _backend() -> type:
 
     class Manager(bases.FigureManagerBase):  # type: ignore[misc]
         def show(self) -> None:
-            figures = _figures_of_job()
-            if figures is not None:
-                figures.show(self.canvas.figure)
+            sink = output.sink()
+            if sink is not None:
+                sink.show(self.canvas.figure)
 
     class Canvas(agg.FigureCanvasAgg):  # type: ignore[misc]
         manager_class = Manager

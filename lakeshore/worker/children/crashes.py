@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, Final
 
-from lakeshore import wire
 from lakeshore.errors import ClaimLost, DispatchError
 
 if TYPE_CHECKING:
@@ -23,10 +22,10 @@ _KEY: Final = "crash"
 def forgive(journals: Journals, how: str) -> bool:
     """Remember how the process has ended, and return True, unless the job must fail instead."""
     try:
-        earlier = crashes_in(map(wire.unpack, journals.remembered_packed()))
+        earlier = crashes_in(journals.remembered())
         if len(earlier) >= MOST_CRASHES:
             return False
-        journals.remember_packed(wire.pack({_KEY: how}))
+        journals.remember({_KEY: how})
     except ClaimLost:
         raise
     except DispatchError:

@@ -441,15 +441,11 @@ class _Conversation:
         elif kind == "start_over":
             self._answer(journals.start_over)
         elif kind == "remember":
-            self._answer(partial(journals.remember_packed, fields[0]))
+            self._answer(partial(journals.remember, wire.unpack(fields[0])))
         elif kind == "remembered":
-            self._answer(journals.remembered_packed)
+            self._answer(lambda: wire.pack(journals.remembered()))
         elif kind == "yielded_keys":
-            packed = None
-            try:
-                packed = journals.yielded_keys(fields[0])
-            finally:
-                self._child.send("reply", packed)
+            self._answer(partial(journals.yielded_keys, fields[0]))
         elif kind == "result_of":
             self._send_result(fields[0])
         elif kind == "notify":

@@ -60,15 +60,10 @@ class Installed:
                 _install(shared=True)
 
     def __exit__(self, *exc_info: object) -> None:
-        global _imports
         with _lock:
             _users.remove(self)
             if not _users:
-                if _imports is not None:
-                    _imports.stop()
-                    _imports = None
-                _patches.restore()
-                _process_patches.restore()
+                _uninstall()
                 with tolerating("restore the streams of logging handlers"):
                     streams.restore_log_handlers()
 
@@ -80,10 +75,7 @@ def install_permanently() -> None:
 
 def install_for_cells() -> None:
     """Leave displays and figures to IPython, in a process that will only run cells."""
-    if _imports is not None:
-        _imports.stop()
-    _patches.restore()
-    _process_patches.restore()
+    _uninstall()
     ipython.disable_display()
     prompts.patch(_patches, None)
     gpus.patch(_patches)
@@ -114,6 +106,13 @@ def _install(*, shared: bool) -> None:
             for plotting in display.PLOTTING.declared():
                 plotting.avoid_windows()
     _patch_on_import(by_module, IN_FUNCTIONS)
+
+
+def _uninstall() -> None:
+    if _imports is not None:
+        _imports.stop()
+    _patches.restore()
+    _process_patches.restore()
 
 
 def _patch_on_import(*sources: Source) -> None:

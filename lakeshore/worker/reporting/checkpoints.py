@@ -68,27 +68,29 @@ def _parts(frames: Iterable[bytes]) -> Iterator[Any]:
             yield event.value
 
 
+def frames_so_far(plane: Plane, journal: str, since: int = -1) -> Iterator[tuple[int, bytes]]:
+    """Yield the sequence numbers and frames of a journal, starting after `since`."""
+    with suppress(WaitTimeout):  # the journal of a running job has no end
+        yield from plane.journal_read(journal, since=since, timeout=0)
+
+
 def stored(plane: Plane, id: str, since: int = -1) -> Iterator[tuple[int, bytes]]:
-    """Yield the sequence numbers and frames of a job's latest checkpoint, starting after `since`."""
-    try:
-        yield from plane.journal_read(id + CHECKPOINT_SUFFIX, since=since, timeout=0)
-    except WaitTimeout:
-        return
+    """Return the `frames_so_far` of a job's latest checkpoint."""
+    return frames_so_far(plane, id + CHECKPOINT_SUFFIX, since)
 
 
 def yielded_keys(plane: Plane, id: str, n_frames: int) -> bytes | None:
     """Return the packed manifest of the yielded keys, or None if a frame is missing or is not a key."""
     yields, assembler = Yields(), wire.Assembler()
-    with suppress(WaitTimeout):  # the job is still running, so its journal has no end frame
-        for _, frame in plane.journal_read(id, timeout=0):
-            if CONTENT_MARK in frame:
+    for _, frame in frames_so_far(plane, id):
+        if CONTENT_MARK in frame:
+            return None
+        event = assembler.feed(frame)
+        n_frames -= event is None or event.kind == "value"
+        if event is not None and event.kind == "value":
+            yields.add(event.value)
+            if not yields.are_keys:
                 return None
-            event = assembler.feed(frame)
-            n_frames -= event is None or event.kind == "value"
-            if event is not None and event.kind == "value":
-                yields.add(event.value)
-                if not yields.are_keys:
-                    return None
     return None if n_frames > 0 else wire.pack(yields.manifest())
 
 

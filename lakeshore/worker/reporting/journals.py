@@ -20,7 +20,7 @@ from itertools import chain, islice, zip_longest
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
 
 from lakeshore import wire
-from lakeshore.errors import ClaimLost, DispatchError, NotSupported, PlaneUnavailable, WaitTimeout
+from lakeshore.errors import ClaimLost, DispatchError, NotSupported, PlaneUnavailable
 from lakeshore.locks import Lock
 from lakeshore.metrics.numbers import Progress
 from lakeshore.operations.rewinds import rewind_item
@@ -217,21 +217,15 @@ class Journals:
         ClaimLost
             If the claim is lost, so that the job function must stop.
         """
-        if self._cancel is None:
-            self._put(frames)
-        else:
-            with self._cancel:
-                self._put(frames)
-
-    def _put(self, frames: list[bytes]) -> None:
-        self.hold(frames)
-        now = time.monotonic()
-        if self.holds_back:
-            return  # the flusher will commit them
-        if now - self._flushed_at >= GATHER:
-            self.flush_values()
-        elif len(self._pending) == len(frames):
-            self._flusher.at(self, self._flushed_at + GATHER)
+        with self._cancel or nullcontext():
+            self.hold(frames)
+            now = time.monotonic()
+            if self.holds_back:
+                return  # the flusher will commit them
+            if now - self._flushed_at >= GATHER:
+                self.flush_values()
+            elif len(self._pending) == len(frames):
+                self._flusher.at(self, self._flushed_at + GATHER)
 
     def hold(self, frames: list[bytes]) -> None:
         """Buffer frames without committing them. The caller must call `flush_values` later."""
@@ -337,11 +331,8 @@ class Journals:
         return Position(seq=seq, buffer=buffer, tag=tag, recorder=recorder.state(), seconds=seconds)
 
     def _read_last_logged(self) -> int:
-        last = -1
-        with suppress(WaitTimeout):  # the job is running, so its log has no end
-            for seq, _ in self._plane.journal_read(self._job.claimed.id + LOG_SUFFIX, timeout=0):
-                last = seq
-        return last
+        frames = checkpoints.frames_so_far(self._plane, self._job.claimed.id + LOG_SUFFIX)
+        return max((seq for seq, _ in frames), default=-1)
 
     def _save(self, frames: list[bytes], *, more: bool = False) -> bool:
         """Write a checkpoint, or a part of one if `more` is set. On failure, the previous one is kept."""
@@ -465,13 +456,13 @@ class Journals:
         with suppress(NotSupported):  # readers then skip the frames themselves
             self._retrying(cut_log, f"rewinding the log of job {claimed.id}")
 
-    def remember_packed(self, packed: bytes) -> None:
-        """Commit a packed value for later attempts."""
-        self._append(remembered.frames_of(packed, is_first=not self._has_remembered), VARIABLES_SUFFIX)
+    def remember(self, value: Any) -> None:
+        """Commit a small value for later attempts."""
+        self._append(remembered.frames_of(value, is_first=not self._has_remembered), VARIABLES_SUFFIX)
         self._has_remembered = True
 
-    def remembered_packed(self) -> list[bytes]:
-        """Return the packed values of earlier attempts."""
+    def remembered(self) -> list[Any]:
+        """Return the values of earlier attempts."""
         id = self._job.claimed.id
         read = partial(remembered.read, self._plane, id)
         return self._retrying(read, f"reading the earlier attempts of job {id}")
@@ -621,11 +612,14 @@ class Journals:
             self._print(stream, text)
 
     def _print(self, stream: str, text: str) -> None:
+        self._change_log(lambda output: output.add(stream, text))
+
+    def _change_log(self, change: Callable[[LogBuffer], None]) -> None:
         if not self._job.log:
             return
         with self._lock:
             output = self._output = self._output or LogBuffer(exact=self._exact)
-            output.add(stream, text)
+            change(output)
         self._flusher.at(self, max(output.next_at, time.monotonic() + LOG_GATHER))
 
     def display(self, bundle: dict[str, Any], id: str | None = None) -> None:
@@ -638,19 +632,12 @@ class Journals:
             return
         if isinstance(markup := item["display"].get("text/html"), str):
             self._reports.html(item.get("id"), markup)
-        with self._lock:
-            output = self._output = self._output or LogBuffer(exact=self._exact)
-            output.show(item)
-        self._flusher.at(self, max(output.next_at, time.monotonic() + LOG_GATHER))
+        self._change_log(lambda output: output.show(item))
 
     def clear(self, *, wait: bool) -> None:
         """Clear the log for its readers: immediately or, with `wait`, when more output arrives."""
-        if not self._job.log or self._closed:
-            return
-        with self._lock:
-            output = self._output = self._output or LogBuffer(exact=self._exact)
-            output.clear(wait=wait)
-        self._flusher.at(self, max(output.next_at, time.monotonic() + LOG_GATHER))
+        if not self._closed:
+            self._change_log(lambda output: output.clear(wait=wait))
 
     @property
     def _reports(self) -> Recorder:

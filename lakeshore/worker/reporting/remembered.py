@@ -2,38 +2,37 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+from typing import Any
 
 from lakeshore import wire
-from lakeshore.errors import WaitTimeout
 from lakeshore.planes.contract import VARIABLES_SUFFIX, Plane
+from lakeshore.worker.reporting.checkpoints import frames_so_far
 
 
-def frames_of(packed: bytes, *, is_first: bool) -> list[bytes]:
-    """Return the frames for a packed value. Readers of the job's variables see only an empty ``output``."""
-    frames = wire.value_frames({"remembered": packed, "output": []})
+def frames_of(value: Any, *, is_first: bool) -> list[bytes]:
+    """Return the frames for a value. Readers of the job's variables see only an empty ``output``."""
+    frames = wire.value_frames({"remembered": wire.pack(value), "output": []})
     if is_first:  # a later attempt cannot read the first frame of a journal
         return wire.value_frames({"output": []}) + frames
     return frames
 
 
-def read(plane: Plane, id: str) -> list[bytes]:
-    """Return the packed values of the attempts before the current one, since the job last started afresh."""
+def read(plane: Plane, id: str) -> list[Any]:
+    """Return the values of the attempts before the current one, since the job last started afresh."""
     earlier: list[bytes] = []
     latest: list[bytes] = []
     assembler = wire.Assembler()
     assembler.gap()  # the read skips the first frame
-    with suppress(WaitTimeout):  # the job is running, so its journal has no end
-        for _, frame in plane.journal_read(id + VARIABLES_SUFFIX, since=0, timeout=0):
-            event = assembler.feed(bytes(frame))
-            if event is None:
-                continue
-            if event.kind == "attempt":
-                earlier = earlier + latest if _continues(event) else []
-                latest = []
-            elif type(event.value) is dict and "remembered" in event.value:
-                latest.append(event.value["remembered"])
-    return earlier
+    for _, frame in frames_so_far(plane, id + VARIABLES_SUFFIX, since=0):
+        event = assembler.feed(bytes(frame))
+        if event is None:
+            continue
+        if event.kind == "attempt":
+            earlier = earlier + latest if _continues(event) else []
+            latest = []
+        elif type(event.value) is dict and "remembered" in event.value:
+            latest.append(event.value["remembered"])
+    return [wire.unpack(packed) for packed in earlier]
 
 
 def _continues(start: wire.Event) -> bool:

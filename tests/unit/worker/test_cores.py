@@ -4,6 +4,7 @@ import os
 
 import pytest
 
+from lakeshore.metrics import memory
 from lakeshore.worker import cores
 
 
@@ -12,8 +13,8 @@ def sixteen_cores(tmp_path, monkeypatch):
     for name in [name for name in os.environ if name.endswith("_THREADS")]:
         monkeypatch.delenv(name)
     monkeypatch.setattr(os, "sched_getaffinity", lambda pid: set(range(16)), raising=False)
-    monkeypatch.setattr(cores, "_CGROUPS", tmp_path)
-    monkeypatch.setattr(cores, "_MEMBERSHIP", tmp_path / "cgroup")
+    monkeypatch.setattr(memory, "GROUPS", tmp_path)
+    monkeypatch.setattr(memory, "OWN_GROUPS", tmp_path / "cgroup")
 
 
 @pytest.mark.parametrize(("processes", "share"), [(1, set()), (2, {"8"}), (5, {"3"}), (40, {"1"})])
