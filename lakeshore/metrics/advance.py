@@ -97,9 +97,8 @@ class Advance:
         self._counts.progress = self._counts.epochs = None
 
     def _within_epoch(self, fraction: float) -> None:
-        before = (
-            0.0 if self._counts.progress is None else self._counts.progress.done
-        )  # a validation bar starts at 0 again
+        progress = self._counts.progress
+        before = 0.0 if progress is None else progress.done  # a validation bar starts at 0 again
         rounded = int((self._counts.finished + fraction) * 100) / 100  # so that not every step is news
         done = max(before, rounded)
         self._set(Progress(done, self._counts.epochs, EPOCHS, is_captured=True))

@@ -70,9 +70,8 @@ class MemoryKills:
     """Watches the number of processes in this control group that the kernel killed for lack of memory."""
 
     def __init__(self) -> None:
-        self._file = next(
-            iter(group_files("memory", "memory.events", "memory.oom_control")), MACHINE_COUNTERS
-        )
+        files = group_files("memory", "memory.events", "memory.oom_control")
+        self._file = files[0] if files else MACHINE_COUNTERS
         self._counts: deque[tuple[float, int | None]] = deque([(time.monotonic(), self._count())])
 
     def _count(self) -> int | None:
