@@ -20,7 +20,7 @@ from types import FrameType, FunctionType, ModuleType
 from typing import Any, Final, TypedDict
 
 from lakeshore.analysis.bytecode import named_parameters
-from lakeshore.analysis.modules import MAIN_MODULES, is_own, is_users_definition
+from lakeshore.analysis.modules import is_users_definition, is_users_module
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells import arrays
 from lakeshore.cells.descriptions import describe
@@ -132,8 +132,7 @@ def _frame(
 
 
 def _is_users(frame: FrameType) -> bool:
-    name = frame.f_globals.get("__name__")
-    return name in MAIN_MODULES or is_own(sys.modules.get(str(name)))
+    return is_users_module(frame.f_globals.get("__name__"))
 
 
 class _Recorder:

@@ -11,7 +11,7 @@ from types import MemberDescriptorType
 from typing import Any
 
 from lakeshore.analysis.primitives import ATOMS
-from lakeshore.cells import arrays
+from lakeshore.cells import arrays, rebuild
 from lakeshore.cells.pickling.picklers import can_pickle
 from lakeshore.cells.pickling.reducers import MODELS
 from lakeshore.cells.pickling.table import Table
@@ -58,9 +58,7 @@ def set_array(target: Any, new: Any) -> None:
 
 def set_vars(target: object, attributes: dict[str, Any]) -> None:
     """Replace the ``__dict__`` of an object by these attributes."""
-    attributes = dict(attributes)  # they may be the very dict that is cleared
-    vars(target).clear()
-    vars(target).update(attributes)
+    rebuild.set_dict(target, dict(attributes))  # they may be the very dict that is cleared
 
 
 def set_names(target: object, changed: dict[str, Any], deleted: list[str]) -> None:

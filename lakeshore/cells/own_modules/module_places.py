@@ -29,7 +29,7 @@ from types import (
 from typing import Any, Final
 
 from lakeshore.analysis.function_copies import cells_of
-from lakeshore.analysis.modules import MAIN_MODULES, is_own, namespace_of
+from lakeshore.analysis.modules import MAIN_MODULES, is_own, is_users_definition, namespace_of
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.integrations.libraries import attributes_of
 
@@ -159,7 +159,7 @@ def survives_copying(owner: object, value: object) -> bool:
         return False
     # A library's metaclass may have registered the attributes of its classes, as SQLAlchemy's does.
     is_managed = issubclass(type(owner), type) and type(owner) not in (type, abc.ABCMeta)
-    return not is_managed or type(value) in ATOMS or _is_users(type(owner))
+    return not is_managed or type(value) in ATOMS or is_users_definition(type(owner))
 
 
 def is_notebooks(value: Any) -> bool:
@@ -171,8 +171,6 @@ def is_notebooks(value: Any) -> bool:
     return attributes_of(value).get("__module__") in MAIN_MODULES
 
 
-def _is_users(kind: type) -> bool:
-    return kind.__module__ in MAIN_MODULES or is_own(sys.modules.get(kind.__module__))
 
 
 def outline(value: object) -> str:
@@ -205,6 +203,6 @@ def _parts_of(value: Any) -> Iterable[Any]:
         return chain([len(value)], value)
     if kind is GeneratorType and value.gi_frame is not None:
         return [value.gi_frame.f_lasti, *value.gi_frame.f_locals.values()]
-    if kind is SimpleNamespace or kind.__module__ == "argparse" or _is_users(kind):
+    if kind is SimpleNamespace or kind.__module__ == "argparse" or is_users_definition(kind):
         return chain.from_iterable(attributes_of(value).items())
     return ()

@@ -23,17 +23,13 @@ def _reduce(table: Any, pickler: Pickler) -> Any:
 
 def _copy_of_block(block: Any, pickler: Pickler) -> Any:
     values = block.values
-    if (
-        pickler.table.is_for_one_pass
-        and arrays.is_array(values)
-        and values.flags.forc
-        and values.flags.writeable
-    ):
+    is_like_copy = arrays.is_array(values) and values.flags.forc and values.flags.writeable
+    if is_like_copy and pickler.table.is_for_one_pass:
         view = values.view()  # it has the same pickle as a copy
         pickler.table.unshared[id(view)] = view
         return block.make_block_same_class(view)
-    if arrays.is_any_array(block.values):
-        return block.make_block_same_class(block.values.copy(order="K"))
+    if arrays.is_any_array(values):
+        return block.make_block_same_class(values.copy(order="K"))
     return block.copy(deep=True)
 
 

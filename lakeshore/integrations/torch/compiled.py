@@ -13,7 +13,7 @@ import sys
 from types import FunctionType
 from typing import Any, Final
 
-from lakeshore.analysis import bytecode
+from lakeshore.analysis.function_copies import cells_of
 from lakeshore.cells import rebuild
 from lakeshore.cells.pickling.reducers import Pickler
 from lakeshore.cells.pickling.reductions import Call, Reduction, by_attributes
@@ -58,9 +58,7 @@ def make_context(options: dict[str, Any]) -> Any:
 
 def reduce_function(function: FunctionType, _: Pickler) -> Reduction | None:
     """Return how to pickle a function that `torch.compile` has created, or None for any other function."""
-    closure = dict(
-        zip(bytecode.closure_variables(function.__code__), function.__closure__ or (), strict=True)
-    )
+    closure = cells_of(function)
     if function.__code__.co_qualname == "wrap_inline.<locals>.inner":
         # Its attributes are an outdated copy of those of the module that it wraps.
         return function.__globals__["wrap_inline"], (closure["fn"].cell_contents,)

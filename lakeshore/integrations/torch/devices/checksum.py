@@ -49,9 +49,7 @@ class _Summer:
             return [int(each) for each in self._torch.stack(sums).cpu()]
 
 
-@functools.cache
-def _summer_for(device: Any) -> _Summer:
-    return _Summer(device)
+_summer_for: Final = functools.cache(_Summer)
 
 
 def checksum(memory: Any) -> list[int] | None:

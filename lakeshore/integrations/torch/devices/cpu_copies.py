@@ -139,11 +139,9 @@ class _Addresses:
 
 _by_storage: Final[weakref.WeakKeyDictionary[Any, CpuCopy]] = weakref.WeakKeyDictionary()
 _by_address: Final = _Addresses()
+at: Final = _by_address.at
 
 
-def at(address: int) -> CpuCopy | None:
-    """Return the copy that contains an address, or None."""
-    return _by_address.at(address)
 
 
 def of(tensor: Any) -> CpuCopy:

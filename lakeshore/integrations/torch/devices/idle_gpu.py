@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 from types import FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
-from lakeshore.analysis.modules import is_own
+from lakeshore.analysis.modules import is_own, is_users_module
 from lakeshore.integrations import libraries
 from lakeshore.integrations.torch.devices import backends
 from lakeshore.integrations.torch.devices.backends import CPU
@@ -123,5 +123,4 @@ def _is_users(owner: Any) -> bool:
     """Return whether a class or a module is the user's own."""
     if issubclass(type(owner), ModuleType):
         return is_own(owner)
-    home = vars(owner).get("__module__")
-    return home == "__main__" or (type(home) is str and is_own(libraries.loaded(home)))
+    return is_users_module(vars(owner).get("__module__"))
