@@ -24,7 +24,7 @@ from blake3 import blake3
 from lakeshore import wire
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells import arrays
-from lakeshore.cells.bulks.reading import Bulk
+from lakeshore.cells.bulks.reading import Bulk, Slice
 from lakeshore.cells.bulks.transfer import Loaded
 from lakeshore.cells.pickling import passes
 from lakeshore.cells.pickling.hashers import NoHash, PartsProbe
@@ -329,6 +329,9 @@ class Packer:
                 type_names += [type(obj.root).__name__, *obj.layout]
                 if obj.parts:
                     slots.append(-len(obj.parts))
+            elif type(obj) is Slice:  # only the loading process lists its parts
+                self._table.add_bulk(MISSING, [MISSING] * obj.n_parts, ids=())
+                slots.append(-obj.n_parts)
             else:
                 self._table.add(obj)
                 type_names.append(type(obj).__name__)
@@ -362,7 +365,8 @@ def _lasting(pickler: VariablePickler, probe: Probe, carriers: set[int]) -> dict
     """
     lasting = {}
     for key, (slot, obj) in pickler.memo.copy().items():
-        if key not in probe.seen and key not in carriers and type(obj) is not Bulk:
+        is_bulk = type(obj) is Bulk or (type(obj) is Slice and obj.n_parts > 0)
+        if key not in probe.seen and key not in carriers and not is_bulk:
             continue
         # What is pickled by name already exists in the other process, and is not that process's copy.
         if key in pickler.by_value or not issubclass(type(obj), _BY_NAME):

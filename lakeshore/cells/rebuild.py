@@ -15,6 +15,7 @@ from contextvars import ContextVar
 from types import CellType, CodeType, FunctionType, ModuleType
 from typing import Any
 
+from lakeshore.cells.settings.base import loaded_functions
 from lakeshore.shipping.moved_paths import moved
 
 FUNCTION_ATTRIBUTES = ("__qualname__", "__module__", "__doc__", "__defaults__", "__kwdefaults__")
@@ -26,7 +27,9 @@ def function(code: CodeType, names: Any, name: str, closure: tuple[CellType, ...
     """Make a function whose globals are `names`: the namespace of the cell, or the name of a module."""
     if isinstance(names, str):
         names = vars(importlib.import_module(names))
-    return FunctionType(code, names, name, None, closure)
+    made = FunctionType(code, names, name, None, closure)
+    loaded_functions.add(made)
+    return made
 
 
 def set_attributes(obj: object, attributes: dict[str, Any]) -> None:

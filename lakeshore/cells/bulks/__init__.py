@@ -8,5 +8,5 @@ Each part still has a number in the `Table`, so that it keeps its identity and i
 processes find the same order by going through the container level by level (`columns`).
 
 `reading` recognizes a bulk and computes its digest, `transfer` pickles it, and `watching` finds its changes.
-A container that no other process updates needs no numbers, so `slices` handles it faster.
+`slices` is faster for a sender that will get no updates, and therefore only needs to count the parts.
 """

@@ -41,20 +41,26 @@ WITHOUT_REFERENCES: Final = 2
 Seen = dict[int, tuple[int, Any]]
 
 
-class Cut(NamedTuple):
-    """The form of one slice of a container.
+class Slice(NamedTuple):
+    """Consecutive items of a container. See `lakeshore.cells.bulks.slices`.
 
     Attributes
     ----------
+    data : bytes or list
+        The serialized items, or a list of one foreign item.
     depth : int or None
         The number of levels of containers in its items, or None for a foreign item.
     classes : tuple of type
         The types in it that `marshal` is not used for.
+    n_parts : int
+        The number of its mutable objects, which the loading process numbers.
     """
 
+    data: Any
     n_items: int
     depth: int | None
     classes: tuple[type, ...] = ()
+    n_parts: int = 0
 
 
 @dataclass(eq=False)
@@ -77,7 +83,7 @@ class Bulk:
         Whether it has one of the `named_nans`.
     is_shared : bool
         Whether the value that has the container also refers into it, so that it cannot be pickled separately.
-    slices, cuts : list
+    slices : list
         Its serialized items, if `lakeshore.cells.bulks.slices` has read it. It then has no parts.
     n_private : int
         The number of containers and instances in those slices.
@@ -95,8 +101,7 @@ class Bulk:
     has_named_nan: bool = False
     has_tuples_in_sets: bool = False
     is_shared: bool = False
-    slices: list[Any] = field(default_factory=list)
-    cuts: list[Cut] = field(default_factory=list)
+    slices: list[Slice] = field(default_factory=list)
     n_private: int = 0
 
     @property

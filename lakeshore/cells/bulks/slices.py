@@ -1,8 +1,8 @@
 """Serialize a large container of plain data in short steps, without remembering each of its objects.
 
-An object is *private* if only its owner refers to it, which its reference count shows. It needs no number,
-unless another process will update it. A slice of items that consist only of such objects is serialized in one
-call. The few other items are the foreign objects of the bulk.
+An object is *private* if only its owner refers to it, which its reference count shows. A slice of items that
+consist only of such objects is serialized in one call, and loads as a small bulk of its own. The sender only
+reserves the numbers of its parts. The few other items are the foreign objects of the container's bulk.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from typing import Any, Final
 import xxhash
 
 from lakeshore.cells import arrays
-from lakeshore.cells.bulks.reading import Bulk, Cut, is_named_tuple
+from lakeshore.cells.bulks.reading import Bulk, Slice, is_named_tuple
 from lakeshore.cells.bulks.scalars import STANDARD_SCALARS, have_known_zones
 from lakeshore.cells.bulks.transfer import FOR_MARSHAL, BulkUnpickler, Loaded, load_bulk, pickler_for
 from lakeshore.cells.pickling import passes
@@ -46,6 +46,8 @@ _LEAVES: Final = _ATOMS | STANDARD_SCALARS
 _MOST_OBJECTS: Final = 100_000
 _MOST_TEXT: Final = 8 << 20
 _MOST_LEVELS: Final = 20
+_MOST_KINDS: Final = 250
+"""`columns.divide` cannot tell many more types apart."""
 _FOREIGN_ITEMS: Final = 128
 _FOREIGN_SHARE: Final = 0.02
 """With more foreign items than the sum of these two allows, a container is not read in slices."""
@@ -61,7 +63,11 @@ class _Level:
         self._types = list(map(type, objects))
         self.kinds = set(self._types)
         self.inner = list(self.select(self.kinds - _LEAVES))
-        self._classes = self.kinds - _LEAVES - FOR_MARSHAL
+        self.classes = self.kinds - _LEAVES - FOR_MARSHAL
+
+    def count_parts(self) -> int:
+        """Return the number of lists, dicts and sets. An instance is counted through its ``__dict__``."""
+        return sum(map(self._types.count, self.kinds & {list, dict, set}))
 
     def select(self, wanted: Collection[type]) -> Iterable[Any]:
         """Return the objects of these types."""
@@ -78,16 +84,19 @@ class _Level:
             for obj in compress(self.inner, map(_OWN_REFERENCES.__lt__, counts)):
                 if not (type(obj) is tuple and len(obj) <= LONG_TUPLE and _ATOMS.issuperset(map(type, obj))):
                     yield obj
-        yield from filter(weakref.getweakrefcount, self.select(self._classes))
+        yield from filter(weakref.getweakrefcount, self.select(self.classes))
 
     def contents(self) -> list[Any] | None:
         """Return the objects of the next level, or None if there are too many for one step."""
-        of_instances = {kind for kind in self._classes if not issubclass(kind, (tuple, set))}
-        built_in = list(self.select(FOR_MARSHAL)) if self._classes else self.inner
-        others = list(self.select(self._classes - of_instances))
+        of_instances = {kind for kind in self.classes if not issubclass(kind, (tuple, set))}
+        built_in = list(self.select(FOR_MARSHAL)) if self.classes else self.inner
+        others = list(self.select(self.classes - of_instances))
         if sum(map(len, built_in + others)) > _MOST_OBJECTS:
             return None
-        contents = gc.get_referents(*built_in)
+        if sys.version_info >= (3, 13):  # the collector does not see the values in an instance's ``__dict__``
+            contents = list(chain(*built_in, *map(dict.values, self.select({dict}))))
+        else:
+            contents = gc.get_referents(*built_in)
         contents += chain(*others, map(vars, self.select(of_instances)))
         return contents
 
@@ -142,8 +151,7 @@ class _Slicer:
                 if len(some) > 1:
                     waiting += [some[len(some) // 2 :], some[: len(some) // 2]]
                     continue
-                bulk.slices.append(some)
-                bulk.cuts.append(Cut(1, depth=None))
+                bulk.slices.append(Slice(some, 1, depth=None))
                 bulk.foreign[id(some[0])] = some[0]
                 room -= 1
                 if room < 0:
@@ -156,18 +164,23 @@ class _Slicer:
         kinds: set[type] = set()
         has_nan = False
         n_private = 0
+        n_parts = 0
         for depth in range(_MOST_LEVELS):
-            if not self._accepts(level):
+            may_hide_parts = set in kinds and level.classes - {set}  # `load_bulk` does not enter sets
+            if may_hide_parts or len(kinds) > _MOST_KINDS or not self._accepts(level):
                 break
             kinds |= level.kinds
             if float in level.kinds:  # a NaN equals nothing, so `in` finds only the very object
                 has_nan |= any(nan in level.objects for nan in arrays.named_nans().values())
             if not level.inner:
                 del level  # `marshal` is slower for an object that has a second reference
-                self._serialize(items, Cut(len(items), depth, tuple(kinds - _ATOMS - FOR_MARSHAL)), has_nan)
+                classes = tuple(sorted(kinds - _ATOMS - FOR_MARSHAL, key=type.__repr__))
+                data = self._serialize(items, classes, has_nan)
+                self._bulk.slices.append(Slice(data, len(items), depth, classes, n_parts))
                 self._bulk.n_private += n_private
                 return True
             n_private += len(level.inner)
+            n_parts += level.count_parts()
             if (contents := level.contents()) is None:
                 break
             level = _Level(contents)
@@ -193,19 +206,18 @@ class _Slicer:
             return have_known_zones(kind, objects)
         return kind in FOR_MARSHAL or kind is set or is_named_tuple(kind) or self._is_plain(next(objects))
 
-    def _serialize(self, items: list[Any], cut: Cut, has_nan: bool) -> None:
+    def _serialize(self, items: list[Any], classes: tuple[type, ...], has_nan: bool) -> bytes:
         bulk = self._bulk
-        if has_nan or cut.classes:
+        if has_nan or classes:
             file = io.BytesIO()
-            pickler_for(file, cut.classes, has_named_nan=has_nan).dump(items)
+            pickler_for(file, classes, has_named_nan=has_nan).dump(items)
             data = file.getvalue()
         else:
             data = marshal.dumps(items)
         bulk.digest = xxhash.xxh3_128_digest(bulk.digest + data)
-        bulk.slices.append(data)
-        bulk.cuts.append(cut)
-        bulk.kinds |= dict.fromkeys(cut.classes, 0)
+        bulk.kinds |= dict.fromkeys(classes, 0)
         bulk.size_bytes += len(data)
+        return data
 
 
 class _Digest:
@@ -228,7 +240,12 @@ class _Digest:
         self.hash.update(data)
 
 
-def reread(root: Any, cuts: list[Cut], shared: list[int]) -> Bulk | None:
+def cuts_of(bulk: Bulk) -> list[Slice]:
+    """Return the slices of a bulk without their data."""
+    return [each._replace(data=None) for each in bulk.slices]
+
+
+def reread(root: Any, cuts: list[Slice], shared: list[int]) -> Bulk | None:
     """Return the digest and the outside of a container that had these `cuts`, or None if they do not fit.
 
     Unlike the slices, the digest does not depend on reference counts. Instead, `shared` gets the `id` of each
@@ -255,7 +272,7 @@ def reread(root: Any, cuts: list[Cut], shared: list[int]) -> Bulk | None:
     return None if list(islice(items, 1)) else bulk
 
 
-def _shared_within(items: list[Any], cut: Cut) -> list[int] | None:
+def _shared_within(items: list[Any], cut: Slice) -> list[int] | None:
     """Return the ids of a slice's shared objects and of all that they contain, or None if it has changed."""
     found: list[int] = []
     below: set[int] = set()
@@ -276,10 +293,11 @@ def _shared_within(items: list[Any], cut: Cut) -> list[int] | None:
     return found
 
 
-def reduce(bulk: Bulk) -> tuple[Any, ...]:
+def reduce(bulk: Bulk, *, with_numbers: bool) -> tuple[Any, ...]:
     """Return the reduction of a result of `read`. It calls only functions that release 0.2 has too."""
     kind = type(bulk.root)
-    lists = tuple(map(_as_list, bulk.slices, bulk.cuts))
+    parts = bulk.slices if with_numbers else [each._replace(n_parts=0) for each in bulk.slices]
+    lists = tuple(each.data if each.depth is None else Call(getattr, (each, "root")) for each in parts)
     items = Call(list, (Call(chain, lists),))
     if issubclass(kind, dict):
         values = Call(islice, (items, bulk.length, None))
@@ -288,13 +306,11 @@ def reduce(bulk: Bulk) -> tuple[Any, ...]:
     return Loaded, (Call(kind, (*factory, items)), [])
 
 
-def _as_list(data: Any, cut: Cut) -> object:
-    """Return what loads as the items of a slice."""
-    if cut.depth is None:
-        return data
-    is_marshaled = data[:1] != pickle.PROTO
-    loaded = Call(load_bulk, (pickle.PickleBuffer(data), is_marshaled, cut.classes, (), 0))
-    return Call(getattr, (loaded, "root"))
+def reduce_slice(part: Slice) -> tuple[Any, ...]:
+    """Return the reduction of serialized items, which load as `Loaded`."""
+    is_marshaled = part.data[:1] != pickle.PROTO
+    kinds = (list, tuple, dict, *part.classes)
+    return load_bulk, (pickle.PickleBuffer(part.data), is_marshaled, part.classes, kinds, part.n_parts)
 
 
 def load(kind: Any, slices: list[Any]) -> Loaded:

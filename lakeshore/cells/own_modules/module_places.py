@@ -171,8 +171,6 @@ def is_notebooks(value: Any) -> bool:
     return attributes_of(value).get("__module__") in MAIN_MODULES
 
 
-
-
 def outline(value: object) -> str:
     """Return a text that shows most changes to data. It is cheap, and works for what cannot be pickled."""
     words = []

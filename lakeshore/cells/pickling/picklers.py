@@ -27,7 +27,7 @@ from lakeshore.analysis.modules import is_own, loaded_class, names_installed_mod
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells import arrays, rebuild
 from lakeshore.cells.bulks import slices
-from lakeshore.cells.bulks.reading import LEAST_ITEMS, ROOTS, Bulk, Seen, read_bulk
+from lakeshore.cells.bulks.reading import LEAST_ITEMS, ROOTS, Bulk, Seen, Slice, read_bulk
 from lakeshore.cells.bulks.transfer import reduce_bulk
 from lakeshore.cells.module_state import imported_function, reduce_module
 from lakeshore.cells.opened import reducers as opened
@@ -148,7 +148,13 @@ class VariablePickler(Pickler):
         if kind is Call:
             return obj.function, obj.arguments
         if kind is Bulk:
-            return slices.reduce(obj) if obj.slices else reduce_bulk(obj)
+            return (
+                slices.reduce(obj, with_numbers=not self.table.is_for_save)
+                if obj.slices
+                else reduce_bulk(obj)
+            )
+        if kind is Slice:
+            return slices.reduce_slice(obj)
         if kind is Unsent:
             self.left_behind.add(obj.label)
             return LeftBehind, tuple(obj)

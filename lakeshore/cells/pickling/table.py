@@ -27,7 +27,7 @@ LONG_TEXT: Final = 64 * 1024
 LONG_TUPLE: Final = 64
 """So are tuples with more items than this."""
 MISSING: Final = object()
-"""The placeholder for an object whose variable could not be loaded."""
+"""The placeholder for an object whose variable could not be loaded, or that was sent in a slice."""
 
 _CONSTANT: Final = (
     tuple, frozenset, range, slice, datetime.date, datetime.time, datetime.timedelta, datetime.tzinfo,
@@ -77,7 +77,7 @@ class Table:
     ordinary : set of type
         The user's classes whose only instance state is the ``__dict__``. They take a faster path.
     sliced : dict or None
-        If no process will update the objects, the containers that `bulks.slices` has examined, by `id`.
+        If this process will get no updates, the containers that `bulks.slices` has examined, by `id`.
     self_pickled : dict or None
         If the table serves only one pass, the objects that are known to need no reducer of ours, by `id`.
     unshared : dict

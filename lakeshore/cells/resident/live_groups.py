@@ -8,13 +8,13 @@ from typing import Any, NamedTuple
 
 from lakeshore.cells import arrays
 from lakeshore.cells.bulks import slices
-from lakeshore.cells.bulks.reading import Bulk, Cut
+from lakeshore.cells.bulks.reading import Bulk, Slice
 from lakeshore.cells.parcel import Packer, Parcel
 from lakeshore.cells.pickling.hashers import NoHash, fast_hash, try_to_read
 from lakeshore.cells.pickling.picklers import Probe
 from lakeshore.cells.pickling.states import Differ, State, content_of
 from lakeshore.cells.pickling.table import Table
-from lakeshore.cells.resident.footprints import Footprint, Storage, Surveyor, storage_of, tensors_among
+from lakeshore.cells.resident.footprints import Footprint, Storage, storage_of, tensors_among
 from lakeshore.cells.resident.group_parcels import table_of
 from lakeshore.cells.updates import Update
 from lakeshore.wire.held_records import HeldGroup
@@ -36,7 +36,7 @@ class _Rereader(Probe):
         self,
         table: Table,
         anchors: arrays.Anchors,
-        cuts: Mapping[int, list[Cut]],
+        cuts: Mapping[int, list[Slice]],
         shared: dict[int, list[int]],
     ) -> None:
         super().__init__(table, anchors, hasher=fast_hash())
@@ -77,6 +77,12 @@ def pack_group(
         packer.add(UPDATES, updates)
     for name, value in values.items():
         packer.add(name, value)
+    if any(
+        bulk.slices and bulk.is_shared for probe in packer.probes.values() for bulk in probe.bulks.values()
+    ):
+        return pack_group(
+            base, values, updates, like
+        )  # it is pickled object by object, so each must be known
     return Packed(packer.pack(first=(UPDATES,)), table, packer.refused, packer.left_behind)
 
 
@@ -122,16 +128,13 @@ class LiveGroup:
         self._rebuilt = {id(base[index]) for index in group["rebuilt"]}
         self._value_ids = {name: id(value) for name, value in values.items()}
 
-        objects = table.objects[1 + len(base) :]
-        sliced = table.sliced
-        if sliced is None and group.get("is_sliced"):  # it was loaded, and may now be cut in other places
-            sliced = {}
-            objects += self._public_objects(table_of(base, table).for_one_pass(sliced))
-        self._cuts = {key: bulk.cuts for key, (_, bulk) in (sliced or {}).items() if bulk is not None}
+        first = 1 + len(base)
+        objects = [table.objects[n] for n in table.without_parts() if n >= first]
+        self._cuts = {key: slices.cuts_of(bulk) for key, (_, bulk) in (table.sliced or {}).items() if bulk}
         self._shared: dict[int, list[int]] = {}
         self._storages = set(filter(None, map(storage_of, tensors_among(objects))))
         self._memory = sorted(arrays.bounds(obj) for obj in objects if arrays.is_array(obj))
-        self._ids = frozenset(map(id, objects))
+        self._ids = frozenset(map(id, table.objects[first:]))
         of_base = table_of(base, table).for_one_pass()
         anchors = of_base.anchors()
         self._fingerprints = {name: self._fingerprint(values[name], of_base, anchors) for name in self.stored}
@@ -140,11 +143,6 @@ class LiveGroup:
         known = filter(None, [*self._fingerprints.values(), self._of_outdated])
         self._ids = frozenset[int]().union(*(fingerprint.ids for fingerprint in known))
         self._cuts = {key: cuts for key, cuts in self._cuts.items() if key in self._ids}
-
-    def _public_objects(self, table: Table) -> list[Any]:
-        """Return the objects of the stored variables that are in no slice."""
-        values = [self.values[name] for name in self.stored]
-        return list(Surveyor(table.namespace).boundary(values, table).objects.values())
 
     def drop(self, name: str) -> None:
         """Free a variable that the notebook no longer has."""

@@ -64,7 +64,7 @@ class GroupMaker:
         stored_values = {piece.name: piece.value for piece in stored if piece.name is not None}
         stored_updates = [piece.value for piece in stored if piece.is_update]
         packed = pack_group(base, stored_values, stored_updates, self._table, sliced)
-        if sliced is not None:
+        if packed.table.sliced is not None:
             group["is_sliced"] = True
         for piece in stored:  # pickling may fail although the probe has succeeded
             piece.why_not_stored = packed.refused.get(piece.name or UPDATES)
@@ -158,9 +158,9 @@ class GroupMaker:
 
 
 def _slices_for(pieces: list[Piece]) -> Known | None:
-    """Return the slices that the probes of a group have made, or None if all its objects need numbers.
+    """Return the slices that the probes of a group have made, or None if it must know all its objects.
 
-    They do if the kernel will mirror them after fetching the group.
+    It must if the kernel will mirror them after fetching the group.
     """
     probes = [piece.probe for piece in pieces if piece.probe is not None and piece.why_not_stored is None]
     if len(probes) < len(pieces) or all(piece.n_parts <= MOST_OBJECTS for piece in pieces):

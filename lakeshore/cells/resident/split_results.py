@@ -200,7 +200,7 @@ class ResultSplit:
         return [update for update in updates if id(target_of(update)) not in held]
 
     def returned_probes(self, names: Collection[str]) -> dict[str, Probe]:
-        """Return `Outcome.probes` for these variables. What returns needs numbers, which slices lack."""
+        """Return `Outcome.probes` for these variables. What returns may be updated, so it has no slices."""
         return {
             piece.name or UPDATES: piece.probe
             for piece in self.returned

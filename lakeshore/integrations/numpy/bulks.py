@@ -33,7 +33,7 @@ def _reduce_array(array: Any, known: slices.Known) -> tuple[Any, ...] | None:
     bulk = slices.read_items(array, array.flat, known)
     if bulk is None or bulk.foreign:  # those may lead back to the array
         return None
-    return load_array, (array.shape, list(map(pickle.PickleBuffer, bulk.slices)))
+    return load_array, (array.shape, [pickle.PickleBuffer(each.data) for each in bulk.slices])
 
 
 @stored_as("cells.bulks.slices")

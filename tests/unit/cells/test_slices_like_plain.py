@@ -20,7 +20,6 @@ GROUP = {
     "code": {"own_modules": []},
     "outdated": [],
     "rebuilt": [],
-    "is_sliced": True,
 }
 pytestmark = pytest.mark.slow
 

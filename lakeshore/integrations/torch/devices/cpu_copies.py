@@ -142,8 +142,6 @@ _by_address: Final = _Addresses()
 at: Final = _by_address.at
 
 
-
-
 def of(tensor: Any) -> CpuCopy:
     """Return the copy of a tensor's storage, with its current bytes."""
     storage = tensor.untyped_storage()
