@@ -27,7 +27,7 @@ _PARENT: Final = re.compile(r"\b(cwd|getcwd|resolve|absolute)\(\)\.parent|\bpard
 
 @dataclass(slots=True)
 class InferredInputs:
-    """The result of `clues_of`.
+    """The result of `infer_inputs`.
 
     Attributes
     ----------
@@ -42,14 +42,14 @@ class InferredInputs:
     uses_times: bool = False
 
 
-def clues_of(cell: Cell, namespace: dict[str, Any]) -> InferredInputs:
+def infer_inputs(cell: Cell, namespace: dict[str, Any]) -> InferredInputs:
     """Search a cell's strings, and the start of its variables, functions and modules."""
-    clues = InferredInputs(Places(os.getcwd(), tuple(cell.get("own_files", ()))))  # noqa: PTH109 - a string is needed
-    clues.places.add(cell["texts"])
-    clues.hosts = network.data_hosts_in(cell["texts"])
+    inferred = InferredInputs(Places(os.getcwd(), tuple(cell.get("own_files", ()))))  # noqa: PTH109 - a string is needed
+    inferred.places.add(cell["texts"])
+    inferred.hosts = network.data_hosts_in(cell["texts"])
     if _SCRIPT.search(cell["code"]):  # its shell gets it on standard input
-        clues.hosts |= network.hosts_of_script(cell["texts"])
-    clues.uses_times = bool(_TIMES.search(cell["code"]))
+        inferred.hosts |= network.hosts_of_script(cell["texts"])
+    inferred.uses_times = bool(_TIMES.search(cell["code"]))
     texts = {os.pardir} if _PARENT.search(cell["code"]) else set()
     variables = variables_in(namespace)
     variables.pop("_dh", None)  # IPython's history of directories, which would add the project's parent
@@ -58,12 +58,12 @@ def clues_of(cell: Cell, namespace: dict[str, Any]) -> InferredInputs:
             texts.add(str(value))
         elif type(value) is CodeType:
             texts |= bytecode.string_literals(value)
-            clues.uses_times |= any(map(_TIMES.match, bytecode.identifiers(value)))
+            inferred.uses_times |= any(map(_TIMES.match, bytecode.identifiers(value)))
         elif issubclass(type(value), ModuleType) and modules.is_own(value):
             names = modules.namespace_of(value)
             texts.update(
                 str(names[name]) for name in list(names) if name[:2] != "__" and is_text(names[name])
             )
     # Most of these are data, such as the names of images, so only their directories are looked up.
-    clues.places.add_folders(sorted(text for text in texts if len(text) < LONGEST_PATH))
-    return clues
+    inferred.places.add_folders(sorted(text for text in texts if len(text) < LONGEST_PATH))
+    return inferred

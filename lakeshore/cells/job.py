@@ -19,7 +19,7 @@ from typing import Any
 from lakeshore import wire
 from lakeshore.cells.frames import frames_of
 from lakeshore.cells.hardware import hardware
-from lakeshore.cells.inferred_inputs import clues_of
+from lakeshore.cells.inferred_inputs import infer_inputs
 from lakeshore.cells.last_value import as_result
 from lakeshore.cells.lookups import LookupWatch
 from lakeshore.cells.opened.reducers import close_outdated
@@ -33,7 +33,6 @@ from lakeshore.cells.resident import live_objects
 from lakeshore.cells.resident.group_parcels import table_of
 from lakeshore.cells.resident.job_variables import JobVariables, defining
 from lakeshore.cells.resident.request import Remaining, Residency, without_residency
-from lakeshore.cells.resident.unstored import keep_unstored
 from lakeshore.cells.resume import snapshots
 from lakeshore.cells.resume.files import backups
 from lakeshore.cells.resume.job_session import JobSession, latest_snapshot
@@ -176,14 +175,14 @@ def _job_environment(cell: Cell, sink: Sink, snapshot: Snapshot | None) -> Itera
 @contextlib.contextmanager
 def _own_modules(request: Residency) -> Iterator[None]:
     """Keep the user's modules from the last cell, unless one has been edited."""
-    home = live_objects.current
+    kept = live_objects.current
     if request["reloads"]:
-        home.modules.clear()
-    with home.modules.restored() as is_current:
+        kept.modules.clear()
+    with kept.modules.restored() as is_current:
         if not is_current:  # the kernel does not know of the edit, so it counts on objects of the old code
-            home.forget_objects()
+            kept.forget_objects()
         if request["reloads"] or not is_current:
-            home.forget_own_code()
+            kept.forget_own_code()
         yield
 
 
@@ -284,7 +283,7 @@ def _execute(
     before = _Before(shell, table)
     lookups = LookupWatch(cell.get("lookups"), table.namespace)
     with accesses.unobserved():
-        inferred = clues_of(cell, table.namespace)
+        inferred = infer_inputs(cell, table.namespace)
         reads = Reads(
             write_uses, inferred.places.files | inferred.places.missing, uses_times=inferred.uses_times
         )
@@ -357,7 +356,7 @@ def _execute(
     ending["has_entropy"] = reads.has_entropy
     with accesses.unobserved():
         write_uses(reads.rest())
-    process = Process(len(table.objects), partial(keep_unstored, live_objects.current, table))
+    process = Process(len(table.objects), partial(live_objects.current.keep_unstored, table))
     write_ending(sink, ending, parcel, split, process)
 
     for obj in map(table.objects.__getitem__, table.without_parts()):

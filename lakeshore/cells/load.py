@@ -75,8 +75,7 @@ class _Group(NamedTuple):
 
     def numbers(self, indexes: list[int], table: Table) -> list[int]:
         """Return the numbers in the job's table of some objects of the base."""
-        keys = [id(self.base[index]) for index in indexes]
-        return [table.numbers[key] for key in keys if key in table.numbers]
+        return table.numbers_of(self.base[index] for index in indexes)
 
 
 def inputs_of(

@@ -72,12 +72,16 @@ class Parcel:
         """The total size in bytes."""
         return sum(record.size_bytes for record in self.records)
 
+    def by_record(self) -> Iterator[tuple[Record, list[Any]]]:
+        """Yield each record with its pickle and its buffers."""
+        parts = iter(self.parts)
+        for record in self.records:
+            yield record, [next(parts) for _ in record.sizes]
+
     def only(self, is_wanted: Callable[[Record], object]) -> Parcel:
         """Return a parcel of the wanted records. A record with slots can only be omitted from the end."""
         parcel = Parcel()
-        parts = iter(self.parts)
-        for record in self.records:
-            own = [next(parts) for _ in record.sizes]
+        for record, own in self.by_record():
             if is_wanted(record):
                 parcel.records.append(record)
                 parcel.parts += own
@@ -430,9 +434,7 @@ def unpack(parcel: Parcel, table: Table) -> Iterator[Unpacked]:
 
     The values use the parcel's memory, so a parcel can only be unpacked once.
     """
-    parts = iter(parcel.parts)
-    for index, record in enumerate(parcel.records):
-        data, *buffers = (next(parts) for _ in record.sizes)
+    for index, (record, (data, *buffers)) in enumerate(parcel.by_record()):
         loader = _Loader(data, buffers, table, parcel.renumbered.get(index, {}))
         memo: Mapping[int, Any] = {}
         value = None

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import collections
-import contextlib
 import copy
 import warnings
 from collections.abc import Collection, Iterable, Mapping
@@ -11,7 +10,6 @@ from typing import Any, Final, NamedTuple
 
 from lakeshore.cells import arrays
 from lakeshore.cells.bulks.watching import Batch, batches_of
-from lakeshore.cells.pickling.picklers import Probe
 from lakeshore.cells.pickling.states import Differ, State, can_change, is_same
 from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.updates import Update
@@ -200,20 +198,19 @@ def in_update_order(objects: Mapping[int, object]) -> list[int]:
 
 def names_holding(numbers: Collection[int], variables: Mapping[str, Any], table: Table) -> list[str]:
     """Return the names of the variables that contain one of the numbered objects, at any depth."""
-    found = set(numbers)
-    todo = list(numbers)
-    if not found:
+    if not numbers:
         return []
-    holders = Watch(table).holders()
+    found = reached_from(numbers, Watch(table).holders())
+    differ = Differ(table)
+    return [name for name, value in variables.items() if differ.numbers_in(value) & found]
+
+
+def reached_from(numbers: Iterable[int], links: Mapping[int, Iterable[int]]) -> set[int]:
+    """Return some numbers, and those that their `links` lead to at any depth."""
+    found = set(numbers)
+    todo = list(found)
     while todo:
-        new = holders[todo.pop()] - found
+        new = set(links.get(todo.pop(), ())) - found
         found |= new
         todo += new
-    names = []
-    for name, value in variables.items():
-        reader = Probe(table, table.anchors())
-        with contextlib.suppress(Exception):  # keep the parts that were found before pickling failed
-            reader.dump(value)
-        if reader.numbered & found:
-            names.append(name)
-    return names
+    return found

@@ -420,11 +420,9 @@ class Hasher(Protocol):
 
     def update(self, data: Any, /) -> object:
         """Add bytes."""
-        ...
 
     def digest(self) -> bytes:
         """Return the digest."""
-        ...
 
 
 class _Hash:
@@ -585,28 +583,25 @@ def probe(
     return reader
 
 
+def _digest_with(table: Table, value: object, limit: float = math.inf) -> bytes | None:
+    try:
+        return probe(value, table, limit=limit).digest
+    except Exception:  # noqa: BLE001 - a user's object may raise anything
+        return None
+
+
 def can_pickle(value: object, table: Table) -> bool:
     """Return whether a value can be pickled."""
-    try:
-        probe([value], table)
-    except Exception:  # noqa: BLE001 - a user's object may raise anything
-        return False
-    return True
+    return _digest_with(table, [value]) is not None
 
 
 def digest_of(value: object, namespace: dict[str, Any], limit: float = math.inf) -> bytes | None:
     """Return the digest of a value, or None if it cannot be pickled or is larger than `limit` bytes."""
-    try:
-        return probe(value, Table(namespace), limit=limit).digest
-    except Exception:  # noqa: BLE001 - as above
-        return None
+    return _digest_with(Table(namespace), value, limit)
 
 
 def call_digest(part: object, namespace: dict[str, Any]) -> bytes | None:
     """Return `digest_of` a part of a call. Such digests are stored, so modules keep their earlier form."""
     table = Table(namespace)
     table.has_module_places = False
-    try:
-        return probe(part, table).digest
-    except Exception:  # noqa: BLE001 - as above
-        return None
+    return _digest_with(table, part)

@@ -16,16 +16,16 @@ from lakeshore.analysis.modules import is_own
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells import arrays, rebuild, updates
 from lakeshore.cells.pickling.picklers import CLASS_CACHES, Copy, Probe, can_pickle, probe
-from lakeshore.cells.pickling.reductions import REPEATABLE_SETTERS
+from lakeshore.cells.pickling.reductions import NEW_OBJECT, REPEATABLE_SETTERS
 from lakeshore.cells.pickling.table import MISSING, Table
 from lakeshore.cells.updates import Update
 from lakeshore.functions import registries
 from lakeshore.integrations import libraries
 
-_CONTAINERS: Final = (list, dict, set, bytearray)
+PLAIN_CONTAINERS: Final = (list, dict, set, bytearray)
 """The built-in types whose items are all of their state."""
 NAMESPACES: Final = (type, ModuleType)
-_BLANK_MAKERS: Final = (copyreg.__newobj__, copyreg._reconstructor)  # type: ignore[attr-defined]
+_BLANK_MAKERS: Final = (NEW_OBJECT, copyreg._reconstructor)  # type: ignore[attr-defined]
 _POINTER: Final = struct.calcsize("P")
 _BINDINGS: Final = ("pybind11", "nanobind")
 """Binding libraries whose classes ignore ``__setstate__`` on an object that is already initialized."""
@@ -79,13 +79,16 @@ class Differ:
 
     def parts(self, obj: Any) -> Iterable[int]:
         """Return the numbers of the objects that an object refers to directly."""
-        numbers = self.table.numbers
         items = self._known_items(obj)
         if items is not None:
-            return {numbers[key] for key in map(id, items) if key in numbers}
+            return self.table.numbers_of(items)
+        return self.numbers_in(content_of(obj))
+
+    def numbers_in(self, value: object) -> set[int]:
+        """Return the numbers by which the pickle of a value refers to the table."""
         reader = Probe(self.table, self.anchors)
         with contextlib.suppress(Exception):  # keep the parts that were found before pickling failed
-            reader.dump(content_of(obj))
+            reader.dump(value)
         return reader.numbered
 
     def _known_items(self, obj: Any) -> list[Any] | None:
@@ -133,14 +136,14 @@ class Differ:
         kind = type(obj)
         if arrays.is_any_array(obj):
             return obj.size, obj.dtype
-        if kind in _CONTAINERS or kind is collections.OrderedDict or arrays.is_tensor(obj):
+        if kind in PLAIN_CONTAINERS or kind is collections.OrderedDict or arrays.is_tensor(obj):
             return None
         if issubclass(kind, (*NAMESPACES, bytearray)):
             return None
         reduced = self.reduction(obj)
         if isinstance(reduced, str):
             return reduced
-        is_only_class = reduced.make is copyreg.__newobj__ and len(reduced.arguments) == 1  # type: ignore[attr-defined]
+        is_only_class = reduced.make is NEW_OBJECT and len(reduced.arguments) == 1
         if is_only_class and not self._portable:  # the same form as an ordinary object has, without a probe
             return reduced.arguments[0]
         return probe((reduced.make, reduced.arguments), self.table, self.anchors).digest
@@ -153,7 +156,7 @@ class Differ:
     def update(self, obj: Any, before: State, now: State) -> Update | None:
         """Return the update for the other process's copy, or None if it cannot be changed in place."""
         kind = type(obj)
-        if kind in _CONTAINERS:
+        if kind in PLAIN_CONTAINERS:
             return updates.set_items, obj, content_of(obj)
         if kind in self.table.ordinary and before.form is kind:
             return updates.set_vars, obj, dict(vars(obj))
@@ -232,7 +235,7 @@ def is_same(before: list[Any] | bytes | None, now: list[Any] | bytes | None) -> 
 def content_of(obj: Any) -> Any:
     """Return a shallow copy of a numbered object, which is pickled by value instead of by number."""
     kind = type(obj)
-    if kind in _CONTAINERS:
+    if kind in PLAIN_CONTAINERS:
         return kind(obj)
     if issubclass(kind, type):
         # Its pickle has these objects too, so a process must keep them for as long as it keeps the class.
@@ -257,11 +260,7 @@ def _needs_constructor(obj: object, reduced: Reduction) -> bool:
         return False
     if reduced.make is rebuild.attribute_dict:  # its items are its attributes
         return False
-    present = set(libraries.attributes_of(obj))
-    for slot in updates.slots_of(kind):
-        with contextlib.suppress(AttributeError):  # it is not set
-            slot.__get__(obj)
-            present.add(slot.__name__)
+    present = {*libraries.attributes_of(obj), *updates.slot_values(obj)}
     states = reduced.state if type(reduced.state) is tuple else (reduced.state,)
     return bool(present.difference(*(state for state in states if isinstance(state, dict))))
 

@@ -120,6 +120,10 @@ class Table:
         self.numbers.update(zip(ids, count(first + 1)))
         self.bulks.append(range(first, len(self.objects)))
 
+    def numbers_of(self, objects: Iterable[object]) -> list[int]:
+        """Return the numbers of those of the objects that have one."""
+        return [self.numbers[key] for key in map(id, objects) if key in self.numbers]
+
     def without_parts(self) -> Iterator[int]:
         """Return the numbers of all objects but the parts of bulks, of which there may be millions."""
         starts = [0, *(bulk.stop for bulk in self.bulks)]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 from collections.abc import Container, Iterable
 from dataclasses import dataclass, field
 from types import CodeType, FunctionType, ModuleType
@@ -21,7 +22,7 @@ Storage = tuple[str, int]
 """The device and the address of a tensor's memory."""
 
 
-@dataclass(slots=True)
+@dataclass
 class Footprint:
     """Everything that a value refers to, at any depth.
 
@@ -31,19 +32,21 @@ class Footprint:
         The objects whose identity matters, by `id`.
     arrays : list
         The arrays among them, and the memory of tensors.
-    storages : set
-        The storages of its tensors.
     codes, own_modules, used, numbered
         As in `Probe`.
     """
 
     objects: dict[int, Any] = field(default_factory=dict)
     arrays: list[Any] = field(default_factory=list)
-    storages: set[Storage] = field(default_factory=set)
     codes: set[CodeType] = field(default_factory=set)
     own_modules: set[str] = field(default_factory=set)
     used: set[str] = field(default_factory=set)
     numbered: set[int] = field(default_factory=set)
+
+    @functools.cached_property
+    def storages(self) -> set[Storage]:
+        """The storages of its tensors."""
+        return set(filter(None, map(storage_of, self.tensors())))
 
     def tensors(self) -> list[Any]:
         """Return the tensors among the objects."""
@@ -93,11 +96,7 @@ class Surveyor:
         }
         for bulk in reader.bulks.values():
             objects.update(zip(bulk.ids, bulk.parts, strict=True))
-        found = Footprint(
-            objects, reader.arrays, set(), reader.codes, reader.modules, reader.used, reader.numbered
-        )
-        _add_storages(found)
-        return found
+        return Footprint(objects, reader.arrays, reader.codes, reader.modules, reader.used, reader.numbered)
 
     def boundary(self, value: object, table: Table) -> Footprint:
         """Return what a pickle of a value has, up to the objects of `table`."""
@@ -124,7 +123,6 @@ class Surveyor:
             elif not self._table.is_constant(kind) and not self._is_pickled_by_name(obj):
                 found.objects[id(obj)] = obj
         found.arrays = list(filter(arrays.is_array, found.objects.values()))
-        _add_storages(found)
         return found
 
     def _is_pickled_by_name(self, obj: Any) -> bool:
@@ -145,7 +143,3 @@ def _reduces_to_name(obj: Any) -> bool:
         return "__reduce__" in vars(kind) and isinstance(obj.__reduce__(), str)
     except Exception:  # noqa: BLE001 - it cannot be pickled
         return False
-
-
-def _add_storages(found: Footprint) -> None:
-    found.storages = set(filter(None, map(storage_of, found.tensors())))

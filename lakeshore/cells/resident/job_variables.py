@@ -121,7 +121,7 @@ class JobVariables:
         self._groups: list[_JobGroup] = []
         self._spares: dict[str, LiveGroup] = {}
         self._before: dict[str, Any] = {}
-        self._watch: Watch | None = None
+        self._watch: Watch  # from `begin` on
 
     def live_inputs(self) -> list[Unpacked] | None:
         """Fill the table from the live objects, and return the job's values, or None if they are not live."""
@@ -242,18 +242,14 @@ class JobVariables:
 
     def _numbers(self, taken: _JobGroup, indexes: list[int]) -> list[int]:
         """Return the numbers in the job's table of some objects of a group's base."""
-        numbers = self.table.numbers
-        keys = [id(taken.live.base[index]) for index in indexes]
-        return [numbers[key] for key in keys if key in numbers]
+        return self.table.numbers_of(taken.live.base[index] for index in indexes)
 
     def note_replaced(self, numbers: list[int]) -> None:
         """Record which inputs a restored snapshot has replaced with changed copies."""
-        assert self._watch is not None
         self._watch.note_replaced(numbers)
 
     def preview(self, table: Table, more: Mapping[str, Any]) -> Preview:
         """Pack the cell's changes so far, and `more` values, with a fork of the job's table."""
-        assert self._watch is not None
         failure = gpu_use.failure()
         if failure is not None:
             raise Obstacle(failure)
@@ -312,7 +308,6 @@ class JobVariables:
         split : Split
             Collects the content of the new groups.
         """
-        assert self._watch is not None
         self._put_back_spares()
         deleted = self._put_back_wanted()
         changes = self._watch.changes()
@@ -411,7 +406,6 @@ class JobVariables:
 
     def _dissolve(self, changed: list[_JobGroup]) -> Changes:
         """Make the variables and updates of these groups results of the cell. Return all changes."""
-        assert self._watch is not None
         namespace = self.table.namespace
         for taken in changed:
             for name, value in taken.live.values.items():

@@ -89,10 +89,8 @@ def pack_group(
 def layout_of(parcel: Parcel) -> bytes:
     """Return a digest of a parcel without its buffers. It determines the order of the parcel's objects."""
     hasher = fast_hash()
-    position = 0
-    for record in parcel.records:
-        hasher.update(parcel.parts[position])
-        position += len(record.sizes)
+    for _, (data, *_) in parcel.by_record():
+        hasher.update(data)
     return hasher.digest()
 
 

@@ -8,8 +8,11 @@ from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
 from lakeshore.cells import arrays
+from lakeshore.cells.ending import variables_in
+from lakeshore.cells.pickling.changes import names_holding
 from lakeshore.cells.pickling.states import content_of
 from lakeshore.cells.pickling.table import Table
+from lakeshore.cells.resident.group_parcels import table_of
 from lakeshore.cells.resident.live_groups import LiveGroup, pack_group
 from lakeshore.cells.resident.own_modules import OwnModules
 from lakeshore.cells.resident.request import Remaining, from_runs
@@ -72,6 +75,23 @@ class LiveObjects:
         for version, group in list(self.groups.items()):
             if group.has_own_code and group.stored == group.values.keys():
                 del self.groups[version]
+
+    def keep_unstored(self, table: Table, group: HeldGroup, why: str) -> None:
+        """Treat a new group that the store could not take as if ``--keep`` had excluded all of it."""
+        for variable in group["variables"].values():
+            variable["why_not_stored"] = variable["why_not_stored"] or why
+        numbers = [group["base"][index] for index in group["outdated"]]
+        names = names_holding(numbers, variables_in(table.namespace), table)
+        group["changed_names"] = sorted({*group["changed_names"], *names})
+        group["why_unkept"] = why
+        group["unkept"] += group["outdated"]
+        group["outdated"] = []
+        group["index"] = None
+        group["contents"] = []
+        group["size_bytes"] = 0
+        live = self.groups[group["version"]]
+        of_base = table_of(live.base, table)
+        self.groups[group["version"]] = LiveGroup(group, live.base, live.values, of_base, layout=b"")
 
     def follow(self, request: Remaining, like: Table) -> None:
         """Catch up with what the notebook has fetched, assigned and deleted since the last job."""

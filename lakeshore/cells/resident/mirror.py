@@ -20,10 +20,11 @@ from typing import Any, Final, NamedTuple
 
 from lakeshore.cells import arrays
 from lakeshore.cells.parcel import Packer, Parcel
-from lakeshore.cells.pickling.changes import in_update_order
+from lakeshore.cells.pickling.changes import in_update_order, reached_from
 from lakeshore.cells.pickling.hashers import NoHash
-from lakeshore.cells.pickling.states import NAMESPACES, State, can_change
+from lakeshore.cells.pickling.states import NAMESPACES, PLAIN_CONTAINERS, State, can_change
 from lakeshore.cells.pickling.table import MISSING, Table
+from lakeshore.cells.resident.group_parcels import table_of
 from lakeshore.cells.resident.shapes import Shape, Shapes
 from lakeshore.cells.updates import Update
 from lakeshore.wire.held_records import HeldGroup
@@ -32,7 +33,6 @@ from lakeshore.wire.parcel_records import UPDATES
 MOST_OBJECTS: Final = 50_000
 """Of a job with more objects, only the bases of groups are mirrored, because loading the rest is faster."""
 _RESERVED: Final = 1 << 32
-_PLAIN_CONTAINERS: Final = (list, dict, set, bytearray)
 
 
 @dataclass(slots=True)
@@ -128,23 +128,13 @@ class Mirror:
 
     def forget_own_code(self) -> None:
         """Forget the objects that refer to the user's modules, which the process will import again."""
-        for key, entry in list(self._entries.items()):
-            if entry.shape.has_own_code:
-                del self._entries[key]
+        self._entries = {key: entry for key, entry in self._entries.items() if not entry.shape.has_own_code}
 
     def sweep(self, roots: Iterable[object]) -> None:
         """Forget the objects that neither are one of `roots` nor were parts of them in their last job."""
-        by_serial = {entry.serial: entry for entry in self._entries.values()}
-        todo = [entry.serial for entry in map(self._entry, roots) if entry is not None]
-        alive = set()
-        while todo:
-            serial = todo.pop()
-            if serial in by_serial and serial not in alive:
-                alive.add(serial)
-                todo += by_serial[serial].shape.parts
-        for key, entry in list(self._entries.items()):
-            if entry.serial not in alive:
-                del self._entries[key]
+        parts = {entry.serial: entry.shape.parts for entry in self._entries.values()}
+        alive = reached_from((entry.serial for entry in map(self._entry, roots) if entry is not None), parts)
+        self._entries = {key: entry for key, entry in self._entries.items() if entry.serial in alive}
 
     def plan(
         self, table: Table, values: Mapping[str, Any], pinned: Collection[int], ahead: Collection[int]
@@ -336,18 +326,13 @@ class _Comparison:
 
     def _copying_holders(self, holders: Mapping[int, list[int]]) -> list[int]:
         """Return the holders of updated objects whose live copies may have only copies of those objects."""
-        found = set(self.updates)
-        todo = list(found)
-        while todo:
-            new = set(holders.get(todo.pop(), ())) - found
-            found |= new
-            todo += new
+        found = reached_from(self.updates, holders)
         return [n for n in found - self.updates.keys() if self._may_copy_parts(self._objects[n])]
 
     @staticmethod
     def _may_copy_parts(obj: object) -> bool:
         kind = type(obj)
-        is_plain = kind in (*_PLAIN_CONTAINERS, tuple, FunctionType, CellType) or issubclass(kind, NAMESPACES)
+        is_plain = kind in (*PLAIN_CONTAINERS, tuple, FunctionType, CellType) or issubclass(kind, NAMESPACES)
         if is_plain or arrays.is_array(obj) or arrays.is_tensor(obj):
             return False
         is_default = kind.__reduce__ is object.__reduce__ and kind.__reduce_ex__ is object.__reduce_ex__
@@ -383,9 +368,7 @@ def result_serials(
 
 def _delta(table: Table, values: Mapping[str, Any], comparison: _Comparison) -> Delta | None:
     """Return the delta for a job, or None if it would not give the process exactly the job's objects."""
-    live = Table(table.namespace, shares_files=table.shares_files)
-    for n in comparison.known:
-        live.add(table.objects[n])
+    live = table_of([table.objects[n] for n in comparison.known], table)
     packer = Packer(live, hasher=NoHash)
     order = in_update_order({n: table.objects[n] for n in comparison.updates})
     if order:

@@ -140,12 +140,8 @@ class GroupMaker:
 
     def _names_holding(self, pieces: list[Piece]) -> list[str]:
         """Return the variables that have an input whose change is not stored."""
-        keys = {
-            id(piece.target) for piece in pieces if piece.name is None and piece.why_not_stored is not None
-        }
-        if not keys:
-            return []
-        numbers = [self._table.numbers[key] for key in keys]
+        unstored = [piece for piece in pieces if piece.name is None and piece.why_not_stored is not None]
+        numbers = self._table.numbers_of(piece.target for piece in unstored)
         return names_holding(numbers, variables_in(self._table.namespace), self._table)
 
     def _variable(self, name: str, piece: Piece) -> HeldVariable:
