@@ -197,11 +197,12 @@ def load(
         applied = apply(ending, source.parcel(), table, values)
     inspection.drop_live(applied, values)
     updated = list(ending.get("changed", ()))
+    objects = list(table.objects)
     for group in _groups_of(ending, cell, table):
         description = group.description
         is_wanted = not description["variables"].keys().isdisjoint(names) if names else group.is_new
         if is_wanted or description["outdated"]:
-            _apply_group(plane, group, table, values, applied)
+            objects += _apply_group(plane, group, table, values, applied).objects
         applied.stale += group.numbers(description["unkept"], table)
         if group.is_new:
             updated += group.numbers(description["outdated"], table)
@@ -219,7 +220,7 @@ def load(
                 f"{known}"
             )
     chosen = {name: values[name] for name in names or sorted(changed) if name not in missing}
-    _use_own_classes(table, namespace, chosen)
+    _use_own_classes(objects, namespace, chosen)
     notes = [] if source.snapshot is None else inspection.incomplete_notes(chosen, namespace)
     return Loaded(chosen, {} if names else missing, source.snapshot, notes)
 
@@ -240,28 +241,32 @@ def _groups_of(ending: Ending, cell: Cell | None, table: Table) -> list[_Group]:
     return unchanged + new
 
 
-def _apply_group(plane: Plane, group: _Group, table: Table, values: dict[str, Any], applied: Applied) -> None:
-    """Apply a held group, and add its variables to `values` and its outcome to `applied`."""
+def _apply_group(
+    plane: Plane, group: _Group, table: Table, values: dict[str, Any], applied: Applied
+) -> Table:
+    """Add the variables of a held group to `values`, and its outcome to `applied`. Return its table."""
     store = capabilities(plane).content_store
     description = group.description
+    of_group = table_of(group.base, table)
     if store is None:  # then nothing of it was stored
-        return
+        return of_group
     names = [name for name in description["variables"] if not is_value_name(name)]
     parcel = read_parcel(description["index"], partial(store.load, label=", ".join(names) or "variables"))
     loaded: dict[str, Any] = {}
     with rebuild.keeping_modules():
-        result = apply_group(description, parcel, table_of(group.base, table), loaded)
+        result = apply_group(description, parcel, of_group, loaded)
     values.update((name, loaded[name]) for name in names if name in loaded)
     applied.missing |= result.missing
     applied.stale += group.numbers([number - 1 for number in result.stale], table)
     if group.is_new:
         applied.assigned += [name for name in names if name in loaded]
+    return of_group
 
 
-def _use_own_classes(table: Table, namespace: dict[str, Any], chosen: dict[str, Any]) -> None:
+def _use_own_classes(objects: list[Any], namespace: dict[str, Any], chosen: dict[str, Any]) -> None:
     """Make loaded objects instances of the namespace's classes, if those are identical to the job's."""
     own = {}
-    for copy in table.objects:
+    for copy in objects:
         if not issubclass(type(copy), type) or copy.__name__ in chosen:
             continue
         cls = namespace.get(copy.__name__)
@@ -271,7 +276,7 @@ def _use_own_classes(table: Table, namespace: dict[str, Any], chosen: dict[str, 
                 own[id(copy)] = cls
     if not own:
         return
-    for obj in table.objects:
+    for obj in objects:
         if id(type(obj)) in own:
             with contextlib.suppress(TypeError):  # the layouts differ; it stays an instance of the copy
                 object.__setattr__(obj, "__class__", own[id(type(obj))])

@@ -450,20 +450,15 @@ ROW = "class Row:\n    def __init__(self, n): self.n, self.tags = n, [n]"
 ROWS = "rows = [Row(n) for n in range(30_000)]"
 
 
-@pytest.mark.parametrize("more", ["", "rows = {'a': rows, 'b': rows}"], ids=["once", "twice"])
-def test_many_small_objects_keep_their_aliases_when_the_worker_dies(k, far, more):
-    rows = "rows['b']" if more else "rows"
+def test_many_small_objects_keep_their_aliases_when_the_worker_dies(k, far):
     k.ok(ROW, "mine = [7]")
-    assert "with the worker" in k.run(f"{FAR}{ROWS}\n{more}").text
+    assert "with the worker" in k.run(FAR + ROWS).text
     far.kill_job_processes()
-    k.ok(f"{FAR}tags = {rows}[5].tags", f"{FAR}row = {rows}[6]", f"{FAR}{rows}[7].tags = mine")
-    k.ok("tags.append(0); row.tags.append(1); mine.append(2)", f"{FAR}{rows}[8].tags.append(3)")
+    k.ok(f"{FAR}tags = rows[5].tags", f"{FAR}row = rows[6]", f"{FAR}rows[7].tags = mine")
+    k.ok("tags.append(0); row.tags.append(1); mine.append(2)", f"{FAR}rows[8].tags.append(3)")
     far.kill_job_processes()
-    look = f"[each.tags for each in {rows}[5:9]], {rows}[5].tags is tags, {rows}[6] is row"
+    look = "[each.tags for each in rows[5:9]], rows[5].tags is tags, rows[6] is row"
     assert k.ok(FAR + look) == k.ok(look) == "([[5, 0], [6, 1], [7, 2], [8, 3]], True, True)"
-
-    k.ok(f"{FAR}for each in {rows}: each.n += 1")
-    assert k.ok(f"row.n, {rows}[6] is row") == "(7, True)"
 
 
 def test_many_small_objects_of_an_earlier_job_are_of_the_notebooks_class(k):

@@ -93,7 +93,7 @@ class _Level:
         others = list(self.select(self.classes - of_instances))
         if sum(map(len, built_in + others)) > _MOST_OBJECTS:
             return None
-        if sys.version_info >= (3, 13):  # the collector does not see the values in an instance's ``__dict__``
+        if sys.version_info >= (3, 13):  # in 3.13.2, the ``__dict__`` of an instance reports no referents
             contents = list(chain(*built_in, *map(dict.values, self.select({dict}))))
         else:
             contents = gc.get_referents(*built_in)

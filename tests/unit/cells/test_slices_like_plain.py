@@ -63,3 +63,20 @@ def test_a_new_reference_to_any_part_is_noticed():
         footprint = Surveyor(names).footprint(part)
         assert live.is_unchanged("abc", Table(names)), seed
         assert live.overlaps(footprint), seed
+
+
+class Node:
+    def __init__(self):
+        self.tags = []
+
+
+@pytest.mark.parametrize("wrap", [lambda node: [node], lambda node: {node}], ids=["list", "set"])
+@pytest.mark.parametrize("n_references", [1, 2])
+def test_the_loading_process_numbers_every_part(wrap, n_references):
+    rows = [wrap(Node()) for _ in range(12)]
+    packed = pack_group([Node], {"a": [rows] * n_references}, [], Table({}), sliced={})
+    table = table_of([Node], packed.table)
+    ((_, loaded, error),) = unpack(carried(packed.parcel), table)
+    assert error is None
+    assert len(table.objects) == len(packed.table.objects)
+    assert len(table.numbers_of(node.tags for (node,) in loaded[0])) == 12
