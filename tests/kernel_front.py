@@ -14,7 +14,6 @@ from waiting import wait_until
 from lakeshore.kernel.client.records import all_records
 from lakeshore.kernel.client.sites import site_of
 from lakeshore.kernel.client.specs import Spec
-from lakeshore.kernel.host.visits import Survey
 
 GATE = "import os, time\nopen('started', 'w').close()\nwhile not os.path.exists('go'): time.sleep(0.05)"
 SECONDS = 240
@@ -107,7 +106,7 @@ class Notebook:
 
     def survey(self):
         record = self.record
-        return Survey(*site_of(Spec(record.spec, record.host)).visit("survey", record.id)[0])
+        return site_of(Spec(record.spec, record.host)).surveys(record.id)[0]
 
     def wait_until_saved(self):
         wait_until(lambda: time.sleep(0.1) or self.survey().n_unsaved == 0, timeout=SECONDS)

@@ -168,9 +168,9 @@ class Exchange:
             messages.append(self.request.status("idle"))
         return messages
 
-    def success(self, *outputs: Message, count: int | None = None) -> list[Message]:
+    def success(self, *, count: int | None = None) -> list[Message]:
         """Return the messages that complete a cell without an error."""
-        return self.ending(*outputs, status="ok", execution_count=count, payload=[], user_expressions={})
+        return self.ending(status="ok", execution_count=count, payload=[], user_expressions={})
 
     def failure(self, name: str, text: str, count: int | None = None) -> list[Message]:
         """Return the messages that complete the exchange with an error."""

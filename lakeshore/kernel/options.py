@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -68,14 +67,3 @@ class KernelFolder:
         """Create the directory if it is missing."""
         for each in (self.path.parent, self.path, self.inbox):
             each.mkdir(mode=0o700, parents=True, exist_ok=True)
-
-    def size_bytes(self) -> int:
-        """Return the size of all files."""
-        total = 0
-        for parent, _, names in os.walk(self.path):
-            for name in names:
-                try:
-                    total += Path(parent, name).lstat().st_size
-                except OSError:  # a newer save has replaced it
-                    continue
-        return total

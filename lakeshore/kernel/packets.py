@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import AsyncIterator, Callable
 from typing import Any, Final, NamedTuple
 
@@ -156,17 +157,12 @@ def send(writer: asyncio.StreamWriter, packet: Packet) -> None:
 async def values(reader: asyncio.StreamReader, on_data: Callable[[], object] = bool) -> AsyncIterator[Any]:
     """Yield the values of a connection until it ends or breaks. `on_data` is called for each read."""
     pending = unpacker()
-    while True:
-        try:
-            data = await reader.read(1 << 20)
-        except OSError:
-            return
-        if not data:
-            return
-        on_data()
-        pending.feed(data)
-        for value in pending:
-            yield value
+    with contextlib.suppress(OSError):
+        while data := await reader.read(1 << 20):
+            on_data()
+            pending.feed(data)
+            for value in pending:
+                yield value
 
 
 async def receive(

@@ -11,7 +11,7 @@ from typing import Final
 
 from lakeshore.shipping.manifest import JOB_BYTES, MODEST_FILES
 from lakeshore.shipping.moved_paths import pattern_of
-from lakeshore.shipping.private_files import is_project
+from lakeshore.shipping.project import is_project
 
 _MARKERS: Final = (".git", "pyproject.toml", "setup.py")
 _MOST_LEVELS: Final = 3

@@ -9,9 +9,8 @@ from __future__ import annotations
 
 import contextlib
 import json
-import os
 import time
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterator
 from pathlib import Path
 from typing import Final, NotRequired, TypedDict
 
@@ -78,13 +77,6 @@ class Neighbours:
             draft.replace(self._own)
         else:
             self._own.unlink(missing_ok=True)
-
-
-def refresh(folders: Iterable[str]) -> None:
-    """Open directories, so that NFS looks for other machines' changes. See "Close-to-open" in nfs(5)."""
-    for folder in folders:
-        with contextlib.suppress(OSError):
-            os.close(os.open(folder, os.O_RDONLY))
 
 
 def forget_ended(root: Path, active: Collection[str]) -> None:

@@ -3,20 +3,18 @@
 from __future__ import annotations
 
 import contextlib
-import copy
 import functools
 import json
 import os
 import re
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path, PurePath
 from typing import Final, Self
 
 from lakeshore.shipping import configurations
 from lakeshore.shipping.absolute_paths import AbsolutePaths
 from lakeshore.shipping.credentials import is_credential, may_be_credential
-from lakeshore.shipping.hidden import HiddenFiles
 from lakeshore.shipping.manifest import MODEST_FILES, modules_in
 from lakeshore.shipping.mentions import Mentions
 from lakeshore.shipping.named_paths import PathSearch
@@ -73,8 +71,6 @@ class FileChooser:
         Further directories that the strings may be relative to.
     """
 
-    folder: Path
-    hidden: HiddenFiles
     search: PathSearch
     wanted: Wanted
     history: Sequence[str] | None
@@ -85,13 +81,11 @@ class FileChooser:
 
     def continued(self) -> Self:
         """Return an independent chooser, whose choice has only what further strings add to this one's."""
-        chooser = copy.copy(self)
-        chooser.search = self.search.continued()
-        return chooser
+        return replace(self, search=self.search.continued())
 
     def choose(self, mentions: Mentions) -> Choice:
         """Return the job's files, including those in the scripts and configuration files among them."""
-        absolute = AbsolutePaths(self.folder)
+        absolute = AbsolutePaths(self.search.folder)
         made_relative = functools.cache(absolute.made_relative if self.is_uploaded else str)
         examined: set[str] = set()
         while True:
@@ -102,7 +96,7 @@ class FileChooser:
                 self.search.add(set(map(made_relative, texts)), self.bases)
             strings = self._earlier | mentions.strings
             written = WrittenPaths(
-                self.folder, strings, made_relative, self.bases, self.history, self.wanted.paths
+                self.search.folder, strings, made_relative, self.bases, self.history, self.wanted.paths
             )
             choice = self._divide(written)
             new = self._with_paths(choice) - examined
@@ -157,7 +151,7 @@ class FileChooser:
         return names
 
     def _examine(self, name: str, mentions: Mentions) -> None:
-        path = self.folder / name
+        path = self.search.folder / name
         if not name.endswith(".py"):
             if self.is_uploaded:
                 _add_text_file(path, mentions)
@@ -169,7 +163,7 @@ class FileChooser:
             # A script imports from its own directory first, where the host may have another version.
             imported = modules_in(mentions.modules)
             files = (imported[each].file for each in imported.keys() - before)
-            mentions.add_values([relative_to(self.folder, file) for file in files if file is not None])
+            mentions.add_values([relative_to(self.search.folder, file) for file in files if file is not None])
 
     def _bases_of(self, mentions: Mentions) -> set[str]:
         """Return the directories that modules may start from, as in ``Path(__file__).parent / "a.txt"``."""
@@ -178,9 +172,9 @@ class FileChooser:
             if module.file is not None and b"__file__" in module.source:
                 own, *above = Path(module.file).absolute().parents[: name.count(".") + 2]
                 if not _GOES_UP.search(module.source):
-                    above = [path for path in above if path.is_relative_to(self.folder)]
-                bases.update(relative_to(self.folder, path) for path in (own, *above))
-        return {base for base in bases if not self.hidden.withholds(base)}
+                    above = [path for path in above if path.is_relative_to(self.search.folder)]
+                bases.update(relative_to(self.search.folder, path) for path in (own, *above))
+        return {base for base in bases if not self.search.hidden.withholds(base)}
 
 
 def _add_text_file(path: Path, mentions: Mentions) -> None:

@@ -26,15 +26,17 @@ from lakeshore.file_version import FileVersion
 from lakeshore.ids import new_id
 from lakeshore.planes.place import short_id
 from lakeshore.shipping import placed_files
-from lakeshore.shipping.cluster_sharing import Neighbours, Use, Uses, refresh
+from lakeshore.shipping.cluster_sharing import Neighbours, Use, Uses
 from lakeshore.shipping.host_versions import HostVersions, Verdict
 from lakeshore.shipping.kernel_copies import UNLISTED, KernelCopies
+from lakeshore.shipping.kernel_guard import is_placeholder, revalidate
 from lakeshore.shipping.manifest import MODEST_FILES, ListedFile, Manifest, OpenContent
 from lakeshore.shipping.placed_files import PLACEHOLDER, Copy, Shelf
 from lakeshore.shipping.returned import state_of
 from lakeshore.text import some
 from lakeshore.wire.content import size_of
 
+_LEDGER: Final = "copies.json"
 _LOOK_SECONDS: Final = 0.2
 _SHELVED_BYTES: Final = 1024 * 1024
 """A smaller copy is deleted after its job, unless there are very many."""
@@ -98,7 +100,7 @@ class Copies:
     ) -> None:
         self.is_users = is_users
         self._changed = changed
-        self._ledger = state / "copies.json"
+        self._ledger = state / _LEDGER
         self._folder = folder
         allocation = settings.allocation()
         # File locks need a local disk, but a mark must be visible to the jobs of all machines.
@@ -208,7 +210,7 @@ class Copies:
         with contextlib.suppress(OSError):
             version = FileVersion.of(self._ledger.stat())
             if version != self._known_version:
-                self._known = self._read()
+                self._known = read_ledger(self._state)
                 self._known_version = version
         return self._known
 
@@ -226,17 +228,11 @@ class Copies:
                 return
             with self._neighbours.locked():
                 try:
-                    refresh(sorted(self._folders))
+                    for folder in sorted(self._folders):
+                        revalidate(folder)
                     yield
                 finally:
                     self._neighbours.publish(self._local_uses())
-
-    def _read(self) -> _Ledger:
-        try:
-            stored = json.loads(self._ledger.read_bytes())
-        except FileNotFoundError:
-            return {}
-        return {path: Copy(*fields) if fields else None for path, fields in stored.items()}
 
     def _write(self, ledger: _Ledger) -> None:
         draft = self._ledger.with_suffix(".new")
@@ -265,7 +261,7 @@ class Copies:
 
     def _remove_unused(self, others: Uses) -> _Ledger:
         """Remove the unchanged copies and empty directories that no job uses, and return the ledger."""
-        ledger = self._read()
+        ledger = read_ledger(self._state)
         n_before = len(ledger)
         self._of_kernels.refresh()
         unused = sorted(ledger.keys() - _paths_in(others), reverse=True)  # files before their directory
@@ -354,7 +350,7 @@ class Copies:
         paths = defaultdict[Verdict, list[str]](list)
         for path, sent in self._copies.items():
             placed = ledger.get(path)
-            if not os.path.lexists(path) or placed_files.is_placeholder(path):
+            if not os.path.lexists(path) or is_placeholder(path):
                 paths["sent"].append(path)
             elif placed is not None and placed.is_at(path):  # of a running job
                 paths["same" if placed.content == sent.content else "sent"].append(path)
@@ -438,6 +434,15 @@ class Copies:
             if other["folder"] == str(self._folder):
                 self._mark(id).touch()
                 self._mark(self._use.stem).touch()
+
+
+def read_ledger(state: Path) -> _Ledger:
+    """Return the ledger in a directory."""
+    try:
+        stored = json.loads((state / _LEDGER).read_bytes())
+    except FileNotFoundError:
+        return {}
+    return {path: Copy(*fields) if fields else None for path, fields in stored.items()}
 
 
 def _local_folder(state: Path) -> Path:

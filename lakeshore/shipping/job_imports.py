@@ -98,7 +98,7 @@ def importing(
     _running.append(owner)
     try:
         _change_owner(owner, path)
-        with _first_on_path(path, owner), _sent_first(modules, owner):
+        with _first_on_path(path, owner), _sent_first(modules_in(modules), owner):
             before = list(sys.modules)
             try:
                 yield
@@ -134,10 +134,16 @@ def show_edited(modules: Mapping[str, SentModule], *, is_final: bool) -> dict[st
         with contextlib.suppress(OSError):
             if Path(file).read_bytes() == source:
                 continue
-        lines = importlib.util.decode_source(bytes(source)).splitlines(keepends=True)
-        linecache.cache[file] = (len(source), None if is_final else 0, lines, file)
+        show_source(file, source, is_final=is_final)
         edited[name] = file
     return edited
+
+
+def show_source(file: str, source: bytes, *, is_final: bool) -> None:
+    """Make tracebacks show a text for a file, which need not exist."""
+    with contextlib.suppress(SyntaxError, UnicodeError):  # the import reports it
+        lines = importlib.util.decode_source(bytes(source)).splitlines(keepends=True)
+        linecache.cache[file] = (len(source), None if is_final else 0, lines, file)
 
 
 def unload_kept_modules() -> None:
@@ -191,16 +197,11 @@ def _first_on_path(path: Sequence[str], owner: Hashable) -> Iterator[None]:
                 sys.path.remove(entry)
 
 
-def _sent_first(
-    modules: Mapping[str, Sequence[Any]], owner: Hashable
-) -> contextlib.AbstractContextManager[None]:
-    if not modules:
-        return contextlib.nullcontext()
-    return _with_importer(modules_in(modules), owner)
-
-
 @contextlib.contextmanager
-def _with_importer(modules: Mapping[str, SentModule], owner: Hashable) -> Iterator[None]:
+def _sent_first(modules: Mapping[str, SentModule], owner: Hashable) -> Iterator[None]:
+    if not modules:
+        yield
+        return
     aside = {}
     for name in modules:
         is_this_version = name in _kept and _kept[name] == owner

@@ -27,7 +27,7 @@ VARIABLE: Final = "LAKESHORE_KERNEL_FILES"
 """The environment variable with the kernel's directory, which has the `INDEX` and a link to the `KEEPER`."""
 INDEX: Final = "files.json"
 KEEPER: Final = "calls"
-_PLACEHOLDER: Final = ".lakeshore-unsent-"
+TARGET_PREFIX: Final = ".lakeshore-unsent-"
 _COMMANDS: Final = {"subprocess.Popen": 1, "os.system": 0}
 _IMPORTERS: Final = re.compile("importlib|pkgutil|pkg_resources")
 """These list every directory of `sys.path`. `find_spec` provides what an import needs."""
@@ -102,9 +102,10 @@ def is_within(path: str, folder: str) -> bool:
     return f"{path}/".startswith(f"{folder}/")
 
 
-def _is_placeholder(path: str) -> bool:
+def is_placeholder(path: str) -> bool:
+    """Return whether a path is a placeholder to which no program has written."""
     try:
-        return os.readlink(path).startswith(_PLACEHOLDER) and not os.access(path, os.F_OK)
+        return os.readlink(path).startswith(TARGET_PREFIX) and not os.access(path, os.F_OK)
     except (OSError, ValueError):
         return False
 
@@ -159,7 +160,7 @@ class Guard:
 
     def _refresh(self) -> None:
         with contextlib.suppress(OSError):
-            _revalidate(self._kernel_folder)
+            revalidate(self._kernel_folder)
             with open(f"{self._kernel_folder}/{INDEX}", "rb") as file:
                 stamp = file.readline()
                 if stamp == self._stamp:
@@ -167,7 +168,7 @@ class Guard:
                 index = self._index = Index(*json.load(file))
             self._near = (index.top, *(path for path in index.known if not is_within(path, index.top)))
             for path in {*index.known, *index.above} if self._stamp else ():
-                _revalidate(path)
+                revalidate(path)
                 sys.path_importer_cache.pop(path, None)
             self._stamp = stamp
 
@@ -190,7 +191,7 @@ class Guard:
             self._explain_outside(path)
         elif nearest in index.withheld and index.known.get(nearest, True):
             self._explain_withheld(need, path, index.withheld[nearest])
-        elif _is_placeholder(path):
+        elif is_placeholder(path):
             # Code that examines each entry of a listing must not wait for files that it will never open.
             self._ask(need, path, waits=need != "look" or os.path.dirname(path) not in self._listed)
         elif "/." in rest or "__pycache__" in rest:
@@ -231,7 +232,7 @@ class Guard:
             with contextlib.suppress(OSError), _scandir(each) as entries:
                 links = {entry.path for entry in entries if entry.is_symlink()}
                 links = {link for link in links if not link.endswith(".ipynb")}  # no directory brings these
-                for link in filter(_is_placeholder, sorted(links.difference(self._index.withheld))):
+                for link in filter(is_placeholder, sorted(links.difference(self._index.withheld))):
                     return link
         return None
 
@@ -307,7 +308,7 @@ class Guard:
 
     def _explain_withheld(self, need: Need, path: str, reason: str) -> None:
         text = f"{self._name_of(path)} was not sent, because {reason}."
-        if _is_placeholder(path):
+        if is_placeholder(path):
             if need in ("read", "tree", "import"):
                 self._say(text)
         elif not os.access(path, os.F_OK):
@@ -368,7 +369,7 @@ class Guard:
     def _on_event(self, event: str, arguments: tuple[Any, ...]) -> None:
         if event in _NEEDS:
             frame = sys._getframe(1).f_back
-            if frame is not None and frame.f_code.co_name in ("_lacks", "_revalidate"):
+            if frame is not None and frame.f_code.co_name in ("_lacks", "revalidate"):
                 return
             need = _NEEDS[event]
             if need == "list" and frame is not None and _IMPORTERS.search(frame.f_code.co_filename):
@@ -376,7 +377,7 @@ class Guard:
             path = _path_of(arguments[0])
             if event == "open" and arguments[2] & (os.O_TRUNC | os.O_EXCL):
                 need = "write"
-                if arguments[2] & os.O_TRUNC and _is_placeholder(path):
+                if arguments[2] & os.O_TRUNC and is_placeholder(path):
                     os.unlink(path)
             self.provide(need, path)
         else:
@@ -386,13 +387,13 @@ class Guard:
 
     def _look(self, original: Callable[..., Any], path: Any, **options: Any) -> Any:
         place = _path_of(path) if options.get("dir_fd") is None else ""
-        if not (place.startswith(self._near) and _is_placeholder(place)) or self._is_exempt():
+        if not (place.startswith(self._near) and is_placeholder(place)) or self._is_exempt():
             self.provide("look", place)
             return original(path, **options)
         caller = sys._getframe(2)
         if not {caller.f_code.co_name, (caller.f_back or caller).f_code.co_name} & {"isdir", "is_dir"}:
             self.provide("look", place)  # code that cannot be observed may open it next
-        return _stat_of(place) if _is_placeholder(place) else original(path, **options)
+        return _stat_of(place) if is_placeholder(place) else original(path, **options)
 
     def _scan(self, original: Callable[..., Any], path: Any = None) -> Any:
         entries = original(path)
@@ -414,7 +415,7 @@ class Guard:
             return text
         with contextlib.suppress(OSError, ValueError):  # `_ask` has shown the problem
             path = "" if os.access(text, os.F_OK) else _path_of(text)
-            is_listed = os.path.dirname(path) in self._listed and _is_placeholder(path)
+            is_listed = os.path.dirname(path) in self._listed and is_placeholder(path)
             if path.startswith(self._near) and not (is_listed and _stat_of(path).st_size > LISTED_BYTES):
                 self.provide("look", path)
         return text
@@ -435,8 +436,8 @@ class Guard:
         return PathFinder.find_spec(name, [package]) if package else None
 
 
-def _revalidate(folder: str) -> None:
-    """Make NFS forget what it has cached of a directory that another node has changed."""
+def revalidate(folder: str) -> None:
+    """Make NFS look for the changes of other nodes to a directory. See "Close-to-open" in nfs(5)."""
     with contextlib.suppress(OSError):
         os.close(os.open(folder, os.O_RDONLY | os.O_DIRECTORY))
 
@@ -468,7 +469,7 @@ class _Entries:
 
     def __next__(self) -> Any:
         entry = next(self._entries)
-        return _Unsent(entry) if entry.is_symlink() and _is_placeholder(os.fsdecode(entry)) else entry
+        return _Unsent(entry) if entry.is_symlink() and is_placeholder(os.fsdecode(entry)) else entry
 
     def __enter__(self) -> Iterator[Any]:
         return self
@@ -497,7 +498,7 @@ class _Unsent:
 
     def stat(self, *, follow_symlinks: bool = True) -> os.stat_result:
         path = os.fsdecode(self)
-        return _stat_of(path) if _is_placeholder(path) else _stat(path)
+        return _stat_of(path) if is_placeholder(path) else _stat(path)
 
 
 if __name__ == "_lakeshore_script" and VARIABLE in os.environ:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import starmap
 from pathlib import Path, PurePath
-from typing import IO, Any, Final, NamedTuple, Self, TypedDict
+from typing import Any, Final, NamedTuple, Self, TypedDict
 
 from lakeshore import wire
 from lakeshore.wire.content import name_of
@@ -245,11 +245,7 @@ def content_name(path: Path | str) -> str | None:
         if not Path(path).is_file():
             return None
         with Path(path).open("rb") as file:
-            return name_of(_source_of(file))
+            pieces = iter(lambda: file.read(_READ_BYTES), b"")
+            return name_of(Source(os.fstat(file.fileno()).st_size, lambda: pieces))
     except OSError:
         return None
-
-
-def _source_of(file: IO[bytes]) -> Source:
-    size_bytes = os.fstat(file.fileno()).st_size
-    return Source(size_bytes, lambda: iter(lambda: file.read(_READ_BYTES), b""))

@@ -47,20 +47,11 @@ class MovedValues:
 
     def to_host(self, value: Any) -> Any:
         """Return a value with the paths of the host."""
-        return _Walk(self._text_to_host, self._originals, is_return=False).through(value)
-
-    def _text_to_host(self, text: str) -> str | None:
-        changed = self._move.to_host(text)
-        is_hosts = self._move.to_submitter(text) != text  # the user has written it, so it must stay
-        return changed if is_hosts or changed != text else None
+        return _Walk(self._move, self._originals, is_return=False).through(value)
 
     def to_submitter(self, value: Any) -> Any:
         """Return a value with the paths of the submitter's machine."""
-        return _Walk(self._text_to_submitter, self._originals, is_return=True).through(value)
-
-    def _text_to_submitter(self, text: str) -> str | None:
-        changed = self._move.to_submitter(text)
-        return changed if changed != text else None
+        return _Walk(self._move, self._originals, is_return=True).through(value)
 
 
 MoveBack = Callable[[Any], Any]
@@ -78,16 +69,10 @@ def move_call(call: object, *, modules: Collection[str], move: Move) -> MoveBack
 
 
 class _Walk:
-    """One pass through a value. `convert` returns a string's replacement, or None if it has no path."""
+    """One pass through a value, to the host or, if it `is_return`, back."""
 
-    def __init__(
-        self,
-        convert: Callable[[str], str | None],
-        originals: dict[int, tuple[object, object]],
-        *,
-        is_return: bool,
-    ) -> None:
-        self._convert = convert
+    def __init__(self, move: Move, originals: dict[int, tuple[object, object]], *, is_return: bool) -> None:
+        self._move = move
         self._originals = originals
         self._is_return = is_return
         self._waiting: deque[Any] = deque()
@@ -123,6 +108,13 @@ class _Walk:
             self._seen[id(value)] = value
             self._waiting.append(value)
         return value
+
+    def _convert(self, text: str) -> str | None:
+        """Return the replacement of a string, or None if it has no path."""
+        returned = self._move.to_submitter(text)
+        changed = returned if self._is_return else self._move.to_host(text)
+        # A path of the host that the user has written counts as moved, so that it stays on the way back.
+        return changed if text != changed or text != returned else None
 
     def _rebuilt(self, value: Any, kind: Any) -> Any:
         if kind is str:

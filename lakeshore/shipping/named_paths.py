@@ -149,8 +149,8 @@ class PathSearch:
         self._most_files = most_files
         self.found = NamedPaths()
         self.listings = Listings(folder)
-        self._folder = folder
-        self._hidden = hidden
+        self.folder = folder
+        self.hidden = hidden
         self._texts: frozenset[str] = frozenset()
         self._pieces: frozenset[str] = frozenset()
         self._hints: list[_Hints] = []
@@ -175,10 +175,7 @@ class PathSearch:
         for base in sorted({".", *bases}.difference(self._bases)):
             self._add_folder(base)
         for n, base in enumerate(islice(self._bases, _MOST_BASES)):  # the list grows
-            if n < n_searched:
-                self._search(base, [new])
-            else:
-                self._search(base, self._hints)
+            self._search(base, [new] if n < n_searched else self._hints)
 
     def _search(self, base: str, all_hints: list[_Hints]) -> None:
         entries = self.listings.entries(base)
@@ -216,11 +213,11 @@ class PathSearch:
         if is_broad or (base != "." and pattern.startswith("..")):
             return
         key = _join(base, pattern)
-        if not os.path.isdir(self._folder / key):  # otherwise its wildcards are a part of its name
+        if not os.path.isdir(self.folder / key):  # otherwise its wildcards are a part of its name
             self._add_group(key, self._matches(base, pattern))
 
     def _matches(self, base: str, pattern: str) -> Iterator[str]:
-        matches = glob.iglob(pattern, root_dir=self._folder / base, recursive=True)  # noqa: PTH207 - a wildcard skips hidden files
+        matches = glob.iglob(pattern, root_dir=self.folder / base, recursive=True)  # noqa: PTH207 - a wildcard skips hidden files
         for match in islice(matches, self._most_files + 1):
             yield _join(base, match)
 
@@ -236,7 +233,7 @@ class PathSearch:
 
     def _note(self, name: str) -> None:
         """Add a path that a string names."""
-        path = self._folder / name
+        path = self.folder / name
         is_folder = os.path.isdir(path)
         if not self._may_send(name, self.found.hidden):
             # The user may have asked for one of its files, as in Path(".config") / "run.yaml".
@@ -244,14 +241,14 @@ class PathSearch:
                 self._bases.append(name)
             return
         if is_folder:
-            holds_the_project = self._folder.is_relative_to(path.resolve())
+            holds_the_project = self.folder.is_relative_to(path.resolve())
             if not holds_the_project:
                 self._add_group(name, [name])
             self._add_folder(name)
             return
         if os.path.isfile(path):
             self.found.files.add(name)
-        while name and not os.path.isdir(self._folder / name):
+        while name and not os.path.isdir(self.folder / name):
             name = posixpath.dirname(name)
         if name:
             self._add_folder(name)
@@ -263,29 +260,34 @@ class PathSearch:
 
     def _may_send(self, name: str, hidden: set[str]) -> bool:
         """Return whether a path may leave this machine. If not, add it to `hidden`, to tell the user."""
-        if not self._hidden.withholds(name):
+        if not self.hidden.withholds(name):
             return True
-        if os.path.exists(self._folder / name) and posixpath.basename(name) not in CLUTTER:
+        if os.path.exists(self.folder / name) and posixpath.basename(name) not in CLUTTER:
             hidden.add(name)
         return False
 
     def _files_in(self, name: str, hidden: set[str]) -> Iterator[str]:
         """Yield a file, or the files in a directory. Notebooks are left out, since each save changes them."""
-        if os.path.isfile(f"{self._folder}/{name}"):
+        if os.path.isfile(f"{self.folder}/{name}"):
             if not name.endswith(".ipynb"):
                 yield name
             return
-        path = self._folder / name
-        if not os.path.isdir(path) or path.parent.resolve().is_relative_to(path.resolve()):  # a link upward
+        path = self.folder / name
+        if not os.path.isdir(path) or leads_upward(path):
             return
         for entry in self.listings.entries(name):
             inner = f"{name}/{entry}"
-            if is_hidden(entry) or self._hidden.excludes(inner):
-                is_sent = not self._hidden.withholds(inner)  # nobody has named it, so nobody is told
+            if is_hidden(entry) or self.hidden.excludes(inner):
+                is_sent = not self.hidden.withholds(inner)  # nobody has named it, so nobody is told
             else:
                 is_sent = not os.path.islink(f"{path}/{entry}") or self._may_send(inner, hidden)
             if is_sent:
                 yield from self._files_in(inner, hidden)
+
+
+def leads_upward(path: Path) -> bool:
+    """Return whether a path is a link to a directory that contains it."""
+    return path.parent.resolve().is_relative_to(path.resolve())
 
 
 def _join(base: str, name: str) -> str:

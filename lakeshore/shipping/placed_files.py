@@ -19,10 +19,10 @@ from lakeshore.file_version import FileVersion, PortableVersion
 from lakeshore.ids import new_id
 from lakeshore.planes.place import short_id
 from lakeshore.shipping.file_versions import PIECE_BYTES
+from lakeshore.shipping.kernel_guard import TARGET_PREFIX, is_placeholder
 from lakeshore.shipping.manifest import OpenContent, SentFile, content_name
 from lakeshore.wire.content import size_of
 
-_TARGET: Final = ".lakeshore-unsent-"
 _SHELF_SECONDS: Final = 7 * 86400.0
 
 
@@ -76,29 +76,15 @@ def create(path: str, file: SentFile, open_content: OpenContent) -> None:
 
 def create_placeholder(path: str, label: str = "") -> None:
     """Put a placeholder at a path. Its target ends with `label`."""
-    Path(path).symlink_to(_TARGET + short_id(path) + label)
-
-
-def is_placeholder(path: str) -> bool:
-    """Return whether a path is a placeholder to which no program has written."""
-    target = _target_of(path)
-    return target is not None and not os.path.lexists(target)
+    Path(path).symlink_to(TARGET_PREFIX + short_id(path) + label)
 
 
 def adopt_written(path: str) -> None:
     """Replace a placeholder with the file that a program has written to it, if there is one."""
-    target = _target_of(path)
-    if target is not None:
-        with contextlib.suppress(OSError):
-            target.replace(path)
-
-
-def _target_of(path: str) -> Path | None:
-    try:
+    with contextlib.suppress(OSError):
         target = os.readlink(path)  # noqa: PTH115 - strings are faster
-    except OSError:
-        return None
-    return Path(path).with_name(target) if target.startswith(_TARGET) else None
+        if target.startswith(TARGET_PREFIX):
+            Path(path).with_name(target).replace(path)
 
 
 class Shelf:

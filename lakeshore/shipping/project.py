@@ -18,9 +18,10 @@ from pathlib import Path
 from typing import Final
 
 from lakeshore.shipping.credentials import may_be_credential
+from lakeshore.shipping.git_trees.git import ignored_among
 from lakeshore.shipping.hidden import CLUTTER, HiddenFiles, is_hidden
 from lakeshore.shipping.manifest import MOST_FILES, ListedFile
-from lakeshore.shipping.named_paths import as_pattern
+from lakeshore.shipping.named_paths import as_pattern, leads_upward
 
 _MOST_ENTRIES: Final = 2000
 """The limit for the listing. Each entry costs every job some time on the host."""
@@ -31,6 +32,23 @@ _MOST_SINGLE: Final = 2
 """A job that has lacked more files of one kind is going through all of them."""
 _OF_TOOLS: Final = frozenset({"node_modules", *CLUTTER})
 _IN_ENVIRONMENTS: Final = ("pyvenv.cfg", "conda-meta")
+_PERSONAL: Final = ("Desktop", "Documents", "Downloads", "Dropbox", "OneDrive")
+_SHARED: Final = ("/tmp", "/private/tmp", "/content/drive/MyDrive")  # noqa: S108 - they are only compared
+
+
+def is_project(folder: Path) -> bool:
+    """Return whether the files in a directory belong together, unlike those of a home directory."""
+    home = Path(os.path.expanduser("~"))  # noqa: PTH111 - it raises no error
+    is_personal = home.is_relative_to(folder) or (folder.parent == home and folder.name in _PERSONAL)
+    return not is_personal and str(folder) not in _SHARED
+
+
+def without_private(folder: Path, names: list[str]) -> list[str]:
+    """Return the files that neither look like credentials nor are ignored by git."""
+    names = [name for name in names if not may_be_credential(name)]
+    inside = [name for name in names if not name.startswith("../")]
+    ignored = ignored_among(folder, inside)
+    return [name for name in names if name not in ignored]
 
 
 @dataclass(slots=True)
@@ -174,7 +192,7 @@ class Rest:
                     self.hidden.append(inner)
                 elif entry.is_file():
                     self.files[inner] = ListedFile(found.st_size, found.st_mtime)
-                elif entry.is_dir() and not _leads_upward(entry):
+                elif entry.is_dir() and not (entry.is_symlink() and leads_upward(Path(entry))):
                     folders.append(inner)
         return folders
 
@@ -210,8 +228,3 @@ def _entries(
             return dict(islice(pairs, most))
     except OSError:
         return {}
-
-
-def _leads_upward(entry: os.DirEntry[str]) -> bool:
-    path = Path(entry.path)
-    return entry.is_symlink() and path.parent.resolve().is_relative_to(path.resolve())

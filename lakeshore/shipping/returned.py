@@ -90,7 +90,7 @@ class HostFile(NamedTuple):
         return f"{LINK_PREFIX}{short_id(self.name)} (to download, run %lakeshore fetch {self.origin.job})"
 
 
-class JobResults(NamedTuple):
+class _Result(NamedTuple):
     """The job that last wrote or removed a file, and the local file's `state_of` as a result."""
 
     origin: Origin
@@ -103,10 +103,8 @@ class Returned:
     def __init__(self, project: Path) -> None:
         self.project = project
         self._file = _folder() / f"{short_id(str(project))}.json"
-        self.results = {
-            name: JobResults(Origin(*origin), state) for name, (origin, state) in _read(self._file)
-        }
-        self._unsaved: dict[str, JobResults] = {}
+        self.results = {name: _Result(Origin(*origin), state) for name, (origin, state) in _read(self._file)}
+        self._unsaved: dict[str, _Result] = {}
 
     def is_unchanged(self, name: str, *, on: str | None = None) -> bool:
         """Return whether a local path is as a job `on` some plane has left it: a file, pending or removed."""
@@ -138,7 +136,7 @@ class Returned:
 
     def note(self, name: str, origin: Origin) -> None:
         """Record that the present state of a local path comes from a job."""
-        latest = JobResults(origin, state_of(self.project / name))
+        latest = _Result(origin, state_of(self.project / name))
         self.results[name] = latest
         self._unsaved[name] = latest
 

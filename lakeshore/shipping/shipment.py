@@ -40,8 +40,7 @@ from lakeshore.shipping.mentions import Mentions
 from lakeshore.shipping.module_sources import visible_loaded_modules
 from lakeshore.shipping.named_paths import PathSearch
 from lakeshore.shipping.outside_files import Boundary, announce
-from lakeshore.shipping.private_files import is_project, without_private
-from lakeshore.shipping.project import Rest, Wanted, small_files
+from lakeshore.shipping.project import Rest, Wanted, is_project, small_files, without_private
 from lakeshore.shipping.returned import Returned
 from lakeshore.shipping.upload import LABEL, Upload
 from lakeshore.text import size
@@ -125,9 +124,7 @@ class Shipment:
         self._at = time.time()
         self._hidden = HiddenFiles(folder, excludes_any=self._is_uploaded)
         search = PathSearch(folder, self._hidden, self._limits.n_files)
-        self._chooser = FileChooser(
-            folder, self._hidden, search, self._wanted, history, self._is_notebook, self._is_uploaded
-        )
+        self._chooser = FileChooser(search, self._wanted, history, self._is_notebook, self._is_uploaded)
         self._earlier = Manifest()  # what the job gets from the shipment that this one continues
         mentions = Mentions(folder, is_separate=self._is_notebook)
         mentions.add_values(values)
@@ -365,11 +362,10 @@ class Shipment:
     def identity(self) -> SentFiles:
         """Return what tells whether a later shipment has the same files and modules."""
         manifest = self.manifest
-        files = {name: file.content for name, file in manifest.files.items()}
-        unnamed = dict.fromkeys([*manifest.listed, *manifest.unlisted], "")
-        unnamed |= {name: files.pop(name) for name in manifest.unnamed if name in files}
-        for module in manifest.modules.values():
-            if module.file is not None:
-                files[module.file] = name_of(Source.of(module.source))
-                unnamed.pop(module.file, None)
+        files = self._contents()
+        modules = {module.file for module in manifest.modules.values()}
+        unnamed = {name: "" for name in (*manifest.listed, *manifest.unlisted) if name not in modules}
+        for name in manifest.unnamed:
+            if name in files and name not in modules:
+                unnamed[name] = files.pop(name)
         return SentFiles(at=self._at, files=files, unnamed=unnamed)

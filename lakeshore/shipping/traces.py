@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterable, Set
 from contextvars import ContextVar
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -37,8 +38,8 @@ class JobPaths(NamedTuple):
     """
 
     sent: Set[str]
-    opened: Set[str]
-    unsent: Set[str]
+    opened: set[str]
+    unsent: set[str]
 
 
 def changed_copies(remembered: Iterable[Any]) -> set[str]:
@@ -50,6 +51,7 @@ def changed_copies(remembered: Iterable[Any]) -> set[str]:
     return paths
 
 
+@dataclass(eq=False)
 class Tracer:
     """Compares a job's directory with its state before the job. Create it when the files are in place.
 
@@ -61,54 +63,46 @@ class Tracer:
         Stores a value for the job's later attempts.
     """
 
-    def __init__(
-        self,
-        folder: Path,
-        near: tuple[str, ...],
-        copies: Copies,
-        paths: JobPaths,
-        remember: Callable[[Any], None],
-    ) -> None:
-        self.before = Snapshot(folder)
-        self._near = near
-        self._copies = copies
-        self._paths = paths
-        self._remember = remember
-        self._written_earlier: set[str] = set()
-        self._found_earlier: set[str] = set()
-        self._remembered: set[str] = set()
+    before: Snapshot
+    near: tuple[str, ...]
+    copies: Copies
+    paths: JobPaths
+    remember: Callable[[Any], None]
+    _written_earlier: set[str] = field(default_factory=set)
+    _found_earlier: set[str] = field(default_factory=set)
+    _remembered: set[str] = field(default_factory=set)
 
     def written(self) -> dict[str, os.stat_result]:
         """Return the files that the job wrote in or near its directory."""
-        opened = [path for path in list(self._paths.opened) if path.startswith(self._near)]
+        opened = [path for path in list(self.paths.opened) if path.startswith(self.near)]
         changed = self.before.changed(opened, known=self._written_earlier)
-        return {path: found for path, found in changed.items() if not self._copies.is_copy(path)}
+        return {path: found for path, found in changed.items() if not self.copies.is_copy(path)}
 
     def found(self) -> set[str]:
         """Return the files that the job used, and that an earlier job has left on the host."""
-        existing = set(filter(self.before.has, list(self._paths.unsent))) - self._written_earlier
-        return {path for path in existing if not self._copies.is_copy(path)} | self._found_earlier
+        existing = set(filter(self.before.has, list(self.paths.unsent))) - self._written_earlier
+        return {path for path in existing if not self.copies.is_copy(path)} | self._found_earlier
 
     def save(self) -> Traces:
         """Return the traces so far, for a snapshot."""
         written = set(self.written())
-        changed = (written & self._paths.sent) - self._remembered
+        changed = (written & self.paths.sent) - self._remembered
         if changed:  # the next attempt places its files before it reads the snapshot
-            self._remember({_CHANGED_COPIES: list(map(os.fsencode, changed))})
+            self.remember({_CHANGED_COPIES: list(map(os.fsencode, changed))})
             self._remembered |= changed
-        removed = {path for path in self._paths.sent if not os.path.lexists(path)}
+        removed = {path for path in self.paths.sent if not os.path.lexists(path)}
         return Traces(written, self.found(), removed)
 
     def inherit(self, earlier: Traces) -> None:
         """Continue from the traces of an earlier attempt."""
         self.add_written(earlier.written)
         self._found_earlier |= earlier.found
-        for path in filter(self._copies.is_copy, earlier.removed):
+        for path in filter(self.copies.is_copy, earlier.removed):
             Path(path).unlink()
 
     def add_written(self, paths: Iterable[str]) -> None:
         """Count files as the job's own, although they existed before this attempt."""
-        self._written_earlier.update(path for path in paths if path.startswith(self._near))
+        self._written_earlier.update(path for path in paths if path.startswith(self.near))
 
 
 current: ContextVar[Tracer | None] = ContextVar("lakeshore_tracer", default=None)

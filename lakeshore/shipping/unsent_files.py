@@ -16,9 +16,9 @@ from lakeshore.errors import TransportError
 from lakeshore.shipping.configurations import paths_among_words
 from lakeshore.shipping.hidden import how_to_send
 from lakeshore.shipping.host_copies import Copies
+from lakeshore.shipping.kernel_guard import is_placeholder
 from lakeshore.shipping.manifest import Manifest
 from lakeshore.shipping.moved_paths import Move
-from lakeshore.shipping.placed_files import is_placeholder
 from lakeshore.text import some
 from lakeshore.tracking.accesses import COMMANDS, Access, unobserved
 

@@ -17,7 +17,7 @@ from typing import Final
 from lakeshore.errors import ContentError
 from lakeshore.planes.place import short_id
 from lakeshore.shipping.file_versions import LocalFile
-from lakeshore.shipping.manifest import MOST_FILES, Manifest, Option, Piece, SentFile
+from lakeshore.shipping.manifest import MOST_FILES, Manifest, Option, Piece
 from lakeshore.wire.content import Label, Part, name_of, size_of
 from lakeshore.wire.large import Source
 
@@ -68,8 +68,7 @@ class Upload:
             self.option = self._add_bytes(packed)
 
     def _set_pieces(self, name: str, pieces: list[Piece]) -> None:
-        file = self._files[name]
-        self._files[name] = SentFile(file.content, file.modified_at, file.is_program, None, pieces)
+        self._files[name] = self._files[name]._replace(data=None, pieces=pieces)
 
     def _add_large(self, name: str) -> None:
         file = self._local[name]

@@ -5,13 +5,11 @@ from __future__ import annotations
 import contextlib
 import functools
 import glob
-import linecache
 import os
 import tempfile
 from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterator, Mapping
 from dataclasses import dataclass
-from importlib.util import decode_source
 from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -23,7 +21,7 @@ from lakeshore.shipping import traces
 from lakeshore.shipping.cluster_sharing import STATE
 from lakeshore.shipping.hidden import how_to_send
 from lakeshore.shipping.host_copies import Copies
-from lakeshore.shipping.job_imports import importing
+from lakeshore.shipping.job_imports import importing, show_source
 from lakeshore.shipping.manifest import (
     HIDDEN,
     MODEST_FILES,
@@ -38,6 +36,7 @@ from lakeshore.shipping.moved_values import MoveCall, move_call
 from lakeshore.shipping.outside_lookups import OutsideLookups
 from lakeshore.shipping.traces import JobPaths, Tracer
 from lakeshore.shipping.unsent_files import Stopped, UnsentFiles
+from lakeshore.shipping.written_files import Snapshot
 from lakeshore.text import some
 from lakeshore.tracking.accesses import Access, unobserved, watching, watching_events
 from lakeshore.tracking.patches import reporting_looks
@@ -119,8 +118,7 @@ def workspace(job: HostedJob) -> Iterator[MoveCall]:
         if not job.options.get("is_call"):
             job.report(WorkspaceReport(folder=os.fsencode(folder)))
             near = (f"{folder}{os.sep}", f"{job.notebook_folders.resolve()}{os.sep}")
-            paths = JobPaths(sent=accesses.sent, opened=accesses.paths, unsent=accesses.unsent)
-            tracer = Tracer(folder, near, copies, paths, job.remember)
+            tracer = Tracer(Snapshot(folder), near, copies, accesses.paths, job.remember)
         traces.current.set(tracer)
         try:
             with (
@@ -156,7 +154,7 @@ def workspace(job: HostedJob) -> Iterator[MoveCall]:
                 for text in unsent.notes():
                     job.note(text)
                 if tracer is not None:
-                    _report_found(job, folder, copies, tracer, outside.sought)
+                    _report_found(job, folder, tracer, outside.sought)
                     _store_written(job, copies, tracer)
         _fail_if_lacking(job, unsent)
 
@@ -186,12 +184,10 @@ def _read(job: HostedJob, folder: Path) -> tuple[Manifest, Hashable]:
     return manifest, tuple(owner)
 
 
-def _report_found(
-    job: HostedJob, folder: Path, copies: Copies, tracer: Tracer, sought: dict[str, int]
-) -> None:
+def _report_found(job: HostedJob, folder: Path, tracer: Tracer, sought: dict[str, int]) -> None:
     """Report the files that the job used and that an earlier job has left, and what it `sought`."""
     found = sorted(tracer.found())
-    if (found or sought) and not copies.is_users:
+    if (found or sought) and not tracer.copies.is_users:
         names = [os.path.relpath(path, folder) for path in found]
         job.report(WorkspaceReport(found=[name for name in names if name.isprintable()], sought=sought))
 
@@ -206,38 +202,28 @@ def _store_written(job: HostedJob, copies: Copies, tracer: Tracer) -> None:
 
 
 class _Accesses:
-    """The paths that a job uses, and those among them that may not be what the user expects.
-
-    Attributes
-    ----------
-    sent, paths, unsent : set of str
-        The fields of `JobPaths`.
-    """
+    """The paths that a job uses, and those among them that may not be what the user expects."""
 
     def __init__(self, copies: Copies, folder: Path, manifest: Manifest) -> None:
-        self.paths = {os.path.normpath(folder / name) for name in manifest.files}
-        self.unsent: set[str] = set()
+        sent = {os.path.normpath(folder / name) for name in manifest.files}
+        self.paths = JobPaths(sent, opened=set(sent), unsent=set())
         self._copies = copies
         self._folder = folder
         self._partial = {os.path.normpath(folder / name) for name in manifest.partial}
         if copies.is_users:  # a directory that the user has put there need not match the local one
             self._partial = set(filter(copies.has_created, self._partial))
-        self.sent = set(self.paths)
         self._listed: set[str] = set()
         self._foreign: set[str] = set()
 
     def note(self, access: Access, path: str) -> None:
-        if (
-            access in ("read", "argument", "look", "append")
-            and path not in self.sent
-            and len(self.unsent) < MOST_FILES
-        ):
-            self.unsent.add(path)
+        sent, opened, unsent = self.paths
+        if access in ("read", "argument", "look", "append") and path not in sent and len(unsent) < MOST_FILES:
+            unsent.add(path)
         if access == "read" and path in self._partial:
             self._listed.add(os.path.relpath(path, self._folder))
-        if access in ("read", "argument", "name", "write", "append") and path not in self.paths:
-            if len(self.paths) < MOST_FILES:
-                self.paths.add(path)
+        if access in ("read", "argument", "name", "write", "append") and path not in opened:
+            if len(opened) < MOST_FILES:
+                opened.add(path)
             with unobserved():  # the ledger is no input of the job
                 if access != "write" and self._copies.is_foreign(path):
                     self._foreign.add(os.path.relpath(path, self._folder))
@@ -304,7 +290,7 @@ def _importing(
     for name, module in modules.items():
         if module.file is not None:
             file = os.path.normpath(folder / module.file)
-            _register_source(file, module.source)
+            show_source(file, module.source, is_final=True)
             module = SentModule(file, module.source)
         in_folder[name] = module
     if modules:  # for the programs that the job starts; the worker restores its environment after each job
@@ -312,12 +298,6 @@ def _importing(
         path.insert(0, unpacked)
         os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, [unpacked, os.environ.get("PYTHONPATH")]))
     return importing(path, in_folder, owner=owner)
-
-
-def _register_source(file: str, source: bytes) -> None:
-    """Let tracebacks show the lines of a module whose file does not exist."""
-    with contextlib.suppress(SyntaxError, UnicodeError):  # the import reports it
-        linecache.cache[file] = (len(source), None, decode_source(source).splitlines(True), file)
 
 
 def _package_data(modules: Mapping[str, SentModule], manifest: Manifest, folder: Path) -> dict[str, str]:

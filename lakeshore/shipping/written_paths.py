@@ -99,6 +99,7 @@ def _quoted_in(text: str) -> tuple[str, ...]:
     return tuple(match[2] for match in _QUOTED.finditer(text))
 
 
+@dataclass
 class WrittenPaths:
     """Tells whether the user wrote a path, or a directory above it.
 
@@ -115,21 +116,12 @@ class WrittenPaths:
         The paths that earlier jobs have asked for. If a list has two of them, all of its paths count.
     """
 
-    def __init__(
-        self,
-        folder: Path,
-        strings: Strings,
-        made_relative: Callable[[str], str],
-        bases: Collection[str] = (),
-        history: Sequence[str] | None = None,
-        opened: Collection[str] = (),
-    ) -> None:
-        self._folder = folder
-        self._strings = strings
-        self._made_relative = made_relative
-        self._bases = bases
-        self._history = history
-        self._opened = opened
+    folder: Path
+    strings: Strings
+    made_relative: Callable[[str], str]
+    bases: Collection[str] = ()
+    history: Sequence[str] | None = None
+    opened: Collection[str] = ()
 
     def covers(self, name: str) -> bool:
         """Return whether a relative path or pattern was written, or is in a directory that was."""
@@ -149,17 +141,17 @@ class WrittenPaths:
         return any(f"/{name}".endswith(f"/{path}") for path in self._whole)
 
     def _relative(self, texts: Iterable[str]) -> set[str]:
-        paths = set(filter(None, (as_relative_path(self._made_relative(text)) for text in texts)))
+        paths = set(filter(None, (as_relative_path(self.made_relative(text)) for text in texts)))
         return paths.union(filter(None, map(as_pattern, paths)))
 
     @functools.cached_property
     def _spelled_out(self) -> set[str]:
-        return self._relative(filter(looks_like_path, self._strings.paths))
+        return self._relative(filter(looks_like_path, self.strings.paths))
 
     @functools.cached_property
     def _whole(self) -> set[str]:
         """The paths that one string gives."""
-        strings = self._strings
+        strings = self.strings
         paths = self._relative(strings.paths)
         for texts in strings.literal_lists:
             is_whole = self._is_list_of_paths(texts) or _is_command(texts)
@@ -169,7 +161,7 @@ class WrittenPaths:
         unsure = self._relative(strings.unsure)
         for texts in filter(self._is_list_of_paths, strings.columns):
             listed = set(filter(_has_name, self._relative(texts)))
-            if len(listed.intersection(self._opened)) > 1:
+            if len(listed.intersection(self.opened)) > 1:
                 paths |= listed
             unsure |= listed
         return paths.union(name for name in unsure if self._was_typed(name) and not is_credential(name))
@@ -183,26 +175,26 @@ class WrittenPaths:
     def _names(self) -> set[str]:
         """The paths that one string gives, alone or appended to a directory."""
         names = set(self._whole)
-        bases = sorted({*self._bases, *self._parents} - {"."}, key=lambda base: base.count(".."))
-        ends = self._relative(self._strings.appended) | self._spelled_out
+        bases = sorted({*self.bases, *self._parents} - {"."}, key=lambda base: base.count(".."))
+        ends = self._relative(self.strings.appended) | self._spelled_out
         for end in ends if bases else ():
-            is_found = os.path.lexists(f"{self._folder}/{end}")
+            is_found = os.path.lexists(f"{self.folder}/{end}")
             for base in bases:
                 # What exists nearby is not also looked for in the directories above.
                 if _has_name(base) or not is_found:
                     name = posixpath.normpath(f"{base}/{end}")
                     names.add(name)
-                    is_found = is_found or os.path.lexists(f"{self._folder}/{name}")
+                    is_found = is_found or os.path.lexists(f"{self.folder}/{name}")
         return {name for name in names if _has_name(name) and not self._holds_the_project(name)}
 
     def _holds_the_project(self, name: str) -> bool:
-        return name.startswith("../") and self._folder.is_relative_to(os.path.normpath(self._folder / name))
+        return name.startswith("../") and self.folder.is_relative_to(os.path.normpath(self.folder / name))
 
     def _is_assembled(self, name: str) -> bool:
         """Return whether a file name is two strings, with or without a number between them."""
         folder, entry = posixpath.split(name)
-        literals = self._strings.literals
-        is_at_start = not folder or folder in self._parents or folder in self._bases
+        literals = self.strings.literals
+        is_at_start = not folder or folder in self._parents or folder in self.bases
         for n in range(1, len(entry)):
             start, rest = entry[:n], entry[n:]
             if rest not in literals and rest.lstrip("0123456789") not in literals:
@@ -221,25 +213,25 @@ class WrittenPaths:
     def _stems(self) -> set[str]:
         """The names in the job's directory, without their extensions."""
         try:
-            return {entry.partition(".")[0] for entry in os.listdir(self._folder)}  # noqa: PTH208 - faster
+            return {entry.partition(".")[0] for entry in os.listdir(self.folder)}  # noqa: PTH208 - faster
         except OSError:
             return set()
 
     def _was_typed(self, name: str) -> bool:
         """Return whether the notebook has a path, its directory, or a pattern that matches it."""
-        if self._history is None or name in self._typed._whole or self._typed.covers(name):
+        if self.history is None or name in self._typed._whole or self._typed.covers(name):
             return True
         return any(fnmatch.fnmatchcase(name, pattern) for pattern in self._typed_patterns)
 
     @functools.cached_property
     def _typed(self) -> WrittenPaths:
-        texts = {text for cell in self._history or () for text in _quoted_in(cell)}
+        texts = {text for cell in self.history or () for text in _quoted_in(cell)}
         if ".." in texts:  # it may be joined with itself
             texts.add("../..")
         strings = Strings(appended=texts, literals=texts)
         for text in texts:
             strings.add_written(text)
-        return WrittenPaths(self._folder, strings, self._made_relative)
+        return WrittenPaths(self.folder, strings, self.made_relative)
 
     @functools.cached_property
     def _typed_patterns(self) -> set[str]:

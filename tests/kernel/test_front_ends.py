@@ -38,12 +38,23 @@ def test_run_all_continues_while_the_laptop_sleeps(notebook, folder):
     assert [nb.wait(cell).stdout for cell in cells] == ["", "evaluated\n", "saved\n"]
 
 
-def test_a_reopened_notebook_finds_its_live_objects_and_its_prompt(notebook):
+def test_a_notebook_reopened_on_another_network_finds_its_live_objects_and_its_prompt(
+    notebook, tmp_path, monkeypatch
+):
+    packages = tmp_path / "site-packages"
+    packages.mkdir()
+    name = packages / "hostname"
+    name.write_text("localhost.localdomain")  # a machine with this name does not keep its id
+    (packages / "sitecustomize.py").write_text(
+        f"import pathlib, socket\nsocket.gethostname = pathlib.Path({str(name)!r}).read_text"
+    )
+    monkeypatch.setenv("PYTHONPATH", str(packages), prepend=":")
     nb = notebook()
     nb.ok("batches = (n * n for n in range(9))", "next(batches), next(batches)")
     nb.send("name = input('Name? ')")
     nb.client.get_stdin_msg(timeout=SECONDS)
     nb.close()
+    name.write_text("dhcp-17.example")
     nb = notebook()
     cell = nb.send("next(batches), name")
     assert nb.client.get_stdin_msg(timeout=SECONDS)["content"]["prompt"] == "Name? "

@@ -1,4 +1,4 @@
-"""Pickle tables without the copies that `lakeshore.cells.views` and pandas itself would make."""
+"""Pickle tables without the copies that this integration's `pickling` and pandas itself would make."""
 
 from __future__ import annotations
 

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import time
-from collections.abc import Callable
 from typing import TYPE_CHECKING, BinaryIO, Final
 
-from lakeshore.kernel.client.front_end import FrontEnd
 from lakeshore.kernel.client.line import Line
-from lakeshore.kernel.client.records import KernelRecord
-from lakeshore.kernel.client.sites import Host, Site
+from lakeshore.kernel.client.sites import Host
 from lakeshore.kernel.client.waker import Waker
 from lakeshore.kernel.packets import Request
 
@@ -26,33 +24,24 @@ _LAST_FILES_SECONDS: Final = 4.0
 class Binding:
     """The tasks that connect a front end to a kernel. `lock` is the result of `KernelRecord.lock`."""
 
-    def __init__(
-        self,
-        front: FrontEnd,
-        site: Site,
-        record: KernelRecord,
-        lock: BinaryIO,
-        count: Callable[[], int],
-        tasks: asyncio.TaskGroup,
-    ) -> None:
-        self.record = record
-        self.line = Line(front, site, record, count)
+    def __init__(self, line: Line, lock: BinaryIO, tasks: asyncio.TaskGroup) -> None:
+        self.record = line.record
+        self.line = line
         self._lock = lock
-        self._waker = Waker(front, site, record, self.line, count)
+        self._waker = Waker(line)
         self._tasks = [tasks.create_task(self.line.run()), tasks.create_task(self._waker.run())]
-        self._front = front
         self.files: Mirror | None = None
-        if isinstance(site, Host) and not site.is_in_place:
+        if isinstance(line.site, Host) and not line.site.is_in_place:
             from lakeshore.kernel.files import mirror
 
-            self.files = mirror.Mirror(front, site, record, self.line)
+            self.files = mirror.Mirror(line.site, line)
             self._tasks.append(tasks.create_task(self.files.run()))
-        if record.job is not None:
+        if self.record.job is not None:
             self.line.order("attach")
 
     async def send_cell(self, request: Request) -> None:
         """Send a cell. Later requests of the shell channel wait until this returns."""
-        cell = self._front.waiting.get(request.message.id)
+        cell = self.line.front.waiting.get(request.message.id)
         if self.files is not None and cell is not None:
             await self.files.send_for(cell)
         self.line.send(request)
@@ -73,11 +62,9 @@ class Binding:
         if record.job is not None and (is_useless or closes):
             self.line.order("discard" if is_useless else "close")
         last_files = asyncio.create_task(self.files.finish(_LAST_FILES_SECONDS)) if self.files else None
-        try:
+        with contextlib.suppress(TimeoutError):  # the kernel then ends when it has been idle for long enough
             async with asyncio.timeout(_PARTING_SECONDS):
                 await self._part(is_useless=is_useless)
-        except TimeoutError:  # the kernel then ends when it has been idle for long enough
-            pass
         if last_files is not None:
             await last_files
         for task in self._tasks:

@@ -7,7 +7,7 @@ import os
 import shutil
 import time
 from collections import defaultdict
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
@@ -18,7 +18,6 @@ from lakeshore.kernel.client.records import KernelRecord, all_records, forget_un
 from lakeshore.kernel.client.sites import Host, Site, site_of
 from lakeshore.kernel.client.specs import Spec
 from lakeshore.kernel.client.transcript import CellRun
-from lakeshore.kernel.host.visits import Survey
 from lakeshore.kernel.options import KEPT_SECONDS
 from lakeshore.planes.ssh.address import LOCAL, SshAddress
 from lakeshore.states import State
@@ -27,6 +26,7 @@ from lakeshore.text import age, first_line, nearest, plural, size, some
 COLUMNS: Final = ("id", "notebook", "host", "state", "saved", "disk")
 NO_KERNELS: Final = "no notebook has a kernel yet"
 _STOP_SECONDS: Final = 600.0
+_FROM_SURVEY: Final = ("n_cells", "n_unsaved", "saved_at", "missing", "size_bytes")
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,8 +121,7 @@ def summaries() -> list[KernelSummary]:
 def _summaries_on_host(records: list[KernelRecord]) -> list[KernelSummary]:
     rows = []
     with _site_of(records[0]) as site:
-        for record, fields in zip(records, site.visit("survey", *(each.id for each in records)), strict=True):
-            survey = Survey(*fields)
+        for record, survey in zip(records, site.surveys(*(each.id for each in records)), strict=True):
             if not survey.size_bytes and record.seen_at < time.time() - KEPT_SECONDS:
                 record.delete()
                 continue
@@ -130,17 +129,8 @@ def _summaries_on_host(records: list[KernelRecord]) -> list[KernelSummary]:
             word = "waiting" if state == State.QUEUED else "stopped"
             if state == State.RUNNING:
                 word = "busy" if survey.n_cells else "idle"
-            row = KernelSummary(record.id, record.notebook, record.host, record.job, word)
-            rows.append(
-                replace(
-                    row,
-                    n_cells=survey.n_cells,
-                    n_unsaved=survey.n_unsaved,
-                    saved_at=survey.saved_at,
-                    missing=survey.missing,
-                    size_bytes=survey.size_bytes,
-                )
-            )
+            measures = {name: getattr(survey, name) for name in _FROM_SURVEY}
+            rows.append(KernelSummary(record.id, record.notebook, record.host, record.job, word, **measures))
     return rows
 
 
@@ -170,7 +160,7 @@ def stop(record: KernelRecord) -> str:
                     f"the kernel is still running. To end it without a save, cancel job {record.job}."
                 )
             time.sleep(0.5)
-        survey = Survey(*site.visit("survey", record.id)[0])
+        survey = site.surveys(record.id)[0]
         if record.job is not None and (survey.n_cells or _job_state(site, record) == State.QUEUED):
             site.plane.cancel(record.job)
     text = f"stopped kernel {record.id}. The next cell restores its variables"

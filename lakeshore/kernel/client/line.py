@@ -60,10 +60,10 @@ class Line:
     """
 
     def __init__(self, front: FrontEnd, site: Site, record: KernelRecord, count: Callable[[], int]) -> None:
-        self._front = front
-        self._site = site
-        self._record = record
-        self._count = count
+        self.front = front
+        self.site = site
+        self.record = record
+        self.count = count
         self._writer: asyncio.StreamWriter | None = None
         self._unconfirmed: dict[int, Request] = {}
         self._cursor: int | None = None if record.job else 0
@@ -83,7 +83,7 @@ class Line:
 
     def send(self, request: Request) -> None:
         """Send a request now, or as soon as the host can be reached."""
-        request = request._replace(serial=self._count(), generation=self._record.generation)
+        request = request._replace(serial=self.count(), generation=self.record.generation)
         self._unconfirmed[request.serial] = request
         self._transmit(request)
         if request.message.kind == "execute_request":
@@ -98,20 +98,19 @@ class Line:
         """Send an order to the keeper."""
         self.send(Request(Message.new(ORDERS, kind), number))
 
-    async def flush(self, seconds: float) -> bool:
-        """Wait for a limited time until the host has all requests, and return whether it has."""
+    async def flush(self, seconds: float) -> None:
+        """Wait for a limited time until the host has all requests."""
         deadline = time.monotonic() + seconds
         while self._unconfirmed and time.monotonic() < deadline:
             self._put(Ping())
             await asyncio.sleep(0.05)
-        return not self._unconfirmed
 
     def _put(self, packet: Packet) -> None:
         if self._writer is not None:
             send(self._writer, packet)
 
     def _transmit(self, request: Request) -> None:
-        exchange = self._front.waiting.get(request.message.id)
+        exchange = self.front.waiting.get(request.message.id)
         is_awaited = request.number and request.message.kind.endswith("_request")
         if is_awaited and exchange is None:  # it has been answered
             del self._unconfirmed[request.serial]
@@ -142,33 +141,33 @@ class Line:
 
     def _first_execution(self) -> Waiting | None:
         """Return the first cell or else, since VS Code sends none before that has run, other code."""
-        code = (each for each in self._front.waiting.values() if each.request.kind == "execute_request")
-        return self._front.first_cell() or next(code, None)
+        code = (each for each in self.front.waiting.values() if each.request.kind == "execute_request")
+        return self.front.first_cell() or next(code, None)
 
     def _report(self, problem: str, *, is_final: bool) -> None:
         """Fail the requests that are certain not to run. The others wait for the link."""
-        unsent = [each for each in self._front.waiting.values() if not each.has_left]
+        unsent = [each for each in self.front.waiting.values() if not each.has_left]
         first = self._first_execution()
         is_overdue = first is not None and time.monotonic() > first.arrived_at + _PATIENCE_SECONDS
         if first in unsent and (is_final or is_overdue):
-            self._front.fail(unsent, UNREACHABLE, f"the cell did not run: {problem}")
+            self.front.fail(unsent, UNREACHABLE, f"the cell did not run: {problem}")
         outlook = "Run any cell to log in again" if is_final else "Trying again"
-        self._front.show_progress(f"{problem} Cells that the host already has keep running. {outlook}.")
+        self.front.show_progress(f"{problem} Cells that the host already has keep running. {outlook}.")
 
     @contextlib.asynccontextmanager
     async def _connected(self) -> AsyncIterator[Streams]:
         with contextlib.ExitStack() as stack:
-            if isinstance(self._site, Host):
-                if self._record.job is None:
-                    await errand(self._front, self._site.prepare)
-                session = await errand(self._front, self._site.dock, self._record.id)
+            if isinstance(self.site, Host):
+                if self.record.job is None:
+                    await errand(self.front, self.site.prepare)
+                session = await errand(self.front, self.site.dock, self.record.id)
                 stack.callback(session.close)
                 streams = await pipe_streams(session.output.fileno(), session.input.fileno())
             else:
                 near, far = socket.socketpair()
                 streams = await asyncio.open_connection(sock=near)
                 dock = Dock(
-                    KernelFolder(kernels_folder() / self._record.id), await asyncio.open_connection(sock=far)
+                    KernelFolder(kernels_folder() / self.record.id), await asyncio.open_connection(sock=far)
                 )
                 stack.callback(asyncio.create_task(dock.serve()).cancel)
             stack.callback(streams[1].close)
@@ -190,8 +189,8 @@ class Line:
                     self._answering.add(task)
                     task.add_done_callback(self._answering.discard)
                 elif isinstance(packet, Refusal):
-                    refused = [each for each in self._front.waiting.values() if each.serial == packet.serial]
-                    self._front.fail(
+                    refused = [each for each in self.front.waiting.values() if each.serial == packet.serial]
+                    self.front.fail(
                         refused, UNREACHABLE, f"the kernel cannot start, because {packet.reason}."
                     )
         finally:
@@ -201,14 +200,14 @@ class Line:
 
     def _forget_status(self) -> None:
         if self.has_keeper:
-            self.number_when_running = self._count()
+            self.number_when_running = self.count()
         self.status = None
 
     def _hear(self) -> None:
         self._n_silent_pings = 0
 
     async def _ping(self, writer: asyncio.StreamWriter) -> None:
-        while self._n_silent_pings < _MOST_SILENT_PINGS or self._record.host is None:
+        while self._n_silent_pings < _MOST_SILENT_PINGS or self.record.host is None:
             await asyncio.sleep(PING_SECONDS)
             self._n_silent_pings += not writer.transport.get_write_buffer_size()
             self._put(Ping())
@@ -218,7 +217,7 @@ class Line:
         self._forget_status()
         self._writer = writer
         self.folder = reset.folder
-        self._front.show_progress(None)
+        self.front.show_progress(None)
         self._put(Hello(reset.round, self._cursor))
         for request in list(self._unconfirmed.values()):
             self._transmit(request)
@@ -226,13 +225,13 @@ class Line:
     async def _deliver(self, output: Output) -> None:
         message = output.message
         self._cursor = output.seq
-        if message.kind == "execute_input" and not self._record.has_run:
-            self._record.has_run = True
-            self._record.save()
+        if message.kind == "execute_input" and not self.record.has_run:
+            self.record.has_run = True
+            self.record.save()
         if output.is_late:
-            await self._front.send_slowly(message)
+            await self.front.send_slowly(message)
         else:
-            self._front.send(message)
+            self.front.send(message)
 
     def _take_status(self, status: Status) -> None:
         self.status = status
@@ -243,15 +242,15 @@ class Line:
         self.changed.set()
         if status.open is not None:
             known = set(status.open)
-            for id, exchange in list(self._front.waiting.items()):
+            for id, exchange in list(self.front.waiting.items()):
                 if exchange.serial <= status.received and id not in known:
-                    self._front.fail(
+                    self.front.fail(
                         [exchange], "OutputLost", "the kernel no longer knows how this cell ended."
                     )
 
     async def _answer(self, question: Question) -> None:
         data = None
         try:
-            data = await errand(self._front, self.answer, question.data)
+            data = await errand(self.front, self.answer, question.data)
         finally:
             self._put(Answer(question.id, data))

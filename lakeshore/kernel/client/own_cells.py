@@ -6,14 +6,13 @@ import argparse
 import asyncio
 import re
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from typing import Any, Final, NoReturn
 
 from lakeshore.kernel.client.binding import Binding
 from lakeshore.kernel.client.errands import errand
 from lakeshore.kernel.client.front_end import FrontEnd, Waiting
 from lakeshore.kernel.client.records import KernelRecord
-from lakeshore.kernel.client.sites import Site
-from lakeshore.kernel.host.visits import Survey
 from lakeshore.kernel.messages import Message
 
 _COMMAND: Final = re.compile(r"%lakeshore\s+(kernel\b.*)")
@@ -29,20 +28,13 @@ def commands_in(code: str) -> list[str]:
     return [match[1] for match in matches if match] if all(matches) else []
 
 
+@dataclass
 class OwnCells:
     """Runs the commands for one relay."""
 
-    def __init__(
-        self,
-        front: FrontEnd,
-        site: Site,
-        binding: Callable[[], Binding],
-        switch_to: Callable[[KernelRecord], Awaitable[None]],
-    ) -> None:
-        self._front = front
-        self._site = site
-        self._binding = binding
-        self._switch_to = switch_to
+    _front: FrontEnd
+    _binding: Callable[[], Binding]
+    _switch_to: Callable[[KernelRecord], Awaitable[None]]
 
     async def run(self, lines: list[str], cell: Waiting) -> None:
         """Run the commands of a cell, and answer it unless they raise an error."""
@@ -92,7 +84,7 @@ class OwnCells:
             await self._switch_to(other)
             return f"this notebook now uses kernel {other.id}"
 
-        survey = Survey(*(await errand(self._front, self._site.visit, "survey", own.id))[0])
+        survey = (await errand(self._front, binding.line.site.surveys, own.id))[0]
         is_restart_pending = own.generation > survey.generation and survey.saved_at is not None
         if survey.n_cells and not is_restart_pending:
             raise ValueError("other cells are still running. Wait for them or interrupt them, and try again.")

@@ -16,6 +16,7 @@ from lakeshore.kernel.client.binding import Binding
 from lakeshore.kernel.client.front_end import FrontEnd, Waiting
 from lakeshore.kernel.client.identity import Notebook
 from lakeshore.kernel.client.kernel_info import kernel_info
+from lakeshore.kernel.client.line import Line
 from lakeshore.kernel.client.own_cells import OwnCells, commands_in
 from lakeshore.kernel.client.records import KernelRecord, all_records, forget_unused
 from lakeshore.kernel.client.sites import Site
@@ -46,7 +47,7 @@ class Relay:
         self._tasks = tasks
         self._number = int(time.time() * 10) << 24  # above those of all earlier relays
         self._shell: asyncio.Queue[tuple[Waiting, int]] = asyncio.Queue()
-        self._own_cells = OwnCells(front, site, lambda: self.binding, self.switch_to)
+        self._own_cells = OwnCells(front, lambda: self.binding, self.switch_to)
         self._has_had_cell = False
         self._is_vs_code = False
         self._set_up: list[str] = []  # the code that a front end has run before it named its notebook
@@ -97,7 +98,7 @@ class Relay:
         record.connection = self._connection
         record.parent = os.getppid()
         record.save()
-        self.binding = Binding(self._front, self._site, record, lock, self._count, self._tasks)
+        self.binding = Binding(Line(self._front, self._site, record, self._count), lock, self._tasks)
 
     async def switch_to(self, record: KernelRecord | None) -> None:
         """Leave the present kernel for another one, or for a new one."""

@@ -20,7 +20,7 @@ from lakeshore.kernel.client.records import kernels_folder
 from lakeshore.kernel.client.specs import Spec
 from lakeshore.kernel.host.dock import READY
 from lakeshore.kernel.host.job import keep_kernel
-from lakeshore.kernel.host.visits import VISITS
+from lakeshore.kernel.host.visits import VISITS, Survey
 from lakeshore.kernel.options import KernelFolder, KernelOptions
 from lakeshore.kernel.packets import unpacker
 from lakeshore.planes import kernel_queues
@@ -64,6 +64,10 @@ class Site(ABC):
     @abstractmethod
     def provide_worker(self, queue: str) -> str | None:
         """See to it that a job gets a worker, and return what it waits for. Raise an error if it is stuck."""
+
+    def surveys(self, *ids: str) -> list[Survey]:
+        """Return the state of the directory of each kernel."""
+        return list(map(Survey._make, self.visit("survey", *ids)))
 
     def queue_of(self, id: str) -> str:
         """Return the queue of a kernel."""
@@ -184,14 +188,12 @@ class Host(Site):
     def dock(self, id: str) -> Session:
         """Start a dock. If the host lacks this version of lakeshore, install it first."""
         with contextlib.ExitStack() as stack:
-            session = stack.enter_context(
-                contextlib.closing(self.start(f'dock "$home"/kernels/{shlex.quote(id)}'))
-            )
+            session = self.start(f'dock "$home"/kernels/{shlex.quote(id)}')
+            stack.callback(session.close)
             session.begin(None)
-            while (line := session.read_line(None)) is not None:
-                if line == READY:
-                    stack.pop_all()
-                    return session
+            if READY in iter(lambda: session.read_line(None), None):
+                stack.pop_all()
+                return session
             error = session.failure()
         if self._is_prepared or not error.is_of_script:
             raise error

@@ -5,17 +5,14 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
 from lakeshore.errors import LakeshoreError, PlaneUnavailable
 from lakeshore.ids import new_id
 from lakeshore.kernel.client.errands import errand
-from lakeshore.kernel.client.front_end import FrontEnd, Waiting
+from lakeshore.kernel.client.front_end import Waiting
 from lakeshore.kernel.client.line import UNREACHABLE, Line
-from lakeshore.kernel.client.records import KernelRecord
-from lakeshore.kernel.client.sites import Site
 from lakeshore.kernel.options import KernelOptions
 from lakeshore.planes.contract import JobRow
 from lakeshore.states import TERMINAL, State
@@ -28,14 +25,11 @@ _QUIET_SECONDS: Final = 3.0
 class Waker:
     """Watches one line. Opening a notebook starts an empty local kernel, but takes no GPU on a host."""
 
-    def __init__(
-        self, front: FrontEnd, site: Site, record: KernelRecord, line: Line, count: Callable[[], int]
-    ) -> None:
-        self._front = front
-        self._site = site
-        self._record = record
+    def __init__(self, line: Line) -> None:
         self._line = line
-        self._count = count
+        self._front = line.front
+        self._site = line.site
+        self._record = record = line.record
         self._is_eager = record.host is None and (record.is_restarted or not record.has_run)
         self._mourned: str | None = None
 
@@ -63,7 +57,7 @@ class Waker:
 
     async def _wake(self) -> None:
         record = self._record
-        number = self._count()
+        number = self._line.count()
         row = await errand(self._front, self._row)
         if row and row["state"] in (State.FAILED, State.CANCELLED) and self._mourned != record.job:
             self._mourned = record.job
@@ -83,12 +77,8 @@ class Waker:
         self._line.number_when_running = number
         delay = await errand(self._front, self._site.provide_worker, self._site.queue_of(record.id))
         cell = self._front.first_cell()
-        if (
-            cell
-            and delay
-            and not self._line.has_keeper
-            and time.monotonic() > cell.arrived_at + _QUIET_SECONDS
-        ):
+        is_long = cell is not None and time.monotonic() > cell.arrived_at + _QUIET_SECONDS
+        if delay and is_long and not self._line.has_keeper:
             self._front.show_progress(f"{delay}. The queued cells run even if you close this notebook.")
 
     def _row(self) -> JobRow | None:
@@ -114,7 +104,7 @@ class Waker:
             # The job may start during the outage, so its cells must stay queued.
             self._front.show_progress(f"{error} Trying again. To give up, interrupt the kernel.")
         elif self._needs():
-            self._abandon(self._count(), UNREACHABLE, f"the kernel could not be started: {error}")
+            self._abandon(self._line.count(), UNREACHABLE, f"the kernel could not be started: {error}")
 
     def _abandon(self, before: int, name: str, text: str) -> None:
         """Fail requests, and see to it that no later job runs them."""
@@ -125,7 +115,7 @@ class Waker:
         """Cancel a job that has not started."""
 
         def cancel(job: str) -> None:
-            row = self._site.plane.get(job)
+            row = self._row()
             if row is not None and row["state"] == State.QUEUED:
                 self._site.plane.cancel(job)
 

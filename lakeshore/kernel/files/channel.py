@@ -38,9 +38,8 @@ class Channel:
     def _open(self) -> Session:
         session = self._session = self._start()
         session.begin(None)
-        while (line := session.read_line(None)) != READY:
-            if line is None:
-                raise session.failure()
+        if READY not in iter(lambda: session.read_line(None), None):
+            raise session.failure()
         return session
 
     def close(self) -> None:

@@ -20,10 +20,11 @@ from lakeshore.kernel.options import KernelFolder
 from lakeshore.kernel.packets import packed, unpacker
 from lakeshore.planes.place import short_id
 from lakeshore.shipping.cluster_sharing import STATE
+from lakeshore.shipping.host_copies import read_ledger
 from lakeshore.shipping.kernel_copies import FOLDER, UNLISTED, KernelCopies, Pair
-from lakeshore.shipping.kernel_guard import INDEX, Index, is_within
+from lakeshore.shipping.kernel_guard import INDEX, Index, is_placeholder, is_within
 from lakeshore.shipping.manifest import content_name
-from lakeshore.shipping.placed_files import Copy, adopt_written, create_placeholder, is_placeholder
+from lakeshore.shipping.placed_files import Copy, adopt_written, create_placeholder
 from lakeshore.shipping.returned import ABSENT, free_name, state_of
 from lakeshore.shipping.written_files import is_reported, scan_folder
 from lakeshore.worker.os_process import NOTEBOOK_FOLDERS
@@ -82,7 +83,7 @@ class Depot:
         self._since = mark.stat().st_mtime
         self._copies = KernelCopies(self._state)
         self._drafts = Drafts(id, None if directory else kernel.path)
-        self._of_jobs: dict[str, Any] = {}
+        self._of_jobs: dict[str, Copy | None] = {}
         self._replaceable: dict[str, str] = {}
 
     def _path_of(self, name: str) -> str:
@@ -96,12 +97,11 @@ class Depot:
         self._copies.refresh()
         if not self._folder.exists():  # this must not pass for the deletion of each file
             sys.exit(f"{self._folder} has been removed")
-        with contextlib.suppress(FileNotFoundError):
-            self._of_jobs = json.loads((self._state / "copies.json").read_bytes())
+        self._of_jobs = read_ledger(self._state)
 
     def _is_of_job(self, path: str) -> bool:
-        fields = self._of_jobs.get(path)
-        return fields is not None and Copy(*fields).is_at(path)
+        copy = self._of_jobs.get(path)
+        return copy is not None and copy.is_at(path)
 
     def _publish(self) -> None:
         draft = self._index_file.with_suffix(f".{os.getpid()}")

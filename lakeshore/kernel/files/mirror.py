@@ -15,9 +15,9 @@ from typing import Final
 
 from lakeshore.errors import LakeshoreError
 from lakeshore.kernel.client.errands import errand
-from lakeshore.kernel.client.front_end import FrontEnd, Waiting
+from lakeshore.kernel.client.front_end import Waiting
 from lakeshore.kernel.client.line import Line
-from lakeshore.kernel.client.records import KernelRecord, kernels_folder
+from lakeshore.kernel.client.records import kernels_folder
 from lakeshore.kernel.client.sites import Host
 from lakeshore.kernel.files.channel import Channel
 from lakeshore.kernel.files.receiver import Receiver
@@ -43,10 +43,10 @@ _FETCH_WAITS: Final = (
 class Mirror:
     """The files of one kernel on a host."""
 
-    def __init__(self, front: FrontEnd, site: Host, record: KernelRecord, line: Line) -> None:
-        self._front = front
+    def __init__(self, site: Host, line: Line) -> None:
+        self._front = line.front
         self._line = line
-        self._record = record
+        self._record = record = line.record
         self._loop = asyncio.get_running_loop()
         folder = Path.cwd()
         directory = site.directory

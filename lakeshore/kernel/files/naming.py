@@ -143,16 +143,8 @@ class Naming:
         search = PathSearch(tree.folder, tree.hidden, MOST_FILES)
         search.listings = self._listings
         search.found.groups = dict.fromkeys(self.sent.difference(wanted), lambda: Group([], set()))
-        chooser = FileChooser(
-            tree.folder,
-            tree.hidden,
-            search,
-            Wanted(set(wanted)),
-            history=None,
-            is_notebook=True,
-            is_uploaded=True,
-            bases=frozenset(self._bases | self._roots),
-        )
+        chooser = FileChooser(search, Wanted(set(wanted)), history=None, is_notebook=True, is_uploaded=True)
+        chooser.bases = frozenset(self._bases | self._roots)
         return chooser.choose(mentions)
 
     def _within_limits(self, choice: Choice, most_bytes: int) -> Named:

@@ -97,7 +97,12 @@ def _remove_copy(path: str, copies: KernelCopies) -> None:
             Path(path).unlink()
 
 
-def files_in(folder: Path) -> dict[Path, os.stat_result]:
+def bytes_in(folder: Path) -> int:
+    """Return the size of all files below a directory."""
+    return sum(found.st_size for found in _files_in(folder).values())
+
+
+def _files_in(folder: Path) -> dict[Path, os.stat_result]:
     """Return the status of each file below a directory, which another process may be pruning."""
     files = {}
     for parent, _, names in os.walk(folder):
@@ -109,7 +114,7 @@ def files_in(folder: Path) -> dict[Path, os.stat_result]:
 
 def prune_outputs(folder: Path) -> None:
     """Delete the files that were moved to a directory first, until it is within the limits."""
-    files = files_in(folder)
+    files = _files_in(folder)
     n_bytes = 0
     for n, path in enumerate(sorted(files, key=lambda path: -files[path].st_ctime_ns)):
         n_bytes += files[path].st_size

@@ -12,7 +12,7 @@ from typing import Final
 from lakeshore.kernel.client.records import kernels_folder
 from lakeshore.kernel.files.channel import Channel
 from lakeshore.kernel.files.chunks import Drafts, batches
-from lakeshore.kernel.files.pruning import files_in, prune_outputs
+from lakeshore.kernel.files.pruning import bytes_in, prune_outputs
 from lakeshore.kernel.files.records import Change, Chunk, size_in, time_in, version_of
 from lakeshore.kernel.files.sender import Progress, Sender, sentences
 from lakeshore.shipping.kernel_copies import FOLDER, Pair
@@ -87,8 +87,7 @@ class Receiver:
                         outcomes[change.name] = pair
         if self._removed in self._filled:
             top = self._removed.parent
-            n_bytes = sum(found.st_size for found in files_in(top).values())
-            self._say(f"{top} now holds {size(n_bytes)}. Delete what you no longer need.")
+            self._say(f"{top} now holds {size(bytes_in(top))}. Delete what you no longer need.")
         self._download(small, lambda text: None, is_asked=False)
         return True
 

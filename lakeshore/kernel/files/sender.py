@@ -22,8 +22,7 @@ from lakeshore.shipping.kernel_copies import FOLDER
 from lakeshore.shipping.kernel_guard import UNSENT, Need, digest, is_within
 from lakeshore.shipping.manifest import MODEST_FILES, MOST_BYTES, MOST_FILES
 from lakeshore.shipping.outside_files import Boundary, announcements
-from lakeshore.shipping.private_files import is_project, without_private
-from lakeshore.shipping.project import small_files
+from lakeshore.shipping.project import is_project, small_files, without_private
 from lakeshore.shipping.returned import names_by_reason
 from lakeshore.text import size, some
 
@@ -212,12 +211,9 @@ class Sender:
         except InterruptedError:  # the next cell must not wait for what this one has named
             self._wanted -= tree.changed | new
             raise
-        untold = {
-            name: text for name, text in self._problems.items() if name in tree.changed and name not in files
-        }
-        for text in sentences(
-            {name: text for name, text in untold.items() if text != _CHANGING and name != self.notebook}
-        ):
+        others = (tree.changed & self._problems.keys()) - files - {self.notebook}
+        untold = {name: text for name, text in self._problems.items() if name in others and text != _CHANGING}
+        for text in sentences(untold):
             self._say(text)
         tree.changed.clear()
         tree.newly_listed.clear()

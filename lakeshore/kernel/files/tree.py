@@ -15,6 +15,7 @@ from lakeshore.kernel.files.records import version_of
 from lakeshore.shipping.hidden import CLUTTER, INCLUDE_FILE, HiddenFiles, is_hidden
 from lakeshore.shipping.kernel_copies import FOLDER
 from lakeshore.shipping.kernel_guard import is_within
+from lakeshore.shipping.named_paths import leads_upward
 from lakeshore.shipping.project import is_of_tool
 from lakeshore.shipping.returned import ABSENT, state_of
 from lakeshore.shipping.written_files import is_reported
@@ -140,8 +141,7 @@ class Tree:
             path = self.folder / name
             entries = sorted(self.entries(name, None if name in self.listed else room + 1))
             if name not in self.listed:
-                leads_upward = path.parent.resolve().is_relative_to(path.resolve())
-                if len(entries) > room or leads_upward or is_of_tool(path):
+                if len(entries) > room or leads_upward(path) or is_of_tool(path):
                     continue
                 room -= len(entries)
                 self.list(name)

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 from lakeshore import settings
 from lakeshore.kernel.host.record_file import read_records, write_records
 from lakeshore.kernel.options import KernelFolder
-from lakeshore.planes.place import is_this_machine, machine_id
+from lakeshore.planes.place import machine_id
 from lakeshore.posix import is_private
 
 Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
@@ -19,7 +19,7 @@ Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 class Address(NamedTuple):
     """The address of one keeper. `gate` has the fields of a `GateAddress`."""
 
-    machine: str
+    machine: str  # only earlier releases check it, since it may change with the host name
     socket: str
     gate: dict[str, Any] | None
 
@@ -49,7 +49,7 @@ class Address(NamedTuple):
             from lakeshore.agent.bridge import CONNECT, GateAddress
 
             return await GateAddress(**self.gate).dial(CONNECT)
-        # After a reboot, another user could create the same path.
-        if not is_this_machine(self.machine) or not is_private(Path(self.socket).parents[1].lstat()):
+        # The path is random, so no other machine has it. After a reboot, another user could create it.
+        if not is_private(Path(self.socket).parents[1].lstat()):
             raise ConnectionRefusedError
         return await asyncio.open_unix_connection(self.socket)

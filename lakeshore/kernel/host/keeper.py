@@ -146,10 +146,8 @@ class Keeper:
                 return
 
     def _start_process(self, death: Death) -> Life:
-        for generation in set(self._folder.generations()) - {
-            self._facts.variables,
-            self._facts.earlier_variables,
-        }:
+        kept = {self._facts.variables, self._facts.earlier_variables}
+        for generation in set(self._folder.generations()) - kept:
             shutil.rmtree(self._folder.saves(generation), ignore_errors=True)
         cell = self._ledger.running()
         continues = cell is not None and recovery.may_continue(cell, death)

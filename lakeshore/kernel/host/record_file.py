@@ -6,6 +6,7 @@ import contextlib
 import os
 import time
 from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, BinaryIO, Final
 
@@ -43,6 +44,7 @@ def write_records(path: Path, records: Iterable[object]) -> None:
         draft.unlink(missing_ok=True)
 
 
+@dataclass(eq=False)
 class RecordFile:
     """A file to which records are appended. No method raises an error if the disk is full.
 
@@ -54,15 +56,12 @@ class RecordFile:
         Whether to delete the file if a write fails, because an outdated one would mislead its next reader.
     """
 
-    def __init__(
-        self, path: Path, everything: Callable[[], Iterable[object]], *, must_be_current: bool
-    ) -> None:
-        self._path = path
-        self._everything = everything
-        self._must_be_current = must_be_current
-        self._file: BinaryIO | None = None
-        self._retry_at = 0.0
-        self._is_synced = True
+    path: Path
+    everything: Callable[[], Iterable[object]]
+    must_be_current: bool
+    _file: BinaryIO | None = None
+    _retry_at: float = 0.0
+    _is_synced: bool = True
 
     def append(self, record: object) -> None:
         """Add a record that `everything` already includes. It survives this process at once."""
@@ -78,8 +77,8 @@ class RecordFile:
         """Replace the file. An earlier keeper that still has it open then writes in vain."""
         self.close()
         with self._writing():
-            write_records(self._path, self._everything())
-            self._file = self._path.open("ab")
+            write_records(self.path, self.everything())
+            self._file = self.path.open("ab")
 
     def repair(self) -> None:
         """Write the file again if a write has failed a while ago."""
@@ -108,6 +107,6 @@ class RecordFile:
         except OSError:
             self.close()
             self._retry_at = time.monotonic() + _RETRY_SECONDS
-            if self._must_be_current:
+            if self.must_be_current:
                 with contextlib.suppress(OSError):
-                    self._path.unlink()
+                    self.path.unlink()

@@ -111,14 +111,12 @@ class Traffic:
         exchange = self.open.get(message.parent_id)
         if message.kind == "input_request":
             self.prompt = message
-        elif message.kind == "execute_input" and exchange is not None and exchange.cell is not None:
-            # A transcript finds the cell in the notebook by this.
-            message = message.replacing(
-                "metadata", {"cellId": exchange.request.read("metadata").get("cellId")}
-            )
-        self._emit([message])
         if message.kind == "execute_input" and exchange is not None and exchange.cell is not None:
+            cell_id = exchange.request.read("metadata").get("cellId")  # a transcript finds the cell by this
+            self._emit([message.replacing("metadata", {"cellId": cell_id})])
             self._show_notes(exchange)
+        else:
+            self._emit([message])
 
     def _emit(self, messages: Iterable[Message]) -> None:
         for message in messages:

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from lakeshore.kernel.files.pruning import sent_bytes
+from lakeshore.kernel.files.pruning import bytes_in, sent_bytes
 from lakeshore.kernel.host import inbox, recovery
 from lakeshore.kernel.host.address import Address
 from lakeshore.kernel.host.journal import Journal
@@ -38,7 +38,7 @@ def _survey(folder: KernelFolder) -> Survey:
     ledger = Ledger(folder.ledger)
     save = latest(folder.saves(ledger.facts.variables))
     return Survey(
-        size_bytes=folder.size_bytes() + sent_bytes(folder.path),
+        size_bytes=bytes_in(folder.path) + sent_bytes(folder.path),
         n_cells=len(ledger.unfinished()) + sum(each.is_cell for each in inbox.read(folder, removes=False)),
         n_unsaved=len(recovery.unsaved(ledger, save)),
         saved_at=None if save is None else save.saved_at,

@@ -12,8 +12,6 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, Final, NamedTuple, NoReturn, cast
 
-import msgpack
-
 from lakeshore.analysis import bytecode, dynamic
 from lakeshore.cells.request import Cell
 from lakeshore.cells.resume import aspects, position, variables
@@ -28,6 +26,7 @@ from lakeshore.cells.resume.report import Report
 from lakeshore.cells.resume.session import Session, all_aspects, described, ticking
 from lakeshore.cells.resume.snapshots import Checkpoint
 from lakeshore.errors import DispatchError
+from lakeshore.kernel import packets
 from lakeshore.kernel.process.keeper_link import KeeperLink
 from lakeshore.kernel.saving import background
 from lakeshore.kernel.saving.attempt import Attempt, Interrupts, silenced, transient_pass
@@ -61,7 +60,7 @@ class Source(NamedTuple):
 
 
 class StoredPosition(NamedTuple):
-    """Where a cell was, the variables that it reads, and PyTorch's gradient mode before it started."""
+    """Where a cell was, the variables that it reads, and the gradient mode before it started."""
 
     frames: list[position.StoredFrame]
     needed: set[str]
@@ -83,14 +82,14 @@ class _Runner:
         try:
             self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
             with (self.folder / "remembered").open("ab") as file:
-                file.write(msgpack.packb(value, unicode_errors="surrogatepass"))
+                file.write(packets.packed(value))
         except OSError as error:
             raise DispatchError(str(error)) from None
 
     @accesses.unobserved()
     def remembered(self) -> list[Any]:
         with contextlib.suppress(OSError, ValueError), (self.folder / "remembered").open("rb") as file:
-            return list(msgpack.Unpacker(file, unicode_errors="surrogatepass"))
+            return list(packets.unpacker(file))
         return []
 
     def last(self, key: str) -> Any:

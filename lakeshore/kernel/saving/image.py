@@ -44,17 +44,12 @@ from lakeshore.worker.children import gpu_use
 
 FACTS: Final = Kind.CELL.name_for("facts")
 _FORMAT: Final = 1
-_LASTING: Final[Mapping[type[Aspect], str]] = {
-    **lasting_aspects(),
-    DefaultPlane: "the choice of a plane",
-    AutoMode: "%lakeshore auto",
-}
-"""The aspects that are not about one cell, with what messages call them."""
-_SUBJECTS: Final = {
-    **{Kind.CELL.name_for(kind.__name__): subject for kind, subject in _LASTING.items()},
-    Kind.CELL.name_for(ShellState.__name__): "the extensions and magics",
-    SHELL: "the display settings",
-}
+
+
+@functools.cache
+def _lasting() -> Mapping[type[Aspect], str]:
+    """Return the aspects that are not about one cell, with what messages call them."""
+    return {**lasting_aspects(), DefaultPlane: "the choice of a plane", AutoMode: "%lakeshore auto"}
 
 
 class Facts(NamedTuple):
@@ -104,8 +99,11 @@ class Losses:
 
 def subject_of(name: str) -> str | None:
     """Return what a message calls a value, or None for an earlier result or a part of a running cell."""
+    if name == SHELL:
+        return "the display settings"
     if Kind.CELL.includes(name):
-        return _SUBJECTS.get(name)
+        subjects = {**_lasting(), ShellState: "the extensions and magics"}
+        return {Kind.CELL.name_for(kind.__name__): each for kind, each in subjects.items()}.get(name)
     if Kind.MODULE.includes(name):
         return f"the module {label_of(name)}"
     return f"the {label_of(name)}" if Kind.SETTING.includes(name) else name
@@ -135,7 +133,7 @@ class Image:
         session = cast("Session", self)
         self.shell_state = ShellState(session, shell, self.secrets)
         self.process = ProcessState(self.secrets, self.shell_state.sources)
-        self.aspects = [self.shell_state, *(kind(session) for kind in _LASTING)]
+        self.aspects = [self.shell_state, *(kind(session) for kind in _lasting())]
         self.activity = next(each for each in self.aspects if isinstance(each, Activity))
         self._reducers: list[Any] = [MemoryMaps(0), Attributes(session), Leftovers(session)]
         self._shell = shell

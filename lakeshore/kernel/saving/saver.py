@@ -139,7 +139,7 @@ class Saver:
     # Cells
 
     @contextlib.contextmanager
-    def cell(self, number: int, *, resumes: bool, was_queued: bool = False) -> Iterator[None]:
+    def cell(self, number: int, *, resumes: bool, was_queued: bool) -> Iterator[None]:
         """Run a cell in the block. If it `resumes`, it loads the newest save in place of `restore`."""
         cell = self._cell = _Cell(number, resumes, was_queued)
         began = time.monotonic()

@@ -56,7 +56,7 @@ class _Facts(NamedTuple):
 
 
 class _Hooks(NamedTuple):
-    """The user's own magics by their kind and name, callbacks by their event, and SymPy's display methods."""
+    """The user's own magics by their kind and name, callbacks by their event, and the display methods."""
 
     magics: dict[tuple[str, str], Any]
     callbacks: list[tuple[str, Any]]

@@ -15,9 +15,10 @@ import zlib
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import BinaryIO, Final
+from typing import Any, BinaryIO, Final, cast
 
 from lakeshore.errors import TransportError
+from lakeshore.posix import NO_FOLLOW
 
 BLOCK: Final = 512
 _NAME_BYTES: Final = 100
@@ -176,11 +177,8 @@ def check_digest(digest: object) -> str:
 def verify(archive: BinaryIO, digest: str) -> None:
     """Check that a file has the given digest, and rewind it."""
     expected = check_digest(digest)
-    hasher = hashlib.sha256()
-    while part := archive.read(_READ):
-        hasher.update(part)
+    actual = hashlib.file_digest(cast("Any", archive), "sha256").hexdigest()
     archive.seek(0)
-    actual = hasher.hexdigest()
     if actual != expected:
         raise ArchiveRefused(
             f"the code archive differs from the one that was submitted: expected the digest "
@@ -225,7 +223,7 @@ def _make_folders(folder: Path, folders: set[Path]) -> None:
 
 
 def _write(stream: _Stream, target: Path, member: Entry) -> None:
-    flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | getattr(os, "O_NOFOLLOW", 0)
+    flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | NO_FOLLOW
     descriptor = os.open(target, flags, _mode_of(member))
     with os.fdopen(descriptor, "wb") as file:
         for start in range(0, member.size, _READ):

@@ -24,6 +24,7 @@ from lakeshore.file_version import FileVersion
 from lakeshore.shipping.credentials import is_credential
 from lakeshore.shipping.git_trees.archive import BOUNDS, Entry, Names, pack
 from lakeshore.shipping.hidden import CLUTTER, INCLUDE_FILE, HiddenFiles, how_to_send
+from lakeshore.text import some
 
 TREE_BYTES: Final = 256 * 1024 * 1024
 """The maximum total size of the files in a work tree."""
@@ -237,9 +238,7 @@ class _StagedTree:
 
     def _note(self, names: list[bytes], reason: str) -> None:
         if names:
-            shown = ", ".join(repr(name.decode("utf-8", "backslashreplace")) for name in names[:3])
-            if len(names) > 3:
-                shown += f" and {len(names) - 3:,} more"
+            shown = some([repr(name.decode("utf-8", "backslashreplace")) for name in names])
             self.notes.append(f"{shown}: {reason}")
 
     def _remote(self, branch: str | None) -> str:
@@ -472,18 +471,10 @@ def _too_large(fault: str, sizes: list[tuple[str, int]]) -> TransportError:
 
 def _check_size(sizes: list[tuple[str, int]]) -> None:
     total = sum(size for _, size in sizes)
-    if total > TREE_BYTES:
-        raise _too_large(
-            f"the git working tree is too large to upload: it has {total:,} bytes, but the limit is "
-            f"{TREE_BYTES:,}",
-            sizes,
-        )
-    if len(sizes) > TREE_FILES:
-        raise _too_large(
-            f"the git working tree is too large to upload: it has {len(sizes):,} files, but the limit is "
-            f"{TREE_FILES:,}",
-            sizes,
-        )
+    for amount, unit, limit in ((total, "bytes", TREE_BYTES), (len(sizes), "files", TREE_FILES)):
+        if amount > limit:
+            excess = f"it has {amount:,} {unit}, but the limit is {limit:,}"
+            raise _too_large(f"the git working tree is too large to upload: {excess}", sizes)
 
 
 def _stamp(top: Path, name: bytes) -> FileVersion | None:

@@ -102,22 +102,13 @@ def read_stamp(stamp: object) -> tuple[str, tuple[str, ...]] | None:
             "100 directories"
         )
     for root in roots:
-        invalid = _root_fault(root)
-        if invalid is not None:
+        invalid = fault(root) if isinstance(root, str) else "is not a string"
+        if invalid is not None and root != ".":
             raise ArchiveRefused(
                 "the code that was sent with the job has an invalid entry in its import path: "
                 f"{root!r:.200} {invalid}"
             )
     return digest, tuple(roots)
-
-
-def _root_fault(root: object) -> str | None:
-    """Return why `root` cannot be an import root, or None."""
-    if not isinstance(root, str):
-        return "is not a string"
-    if root == ".":
-        return None
-    return fault(root)
 
 
 def at(folder: Path, roots: tuple[str, ...]) -> Mount:
