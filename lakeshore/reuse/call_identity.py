@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import contextlib
 import inspect
 import os
 import sys
 from functools import partial
 from typing import Any
 
+from lakeshore.analysis.parts import closure_of
 from lakeshore.cells.pickling.picklers import call_digest
 from lakeshore.functions.body import BodyWrapper
 from lakeshore.functions.capture import travels
@@ -62,10 +62,7 @@ def _held(fn: Any) -> Any:
         return None
     if not _is_named_function(fn):  # a callable object, or a lambda, which only its code identifies
         return fn
-    values = []
-    for cell in fn.__closure__ or ():
-        with contextlib.suppress(ValueError):  # an empty cell
-            values.append(cell.cell_contents)
+    values = closure_of(fn).values()
     return [value.__qualname__ if _is_named_function(value) else value for value in values]
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Any, Final, Literal
 
@@ -21,9 +21,9 @@ from lakeshore.planes.place import is_this_machine
 from lakeshore.planes.space import has_lost_variables
 from lakeshore.reuse import repeats
 from lakeshore.reuse.kernel_jobs import CellKey, KernelJobs
-from lakeshore.reuse.own_modules import comparable_with, compare_modules
+from lakeshore.reuse.own_modules import comparable_with, compare_modules, differing_names
 from lakeshore.reuse.sent_files import HostFiles
-from lakeshore.reuse.stale_files import Differences, Files, ForeignFiles, LocalFiles, stale_files
+from lakeshore.reuse.stale_files import Differences, Files, LocalFiles, stale_files
 from lakeshore.reuse.variables import compare_variables, unused_by
 from lakeshore.states import TERMINAL, State
 from lakeshore.wire.parcel_records import Kind
@@ -163,11 +163,6 @@ def _distance(earlier: Earlier) -> tuple[bool, bool, bool]:
     return bool(earlier.differences.changed), earlier.has_failed, not earlier.has_same_inputs
 
 
-def _differing(old: Mapping[str, object], new: Mapping[str, object]) -> list[str]:
-    """Return the names that both sides have, with different values."""
-    return sorted(name for name in old.keys() & new.keys() if old[name] != new[name])
-
-
 def _compare_surroundings(earlier: Earlier, cell: Cell) -> None:
     old = earlier.cell["identity"]
     new = cell["identity"]
@@ -175,13 +170,13 @@ def _compare_surroundings(earlier: Earlier, cell: Cell) -> None:
     # A setting that only one kernel has loaded is no change, but an environment variable is.
     on_one_side = old["environment"].keys() ^ new["environment"].keys()
     on_one_side -= set(incidental()).difference(new["environment"])  # earlier releases stored these
-    environment = sorted(on_one_side.union(_differing(old["environment"], new["environment"])))
+    environment = sorted(on_one_side.union(differing_names(old["environment"], new["environment"])))
     found.changed += [f"${name}" for name in environment]
     compare_modules(earlier.cell, cell, found)
-    found.changed += [f"the version of {name}" for name in _differing(old["versions"], new["versions"])]
+    found.changed += [f"the version of {name}" for name in differing_names(old["versions"], new["versions"])]
     if (process_settings.SET_UP in old["settings"]) != (process_settings.SET_UP in new["settings"]):
         found.unsure.append(f"the {process_settings.SET_UP}")
-    for name in _differing(old["settings"], new["settings"]):
+    for name in differing_names(old["settings"], new["settings"]):
         _, setting = process_settings.find(name)
         if setting.affects_results:
             found.changed.append(f"the {name}")
@@ -211,14 +206,12 @@ def _compare_journal(earlier: Earlier, cell: Cell, jobs: KernelJobs, role: repea
         if old.get("other_modules", {}).get(name) != new.get("other_modules", {}).get(name):
             found.changed.append(f"the module {name}")
     found.unsure += _differing_generators(earlier.cell, cell, stored)
-    files: Files
+    files = Files()
     if "shipment" in old and "shipment" in new:
         files = HostFiles(old["shipment"], new["shipment"], earlier.row, stored)
         found.add(files.sent_differences())
     elif stored.machine is None or is_this_machine(stored.machine):
         files = LocalFiles()
-    else:
-        files = ForeignFiles()
     found.add(stale_files(stored.uses, files, is_finished=stored.ending is not None))
     for path, use in stored.uses.items():
         # A file that a running job is writing has no stamp, but a cell above may have emptied it.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import sys
+from collections.abc import Mapping
 from typing import Any
 
 from lakeshore.cells.own_modules.module_origins import origin_of
@@ -19,16 +20,19 @@ def compare_modules(theirs: Cell, cell: Cell, found: Differences) -> None:
     old = theirs["identity"]
     new = cell["identity"]
     if has_module_places(theirs):
-        found.changed += _differing("the module", old["used_modules"], new["used_modules"])
-        found.unsure += _differing("the set-up code of the module", old["set_ups"], new["set_ups"])
-        return
-    found.changed += _differing("the module", old["modules"], new["modules"])
-    # An earlier release has sent only some kinds of changes.
-    found.unsure += [f"the module {name}" for name in new["used_modules"] if origin_of(name).has_changed()]
+        changed = differing_names(old["used_modules"], new["used_modules"])
+        set_ups = differing_names(old["set_ups"], new["set_ups"])
+        found.unsure += [f"the set-up code of the module {name}" for name in set_ups]
+    else:  # an earlier release has sent only some kinds of changes
+        changed = differing_names(old["modules"], new["modules"])
+        used = new["used_modules"]
+        found.unsure += [f"the module {name}" for name in used if origin_of(name).has_changed()]
+    found.changed += [f"the module {name}" for name in changed]
 
 
-def _differing(label: str, old: dict[str, bytes], new: dict[str, bytes]) -> list[str]:
-    return [f"{label} {name}" for name in sorted(old.keys() & new.keys()) if old[name] != new[name]]
+def differing_names(old: Mapping[str, object], new: Mapping[str, object]) -> list[str]:
+    """Return the names that both sides have, with different values."""
+    return sorted(name for name in old.keys() & new.keys() if old[name] != new[name])
 
 
 def comparable_with(theirs: Cell, cell: Cell, namespace: dict[str, Any]) -> Cell:

@@ -13,17 +13,9 @@ from typing import Any, Final
 from lakeshore.analysis import bytecode, code_objects, imports, modules, syntax
 from lakeshore.analysis.named_in_text import evaluated_in, tables_in
 from lakeshore.analysis.parsing import WORD
+from lakeshore.integrations.registry import package_of
 from lakeshore.reuse.statement import digest_of_repr
-from lakeshore.reuse.survey import (
-    CODE,
-    Survey,
-    Text,
-    home_of,
-    is_users,
-    package_of,
-    parts_of_definition,
-    survey,
-)
+from lakeshore.reuse.survey import CODE, Survey, Text, home_of, is_users, parts_of_definition, survey
 
 _ALL_KEYS: Final = frozenset({"items", "values", "vars", "getattr", "__dict__"})
 """Code with one of these words may use keys and attributes that it does not mention."""
@@ -130,7 +122,7 @@ class Reach:
 
     def _survey(self, value: object) -> Survey:
         if issubclass(type(value), CODE) and not is_users(value):
-            self.packages.add(package_of(value))
+            self.packages.add(package_of(home_of(value)))
         found = survey(value)
         self._waiting += found.definitions
         return found

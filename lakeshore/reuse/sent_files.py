@@ -8,7 +8,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Final, cast, get_args
 
@@ -17,7 +17,7 @@ from lakeshore.errors import NotSupported
 from lakeshore.operations.stored import StoredFacts
 from lakeshore.planes.contract import JobRow
 from lakeshore.planes.host_files import MISSING, AgentFiles
-from lakeshore.reuse.stale_files import Differences, Finding
+from lakeshore.reuse.stale_files import Differences, Files, Finding
 from lakeshore.shipping.file_versions import local_content
 from lakeshore.shipping.hidden import is_hidden
 from lakeshore.shipping.returned import Origin, Returned
@@ -30,7 +30,7 @@ _COPIED_TIME_NS: Final = 10**9
 """How far the time of a copy may be from its original's. Some file systems store only whole seconds."""
 
 
-class HostFiles:
+class HostFiles(Files):
     """The files on a host and their local counterparts. It asks the agent once, so it serves one decision.
 
     Parameters
@@ -40,8 +40,6 @@ class HostFiles:
     row, stored
         The earlier job and its journal.
     """
-
-    is_here = False
 
     def __init__(self, old: SentFiles, new: SentFiles, row: JobRow, stored: StoredFacts) -> None:
         self._old = old
@@ -71,9 +69,6 @@ class HostFiles:
             elif Path(name).stat().st_ctime > self._old["at"]:
                 found.unsure.append(name)  # an older file is only newly named
         return found
-
-    def expect(self, uses: Mapping[str, FileUse]) -> None:
-        """Do nothing, because the agent reads the uses from the job's journal."""
 
     def check(self, path: str, use: FileUse) -> Finding:
         """Compare a file with the earlier job's use of it."""

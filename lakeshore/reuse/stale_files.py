@@ -6,7 +6,7 @@ import os
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final, Literal, Protocol
+from typing import Final, Literal
 
 from lakeshore.planes.place import working_folder
 from lakeshore.tracking import stamps
@@ -49,19 +49,21 @@ class Differences:
         self.overwritten |= other.overwritten
 
 
-class Files(Protocol):
-    """What this process can find out about the files on a job's machine."""
+class Files:
+    """What this process can find out about the files on a job's machine. By default, that is nothing."""
 
-    is_here: bool
+    is_here = False
 
     def expect(self, uses: Mapping[str, FileUse]) -> None:
         """Announce all of a job's uses, before any of them is checked."""
 
     def check(self, path: str, use: FileUse) -> Finding:
         """Compare a file with a job's use of it."""
+        return "unknown"
 
     def name_of(self, path: str) -> str:
         """Return a path as a message shows it."""
+        return path
 
 
 def stale_files(uses: Mapping[str, FileUse], files: Files, *, is_finished: bool) -> Differences:
@@ -103,7 +105,7 @@ def _judge(path: str, use: FileUse, files: Files, found: Differences, *, is_fini
         found.changed.append(name)
 
 
-class LocalFiles:
+class LocalFiles(Files):
     """The files of this machine. An instance reads each file once, so it serves only one decision."""
 
     is_here = True
@@ -167,20 +169,3 @@ def _matches(path: str, before: Stamp | None) -> bool:
     if before.digest is None:
         return stamps.time_stamp_of(path) == before
     return stamps.has_digest_of(path, before)
-
-
-class ForeignFiles:
-    """The files of another machine, about which nothing is known."""
-
-    is_here = False
-
-    def expect(self, uses: Mapping[str, FileUse]) -> None:
-        """Do nothing."""
-
-    def check(self, path: str, use: FileUse) -> Finding:
-        """Return "unknown"."""
-        return "unknown"
-
-    def name_of(self, path: str) -> str:
-        """Return the path unchanged."""
-        return path

@@ -29,7 +29,8 @@ from lakeshore.reuse.survey import CODE, content_of, home_of, shape_of, survey
 from lakeshore.tracking.activity import Activity
 from lakeshore.tracking.network import is_remote
 
-_URL: Final = re.compile(r"([\w+]+)://")
+_URL: Final = re.compile(r"(?!sqlite[\w+]*://(?:/|$))([\w+]+)://")
+"""A URL, unless it is one of SQLite without a host, such as ``sqlite+pysqlite:///runs.db``."""
 _CHECKS_FOR_FILES: Final = frozenset({"exists", "isfile", "is_file", "isdir", "is_dir"})
 _HAS_RANDOM_HASHES: Final = os.environ.get("PYTHONHASHSEED", "random") in ("", "random")
 

@@ -122,7 +122,7 @@ class StudyCall:
         )
         earlier = None
         if not identity.files and initializer is None:  # the earlier hash covered neither
-            earlier = self._earlier.find(name, [_as_hashed_earlier(task) for task in tasks])
+            earlier = self._earlier.find(name, [_as_hashed_earlier(*each) for each in parts])
         return Keyed(key, instructions, earlier)
 
     def is_current(self, record: TaskRecord | None) -> bool:
@@ -155,10 +155,7 @@ def _identifying(task: Task) -> tuple[Any, ...]:
     return fn, settings, args, kwargs
 
 
-def _as_hashed_earlier(task: Task) -> tuple[Any, ...]:
+def _as_hashed_earlier(fn: Any, settings: Any, args: Any, kwargs: Any) -> tuple[Any, ...]:
     """Return the parts of a task by which an earlier release identified it."""
-    fn, settings, args, kwargs = _identifying(task)
-    config = None
-    if settings is not None:
-        config, _ = settings
+    config = None if settings is None else settings[0]
     return fn, config, args, kwargs

@@ -18,7 +18,7 @@ from lakeshore.analysis.parsing import without_warnings
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.analysis.search import DEFINITIONS, Search
 from lakeshore.integrations.base import Trait
-from lakeshore.integrations.registry import has_trait
+from lakeshore.integrations.registry import has_trait, package_of
 from lakeshore.reuse.statement import digest_of_repr
 from lakeshore.tracking.accesses import LONGEST_PATH
 
@@ -77,11 +77,6 @@ def home_of(definition: Any) -> str:
     if issubclass(kind, ModuleType):
         return str(modules.namespace_of(definition).get("__name__"))
     return str(definition.__module__)
-
-
-def package_of(definition: Any) -> str:
-    """Return the first part of `home_of`."""
-    return home_of(definition).partition(".")[0]
 
 
 def is_users(definition: Any) -> bool:
@@ -201,7 +196,7 @@ class _Surveyor:
     def _add_instances(self, kind: type, objects: list[Any]) -> None:
         for owner in kind.__mro__[:-1]:
             members = vars(owner)
-            package = package_of(owner)
+            package = package_of(owner.__module__)
             # A plain cell must not run a way of pickling that may have side effects.
             is_harmless = package in sys.stdlib_module_names or has_trait(package, Trait.PICKLES_CHEAPLY)
             if "__next__" in members or not (is_harmless or _HOOKS.isdisjoint(members)):

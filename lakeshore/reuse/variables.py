@@ -8,6 +8,7 @@ from typing import Literal
 from lakeshore.cells.request import Cell, VariableIdentity
 from lakeshore.operations.stored import StoredFacts
 from lakeshore.planes.contract import Plane
+from lakeshore.reuse.own_modules import differing_names
 from lakeshore.reuse.read_files import Outputs, differing_files
 from lakeshore.reuse.stale_files import Differences
 from lakeshore.wire.parcel_records import Kind, label_of, records_from_stored
@@ -51,7 +52,7 @@ def compare_variables(
         elif verdict == "redrawn":
             redrawn.append(name)
     if redrawn or found.unsure:
-        sources = [name for name, now in new["sources"].items() if old["sources"].get(name, now) != now]
+        sources = differing_names(old["sources"], new["sources"])
         others = [f"`{name}`" for name in sorted({*sources, *_edited_beside(theirs, cell, outputs)})]
         found.unsure += [other for other in others if other not in found.unsure]
     elif (
@@ -136,8 +137,7 @@ def _share_alike(theirs: Cell, cell: Cell, unused: set[str]) -> bool:
     if _shapes(theirs, unused) != _shapes(cell, unused):
         return False
     old = theirs["identity"].get("references", {})
-    new = cell["identity"].get("references", {})
-    return all(old[name] == new[name] for name in old.keys() & new.keys())
+    return not differing_names(old, cell["identity"].get("references", {}))
 
 
 def _shapes(cell: Cell, unused: set[str]) -> list[tuple[str, bytes]]:

@@ -35,9 +35,8 @@ def _hosts_in(texts: Iterable[str]) -> set[str]:
 
 
 def is_remote(scheme: str) -> bool:
-    """Return whether the URLs of a scheme, such as ``sqlite+pysqlite``, refer to other than local files."""
-    name = scheme.partition("+")[0]
-    return not name.startswith(("file", "sqlite")) and not registry.has_trait(name, Trait.IS_FILE_DATABASE)
+    """Return whether the URLs of a scheme may refer to other than local files, as ``sqlite+libsql`` does."""
+    return scheme not in ("file", "sqlite") and not registry.has_trait(scheme, Trait.IS_FILE_DATABASE)
 
 
 def data_hosts_in(texts: Iterable[str]) -> set[str]:

@@ -15,14 +15,13 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final, NamedTuple
 
+from lakeshore.file_version import FileVersion
 from lakeshore.tracking import accesses
 from lakeshore.tracking.stamps import is_clutter
 
 _MOST_WORDS: Final = 2000
 _MOST_ENTRIES: Final = 2_000_000
 """The number of directory entries that one walk may list. Listings are kept for the next cell."""
-_SETTLED_NS: Final = 2_000_000_000
-"""A directory that is younger than this may change again without getting a new time."""
 _SEPARATORS: Final = re.compile(r"""[\s='"<>|;,()]+""")
 _COMPUTED: Final = re.compile(r"[*?{%$\[]")
 _FILE_NAME: Final = re.compile(r"[\w./~-]*\w\.[A-Za-z]\w{0,11}")
@@ -124,7 +123,7 @@ class Listing(NamedTuple):
     has_code: bool
 
 
-_listings: dict[str, tuple[int, Listing]] = {}
+_listings: dict[str, tuple[FileVersion, Listing]] = {}
 
 
 def walk(
@@ -142,12 +141,13 @@ def walk(
     while waiting and time.monotonic() < deadline:
         folder = waiting.popleft()
         with contextlib.suppress(OSError):  # it is gone, or the job cannot read it either
-            status = os.stat(folder)
-            if (status.st_dev, status.st_ino) in seen or not places.includes(folder):
+            version = FileVersion.of(os.stat(folder))
+            if (version.device, version.inode) in seen or not places.includes(folder):
                 continue
-            seen.add((status.st_dev, status.st_ino))
-            modified_ns, listing = _listings.get(folder, (None, None))
-            if listing is None or modified_ns != status.st_mtime_ns:
+            seen.add((version.device, version.inode))
+            known, listing = _listings.get(folder, (None, None))
+            if listing is None or known != version:
+                is_settled = version.is_settled()
                 with os.scandir(folder) as entries:
                     found = list(islice(entries, max(room, 0)))
                 room -= len(found)
@@ -155,8 +155,8 @@ def walk(
                     skipped.append(folder)
                     continue
                 listing = _listing_of(found, is_project=folder == places.project)
-                if time.time_ns() - status.st_mtime_ns > _SETTLED_NS:
-                    _listings[folder] = status.st_mtime_ns, listing
+                if is_settled:
+                    _listings[folder] = version, listing
             if enter(folder, listing):
                 waiting += (f"{folder}{os.sep}{name}" for name in listing.folders)
             else:

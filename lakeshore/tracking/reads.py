@@ -10,7 +10,7 @@ from __future__ import annotations
 import contextlib
 import glob
 import os
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sized
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final
@@ -163,7 +163,7 @@ class Reads:
         elif access == "setting":
             record.set_by_imports.discard(path)
 
-    def _is_full(self, paths: set[str] | dict[str, Stamp | None] | dict[str, FileUse]) -> bool:
+    def _is_full(self, paths: Sized) -> bool:
         if len(paths) < MOST_FILES:
             return False
         if TOO_MANY not in self._record.others:
@@ -378,16 +378,9 @@ class Reads:
     def inherit(self, earlier: Recorded) -> None:
         """Continue the record of an earlier attempt, and send it again, since a reader sees only the last."""
         record = self._record
-        # A named file that did not exist at first is one that the job has written since.
-        record.named = earlier.named
-        record.read |= earlier.read
-        record.written |= earlier.written
-        record.observed |= earlier.observed
-        record.created |= earlier.created
-        record.databases |= earlier.databases
-        record.timed |= earlier.timed
-        record.others |= earlier.others
-        record.set_by_imports |= earlier.set_by_imports
+        record.named.clear()  # a named file that did not exist at first is one that the job has written since
+        for name in record.__slots__:
+            getattr(record, name).update(getattr(earlier, name))
         uses = record.others | {path: FileUse("read", stamp) for path, stamp in record.read.items()}
         uses |= dict.fromkeys(record.observed - record.read.keys(), FileUse("unused"))
         uses |= dict.fromkeys(record.written, FileUse("changing"))

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from lakeshore import wire
-from lakeshore.reuse.stale_files import Differences, ForeignFiles, LocalFiles, stale_files
+from lakeshore.reuse.stale_files import Differences, Files, LocalFiles, stale_files
 from lakeshore.tracking.accesses import watching
 from lakeshore.tracking.patches import reporting_looks
 from lakeshore.tracking.reads import TOO_MANY, Reads
@@ -64,7 +64,7 @@ def test_a_running_job_may_have_added_to_a_directory_itself():
 
 @pytest.mark.parametrize("job", ["a.read_text()", "a.write_text('')"])
 def test_files_on_another_machine_are_unverified(job):
-    found = stale_files(recorded(job), ForeignFiles(), is_finished=True)
+    found = stale_files(recorded(job), Files(), is_finished=True)
     assert found.unverified == [f"{Path('data/a').absolute()} on another machine"]
 
 

@@ -236,3 +236,8 @@ def test_urls_that_c_code_may_read(text, hosts):
 def test_a_job_may_be_the_first_to_look_for_the_temporary_directory(method, monkeypatch):
     monkeypatch.setattr(tempfile, "tempdir", None)
     assert differences(recorded(tempfile.gettempdir)) == ""
+
+
+@pytest.mark.parametrize("scheme", ["sqlitecloud", "sqlite+libsql"])
+def test_a_sqlite_database_on_a_server_counts_as_the_network(scheme):
+    assert network.data_hosts_in([f"{scheme}://db.example/runs", f"{scheme}:///runs.db"]) == {"db.example"}
