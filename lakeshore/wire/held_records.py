@@ -78,7 +78,7 @@ class HeldGroup(TypedDict):
     counts_by_content : bool
         See `identity_of`. Earlier releases omit it, because their jobs know each group by its version.
     is_sliced : bool
-        Whether its parcel leaves most objects without numbers. See `lakeshore.cells.bulks.slices`.
+        Whether the job has only reserved the numbers of most objects. See `lakeshore.cells.bulks.slices`.
     why_unloadable, absorbed
         Only in a group that the kernel has made of results which it could not load: the error, and the
         versions of the job's groups that have joined it. See `lakeshore.notebook.held.unloadable`.
