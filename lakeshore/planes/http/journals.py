@@ -9,7 +9,7 @@ from typing import Any, cast
 from lakeshore.errors import PlaneUnavailable
 from lakeshore.planes import protocol
 from lakeshore.planes.base import Newest
-from lakeshore.planes.contract import CHECKPOINT_SUFFIX, JobRow
+from lakeshore.planes.contract import CHECKPOINT_SUFFIX, SIBLINGS, JobRow
 from lakeshore.planes.http.base import HttpBase
 from lakeshore.planes.http.stream import JournalStream, iterate
 from lakeshore.planes.remote import Looked
@@ -163,7 +163,7 @@ class HttpJournals(HttpBase):
             seqs = self._client.read_field("checkpoint", response, "next_seqs", list)
             if fence is not None:
                 own.start(fence, seqs[0])
-                saved.start(fence, seqs[-1])
+                saved.start(fence, seqs[1 + SIBLINGS.index(CHECKPOINT_SUFFIX)])
 
     def _cut_log(self, inv_id: str, worker_id: str, fence: int | None, after: int, before: int) -> None:
         body = {**self._claim_fields(inv_id, worker_id, fence), "after": after, "before": before}
