@@ -31,7 +31,7 @@ from lakeshore.gpus import Assignment, with_assignment
 from lakeshore.gpus.load import Load
 from lakeshore.locks import Lock
 from lakeshore.planes.kernel_queues import kernel_of
-from lakeshore.planes.place import short_id
+from lakeshore.planes.place import share_machine_id, short_id
 from lakeshore.worker import launch, record, time_limit
 from lakeshore.worker.cores import thread_limits
 from lakeshore.worker.record import Record
@@ -105,6 +105,7 @@ class Workers:
     ) -> None:
         self._layout = layout
         self._home = home
+        share_machine_id(home)
         self._on_exit = on_exit
         self._login = login
         self._meter = Meter()

@@ -15,6 +15,7 @@ from lakeshore import settings
 
 _HOSTS_NAMESPACE: Final = 0xEFFFFFFE
 """The inode of the UTS namespace outside all containers: ``PROC_UTS_INIT_INO`` in ``linux/proc_ns.h``."""
+_UNUSABLE_HOME: Final = (OSError, ValueError, RuntimeError)
 
 
 def short_id(*parts: str) -> str:
@@ -27,32 +28,49 @@ def machine_id() -> str:
     """Return an id that is shared by processes in which the same path refers to the same file.
 
     It comes from the host name, which a laptop may take from its network (``set-hostname.c`` in Apple's
-    configd, and ``hostname-mode`` in NetworkManager.conf(5)). The first id is therefore kept in a file.
+    configd, and ``hostname-mode`` in NetworkManager.conf(5)). The first name that was recorded therefore counts.
     """
-    by_name = _id_by_name()
-    with contextlib.suppress(OSError, ValueError, RuntimeError):  # there is no usable home directory
-        key = _hardware_key()
-        if key is not None:
-            return _first_id(key, by_name)
-    return by_name
+    name = socket.gethostname()
+    known = host_names()
+    if name not in known and not name.startswith("localhost"):  # the name of all nodes that have none yet
+        _record(name)
+    return _id_by_name(known[0] if known else name)
 
 
 def is_this_machine(id: object) -> bool:
     """Return whether a stored id is this machine's. Earlier releases always use the present host name."""
-    return id == machine_id() or id == _id_by_name()
+    return id == machine_id() or id == _id_by_name(socket.gethostname())
 
 
-def _first_id(key: str, present: str) -> str:
-    home = settings.read().home
-    file = home / "machines" / short_id(key)
-    with contextlib.suppress(FileNotFoundError):
-        if known := file.read_text("ascii"):  # it is empty while another process writes the same id
-            return known
-    if not socket.gethostname().startswith("localhost"):  # all nodes have this name until they get their own
-        home.mkdir(mode=0o700, parents=True, exist_ok=True)
-        file.parent.mkdir(mode=0o700, exist_ok=True)
-        file.write_text(present, "ascii")
-    return present
+def host_names(home: Path | None = None) -> list[str]:
+    """Return the names of this machine that are recorded in `home` or LAKESHORE_HOME, oldest first."""
+    with contextlib.suppress(*_UNUSABLE_HOME):
+        if file := _names_file(home):
+            return file.read_text("utf-8").split("\n")[:-1]  # the last line may be incomplete
+    return []
+
+
+def share_machine_id(home: Path) -> None:
+    """Give this machine's id to the processes that have another LAKESHORE_HOME."""
+    shared = host_names(home)
+    for name in host_names():
+        if name not in shared:
+            _record(name, home)
+
+
+def _record(name: str, home: Path | None = None) -> None:
+    with contextlib.suppress(*_UNUSABLE_HOME):
+        if file := _names_file(home):
+            for folder in file.parent.parent, file.parent:
+                folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+            file.touch(0o600)
+            with file.open("a", encoding="utf-8") as names:
+                names.write(f"{name}\n")
+
+
+def _names_file(home: Path | None) -> Path | None:
+    key = _hardware_key()
+    return None if key is None else (home or settings.read().home) / "machines" / short_id(key)
 
 
 def _hardware_key() -> str | None:
@@ -68,11 +86,11 @@ def _hardware_key() -> str | None:
     return None
 
 
-def _id_by_name() -> str:
+def _id_by_name(name: str) -> str:
     with contextlib.suppress(OSError):
         if known := Path("/etc/machine-id").read_text("ascii").strip():
-            return short_id(known, socket.gethostname())  # containers from one image share a machine-id
-    return short_id(socket.gethostname())
+            return short_id(known, name)  # containers from one image share a machine-id
+    return short_id(name)
 
 
 @functools.cache

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from lakeshore.inventory import Inventory
+from lakeshore.planes.place import host_names
 from lakeshore.states import State
 
 PRESENT_SECONDS: Final = 30.0
@@ -70,8 +71,11 @@ def share_of(worker_id: str) -> Share | None:
 
 def id_prefix(pid: int) -> str:
     """Return the prefix of the worker ids of a process on this machine."""
-    host = "".join(c for c in socket.gethostname() if c.isprintable())[:100] or "host"
-    return f"{host}-{pid}-"
+    return f"{_in_ids(socket.gethostname())}-{pid}-"
+
+
+def _in_ids(host: str) -> str:
+    return "".join(c for c in host if c.isprintable())[:100] or "host"
 
 
 def traceable_id(share: Share | None = None) -> str:
@@ -82,19 +86,22 @@ def traceable_id(share: Share | None = None) -> str:
 
 def has_died(worker_id: str) -> bool:
     """Return True if the process of a `traceable_id` has certainly exited, and False if that is unknown."""
-    pid = _local_pid(worker_id)
+    pid = local_pid(worker_id)
     return pid is not None and not exists(pid)
 
 
 def is_traceable(worker_id: str) -> bool:
     """Return whether `has_died` can see the process of a `traceable_id`, because it is on this machine."""
-    return _local_pid(worker_id) is not None
+    return local_pid(worker_id) is not None
 
 
-def _local_pid(worker_id: str) -> int | None:
-    host = id_prefix(0).removesuffix("0-")
-    match = re.fullmatch(rf"{re.escape(host)}(\d{{1,9}})-{pid_namespace()}{_ID_END}", worker_id)
-    return None if match is None else int(match[1])
+def local_pid(worker_id: str) -> int | None:
+    """Return the pid in a `traceable_id` from this machine, whose name may have changed since, or None."""
+    match = re.fullmatch(rf"(.+)-(\d{{1,9}})-{pid_namespace()}{_ID_END}", worker_id)
+    if match is None:
+        return None
+    is_local = match[1] == _in_ids(socket.gethostname()) or match[1] in map(_in_ids, host_names())
+    return int(match[2]) if is_local else None
 
 
 def absence(row: Mapping[str, Any], now: float) -> str:
@@ -144,7 +151,8 @@ def pid_namespace() -> str:
 
 def is_gone(worker: Mapping[str, Any]) -> bool:
     """Return whether a worker has exited. For another machine, this is inferred from its inactivity."""
-    if worker["host"] == socket.gethostname() and has_ended(worker["pid"], worker["seen_at"]):
+    is_local = worker["host"] == socket.gethostname() or is_traceable(worker["worker_id"])
+    if is_local and has_ended(worker["pid"], worker["seen_at"]):
         return True
     return not worker["running"] and time.time() - worker["seen_at"] > SILENT_SECONDS
 

@@ -1,10 +1,11 @@
 """A machine keeps its id on another network, and does not share it with other nodes or containers."""
 
 import socket
+import time
 
 import pytest
 
-from lakeshore.planes import place
+from lakeshore.planes import place, workers
 
 
 @pytest.fixture
@@ -38,3 +39,22 @@ def test_nodes_and_containers_with_the_same_files_differ(start, first, second):
 def test_the_name_decides_if_the_id_cannot_be_kept(start, home):
     (home / "machines").touch()
     assert start("laptop", "home") == start(None, "home")
+
+
+def test_the_workers_of_an_agent_get_its_id_although_they_have_another_home(start, home, monkeypatch):
+    first = start("laptop", "home")
+    place.share_machine_id(home / "workers")
+    monkeypatch.setenv("LAKESHORE_HOME", str(home / "workers"))
+    assert start("laptop", "work") == first
+
+
+@pytest.mark.parametrize("host", ["home", "cafe", "work", "other"])
+@pytest.mark.parametrize("is_same_boot", [True, False])
+def test_a_dead_worker_is_noticed_under_an_earlier_name(start, host, is_same_boot):
+    for name in ("home", "cafe", "work", "train"):
+        start("laptop", name)
+    pid = 2**22 + 1  # above the largest pid of Linux
+    namespace = int(workers.pid_namespace(), 16) ^ (not is_same_boot)
+    id = f"{host}-{pid}-{namespace:04x}abcdef"
+    worker = {"worker_id": id, "host": host, "pid": pid, "seen_at": time.time(), "running": 1}
+    assert workers.is_gone(worker) == workers.has_died(id) == (is_same_boot and host != "other")
