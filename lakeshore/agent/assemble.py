@@ -42,13 +42,9 @@ def assemble(work: Path, packages: Path, target: Path, *, existing: bool, also: 
     own.rmdir()
     (work / "files").rename(own)
     folders = [str(packages / "site-packages"), *also]
-    programs = [packages / "site-packages" / "bin"]
     if existing:
-        folders += (
-            [site.getusersitepackages()]
-            if site.check_enableusersite() and sys.prefix == sys.base_prefix
-            else []
-        )
+        if site.check_enableusersite() and sys.prefix == sys.base_prefix:
+            folders.append(site.getusersitepackages())
         folders += site.getsitepackages()
         (work / "path").write_text(str(Path(sys.executable).parent))
     lines = (f"import site; site.addsitedir({folder!a})\n" for folder in folders)
@@ -60,7 +56,7 @@ def assemble(work: Path, packages: Path, target: Path, *, existing: bool, also: 
             if not (script := work / "bin" / entry.name).exists():
                 script.write_text(_SCRIPT.format(python=python, name=entry.name, value=entry.value))
                 script.chmod(0o755)
-    for program in (each for folder in programs for each in folder.glob("*")):
+    for program in (packages / "site-packages" / "bin").glob("*"):
         if not (work / "bin" / program.name).exists():
             (work / "bin" / program.name).symlink_to(program)
 

@@ -149,7 +149,7 @@ class Agent:
         return {**await self._status(call), "modules": modules, "has_slurm": has_slurm}
 
     def _take_registration(self, namespace: str, sent: Mapping[str, Any]) -> None:
-        choices = Choices.read(sent["choices"])
+        choices = known_fields(Choices, sent["choices"])
         queue = None if sent["queue"] is None else check_name(sent["queue"], "queue")
         slurm = known_fields(SlurmOptions, sent["slurm"]) if sent.get("slurm") else None
         login = Login.read(sent["login"]) if sent.get("login") else None
@@ -215,7 +215,7 @@ class Agent:
 
     async def _report(self, call: Call) -> dict[str, Any]:
         """Record the state of a SLURM allocation, and return what it should do."""
-        report = Report.read(call.sent)
+        report = known_fields(Report, call.sent)
         self._allocations.hear(call.ns, report)
         if report.is_done:  # this agent may be about to end with that allocation
             await asyncio.to_thread(self._adjust)

@@ -6,9 +6,12 @@ import threading
 import time
 import uuid
 from collections.abc import Callable, Mapping
+from concurrent import futures
+from functools import partial
 from typing import Any, TypeVar
 
 from lakeshore.planes.contract import Claimed, Plane
+from lakeshore.planes.deadline import in_thread
 
 T = TypeVar("T")
 E = TypeVar("E", bound=BaseException)
@@ -100,26 +103,18 @@ def lapse(lease: float = TINY_LEASE) -> None:
 
 def together(n: int, call: Callable[[int], T]) -> list[T]:
     """Call `call` with 0 to n-1 in parallel threads. Return the results, or raise the first failure."""
-    answers: dict[int, T] = {}
-    failures: list[BaseException] = []
     barrier = threading.Barrier(n)
 
-    def make(index: int) -> None:
+    def make(index: int) -> T:
         barrier.wait()
-        try:
-            answers[index] = call(index)
-        except BaseException as error:  # noqa: BLE001 - raised below, in the caller's thread
-            failures.append(error)
+        return call(index)
 
-    threads = [threading.Thread(target=make, args=(index,), daemon=True) for index in range(n)]
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join(LONG_WAIT)
-    if failures:
-        raise failures[0]
+    calls = [in_thread(partial(make, index)) for index in range(n)]
+    for each in calls:
+        futures.wait([each], LONG_WAIT)
+    answers = [each.result() for each in calls if each.done()]
     holds(len(answers) == n, f"a call did not return within {LONG_WAIT:g} s")
-    return [answers[index] for index in range(n)]
+    return answers
 
 
 def takes(seconds: float, call: Callable[[], T], what: str) -> T:
@@ -137,22 +132,12 @@ def takes(seconds: float, call: Callable[[], T], what: str) -> T:
 
 def wakes(wait: Callable[[], T], event: Callable[[], object], *, what: str) -> T:
     """Start `wait` in a thread, call `event`, and require `wait` to return within `WAKE_SECONDS`."""
-    answers: list[T] = []
-    failures: list[BaseException] = []
-
-    def run() -> None:
-        try:
-            answers.append(wait())
-        except BaseException as error:  # noqa: BLE001 - raised below, in the caller's thread
-            failures.append(error)
-
-    thread = threading.Thread(target=run, daemon=True)
-    thread.start()
+    waiting = in_thread(wait)
     time.sleep(0.15)  # gives the call time to block; if it is slower than this, the rule still passes
-    holds(thread.is_alive(), f"{what}: expected the call to block, got {answers or failures}")
+    if waiting.done():
+        outcome = waiting.exception() or waiting.result()
+        raise AssertionError(f"{what}: expected the call to block, got {[outcome]}")
     event()
-    thread.join(WAKE_SECONDS)
-    if failures:
-        raise failures[0]
-    holds(bool(answers), f"{what}: the blocked call did not wake within {WAKE_SECONDS:g} s")
-    return answers[0]
+    futures.wait([waiting], WAKE_SECONDS)
+    holds(waiting.done(), f"{what}: the blocked call did not wake within {WAKE_SECONDS:g} s")
+    return waiting.result()

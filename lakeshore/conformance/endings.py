@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from lakeshore.conformance.case import LONG_WAIT, TINY_LEASE, Case, holds, lapse, raises, same, takes
@@ -23,13 +24,10 @@ def _endings(case: Case) -> dict[str, tuple[_End, str]]:
     """Return each kind of completion as a function of ``(id, worker, fence=...)``, with its final state."""
     plane = case.plane
     return {
-        "ack": (lambda inv, w, **o: plane.ack(inv, w, result=b"r", **o), "succeeded"),
-        "nack(retry=True)": (lambda inv, w, **o: plane.nack(inv, w, error="E: m", **o), "queued"),
-        "nack(retry=False)": (
-            lambda inv, w, **o: plane.nack(inv, w, error="E: m", retry=False, **o),
-            "failed",
-        ),
-        "release": (lambda inv, w, **o: plane.release(inv, w, **o), "queued"),
+        "ack": (partial(plane.ack, result=b"r"), "succeeded"),
+        "nack(retry=True)": (partial(plane.nack, error="E: m"), "queued"),
+        "nack(retry=False)": (partial(plane.nack, error="E: m", retry=False), "failed"),
+        "release": (plane.release, "queued"),
     }
 
 
@@ -118,16 +116,8 @@ def a_stale_worker_is_refused(case: Case) -> None:
         raises(ClaimLost, f"stale {verb}", end, first.id, "w", fence=first.fence)
     plane = case.plane
     raises(ClaimLost, "stale heartbeat", plane.heartbeat, first.id, "w", fence=first.fence)
-    raises(
-        ClaimLost,
-        "stale append",
-        plane.journal_append,
-        first.id,
-        None,
-        b"f",
-        worker_id="w",
-        fence=first.fence,
-    )
+    append = plane.journal_append
+    raises(ClaimLost, "stale append", append, first.id, None, b"f", worker_id="w", fence=first.fence)
     same(case.state(), "running", "state")
     plane.ack(second.id, "w", result=b"new", fence=second.fence)
     same(plane.result(first.id, timeout=0), b"new", "result")
@@ -204,29 +194,13 @@ def a_repeated_ending_is_absorbed(case: Case) -> None:
 def a_repeat_after_the_next_claim_is_refused(case: Case) -> None:
     """A repeated completion is rejected once the job was claimed again or completed differently."""
     claimed = case.claimed()
-    case.plane.nack(claimed.id, "w", error="E: m", fence=claimed.fence)
+    nack = partial(case.plane.nack, error="E: m")
+    nack(claimed.id, "w", fence=claimed.fence)
     case.claim("w2")
-    raises(
-        ClaimLost,
-        "a repeat after another claim",
-        case.plane.nack,
-        claimed.id,
-        "w",
-        error="E: m",
-        fence=claimed.fence,
-    )
+    raises(ClaimLost, "a repeat after another claim", nack, claimed.id, "w", fence=claimed.fence)
     done = case.claimed("b")
     case.plane.ack(done.id, "w", fence=done.fence)
-    raises(
-        ClaimLost,
-        "nack after ack",
-        case.plane.nack,
-        done.id,
-        "w",
-        error="E: m",
-        retry=False,
-        fence=done.fence,
-    )
+    raises(ClaimLost, "nack after ack", nack, done.id, "w", retry=False, fence=done.fence)
 
 
 def an_ending_claims_the_next(case: Case) -> None:

@@ -132,6 +132,14 @@ class FolderStore:
         return True
 
 
+def file_bytes(path: Path) -> int:
+    """Return the size of a file, or 0 if it does not exist."""
+    try:
+        return path.stat().st_size
+    except (FileNotFoundError, NotADirectoryError):
+        return 0
+
+
 def free_bytes(folder: Path) -> int:
     """Return the space that this process can still use on a disk, or `sys.maxsize` if it reports none."""
     disk = shutil.disk_usage(folder)

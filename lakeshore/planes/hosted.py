@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 if TYPE_CHECKING:
     from lakeshore.inventory import Inventory
@@ -37,49 +37,30 @@ class Destination(NamedTuple):
     advise: Callable[[Sequence[Difference]], str]
 
 
-class HostedPlane(Protocol):
-    """What a plane knows about its host. A method returns None if users start the plane's workers."""
+class HostedPlane:
+    """What a plane knows about its host. A method returns None if users start the plane's workers.
+
+    The public planes inherit from this class, because these methods are part of their released interface.
+    """
 
     def prepare(self) -> None:
         """Get ready for a submit, by updating the host's copy of this Python environment."""
 
     def placement(self) -> dict[str, Any] | None:
         """Return the entries of a job's ``origin`` option that say where on the host it runs."""
+        return None
 
     def worker_note(self, queue: str) -> WorkerNote | None:
         """Explain why a queue has no worker for a job."""
+        return None
 
     def destination(self) -> Destination | None:
         """Return the environment that will run this process's jobs."""
-
-
-class WithoutHost:
-    """The `HostedPlane` of a plane whose workers are started by users.
-
-    The public planes inherit from this class, because these methods are part of their released interface.
-    """
-
-    def prepare(self) -> None:
-        """Do nothing, because there is no host to prepare."""
-
-    def placement(self) -> dict[str, Any] | None:
-        """Return None, because the plane does not choose where a job runs."""
         return None
-
-    def worker_note(self, queue: str) -> WorkerNote | None:
-        """Return None, because the plane starts no workers."""
-        return None
-
-    def destination(self) -> Destination | None:
-        """Return None, because each worker has its own environment."""
-        return None
-
-
-_NO_HOST: Final = WithoutHost()
 
 
 def host_of(plane: Plane) -> HostedPlane:
     """Return the host capabilities of any plane, including one from a third party."""
     if hasattr(plane, "placement"):
         return cast(HostedPlane, plane)
-    return _NO_HOST
+    return HostedPlane()

@@ -19,7 +19,7 @@ import weakref
 import zlib
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Protocol, TypeVar
+from typing import TypeVar
 
 from lakeshore.errors import WaitTimeout
 from lakeshore.locks import Lock
@@ -42,27 +42,29 @@ class _NotOurs(PermissionError):
     """A directory or pipe is not private to this user."""
 
 
-class Subscription(Protocol):
-    """One waiter's registration for a topic."""
+class Subscription:
+    """One waiter's registration for a topic. This base class is never notified, so its waiter polls."""
 
     def clear(self) -> None:
         """Discard pending notifications. Call this before checking the condition."""
 
     def wait(self, timeout: float) -> None:
-        """Block until a notification arrives or `timeout` seconds have passed."""
+        """Block until the condition should be checked again, for at most `timeout` seconds."""
+        time.sleep(min(timeout, _POLL_WITHOUT_PIPES))
 
     def close(self) -> None:
         """End the subscription."""
 
 
-class Notifier(Protocol):
-    """Wakes the waiters of one plane, in this process and in others."""
+class Notifier:
+    """Wakes the waiters of one plane. This base class sends nothing, and needs no named pipes."""
 
     is_light: bool = False
     """Whether subscriptions need no file or connection of their own, so that every wait can afford one."""
 
     def subscribe(self, topic: str) -> Subscription:
         """Subscribe to `topic`."""
+        return Subscription()
 
     def notify(self, topics: list[str]) -> None:
         """Wake the subscribers of these topics. This never raises and never blocks."""
@@ -74,7 +76,7 @@ class Notifier(Protocol):
         """Reset the notifier in a forked child, which has none of the parent's other threads."""
 
 
-class MemorySubscription:
+class MemorySubscription(Subscription):
     """A subscription within this process: a lock that a notification releases and a waiter acquires."""
 
     def __init__(self) -> None:
@@ -94,12 +96,9 @@ class MemorySubscription:
         with contextlib.suppress(RuntimeError):  # a notification is already pending
             self._silent.release()
 
-    def close(self) -> None:
-        """Do nothing, because the notifier holds only weak references to its subscriptions."""
-
 
 class MemoryNotifier(Notifier):
-    """A notifier for the subscriptions within this process."""
+    """A notifier for the subscriptions within this process, to which it holds weak references."""
 
     def __init__(self) -> None:
         self._lock = Lock()
@@ -126,15 +125,12 @@ class MemoryNotifier(Notifier):
                 for subscription in subscriptions:
                     subscription.wake()
 
-    def close(self) -> None:
-        """Do nothing, because nothing is open."""
-
     def renew(self) -> None:
         """Drop the parent's subscriptions."""
         self._lock, self._by_topic = Lock(), {}
 
 
-class FifoSubscription:
+class FifoSubscription(Subscription):
     """A subscription that other processes notify through a named pipe, which `close` removes."""
 
     _path: str | None = None
@@ -173,20 +169,6 @@ class FifoSubscription:
         """In a forked child, close the inherited descriptor without removing the parent's pipe."""
         self._path = None
         self.close()
-
-
-class PollingSubscription:
-    """The fallback if no pipe can be created. It is never notified, and each wait is a short sleep."""
-
-    def clear(self) -> None:
-        """Do nothing."""
-
-    def wait(self, timeout: float) -> None:
-        """Sleep for `timeout` seconds or 20 ms, whichever is shorter."""
-        time.sleep(min(timeout, _POLL_WITHOUT_PIPES))
-
-    def close(self) -> None:
-        """Do nothing."""
 
 
 class FifoNotifier(Notifier):
@@ -229,7 +211,7 @@ class FifoNotifier(Notifier):
             self._sweep()
             return self._make_pipe(f"{digest(topic)}.{os.getpid()}.{next(self._count)}")
         except OSError:
-            return PollingSubscription()
+            return Subscription()
 
     def _make_pipe(self, name: str) -> Subscription:
         """Create a pipe, open it, and only then rename it, so that a pipe with a final name has a reader.
@@ -340,28 +322,11 @@ class FifoNotifier(Notifier):
         self._close_pipes()
 
 
-class PollingNotifier(Notifier):
-    """A notifier for platforms without named pipes. It sends nothing, and waiters poll."""
-
-    def subscribe(self, topic: str) -> Subscription:
-        """Return a subscription that only sleeps."""
-        return PollingSubscription()
-
-    def notify(self, topics: list[str]) -> None:
-        """Do nothing."""
-
-    def close(self) -> None:
-        """Do nothing."""
-
-    def renew(self) -> None:
-        """Do nothing."""
-
-
 def notifier_for(folder: Path | None) -> Notifier:
     """Return a plane's notifier, which uses `folder` for a file. None stands for an in-memory plane."""
     if folder is None:
         return MemoryNotifier()
-    return FifoNotifier(folder) if hasattr(os, "mkfifo") else PollingNotifier()
+    return FifoNotifier(folder) if hasattr(os, "mkfifo") else Notifier()
 
 
 def is_own_folder(folder: Path) -> bool:

@@ -28,7 +28,7 @@ def machine_id() -> str:
     """Return an id that is shared by processes in which the same path refers to the same file.
 
     It comes from the host name, which a laptop may take from its network (``set-hostname.c`` in Apple's
-    configd, and ``hostname-mode`` in NetworkManager.conf(5)). The first name that was recorded therefore counts.
+    configd, and ``hostname-mode`` in NetworkManager.conf(5)). The first recorded name therefore counts.
     """
     name = socket.gethostname()
     known = host_names()

@@ -24,7 +24,7 @@ from lakeshore.server.metrics import MEDIA, PATIENCE, Metrics
 from lakeshore.server.middleware import Middleware
 from lakeshore.server.openapi import TEXT, ApiRoute, Operation, document
 from lakeshore.server.options import Options
-from lakeshore.server.page.routes import page_routes
+from lakeshore.server.page.routes import Page
 from lakeshore.server.space import SpaceRoutes
 from lakeshore.server.tokens import EVERYWHERE
 
@@ -45,15 +45,18 @@ class App:
         self.metrics = Metrics(self.context)
         stored_files = files.FileRoutes(self.context)
         space = SpaceRoutes(self.context, stored_files)
-        self.routes: list[ApiRoute] = [
-            *worker.worker_routes(self.context),
-            *producer.producer_routes(self.context),
-            *content.content_routes(self.context),
-            *holders.holder_routes(self.context),
-            *files.file_routes(self.context, stored_files),
-            *space.routes(),
-            *page_routes(self.context, space),
+        groups = [
+            worker.WorkerRoutes(self.context),
+            producer.ProducerRoutes(self.context),
+            producer.WatchRoutes(self.context),
+            content.ContentRoutes(self.context),
+            holders.HolderRoutes(self.context),
+            stored_files,
+            files.CodeRoutes(self.context),
+            space,
+            Page(self.context, space),
         ]
+        self.routes = [route for group in groups for route in group.routes()]
         self.routes += probe_routes(self.context, self.metrics, self.routes)
 
         @contextlib.asynccontextmanager

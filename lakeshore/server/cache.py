@@ -6,7 +6,6 @@ caller can stop waiting for it.
 
 from __future__ import annotations
 
-import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import Future
@@ -15,6 +14,7 @@ from typing import Final, Generic, TypeVar
 
 from lakeshore.errors import PlaneUnavailable
 from lakeshore.locks import Lock
+from lakeshore.planes.deadline import in_thread
 
 T = TypeVar("T")
 _WAIT_SECONDS: Final = 0.05
@@ -96,26 +96,22 @@ class QueryCache(Generic[T]):
                 self._start(time.monotonic())
 
     def _start(self, now: float) -> tuple[float, Future[CachedValue[T]]]:
-        running = self._running = (now, Future())
-        threading.Thread(target=self._run, args=running, name="lakeshore-query", daemon=True).start()
-        return running
+        self._running = now, in_thread(lambda: self._run(now), "lakeshore-query")
+        return self._running
 
-    def _run(self, began: float, future: Future[CachedValue[T]]) -> None:
+    def _run(self, began: float) -> CachedValue[T]:
         result: CachedValue[T] | None = None
         try:
             value = self._query()
             took = time.monotonic() - began
             result = CachedValue(value, began, took, self._keep(value, took))
-        except BaseException as error:  # noqa: BLE001 - re-raised in each waiting caller
-            self._finish(began, future, None)
-            future.set_exception(error)
-        else:
-            self._finish(began, future, result)
-            future.set_result(result)
+            return result
+        finally:
+            self._finish(began, result)
 
-    def _finish(self, began: float, future: Future[CachedValue[T]], result: CachedValue[T] | None) -> None:
+    def _finish(self, began: float, result: CachedValue[T] | None) -> None:
         with self._lock:
             if self._last is None or self._last.began <= began:
                 self._last = result
-            if self._running is not None and self._running[1] is future:
+            if self._running is not None and self._running[0] == began:
                 self._running = None

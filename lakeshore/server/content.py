@@ -9,10 +9,10 @@ from lakeshore.errors import DispatchError
 from lakeshore.planes import protocol
 from lakeshore.planes.content.folder import PIECE_BYTES
 from lakeshore.planes.content.store import StorageError, Use
-from lakeshore.server.context import PRODUCERS, Call, ServerContext
+from lakeshore.server.context import PRODUCERS, Call, Routes, serves
 from lakeshore.server.fields import Field, Fields, choice, data, flag, name, nested, several, whole
 from lakeshore.server.http import Refusal
-from lakeshore.server.openapi import ApiRoute, content_of
+from lakeshore.server.openapi import content_of
 from lakeshore.text import size
 from lakeshore.wire import content
 
@@ -45,38 +45,19 @@ USE: Final = Fields(
 WRITE: Final = Fields(name=_NAME, start=_START, bytes=data("The chunk."))
 READ: Final = Fields(name=_NAME, start=_START)
 CHECK: Final = Fields(name=_NAME)
+_RECEIVED: Final = content_of(received=whole(default=None))
 
 
-def content_routes(context: ServerContext) -> list[ApiRoute]:
-    """Return the content routes."""
-    routes, route = ContentRoutes(context), context.route
-    missing, received = content_of(missing=nested(Fields())), content_of(received=whole(default=None))
-    return [
-        route(protocol.CONTENT, routes.limit, answers=content_of(limit=whole(), put_limit=whole())),
-        route(protocol.CONTENT_HOLD, routes.hold, body=USE, answers=missing, payload=True),
-        route(
-            protocol.CONTENT_RELEASE, routes.release, body=USE, answers=content_of(ok=flag()), payload=True
-        ),
-        route(protocol.CONTENT_WRITE, routes.write, body=WRITE, answers=received, payload=True),
-        route(
-            protocol.CONTENT_PUT, routes.put, query=READ, answers=received, payload=True, media=protocol.FILE
-        ),
-        route(protocol.CONTENT_READ, routes.read, body=READ, answers=content_of(bytes=data())),
-        route(protocol.CONTENT_CHECK, routes.check, body=CHECK, answers=content_of(sound=flag())),
-    ]
-
-
-class ContentRoutes:
+class ContentRoutes(Routes):
     """The handlers of the content routes. Each sees only the content of the caller's namespace."""
 
-    def __init__(self, context: ServerContext) -> None:
-        self._context = context
-
+    @serves(protocol.CONTENT, answers=content_of(limit=whole(), put_limit=whole()))
     async def limit(self, call: Call) -> dict[str, Any]:
         """Return the maximum size in bytes of the content of one job, value or checkpoint, and of one PUT."""
         options = self._context.options
         return {"limit": options.content_limit, "put_limit": options.body_limit}
 
+    @serves(protocol.CONTENT_HOLD, body=USE, answers=content_of(missing=nested(Fields())), payload=True)
     async def hold(self, call: Call) -> dict[str, Any]:
         """Protect content from pruning, and return the bytes received so far for each incomplete item."""
         names, limit = set(call.body["names"]), self._context.options.content_limit
@@ -88,6 +69,7 @@ class ContentRoutes:
         use = await self._context.read(self._use, call)
         return {"missing": await self._context.write(call.plane.content_store.hold, use, names)}
 
+    @serves(protocol.CONTENT_RELEASE, body=USE, payload=True)
     async def release(self, call: Call) -> dict[str, Any]:
         """Release content, and delete the items that nothing else uses."""
         use = await self._context.read(self._use, call)
@@ -102,12 +84,14 @@ class ContentRoutes:
         _, worker, fence = self._context.claim_of(call, owner, "content")
         return Use(kind, owner, worker, fence)
 
+    @serves(protocol.CONTENT_WRITE, body=WRITE, answers=_RECEIVED, payload=True)
     async def write(self, call: Call) -> dict[str, Any]:
         """Append the next chunk to held content; `received` is null once the content is complete."""
         return {
             "received": await self._write(call, call.body["name"], call.body["start"], call.body["bytes"])
         }
 
+    @serves(protocol.CONTENT_PUT, query=READ, answers=_RECEIVED, payload=True, media=protocol.FILE)
     async def put(self, call: Call) -> dict[str, Any]:
         """Append the body to held content; `received` is null once the content is complete."""
         its_name = call.query["name"]
@@ -133,12 +117,14 @@ class ContentRoutes:
         )
         return received
 
+    @serves(protocol.CONTENT_READ, body=READ, answers=content_of(bytes=data()))
     async def read(self, call: Call) -> dict[str, Any]:
         """Return a chunk of content, up to 4 MiB."""
         read = call.plane.content_store.read
         start = min(call.body["start"], content.size_of(call.body["name"]))
         return {"bytes": await self._in_storage(0, read, call.body["name"], start)}
 
+    @serves(protocol.CONTENT_CHECK, body=CHECK, answers=content_of(sound=flag()))
     async def check(self, call: Call) -> dict[str, Any]:
         """Verify content against its digest, and delete it if it is damaged."""
         its_name = call.body["name"]

@@ -14,7 +14,7 @@ import threading
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, TypeVar
 from urllib.parse import unquote_to_bytes
@@ -25,10 +25,11 @@ from starlette.responses import Response
 from lakeshore.errors import ClaimLost, DispatchError, LakeshoreError, PlaneUnavailable
 from lakeshore.planes import protocol
 from lakeshore.planes.contract import Claimed, check_name
+from lakeshore.planes.deadline import in_thread
 from lakeshore.planes.protocol import BODY_LIMIT, MSGPACK, SMALL_LIMIT
 from lakeshore.planes.store.jobs import Store
 from lakeshore.server.commits import GroupCommit
-from lakeshore.server.fields import Fields, Schema
+from lakeshore.server.fields import Fields, Schema, flag
 from lakeshore.server.http import JSON, JSON_BYTES, Bodies, Refusal, packed, refused
 from lakeshore.server.namespaces import (
     NO_TOKEN,
@@ -38,7 +39,7 @@ from lakeshore.server.namespaces import (
     Presence,
     RequestMetadata,
 )
-from lakeshore.server.openapi import BYTES, ApiRoute, Operation
+from lakeshore.server.openapi import BYTES, ApiRoute, Operation, content_of
 from lakeshore.server.options import Options
 from lakeshore.server.tokens import EVERYWHERE, Token, Tokens, digest
 from lakeshore.server.waiters import Waiter, Waiters
@@ -47,6 +48,7 @@ from lakeshore.states import State
 T = TypeVar("T")
 _log = logging.getLogger("lakeshore.server")
 _NO_FIELDS: Final = Fields()
+_OK: Final = content_of(ok=flag())
 EVERYONE: Final = frozenset({"producer", "worker", "admin"})
 PRODUCERS: Final = frozenset({"producer", "admin"})
 WORKERS: Final = frozenset({"worker", "admin"})
@@ -91,7 +93,7 @@ class Call:
 
 
 Handler = Callable[[Call], Awaitable[Mapping[str, Any] | Response]]
-OlderHandler = Callable[[Call, Handler], Awaitable[Mapping[str, Any] | Response]]
+OlderHandler = Callable[["ServerContext", Call, Handler], Awaitable[Mapping[str, Any] | Response]]
 
 
 class ServerContext:
@@ -260,14 +262,8 @@ class ServerContext:
             If the call times out or the server stops first. The call may still complete later.
         """
         loop, free = asyncio.get_running_loop(), self._free_storage_threads
-        outcome: Future[T] = Future()
-        outcome.set_running_or_notify_cancel()
 
-        def run() -> None:
-            try:
-                outcome.set_result(verb(*args))
-            except BaseException as exc:  # noqa: BLE001 - re-raised in the awaiting task
-                outcome.set_exception(exc)
+        def release(_: object) -> None:
             with contextlib.suppress(RuntimeError):  # the server has stopped
                 loop.call_soon_threadsafe(free.release)
 
@@ -275,7 +271,8 @@ class ServerContext:
         try:
             async with asyncio.timeout(seconds):
                 await free.acquire()
-                threading.Thread(target=run, name="lakeshore-storage", daemon=True).start()
+                outcome = in_thread(functools.partial(verb, *args), "lakeshore-storage")
+                outcome.add_done_callback(release)
                 return await asyncio.wrap_future(outcome)
         except TimeoutError:
             raise PlaneUnavailable(
@@ -427,7 +424,7 @@ class ServerContext:
         *,
         query: Fields = _NO_FIELDS,
         body: Fields = _NO_FIELDS,
-        answers: Mapping[str, Schema],
+        answers: Mapping[str, Schema] = _OK,
         payload: bool = False,
         media: str = MSGPACK,
         older: OlderHandler | None = None,
@@ -444,13 +441,13 @@ class ServerContext:
         query, body : Fields
             The fields of the URL's query and, for a POST, of the body.
         answers : mapping
-            The response schema for each media type, for the OpenAPI document.
+            The response schema for each media type, for OpenAPI. The default is ``{"ok": bool}``.
         payload : bool
             Whether the body carries a payload, so that `Options.body_limit` applies to it.
         media : str
             The media type of the body: msgpack, JSON, or plain bytes that the handler of a PUT reads itself.
         older : coroutine function, optional
-            Handles legacy clients. It receives the `Call` and `handler`; see `server/legacy.py`.
+            A function of `server/legacy.py`, which handles legacy clients and passes others to `handler`.
         """
         has_body, in_path = route.method == "POST", "{ns}" in route.template
         limit = None if payload else JSON_BYTES if media == JSON else SMALL_LIMIT
@@ -477,7 +474,7 @@ class ServerContext:
                 fields = body.read(sent)
                 values = query.read_query(request.query_params) if query.fields else {}
                 call = Call(request, token, ns, self.plane(ns), names, values, fields, sent)
-                answer = await (handler(call) if older is None else older(call, handler))
+                answer = await (handler(call) if older is None else older(self, call, handler))
             except (Refusal, ValueError, LakeshoreError) as exc:
                 return refused(request, exc)
             except ClientDisconnect:
@@ -526,6 +523,31 @@ class ServerContext:
     def streams(self) -> int:
         """The number of open streams."""
         return self.open_streams.total()
+
+
+def serves(route: protocol.Route, roles: frozenset[str] = EVERYONE, **options: Any) -> Callable[[T], T]:
+    """Make a method of `Routes` the handler of a route. For the arguments, see `ServerContext.route`."""
+
+    def mark(method: T) -> T:
+        vars(method).setdefault("served", []).append((route, roles, options))
+        return method
+
+    return mark
+
+
+class Routes:
+    """The base class of a group of handlers."""
+
+    def __init__(self, context: ServerContext) -> None:
+        self._context = context
+
+    def routes(self) -> list[ApiRoute]:
+        """Return the routes that the class declares with `serves`."""
+        return [
+            self._context.route(route, getattr(self, name), roles, **options)
+            for name, method in vars(type(self)).items()
+            for route, roles, options in getattr(method, "served", ())
+        ]
 
 
 @contextlib.contextmanager

@@ -57,7 +57,7 @@ from lakeshore.server.blobs import (
     hash_names,
     wrong_digest,
 )
-from lakeshore.server.context import PRODUCERS, Call, ServerContext
+from lakeshore.server.context import PRODUCERS, Call, Routes, ServerContext, serves
 from lakeshore.server.fields import Field, Fields, choice, flag, invocation_id, text, whole
 from lakeshore.server.file_notes import FileNotes
 from lakeshore.server.http import JSON, PROTOCOL, Refusal, in_json, refused
@@ -186,20 +186,6 @@ REGISTER_FIELDS: Final = Fields(
 )
 
 
-def file_routes(context: ServerContext, files: FileRoutes) -> list[ApiRoute]:
-    """Return the routes for files and stored code."""
-    code = CodeRoutes(context)
-    route = context.route
-    context.chores.append(functools.partial(context.use_storage, files.sweep, more_seconds=_SWEEP_SECONDS))
-    answer = {JSON: ANY_MAP}
-    return [
-        route(PRESIGN, files.presign, body=PRESIGN_FIELDS, answers=answer, media=JSON),
-        ApiRoute(FILE_PATH, files.serve, _FILE_OPERATIONS),
-        route(LOOKUP, code.lookup, query=LOOKUP_FIELDS, answers=answer),
-        route(REGISTER, code.register, PRODUCERS, body=REGISTER_FIELDS, answers=answer, media=JSON),
-    ]
-
-
 _FILE_ERRORS: Final = {
     status: error_response(ERRORS[status]) for status in ("404", "408", "412", "416", "429", "507")
 } | {
@@ -240,13 +226,19 @@ Claim = tuple[str, int, int | None]
 """A job id, the fence of its claim, and its row number (None in URLs signed by earlier versions)."""
 
 
-class FileRoutes:
+class FileRoutes(Routes):
     """The handlers of the file routes."""
 
     def __init__(self, context: ServerContext) -> None:
-        self._context = context
+        super().__init__(context)
         self._lock = Lock()
         self._opened: tuple[Signer, FileStore] | None = None
+
+    def routes(self) -> list[ApiRoute]:
+        """Return the routes, including that of the signed URLs, and have the server sweep the storage."""
+        sweep = functools.partial(self._context.use_storage, self.sweep, more_seconds=_SWEEP_SECONDS)
+        self._context.chores.append(sweep)
+        return [*super().routes(), ApiRoute(FILE_PATH, self.serve, _FILE_OPERATIONS)]
 
     def _open(self) -> tuple[Signer, FileStore]:
         """Return the signer and file store, which all servers of the store share. Blocks on first use."""
@@ -285,6 +277,7 @@ class FileRoutes:
                 )
         files.blobs.remove_broken_writes(UPLOAD_SECONDS)
 
+    @serves(PRESIGN, body=PRESIGN_FIELDS, answers={JSON: ANY_MAP}, media=JSON)
     async def presign(self, call: Call) -> Response:
         """Sign a URL for one operation on one file."""
         body, headers, storage = call.body, call.request.headers, check_name(call.names["name"], "storage")
@@ -652,13 +645,14 @@ class Signer:
         return hmac.digest(self._secret, b"lakeshore file url 2\0" + body, "sha256")
 
 
-class CodeRoutes:
+class CodeRoutes(Routes):
     """The handlers for stored code. The store has one record per remote and commit, shared by all servers."""
 
     def __init__(self, context: ServerContext) -> None:
-        self._context = context
+        super().__init__(context)
         self._rows = SystemStore(context.engine)
 
+    @serves(LOOKUP, query=LOOKUP_FIELDS, answers={JSON: ANY_MAP})
     async def lookup(self, call: Call) -> Response:
         """Find the stored code of a commit."""
         id = hash_names(call.ns, call.query["remote"], call.query["commit"])
@@ -671,6 +665,7 @@ class CodeRoutes:
             )
         return in_json(row)
 
+    @serves(REGISTER, PRODUCERS, body=REGISTER_FIELDS, answers={JSON: ANY_MAP}, media=JSON)
     async def register(self, call: Call) -> Response:
         """Register stored code, replacing any earlier record of the same remote and commit."""
         id = hash_names(call.ns, call.body["remote"], call.body["commit"])

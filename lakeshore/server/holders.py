@@ -6,9 +6,9 @@ from typing import Any, Final
 
 from lakeshore.planes import protocol
 from lakeshore.planes.holders import Holder
-from lakeshore.server.context import PRODUCERS, WORKERS, Call, ServerContext
+from lakeshore.server.context import PRODUCERS, WORKERS, Call, Routes, serves
 from lakeshore.server.fields import Fields, flag, name, nested, number, several, whole
-from lakeshore.server.openapi import ApiRoute, content_of
+from lakeshore.server.openapi import content_of
 
 _SLOT: Final = name("The id of the worker's slot.")
 _QUEUE: Final = name("The worker's queue.")
@@ -29,44 +29,28 @@ FORGET: Final = Fields(queue=_QUEUE, worker_id=_SLOT)
 RELEASE: Final = Fields(queue=_QUEUE, worker_id=_SLOT, process=_PROCESS)
 
 
-def holder_routes(context: ServerContext) -> list[ApiRoute]:
-    """Return the routes for holders."""
-    routes = HolderRoutes(context)
-    route = context.route
-    ok = content_of(ok=flag())
-    return [
-        route(protocol.HOLDERS, routes.holders, answers=content_of(holders=several(nested(HOLDER)))),
-        route(
-            protocol.HOLDER_REPORT, routes.report, WORKERS, body=HOLDER, answers=content_of(released=flag())
-        ),
-        route(protocol.HOLDER_FORGET, routes.forget, WORKERS, body=FORGET, answers=ok),
-        route(protocol.HOLDER_RELEASE, routes.release, PRODUCERS, body=RELEASE, answers=ok),
-    ]
-
-
-class HolderRoutes:
+class HolderRoutes(Routes):
     """The handlers of the routes for holders."""
 
-    def __init__(self, context: ServerContext) -> None:
-        self._context = context
-
+    @serves(protocol.HOLDERS, answers=content_of(holders=several(nested(HOLDER))))
     async def holders(self, call: Call) -> dict[str, Any]:
         """List the workers that keep a notebook's process."""
         holders = await self._context.read(call.plane.holders)
         return {"holders": [holder._asdict() for holder in holders]}
 
+    @serves(protocol.HOLDER_REPORT, WORKERS, body=HOLDER, answers=content_of(released=flag()))
     async def report(self, call: Call) -> dict[str, Any]:
         """Record that a worker keeps a notebook's process, and return whether it should end that process."""
         holder = Holder.from_data(dict(call.body))
         return {"released": await self._context.write(call.plane.report_holder, holder)}
 
+    @serves(protocol.HOLDER_FORGET, WORKERS, body=FORGET)
     async def forget(self, call: Call) -> dict[str, Any]:
         """Record that a worker no longer keeps a notebook's process."""
         await self._context.write(call.plane.forget_holder, call.body["queue"], call.body["worker_id"])
         return {"ok": True}
 
+    @serves(protocol.HOLDER_RELEASE, PRODUCERS, body=RELEASE)
     async def release(self, call: Call) -> dict[str, Any]:
         """Ask a worker to end a notebook's process, and return whether it keeps that process."""
-        body = call.body
-        release = call.plane.release_holder
-        return {"ok": await self._context.write(release, body["queue"], body["worker_id"], body["process"])}
+        return {"ok": await self._context.write(call.plane.release_holder, **call.body)}

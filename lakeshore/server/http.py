@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response
@@ -16,6 +16,7 @@ from lakeshore.planes.protocol import HEADER, MSGPACK, SMALL_LIMIT, VERSION
 from lakeshore.server.options import Options
 from lakeshore.text import encodable
 
+T = TypeVar("T")
 JSON: Final = "application/json"
 JSON_BYTES: Final = 256 * 1024
 """The maximum size of a JSON request body."""
@@ -28,6 +29,13 @@ class Refusal(Exception):
     def __init__(self, code: str, message: str, *, retry_after: int | None = None) -> None:
         super().__init__(message)
         self.code, self.message, self.retry_after = code, message, retry_after
+
+
+def existing(found: T | None, id: str) -> T:
+    """Return what was read of a job, or raise `Refusal` (404) if the job does not exist."""
+    if found is None:
+        raise Refusal("not_found", f"job {id[:140]!r} not found. Check the id and the namespace.")
+    return found
 
 
 def packed(body: Mapping[str, Any], status: int = 200) -> Response:

@@ -19,6 +19,7 @@ from lakeshore.planes import protocol
 from lakeshore.planes.contract import (
     CHECKPOINT_SUFFIX,
     MOST_TAGS,
+    SEQ_LIMIT,
     TAG_BYTES,
     JobRow,
     Submission,
@@ -30,7 +31,7 @@ from lakeshore.planes.protocol import FINISHED, FRAMES, HEADER, KEEPALIVE, ROWS,
 from lakeshore.planes.schedules import MISSED, Schedule
 from lakeshore.planes.search import Search
 from lakeshore.server import legacy
-from lakeshore.server.context import PRODUCERS, Call, ServerContext, limited, revoked
+from lakeshore.server.context import PRODUCERS, Call, Routes, ServerContext, limited, revoked, serves
 from lakeshore.server.fields import (
     Field,
     Fields,
@@ -50,13 +51,12 @@ from lakeshore.server.fields import (
     text,
     whole,
 )
-from lakeshore.server.http import JSON, Refusal, in_json
+from lakeshore.server.http import JSON, Refusal, existing, in_json
 from lakeshore.server.namespaces import Frames, NamespaceStore
-from lakeshore.server.openapi import BYTES, ApiRoute, content_of
+from lakeshore.server.openapi import BYTES, content_of
 from lakeshore.states import TERMINAL, State
 from lakeshore.wire.envelope import content_in
 
-SEQ_LIMIT: Final = 2**62
 _LIST_LIMIT: Final = 10_000
 _SEARCHES_LIMIT: Final = 8
 _ITEMS_LIMIT: Final = 100_000
@@ -223,145 +223,16 @@ _NEED: Final = Fields(
 )
 _JOB_ROW: Final = Fields(id=invocation_id(), ns=name(), queue=name(), state=choice(_STATE))
 _ANY_ROW: Final = nested(Fields())
-_OK: Final = content_of(ok=flag())
+_IDS: Final = content_of(invocation_ids=several(invocation_id()))
+_ID: Final = content_of(invocation_id=invocation_id())
+_LISTED: Final = content_of(invocations=several(nested(_JOB_ROW)))
 _COUNTED: Final = content_of(count=whole())
 
 
-def producer_routes(context: ServerContext) -> list[ApiRoute]:
-    """Return the routes for producers."""
-    jobs, watches, route = ProducerRoutes(context), WatchRoutes(context), context.route
-    return [
-        route(
-            protocol.SUBMIT,
-            jobs.submit,
-            PRODUCERS,
-            body=SUBMIT,
-            answers=content_of(invocation_id=invocation_id()),
-            payload=True,
-        ),
-        *(
-            route(
-                each,
-                jobs.submit_many,
-                PRODUCERS,
-                body=SUBMIT_MANY,
-                answers=content_of(invocation_ids=several(invocation_id())),
-                payload=True,
-            )
-            for each in (protocol.SUBMIT_MANY, protocol.SUBMIT_GRAPH)
-        ),
-        route(
-            protocol.AWAIT,
-            jobs.wait,
-            body=AWAIT,
-            answers=content_of(
-                state=Field((str,), {"type": ["string", "null"]}),
-                result_blob=data(default=None),
-                error=nested(Fields(type=text(), message=text(), traceback=text(default=None)), default=None),
-            ),
-        ),
-        route(protocol.GET, jobs.get, answers=content_of(**_JOB_ROW.fields)),
-        route(protocol.ENVELOPE, jobs.envelope, answers=content_of(envelope=data())),
-        route(
-            protocol.INVOCATIONS,
-            jobs.invocations,
-            query=INVOCATIONS,
-            answers=content_of(invocations=several(nested(_JOB_ROW))),
-        ),
-        route(
-            protocol.SEARCH,
-            jobs.search,
-            body=SEARCH,
-            answers=content_of(invocations=several(nested(_JOB_ROW))),
-        ),
-        route(
-            protocol.SEARCH_MANY,
-            jobs.search_many,
-            body=SEARCH_MANY,
-            answers=content_of(listings=several(several(nested(_JOB_ROW)))),
-        ),
-        route(protocol.TAG, jobs.tag, PRODUCERS, body=TAGS, answers=content_of(tags=several(_TAG))),
-        route(protocol.QUEUES, jobs.queues, answers=content_of(queues=_ANY_ROW)),
-        route(protocol.COUNT, jobs.count, query=COUNT, answers=content_of(JSON, count=whole())),
-        route(
-            protocol.WORKERS,
-            jobs.workers,
-            query=Fields(queue=name("Only workers of this queue.", default=None)),
-            answers=content_of(workers=several(_ANY_ROW)),
-        ),
-        route(
-            protocol.INVENTORIES,
-            jobs.inventories,
-            query=Fields(queue=name("The queue of the workers.")),
-            answers=content_of(workers=several(_ANY_ROW), inventories=_ANY_ROW),
-        ),
-        route(protocol.CANCEL, jobs.cancel, PRODUCERS, answers=_OK),
-        route(protocol.WITHDRAW, jobs.withdraw, PRODUCERS, answers=_OK),
-        route(protocol.REQUEUE, jobs.requeue, PRODUCERS, answers=_OK),
-        route(protocol.RESUME, jobs.resume, PRODUCERS, answers=_OK),
-        route(protocol.NEEDS, jobs.needs, answers=content_of(needs=several(nested(_NEED)))),
-        route(
-            protocol.LIMITS,
-            jobs.limits,
-            query=Fields(queue=name("Only the limits of this queue.", default=None)),
-            answers=content_of(limits=_ANY_ROW),
-        ),
-        route(protocol.SET_LIMITS, jobs.set_limits, PRODUCERS, body=SET_LIMITS, answers=_OK),
-        route(protocol.CHANGE_LIMITS, jobs.change_limits, PRODUCERS, body=CHANGE_LIMITS, answers=_OK),
-        route(protocol.SET_NAME_LIMITS, jobs.set_name_limits, PRODUCERS, body=SET_NAME_LIMITS, answers=_OK),
-        route(protocol.SCHEDULES, jobs.schedules, answers=content_of(schedules=several(nested(SCHEDULE)))),
-        route(
-            protocol.SET_SCHEDULE,
-            jobs.set_schedule,
-            PRODUCERS,
-            body=SCHEDULE,
-            answers=content_of(next_at=number("The next run time, in Unix seconds.")),
-            payload=True,
-        ),
-        route(
-            protocol.SWAP_SCHEDULE,
-            jobs.swap_schedule,
-            PRODUCERS,
-            body=SWAP_SCHEDULE,
-            answers=content_of(
-                next_at=number("The next run time, or null if nothing was stored.", default=None)
-            ),
-            payload=True,
-        ),
-        route(
-            protocol.PAUSE_SCHEDULE,
-            jobs.pause_schedule,
-            PRODUCERS,
-            body=Fields(
-                name=name("The schedule's name."), paused=flag("False resumes the schedule.", default=True)
-            ),
-            answers=_OK,
-        ),
-        route(
-            protocol.REMOVE_SCHEDULE,
-            jobs.remove_schedule,
-            PRODUCERS,
-            body=Fields(name=name("The schedule's name.")),
-            answers=_OK,
-        ),
-        route(protocol.TRIM, jobs.trim, body=TRIM, answers=_COUNTED),
-        route(protocol.STREAM, jobs.stream, query=STREAM, answers={FRAMES: BYTES, ROWS: BYTES}),
-        route(protocol.LOOK, watches.watch, body=WATCH, answers=content_of(journals=_ANY_ROW, rows=_ANY_ROW)),
-        route(
-            protocol.NEWEST,
-            watches.newest,
-            body=NEWEST,
-            answers=content_of(rows=_ANY_ROW, journals=_ANY_ROW, is_all=flag()),
-        ),
-    ]
-
-
-class ProducerRoutes:
+class ProducerRoutes(Routes):
     """The handlers of the producer routes."""
 
-    def __init__(self, context: ServerContext) -> None:
-        self._context = context
-
+    @serves(protocol.SUBMIT, PRODUCERS, body=SUBMIT, answers=_ID, payload=True)
     async def submit(self, call: Call) -> dict[str, Any]:
         """Submit one job."""
         job, metadata = _submission(call.body), protocol.read_said(call.sent)
@@ -371,12 +242,23 @@ class ProducerRoutes:
             return {"invocation_id": await self._context.write(call.plane._write, work)}
         return {"invocation_id": await self._context.commits.run(work)}
 
+    @serves(protocol.SUBMIT_MANY, PRODUCERS, body=SUBMIT_MANY, answers=_IDS, payload=True)
+    @serves(protocol.SUBMIT_GRAPH, PRODUCERS, body=SUBMIT_MANY, answers=_IDS, payload=True)
     async def submit_many(self, call: Call) -> dict[str, Any]:
         """Submit many jobs in one transaction."""
         jobs = [_submission(item) for item in call.body["items"]]
         ids = await self._context.write(call.plane.submit_many, call.body["queue"], jobs)
         return {"invocation_ids": ids}
 
+    @serves(
+        protocol.AWAIT,
+        body=AWAIT,
+        answers=content_of(
+            state=Field((str,), {"type": ["string", "null"]}),
+            result_blob=data(default=None),
+            error=nested(Fields(type=text(), message=text(), traceback=text(default=None)), default=None),
+        ),
+    )
     async def wait(self, call: Call) -> dict[str, Any]:
         """Wait for a job to finish, and return its outcome."""
         context, plane, id = self._context, call.plane, call.body["invocation_id"]
@@ -399,33 +281,34 @@ class ProducerRoutes:
                 if not await waiter.wait(end - loop.time()):
                     return protocol.outcome_body(job)
 
+    @serves(protocol.GET, answers=content_of(**_JOB_ROW.fields))
     async def get(self, call: Call) -> Mapping[str, Any]:
         """Return a job's row, without its envelope."""
         id = call.names["id"]
-        return _existing(await self._context.read(call.plane.get, id), id)
+        return existing(await self._context.read(call.plane.get, id), id)
 
+    @serves(protocol.ENVELOPE, answers=content_of(envelope=data()))
     async def envelope(self, call: Call) -> Mapping[str, Any]:
         """Return a job's envelope."""
         id = call.names["id"]
         envelope = await self._context.read(call.plane.envelope, id)
-        return _existing(None if envelope is None else {"envelope": envelope}, id)
+        return {"envelope": existing(envelope, id)}
 
+    @serves(protocol.INVOCATIONS, query=INVOCATIONS, answers=_LISTED)
     async def invocations(self, call: Call) -> dict[str, Any]:
         """List jobs, newest first."""
-        query = call.query
-        rows = await self._context.read(
-            call.plane.invocations,
-            query["queue"],
-            state=query["state"],
-            limit=min(query["limit"], _LIST_LIMIT),
-            before=query["before"],
-        )
-        return {"invocations": rows}
+        return {"invocations": await self._search(call, {**call.query, "tags": ()})}
 
+    @serves(protocol.SEARCH, body=SEARCH, answers=_LISTED)
     async def search(self, call: Call) -> dict[str, Any]:
         """List jobs by tag, name, argument and time, newest first."""
         return {"invocations": await self._search(call, call.body)}
 
+    @serves(
+        protocol.SEARCH_MANY,
+        body=SEARCH_MANY,
+        answers=content_of(listings=several(several(nested(_JOB_ROW)))),
+    )
     async def search_many(self, call: Call) -> dict[str, Any]:
         """Run several searches, one after another."""
         return {"listings": [await self._search(call, each) for each in call.body["searches"]]}
@@ -436,23 +319,36 @@ class ProducerRoutes:
         search = Search(**{**fields, "tags": check_tags(fields["tags"])})
         return await self._context.read(call.plane._invocations, search, limit, before)
 
+    @serves(protocol.TAG, PRODUCERS, body=TAGS, answers=content_of(tags=several(_TAG)))
     async def tag(self, call: Call) -> dict[str, Any]:
         """Change the tags of a job."""
         return {"tags": await self._context.write(call.plane.tag, call.names["id"], **call.body)}
 
+    @serves(protocol.QUEUES, answers=content_of(queues=_ANY_ROW))
     async def queues(self, call: Call) -> dict[str, Any]:
         """Count jobs by queue and state."""
         return {"queues": await self._context.read(call.plane.queues)}
 
+    @serves(protocol.COUNT, query=COUNT, answers=content_of(JSON, count=whole()))
     async def count(self, call: Call) -> dict[str, Any] | Response:
         """Count a queue's jobs in one state; autoscalers can request JSON."""
         count = await self._context.read(call.plane.count, call.names["queue"], call.query["state"])
         return in_json({"count": count}) if call.query["format"] == "json" else {"count": count}
 
+    @serves(
+        protocol.WORKERS,
+        query=Fields(queue=name("Only workers of this queue.", default=None)),
+        answers=content_of(workers=several(_ANY_ROW)),
+    )
     async def workers(self, call: Call) -> dict[str, Any]:
         """List the workers that have polled for jobs."""
         return {"workers": await self._context.read(call.plane.workers, call.query["queue"])}
 
+    @serves(
+        protocol.INVENTORIES,
+        query=Fields(queue=name("The queue of the workers.")),
+        answers=content_of(workers=several(_ANY_ROW), inventories=_ANY_ROW),
+    )
     async def inventories(self, call: Call) -> dict[str, Any]:
         """List the present workers of a queue, with their Python versions, packages and GPUs."""
         workers = await self._context.read(call.plane.described_workers, call.query["queue"])
@@ -462,38 +358,50 @@ class ProducerRoutes:
             "inventories": {digest: inventory.to_data() for digest, inventory in distinct.items()},
         }
 
+    @serves(protocol.CANCEL, PRODUCERS)
     async def cancel(self, call: Call) -> dict[str, Any]:
         """Cancel a queued or running job."""
         return {"ok": await self._context.write(call.plane.cancel, call.names["id"])}
 
+    @serves(protocol.WITHDRAW, PRODUCERS)
     async def withdraw(self, call: Call) -> dict[str, Any]:
         """Cancel a job only if no worker has ever claimed it."""
         return {"ok": await self._context.write(call.plane.withdraw, call.names["id"])}
 
+    @serves(protocol.REQUEUE, PRODUCERS)
     async def requeue(self, call: Call) -> dict[str, Any]:
         """Requeue a failed or cancelled job."""
         return {"ok": await self._context.write(call.plane.requeue, call.names["id"])}
 
+    @serves(protocol.RESUME, PRODUCERS)
     async def resume(self, call: Call) -> dict[str, Any]:
         """Requeue a failed or cancelled job, to resume from its checkpoint."""
         return {"ok": await self._context.write(call.plane.requeue, call.names["id"], resume=True)}
 
+    @serves(protocol.NEEDS, answers=content_of(needs=several(nested(_NEED))))
     async def needs(self, call: Call) -> dict[str, Any]:
         """Return a job's dependencies."""
         needs = await self._context.read(call.plane.needs, call.names["id"])
         return {"needs": [need._asdict() for need in needs]}
 
+    @serves(
+        protocol.LIMITS,
+        query=Fields(queue=name("Only the limits of this queue.", default=None)),
+        answers=content_of(limits=_ANY_ROW),
+    )
     async def limits(self, call: Call) -> dict[str, Any]:
         """Return the limits of the queues that have any."""
         limits = await self._context.read(call.plane.limits, call.query["queue"])
         return {"limits": {queue: asdict(each) for queue, each in limits.items()}}
 
+    @serves(protocol.SET_LIMITS, PRODUCERS, body=SET_LIMITS)
     async def set_limits(self, call: Call) -> dict[str, Any]:
         """Set a queue's limits or pause it; omitted limits are removed."""
         queue, limits = call.body.pop("queue"), Limits(**call.body)
         await self._context.write(call.plane.set_limits, queue, limits)
         return {"ok": True}
 
+    @serves(protocol.CHANGE_LIMITS, PRODUCERS, body=CHANGE_LIMITS)
     async def change_limits(self, call: Call) -> dict[str, Any]:
         """Change only the limits that the body contains; null removes a limit."""
         queue, name = call.body.pop("queue"), call.body.pop("name")
@@ -506,34 +414,59 @@ class ProducerRoutes:
         await self._context.write(call.plane.change_limits, queue, changes, name)
         return {"ok": True}
 
+    @serves(protocol.SET_NAME_LIMITS, PRODUCERS, body=SET_NAME_LIMITS)
     async def set_name_limits(self, call: Call) -> dict[str, Any]:
         """Set the limits for jobs with one name in a queue; omitted limits are removed."""
         queue, name = call.body.pop("queue"), call.body.pop("name")
         await self._context.write(call.plane.set_name_limits, queue, name, NameLimits(**call.body))
         return {"ok": True}
 
+    @serves(protocol.SCHEDULES, answers=content_of(schedules=several(nested(SCHEDULE))))
     async def schedules(self, call: Call) -> dict[str, Any]:
         """Return all schedules, sorted by name."""
         return {"schedules": [asdict(each) for each in await self._context.read(call.plane.schedules)]}
 
+    @serves(
+        protocol.SET_SCHEDULE,
+        PRODUCERS,
+        body=SCHEDULE,
+        answers=content_of(next_at=number("The next run time, in Unix seconds.")),
+        payload=True,
+    )
     async def set_schedule(self, call: Call) -> dict[str, Any]:
         """Add a schedule, or replace the schedule with the same name."""
         return {"next_at": await self._context.write(call.plane.set_schedule, Schedule(**call.body))}
 
+    @serves(
+        protocol.SWAP_SCHEDULE,
+        PRODUCERS,
+        body=SWAP_SCHEDULE,
+        answers=content_of(next_at=number("The next run time, or null if nothing was stored.", default=None)),
+        payload=True,
+    )
     async def swap_schedule(self, call: Call) -> dict[str, Any]:
         """Add or replace a schedule, unless it has changed since the client read it."""
         expected = call.body.pop("expected")
         next_at = await self._context.write(call.plane.swap_schedule, Schedule(**call.body), expected)
         return {"next_at": next_at}
 
+    @serves(
+        protocol.PAUSE_SCHEDULE,
+        PRODUCERS,
+        body=Fields(
+            name=name("The schedule's name."), paused=flag("False resumes the schedule.", default=True)
+        ),
+    )
     async def pause_schedule(self, call: Call) -> dict[str, Any]:
         """Pause or resume a schedule."""
         return {"ok": await self._context.write(call.plane.pause_schedule, **call.body)}
 
+    @serves(protocol.REMOVE_SCHEDULE, PRODUCERS, body=Fields(name=name("The schedule's name.")))
     async def remove_schedule(self, call: Call) -> dict[str, Any]:
         """Remove a schedule, and keep its jobs."""
         return {"ok": await self._context.write(call.plane.remove_schedule, call.body["name"])}
 
+    @serves(protocol.TRIM, body=TRIM, answers=_COUNTED)
     async def trim(self, call: Call) -> dict[str, Any]:
         """Trim a journal to its last frames; workers may only trim the checkpoints of succeeded jobs."""
         journal = call.names["id"]
@@ -545,6 +478,7 @@ class ProducerRoutes:
                 raise Refusal("forbidden", message)
         return {"count": await self._context.write(call.plane.journal_trim, journal, **call.body)}
 
+    @serves(protocol.STREAM, query=STREAM, answers={FRAMES: BYTES, ROWS: BYTES})
     async def stream(self, call: Call) -> Response:
         """Stream the frames of a journal."""
         journal, since = check_name(call.names["id"], "invocation_id"), call.query["since"]
@@ -569,13 +503,6 @@ def _submission(body: Mapping[str, Any]) -> Submission:
         after_any=tuple(body["after_any"]),
         tags=tuple(body["tags"]),
     )
-
-
-def _existing(answer: Mapping[str, Any] | None, id: str) -> Mapping[str, Any]:
-    """Return `answer`, or raise `Refusal` (404) if it is None because the job does not exist."""
-    if answer is None:
-        raise Refusal("not_found", f"job {id[:140]!r} not found. Check the id and the namespace.")
-    return answer
 
 
 class JournalStream(Response):
@@ -677,17 +604,18 @@ _Cursor = tuple[str, int, bool]
 _Mark = tuple[str, int | None]
 
 
-class WatchRoutes:
+class WatchRoutes(Routes):
     """Watches many journals and rows in one long poll, for the panels of a notebook.
 
     The queries run in a dedicated thread, so that many panels do not delay other requests.
     """
 
     def __init__(self, context: ServerContext) -> None:
-        self._context = context
+        super().__init__(context)
         self._watched: Counter[str] = Counter()
         self._open = 0
 
+    @serves(protocol.LOOK, body=WATCH, answers=content_of(journals=_ANY_ROW, rows=_ANY_ROW))
     async def watch(self, call: Call) -> dict[str, Any]:
         """Wait for changes to many journals and rows, and return them."""
         cursors, marks = call.body["journals"], call.body["rows"]
@@ -699,6 +627,7 @@ class WatchRoutes:
             finally:
                 self._open -= 1
 
+    @serves(protocol.NEWEST, body=NEWEST, answers=content_of(rows=_ANY_ROW, journals=_ANY_ROW, is_all=flag()))
     async def newest(self, call: Call) -> dict[str, Any]:
         """Return the rows that have changed, and a sample of the new frames."""
         rows, journals, most = dict(call.body["rows"]), dict(call.body["journals"]), call.body["most"]

@@ -13,12 +13,12 @@ from lakeshore.operations.space import N_LARGEST
 from lakeshore.planes import protocol
 from lakeshore.planes.space import Removal, Space
 from lakeshore.server.cache import QueryCache
-from lakeshore.server.context import PRODUCERS, WORKERS, Call, ServerContext
+from lakeshore.server.context import PRODUCERS, WORKERS, Call, Routes, ServerContext, serves
 from lakeshore.server.fields import Fields, choice, flag, invocation_id, nested, seconds, several, whole
 from lakeshore.server.files import FileRoutes
 from lakeshore.server.job_files import JobFiles
 from lakeshore.server.namespaces import COUNT_SHARE, NamespaceStore
-from lakeshore.server.openapi import ApiRoute, content_of
+from lakeshore.server.openapi import content_of
 from lakeshore.states import TERMINAL
 
 _QUICK_SECONDS: Final = 0.05
@@ -44,40 +44,26 @@ UNKNOWN_FILES: Final = Fields(
     quick=flag("Whether to leave out an object store, which is slow to list.", default=False),
 )
 SPACE: Final = Fields(n_jobs=whole("How many of the largest jobs to list.", 0, 100, default=5))
+_REMOVAL: Final = content_of(n_jobs=whole(), freed_bytes=whole(), refused=nested(Fields()))
+_SIZES: Final = content_of(
+    size_bytes=whole(),
+    large_bytes=whole(),
+    free_bytes=whole(default=None),
+    disk_bytes=whole(default=None),
+    largest=several(nested(Fields(id=invocation_id(), size_bytes=whole(), own_bytes=whole()))),
+)
 
 
-class SpaceRoutes:
+class SpaceRoutes(Routes):
     """The handlers of the routes for space."""
 
     def __init__(self, context: ServerContext, files: FileRoutes) -> None:
-        self._context = context
+        super().__init__(context)
         self._files = files
         self._shown: dict[str, QueryCache[Space]] = {}
         self._listings: dict[str, QueryCache[JobFiles]] = {}
 
-    def routes(self) -> list[ApiRoute]:
-        """Return the routes."""
-        route = self._context.route
-        counted = content_of(count=whole())
-        removal = content_of(n_jobs=whole(), freed_bytes=whole(), refused=nested(Fields()))
-        space = content_of(
-            size_bytes=whole(),
-            large_bytes=whole(),
-            free_bytes=whole(default=None),
-            disk_bytes=whole(default=None),
-            largest=several(nested(Fields(id=invocation_id(), size_bytes=whole(), own_bytes=whole()))),
-        )
-        return [
-            route(protocol.SPACE, self.space, body=SPACE, answers=space),
-            route(protocol.PRUNE, self.prune, PRODUCERS | WORKERS, body=PRUNE, answers=counted),
-            route(protocol.PRUNABLE, self.prunable, PRODUCERS | WORKERS, body=PRUNABLE, answers=removal),
-            route(protocol.DELETE, self.delete, PRODUCERS, body=DELETE, answers=removal, payload=True),
-            route(protocol.SUPERSEDED, self.drop_superseded, PRODUCERS, body=SUPERSEDED, answers=removal),
-            route(
-                protocol.UNKNOWN_FILES, self.delete_unknown, PRODUCERS, body=UNKNOWN_FILES, answers=removal
-            ),
-        ]
-
+    @serves(protocol.SPACE, body=SPACE, answers=_SIZES)
     async def space(self, call: Call) -> dict[str, Any]:
         """Return the size of the store, the free space of its disk, and the namespace's largest jobs."""
         space = await self._context.read(self._measure, call.plane, call.ns, call.body["n_jobs"])
@@ -103,6 +89,7 @@ class SpaceRoutes:
             size_bytes=space.size_bytes + files.size_bytes, large_bytes=space.large_bytes + files.size_bytes
         )
 
+    @serves(protocol.PRUNE, PRODUCERS | WORKERS, body=PRUNE, answers=content_of(count=whole()))
     async def prune(self, call: Call) -> dict[str, Any]:
         """Delete old finished jobs."""
         known = await self._jobs_with_files(call)
@@ -123,6 +110,7 @@ class SpaceRoutes:
         await self._in_storage(find)
         return known
 
+    @serves(protocol.PRUNABLE, PRODUCERS | WORKERS, body=PRUNABLE, answers=_REMOVAL)
     async def prunable(self, call: Call) -> dict[str, Any]:
         """Return the number of jobs that a prune would delete, and the bytes that it would free."""
         plane = call.plane
@@ -140,6 +128,7 @@ class SpaceRoutes:
 
         return _with_files(removal, await self._in_storage(measure_files))
 
+    @serves(protocol.DELETE, PRODUCERS, body=DELETE, answers=_REMOVAL, payload=True)
     async def delete(self, call: Call) -> dict[str, Any]:
         """Delete finished jobs by id. Ids that do not exist are ignored."""
         is_dry_run = call.body["dry_run"]
@@ -158,11 +147,13 @@ class SpaceRoutes:
             await self._context.write(call.plane.compact)
         return _with_files(removal, file_bytes)
 
+    @serves(protocol.SUPERSEDED, PRODUCERS, body=SUPERSEDED, answers=_REMOVAL)
     async def drop_superseded(self, call: Call) -> dict[str, Any]:
         """Delete the large variables of the cells that have run again since."""
         removal = await self._context.write(call.plane.drop_superseded, dry_run=call.body["dry_run"])
         return removal._asdict()
 
+    @serves(protocol.UNKNOWN_FILES, PRODUCERS, body=UNKNOWN_FILES, answers=_REMOVAL)
     async def delete_unknown(self, call: Call) -> dict[str, Any]:
         """Delete the large data and the files of jobs that the database does not list."""
         older_than = call.body["older_than"]

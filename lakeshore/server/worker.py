@@ -10,10 +10,11 @@ from typing import Any, Final
 from lakeshore.errors import ClaimLost, DispatchError
 from lakeshore.inventory import Inventory
 from lakeshore.planes import protocol
-from lakeshore.planes.contract import KINDS, Claimed, ClaimSpec
+from lakeshore.planes.contract import KINDS, SEQ_LIMIT, Claimed, ClaimSpec
 from lakeshore.planes.protocol import NONCE_BYTES
 from lakeshore.planes.store.jobs import PASSED_SECONDS
-from lakeshore.server.context import WORKERS, Call, ServerContext, revoked
+from lakeshore.server import legacy
+from lakeshore.server.context import WORKERS, Call, Routes, revoked, serves
 from lakeshore.server.fields import (
     Field,
     Fields,
@@ -31,10 +32,9 @@ from lakeshore.server.fields import (
     text,
     whole,
 )
-from lakeshore.server.legacy import LegacyWorkers
 from lakeshore.server.namespaces import IdempotencyKey, NamespaceStore, Presence, stem_of
-from lakeshore.server.openapi import ApiRoute, content_of
-from lakeshore.server.producer import HOLD, SEQ_LIMIT
+from lakeshore.server.openapi import content_of
+from lakeshore.server.producer import HOLD
 from lakeshore.states import State
 
 _CLAIM_LIMIT: Final = 1000
@@ -182,42 +182,15 @@ _COMMANDS: Final = several(
         )
     )
 )
-_OK: Final = content_of(ok=flag())
+_ENDED: Final = content_of(ok=flag(), commands=_COMMANDS)
+_MANY_ENDED: Final = content_of(commands=_COMMANDS, refused=nested(Fields()))
+_APPENDED: Final = content_of(seq=whole(), duplicate=flag())
 
 
-def worker_routes(context: ServerContext) -> list[ApiRoute]:
-    """Return the routes for workers."""
-    routes, older, route = WorkerRoutes(context), LegacyWorkers(context), context.route
-    commands = content_of(commands=_COMMANDS)
-    ended = content_of(ok=flag(), commands=_COMMANDS)
-    many_ended = content_of(commands=_COMMANDS, refused=nested(Fields()))
-    appended = content_of(seq=whole(), duplicate=flag())
-    return [
-        route(protocol.POLL, routes.poll, WORKERS, body=POLL, answers=commands),
-        route(protocol.ACK, routes.end, WORKERS, body=END, answers=ended, payload=True, older=older.end),
-        route(protocol.END_MANY, routes.end_many, WORKERS, body=END_MANY, answers=many_ended, payload=True),
-        route(protocol.CHUNK, routes.chunk, body=CHUNK, answers=appended, payload=True, older=older.chunk),
-        route(protocol.CHECKPOINT_CHUNK, routes.chunk, WORKERS, body=CHUNK, answers=appended, payload=True),
-        route(
-            protocol.CHECKPOINT,
-            routes.checkpoint,
-            WORKERS,
-            body=CHECKPOINT,
-            answers=content_of(next_seqs=several(whole())),
-            payload=True,
-        ),
-        route(protocol.CUT_LOG, routes.cut_log, WORKERS, body=CUT_LOG, answers=_OK),
-        route(protocol.HEARTBEAT, routes.heartbeat, WORKERS, body=HEARTBEAT, answers=_OK),
-        route(protocol.RELEASE, routes.release, WORKERS, body=RELEASE, answers=_OK),
-    ]
-
-
-class WorkerRoutes:
+class WorkerRoutes(Routes):
     """The handlers of the worker routes."""
 
-    def __init__(self, context: ServerContext) -> None:
-        self._context = context
-
+    @serves(protocol.POLL, WORKERS, body=POLL, answers=content_of(commands=_COMMANDS))
     async def poll(self, call: Call) -> dict[str, Any]:
         """Claim jobs, waiting for one if none is ready."""
         context, worker, n = self._context, call.body["worker_id"], call.body["capacity"]
@@ -302,22 +275,26 @@ class WorkerRoutes:
         _, worker, fence = self._context.claim_of(call, id, verb)
         method(id, worker, fence=fence, **{field: call.body[field] for field in fields})
 
+    @serves(protocol.HEARTBEAT, WORKERS, body=HEARTBEAT)
     async def heartbeat(self, call: Call) -> dict[str, Any]:
         """Extend a lease."""
         await self._context.write(self._as_holder, call, "heartbeat", call.plane.heartbeat, "lease")
         return {"ok": True}
 
+    @serves(protocol.RELEASE, WORKERS, body=RELEASE)
     async def release(self, call: Call) -> dict[str, Any]:
         """Return a job to its queue."""
         await self._context.write(self._as_holder, call, "release", call.plane.release)
         return {"ok": True}
 
+    @serves(protocol.ACK, WORKERS, body=END, answers=_ENDED, payload=True, older=legacy.end)
     async def end(self, call: Call) -> dict[str, Any]:
         """Finish a job, and optionally claim the next one in the same transaction."""
         spec = None if call.body["next"] is None else self._spec(call.body["next"])
         plane = self._context.plane(call.ns, _presence(call), call.token)
         return {"ok": True, "commands": await self._context.write(self._end, call, plane, spec)}
 
+    @serves(protocol.END_MANY, WORKERS, body=END_MANY, answers=_MANY_ENDED, payload=True)
     async def end_many(self, call: Call) -> dict[str, Any]:
         """Finish several jobs, and optionally claim the next ones in the same transaction."""
         spec = None if call.body["next"] is None else self._spec(call.body["next"])
@@ -363,6 +340,8 @@ class WorkerRoutes:
             )
         return [] if claimed is None else [self._command(call, claimed)]
 
+    @serves(protocol.CHUNK, body=CHUNK, answers=_APPENDED, payload=True, older=legacy.chunk)
+    @serves(protocol.CHECKPOINT_CHUNK, WORKERS, body=CHUNK, answers=_APPENDED, payload=True)
     async def chunk(self, call: Call) -> dict[str, Any]:
         """Append frames to the journal of a job or topic."""
         seq, duplicate = await self._context.write(self._append, call)
@@ -379,6 +358,13 @@ class WorkerRoutes:
         key = _idempotency_key(body)
         return plane.journal_put(journal, frames, worker_id=worker, fence=fence, once=key)
 
+    @serves(
+        protocol.CHECKPOINT,
+        WORKERS,
+        body=CHECKPOINT,
+        answers=content_of(next_seqs=several(whole())),
+        payload=True,
+    )
     async def checkpoint(self, call: Call) -> dict[str, Any]:
         """Store a job's latest checkpoint, and return the next sequence numbers of its journals."""
 
@@ -388,6 +374,7 @@ class WorkerRoutes:
 
         return {"next_seqs": await self._context.write(keep)}
 
+    @serves(protocol.CUT_LOG, WORKERS, body=CUT_LOG)
     async def cut_log(self, call: Call) -> dict[str, Any]:
         """Delete the output that a resumed job wrote after its snapshot."""
         await self._context.write(self._as_holder, call, "cut-log", call.plane.cut_log, "after", "before")

@@ -46,11 +46,6 @@ class Report:
     error: str | None = None
     workers: list[str] = field(default_factory=list)
 
-    @classmethod
-    def read(cls, data: Mapping[str, Any]) -> Report:
-        """Convert the result of `dataclasses.asdict` back."""
-        return known_fields(cls, data)
-
 
 @dataclass(frozen=True, slots=True)
 class Orders:

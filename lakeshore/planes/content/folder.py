@@ -24,7 +24,7 @@ from pathlib import Path
 from typing import Any, BinaryIO, Final
 
 from lakeshore.errors import ContentError
-from lakeshore.planes.blobs import FULL, SCRATCH, FolderStore, free_bytes, sync
+from lakeshore.planes.blobs import FULL, SCRATCH, FolderStore, file_bytes, free_bytes, sync
 from lakeshore.planes.content import cache
 from lakeshore.planes.content.seal import is_sealed, seal
 from lakeshore.text import size
@@ -107,7 +107,7 @@ class ContentFolder:
 
     def received(self, name: str) -> int:
         """Return how many bytes of an incomplete content have been received."""
-        return _size(self.path / f"{name}{PART}")
+        return file_bytes(self.path / f"{name}{PART}")
 
     def names(self, older_than: float = -math.inf) -> dict[str, int]:
         """Return the size of all content, complete or not, that was last written `older_than` seconds ago."""
@@ -324,13 +324,6 @@ def _evict(path: Path) -> bool:
             path.unlink()
             return True
     return False
-
-
-def _size(path: Path) -> int:
-    try:
-        return path.stat().st_size
-    except (FileNotFoundError, NotADirectoryError):
-        return 0
 
 
 def _is_at(file: BinaryIO, path: Path) -> bool:

@@ -6,7 +6,7 @@ import copy
 import email.utils
 import json
 import time
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 from urllib.parse import urlencode
@@ -27,7 +27,6 @@ from lakeshore.planes.http.connection import (
 )
 from lakeshore.planes.protocol import BODY_LIMIT, HEADER, MSGPACK, TRY_AGAIN, Route, field
 from lakeshore.retry import Backoff, retry_async
-from lakeshore.states import State
 
 T = TypeVar("T")
 
@@ -68,6 +67,7 @@ class Reply:
     maybe_applied: bool = False
 
 
+@dataclass(eq=False)
 class RetryableError(Exception):
     """A request failed for a reason that may be temporary.
 
@@ -87,19 +87,12 @@ class RetryableError(Exception):
         The control plane's own error message, including the fix, or an empty string.
     """
 
-    def __init__(
-        self,
-        reason: str,
-        *,
-        maybe_applied: bool,
-        retry_after: float = 0.0,
-        busy: bool = False,
-        timed_out: bool = False,
-        message: str = "",
-    ) -> None:
-        super().__init__(reason)
-        self.reason, self.maybe_applied, self.retry_after = reason, maybe_applied, retry_after
-        self.busy, self.timed_out, self.message = busy, timed_out, message
+    reason: str
+    maybe_applied: bool
+    retry_after: float = 0.0
+    busy: bool = False
+    timed_out: bool = False
+    message: str = ""
 
 
 class HttpClient:
@@ -378,19 +371,15 @@ class HttpClient:
         self, verb: str, body: Mapping[str, Any], name: str, kind: type[T], default: Any = ...
     ) -> T:
         """Return a field of a response. Raise `PlaneUnavailable` if it is missing or has the wrong type."""
-        try:
-            return field(body, name, kind, default)
-        except ValueError as exc:
-            problem = str(exc)
-        raise self.malformed(verb, problem)
+        return self.parse(verb, lambda: field(body, name, kind, default))
 
-    def read_state(self, verb: str, body: Mapping[str, Any]) -> State | None:
-        """Return the state in the response to a `state_request`, or None if the job was not found."""
+    def parse(self, verb: str, read: Callable[..., T], *args: Any) -> T:
+        """Call a function that reads a part of a response. Its `ValueError` becomes `PlaneUnavailable`."""
         try:
-            return protocol.read_state(body)
+            return read(*args)
         except ValueError as exc:
             problem = str(exc)
-        raise self.malformed(verb, problem)
+        raise self.malformed(verb, problem)  # not chained, since the first message may contain the token
 
     def is_foreign_404(self, response: Response | ResponseHead) -> bool:
         """Return whether the response is a 404 from a proxy, for example while the control plane starts."""

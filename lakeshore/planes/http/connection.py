@@ -214,30 +214,14 @@ class HttpxConnection:
                 each.close()
 
     def send(
-        self,
-        method: str,
-        path: str,
-        *,
-        content: bytes | memoryview | None,
-        accept: str,
-        read_timeout: float,
-        headers: Mapping[str, str] | None = None,
-        payloads: int = 1,
+        self, method: str, path: str, *, read_timeout: float, payloads: int = 1, **options: Any
     ) -> Response | ConnectionFailure:
         """Send one request and read its whole response.
 
-        Parameters
-        ----------
-        path : str
-            A path on the control plane, or the full URL of another server, which is not sent the token.
-        headers : mapping, optional
-            Headers that extend or override the default ones.
-        payloads : int
-            The maximum number of payloads in the response, which determines its size limit.
+        `payloads` is the maximum number of payloads in the response, which determines its size limit.
+        The other parameters are those of `open`.
         """
-        opened = self.open(
-            method, path, content=content, accept=accept, read_timeout=read_timeout, headers=headers
-        )
+        opened = self.open(method, path, read_timeout=read_timeout, **options)
         if isinstance(opened, ConnectionFailure):
             return opened
         with opened:
@@ -256,7 +240,15 @@ class HttpxConnection:
         read_timeout: float,
         headers: Mapping[str, str] | None = None,
     ) -> HttpxStream | ConnectionFailure:
-        """Send one request and return the response as a stream. The parameters are those of `send`."""
+        """Send one request and return the response as a stream.
+
+        Parameters
+        ----------
+        path : str
+            A path on the control plane, or the full URL of another server, which is not sent the token.
+        headers : mapping, optional
+            Headers that extend or override the default ones.
+        """
         import httpx
 
         transport, is_own = self._own_transport(), path.startswith("/")
@@ -432,17 +424,10 @@ class AsyncTransport:
         self._connection = connection
 
     async def send(
-        self,
-        method: str,
-        path: str,
-        *,
-        content: bytes | None,
-        accept: str,
-        read_timeout: float,
-        payloads: int = 1,
+        self, method: str, path: str, *, read_timeout: float, payloads: int = 1, **options: Any
     ) -> Response | ConnectionFailure:
         """Send one request and read its whole response."""
-        opened = await self.open(method, path, content=content, accept=accept, read_timeout=read_timeout)
+        opened = await self.open(method, path, read_timeout=read_timeout, **options)
         if isinstance(opened, ConnectionFailure):
             return opened
         try:
@@ -574,11 +559,8 @@ class HeadersDeadline(threading.local):
         The timeout for the current read of a body. httpx itself has one timeout for a whole response.
     """
 
-    def __init__(self) -> None:
-        self.active, self.until = False, None
-
-    active: bool
-    until: float | None
+    active = False
+    until: float | None = None
     body_seconds: float | None = None
 
     @contextmanager

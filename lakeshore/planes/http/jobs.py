@@ -50,26 +50,15 @@ class HttpJobs(HttpBase):
     def _submit(self, queue: str, job: Submission) -> str:
         if job.after or job.after_any or job.tags:
             return self._submit_many(queue, [job], "submit")[0]
-        response = self._request("submit", protocol.SUBMIT, protocol.submit_body(queue, job)).body
-        return self._checked_id("submit", self._client.read_field("submit", response, "invocation_id", str))
+        id = self._ask("invocation_id", str, "submit", protocol.SUBMIT, protocol.submit_body(queue, job))
+        return self._client.parse("submit", check_id, id, "invocation_id")
 
     def _submit_many(self, queue: str, jobs: list[Submission], method: str = "submit_many") -> list[str]:
         body = {"queue": queue, "items": [protocol.submit_body(queue, job) for job in jobs]}
         is_graph = any(job.after or job.after_any or job.tags for job in jobs)
         route = protocol.SUBMIT_GRAPH if is_graph else protocol.SUBMIT_MANY
-        response = self._request(method, route, body).body
-        return [
-            self._checked_id(method, id)
-            for id in self._client.read_field(method, response, "invocation_ids", list)
-        ]
-
-    def _checked_id(self, method: str, id: object) -> str:
-        """Return an id from a response, or raise `PlaneUnavailable` if it is invalid."""
-        try:
-            return check_id(id, "invocation_id")
-        except ValueError as exc:
-            problem = str(exc)
-        raise self._client.malformed(method, problem)
+        ids = self._ask("invocation_ids", list, method, route, body)
+        return [self._client.parse(method, check_id, id, "invocation_id") for id in ids]
 
     def _result(self, inv_id: str, timeout: float | None, poll: float | None) -> bytes:
         return run(self._wait_for_result(self._client.blocking, inv_id, timeout, poll))
@@ -112,7 +101,7 @@ class HttpJobs(HttpBase):
 
     def _result_in(self, inv_id: str, response: Mapping[str, Any]) -> bytes | None:
         """Return the result in a response, or None if the job is unfinished. Raise if it has no result."""
-        state = self._client.read_state("result", response)
+        state = self._client.parse("result", protocol.read_state, response)
         if state is State.SUCCEEDED:
             if response.get("result_blob") is None and response.get("result_ref") is not None:
                 ref = self._client.snippet(str(response["result_ref"]).encode())
@@ -204,11 +193,9 @@ class HttpJobs(HttpBase):
         if self._has_search_many:
             body = {"searches": [each._asdict() for each in wanted]}
             try:
-                response = self._request("invocations", protocol.SEARCH_MANY, body).body
+                return self._ask("listings", list, "invocations", protocol.SEARCH_MANY, body)
             except NotSupported:
                 self._has_search_many = False
-            else:
-                return self._client.read_field("invocations", response, "listings", list)
         return super().listings(wanted)
 
     def _prune(self, older_than: float, states: list[str], limit: int | None) -> int:

@@ -64,10 +64,8 @@ class HttpJournals(HttpBase):
     def _read_newest(self, rows: Mapping[str, int | None], journals: Mapping[str, int], most: int) -> Newest:
         body = {"rows": list(rows.items()), "journals": list(journals.items()), "most": most}
         response = self._request("newest", protocol.NEWEST, body).body
-        read, found = (
-            self._client.read_field,
-            Newest({}, {}, self._client.read_field("newest", response, "is_all", bool)),
-        )
+        read = self._client.read_field
+        found = Newest({}, {}, read("newest", response, "is_all", bool))
         for id, row in read("newest", response, "rows", dict).items():
             found.rows[id] = self._read_change("newest", row)
         for id, frames in read("newest", response, "journals", dict).items():
@@ -115,8 +113,7 @@ class HttpJournals(HttpBase):
         """Append frames, and return the seq of the last one."""
         is_checkpoint = body["invocation_id"].endswith(CHECKPOINT_SUFFIX)
         route = protocol.CHECKPOINT_CHUNK if is_checkpoint else protocol.CHUNK
-        reply = self._request("journal_append", route, body, retry_body=retry_body)
-        return self._client.read_field("journal_append", reply.body, "seq", int)
+        return self._ask("seq", int, "journal_append", route, body, retry_body=retry_body)
 
     def _append_once(self, body: dict[str, Any]) -> int:
         """Append to a journal that may have other writers. A nonce identifies a retried request."""
@@ -159,8 +156,7 @@ class HttpJournals(HttpBase):
         body = {**self._claim_fields(inv_id, worker_id, fence), "frame": frame, "pieces": pieces}
         own, saved = self._counters.of(inv_id), self._counters.of(inv_id + CHECKPOINT_SUFFIX)
         with own.lock, saved.lock:  # the control plane also writes to both journals
-            response = self._request("checkpoint", protocol.CHECKPOINT, body).body
-            seqs = self._client.read_field("checkpoint", response, "next_seqs", list)
+            seqs = self._ask("next_seqs", list, "checkpoint", protocol.CHECKPOINT, body)
             if fence is not None:
                 own.start(fence, seqs[0])
                 saved.start(fence, seqs[1 + SIBLINGS.index(CHECKPOINT_SUFFIX)])

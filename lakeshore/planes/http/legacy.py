@@ -70,7 +70,7 @@ class LegacyProtocol:
     def _get(self, verb: str, inv_id: str) -> Reply:
         """Build a job's row from its state, result and error."""
         answer = self._client.request(verb, protocol.AWAIT, state_request(inv_id, 0.0), expect=(404,)).body
-        state = self._client.read_state(verb, answer)
+        state = self._client.parse(verb, protocol.read_state, answer)
         if state is None:
             return Reply({})
         row: dict[str, Any] = {"id": inv_id, "ns": self._client.namespace, "state": str(state)}

@@ -23,7 +23,7 @@ from lakeshore.planes.contract import (
     check_wait,
     check_whole,
 )
-from lakeshore.planes.hosted import WithoutHost
+from lakeshore.planes.hosted import HostedPlane
 from lakeshore.planes.http.access import Address, Secret, origin, stored_token
 from lakeshore.planes.http.client import HttpClient
 from lakeshore.planes.http.connection import AsyncTransport, HttpxConnection, Tunnel
@@ -37,7 +37,7 @@ from lakeshore.planes.http.stream import JournalStream
 from lakeshore.planes.http.workers import HttpWorkers
 
 
-class HttpDispatch(FileTransfers, HttpJobs, HttpJournals, HttpRules, HttpWorkers, WithoutHost):
+class HttpDispatch(FileTransfers, HttpJobs, HttpJournals, HttpRules, HttpWorkers, HostedPlane):
     """A plane that talks to a control plane over HTTP.
 
     Connection errors, dropped connections, and the status codes 429 and 502 to 504 are retried with backoff
@@ -200,8 +200,7 @@ class HttpDispatch(FileTransfers, HttpJobs, HttpJournals, HttpRules, HttpWorkers
         NotSupported
             If the control plane is too old. Its page asks for the token instead.
         """
-        response = self._request("page_link", protocol.PAGE_CODE).body
-        code = self._client.read_field("page_link", response, "code", str)
+        code = self._ask("code", str, "page_link", protocol.PAGE_CODE)
         return f"{self.url}/#enter={code}"
 
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 import time
 from collections.abc import AsyncGenerator, Iterator
 from contextlib import aclosing
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 import msgpack
 
@@ -50,16 +50,6 @@ _LONGEST_PAUSE: Final = 1.0
 _SNIPPET_BYTES: Final = 2048
 _ROW_SLACK: Final = 1024 * 1024
 """The buffer space in bytes for a row's overhead, and again for the data that may follow the row."""
-
-
-class StreamParser(Protocol):
-    """Parses a response body into ``(seq, frame)`` rows. `partial` is True while a row is incomplete."""
-
-    partial: bool
-
-    def feed(self, data: bytes) -> Iterator[tuple[int, bytes]]:
-        """Add bytes and yield the complete rows. Raise `ValueError` for invalid data."""
-        ...
 
 
 class EventParser:
@@ -148,6 +138,10 @@ class ChunkParser:
             del self._bytes[:size]
             self._done += size
             yield _seq_of(whole), whole
+
+
+StreamParser = EventParser | ChunkParser
+"""Yields ``(seq, frame)`` rows, or raises `ValueError`. `partial` is True while a row is incomplete."""
 
 
 def _seq_of(frame: bytes) -> int:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import os
 import secrets
@@ -121,16 +122,11 @@ class HttpWorkers(HttpBase):
         return details
 
     def _read_claims(self, method: str, response: Mapping[str, Any], queue: str) -> list[Claimed]:
-        try:
-            claims = protocol.read_commands(response, queue)
-        except ValueError as exc:
-            problem = str(exc)
-        else:
-            seqs = protocol.read_next_seqs(response)
-            for claimed in claims:
-                self._counters.start(claimed.id, claimed.fence, seqs.get(claimed.id))
-            return claims
-        raise self._client.malformed(method, problem)
+        claims = self._client.parse(method, protocol.read_commands, response, queue)
+        seqs = protocol.read_next_seqs(response)
+        for claimed in claims:
+            self._counters.start(claimed.id, claimed.fence, seqs.get(claimed.id))
+        return claims
 
     def _keep_surplus(self, n: int, queue: str, worker_id: str, claims: list[Claimed]) -> list[Claimed]:
         """Return `n` claims and buffer the rest. Some control planes return more than requested."""
@@ -229,14 +225,11 @@ class HttpWorkers(HttpBase):
             }
             if next is not None:
                 body |= {"next": protocol.spec_body(next), "worker": self._presence(worker_id)}
-            try:
+            with contextlib.suppress(NotSupported):
                 reply = self._request("end_many", protocol.END_MANY, body, expect=(404,))
-            except NotSupported:
-                self._has_end_many = False
-            else:
                 if reply.error is None:
                     return self._read_ended(endings, reply.body, next)
-                self._has_end_many = False
+            self._has_end_many = False
         return super().end_many(worker_id, endings, next=next, n=n)
 
     def _read_ended(
@@ -288,12 +281,8 @@ class HttpWorkers(HttpBase):
 
     def holders(self) -> list[Holder]:
         """Return the holders that are alive. See `BasePlane.holders`."""
-        response = self._request("holders", protocol.HOLDERS).body
-        try:
-            return list(map(Holder.from_data, self._client.read_field("holders", response, "holders", list)))
-        except ValueError as exc:
-            problem = str(exc)
-        raise self._client.malformed("holders", problem)
+        rows = self._ask("holders", list, "holders", protocol.HOLDERS)
+        return [self._client.parse("holders", Holder.from_data, row) for row in rows]
 
     def report_holder(self, holder: Holder) -> bool:
         """Record or renew a holder. See `BasePlane.report_holder`."""

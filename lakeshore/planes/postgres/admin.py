@@ -17,7 +17,6 @@ from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 import psycopg
 from psycopg import errors
-from psycopg.rows import namedtuple_row
 
 from lakeshore.errors import PlaneUnavailable
 from lakeshore.planes.health import Finding, Measure, Verdict
@@ -89,7 +88,7 @@ def read_server_report(plane: PostgresStore) -> ServerReport:
     def work(tx: Transaction) -> ServerReport:
         assert isinstance(tx, Connection)
         report = ServerReport()
-        _run_statements(tx.raw, report)
+        _run_statements(tx, report)
         if "indexes" in report.rows:
             present = {index.name for index in report.of("indexes")}
             report.rows["missing_indexes"] = [each for each in schema_indexes() if each.name not in present]
@@ -104,22 +103,30 @@ def read_server_report(plane: PostgresStore) -> ServerReport:
     return plane._read(work)
 
 
-def _run_statements(raw: psycopg.Connection[Any], report: ServerReport) -> None:
+def _run_statements(tx: Connection, report: ServerReport) -> None:
+    for name in _STATEMENTS:
+        started = time.time()
+        try:
+            report.rows[name] = _run(tx, engine.load("postgres_health.sql")[name].encode())
+        except _NotVisible as error:
+            report.not_visible[name] = str(error)
+        if name == "server" and report.of(name):
+            report.rows["clock"] = [Clock(report.one(name).clock - (started + time.time()) / 2)]
+
+
+def _run(tx: Transaction, statement: bytes, params: dict[str, Any] | None = None) -> list[engine.Row]:
+    """Run a statement with the time limits of a health check, or raise `_NotVisible`."""
+    assert isinstance(tx, Connection)
     sql = engine.load("postgres_health.sql")
-    with raw.cursor(row_factory=namedtuple_row) as cursor:
-        for name in _STATEMENTS:
-            started = time.time()
-            try:
-                cursor.execute(sql["begin"].encode())
-                cursor.execute(sql[name].encode(), prepare=False)
-                report.rows[name] = cursor.fetchall()
-            except _NOT_VISIBLE as error:
-                report.not_visible[name] = error.diag.message_primary or type(error).__name__
-            finally:
-                with contextlib.suppress(psycopg.Error):  # a broken connection has nothing to roll back
-                    cursor.execute(sql["rollback"].encode())
-            if name == "server" and report.of(name):
-                report.rows["clock"] = [Clock(report.one(name).clock - (started + time.time()) / 2)]
+    with tx.raw.cursor(row_factory=named_rows) as cursor:
+        try:
+            cursor.execute(sql["begin"].encode())
+            return cursor.execute(statement, params, prepare=False).fetchall()
+        except _NOT_VISIBLE as error:
+            raise _NotVisible(error.diag.message_primary or type(error).__name__) from None
+        finally:
+            with contextlib.suppress(psycopg.Error):  # a broken connection has nothing to roll back
+                cursor.execute(sql["rollback"].encode())
 
 
 class Clock(NamedTuple):
@@ -593,30 +600,13 @@ def checks(plane: PostgresStore) -> Iterator[Finding]:
 
 
 class _NotVisible(Exception):
-    """A statement about content could not be run."""
+    """A statement could not be run."""
 
 
 def _read_content(plane: PostgresStore, name: str, params: dict[str, Any]) -> list[engine.Row]:
     """Run a statement from ``sql/content_health.sql`` with the same time limits as the health statements."""
-    sql = engine.load("postgres_health.sql")
     statement = statements._converted(engine.load("content_health.sql")[name])
-
-    def work(tx: Transaction) -> list[engine.Row] | str:
-        assert isinstance(tx, Connection)
-        with tx.raw.cursor(row_factory=named_rows) as cursor:
-            try:
-                cursor.execute(sql["begin"].encode())
-                return cursor.execute(statement, params, prepare=False).fetchall()
-            except _NOT_VISIBLE as error:
-                return error.diag.message_primary or type(error).__name__
-            finally:
-                with contextlib.suppress(psycopg.Error):  # a broken connection has nothing to roll back
-                    cursor.execute(sql["rollback"].encode())
-
-    rows = plane._read(work)
-    if isinstance(rows, str):
-        raise _NotVisible(rows)
-    return rows
+    return plane._read(lambda tx: _run(tx, statement, params))
 
 
 def _filled(text: str, row: Any) -> str:

@@ -19,7 +19,7 @@ from psycopg import errors
 
 from lakeshore.errors import CaptureError, DispatchError, PlaneUnavailable
 from lakeshore.planes.contract import Claimed, ClaimSpec, Ended, Submission, check_name
-from lakeshore.planes.hosted import WithoutHost
+from lakeshore.planes.hosted import HostedPlane
 from lakeshore.planes.postgres import connection, schema
 from lakeshore.planes.postgres.connection import CONFLICTS, Connection, Database, is_transient, unavailable
 from lakeshore.planes.store import holders
@@ -42,7 +42,7 @@ _LOST_SECONDS = 3.0
 T = TypeVar("T")
 
 
-class PostgresDispatch(Store, WithoutHost):
+class PostgresDispatch(Store, HostedPlane):
     """A plane in a PostgreSQL database (version 13 or newer), which any number of machines can share.
 
     Parameters
@@ -85,12 +85,6 @@ class PostgresDispatch(Store, WithoutHost):
 
     def __repr__(self) -> str:
         return f"PostgresDispatch({self._address.shown!r}, ns={self._ns!r})"
-
-    def __enter__(self) -> PostgresDispatch:
-        return self
-
-    def __exit__(self, *exc: object) -> None:
-        self.close()
 
     def __reduce__(self) -> NoReturn:
         raise CaptureError(

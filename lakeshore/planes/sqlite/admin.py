@@ -14,12 +14,12 @@ import stat
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast
 
 import apsw
 
 from lakeshore.errors import LakeshoreError, PlaneUnavailable
-from lakeshore.planes.blobs import sync
+from lakeshore.planes.blobs import file_bytes, sync
 from lakeshore.planes.health import Finding, Measure
 from lakeshore.planes.notifier import is_own_folder, open_subscription
 from lakeshore.planes.sqlite.backup_content import BackupContent, Outdated, SqliteStore
@@ -225,11 +225,7 @@ def _content(plane: SqliteStore) -> Iterator[Finding]:
     sql = engine.load("content_health.sql")
 
     def query(name: str, params: dict[str, Any]) -> list[engine.Row]:
-        def work(tx: Transaction) -> list[engine.Row]:
-            assert isinstance(tx, Connection)
-            return tx.query(sql[name], params)
-
-        return plane._read(work)
+        return plane._read(lambda tx: cast(Connection, tx).query(sql[name], params))
 
     try:
         yield from content_health.checks(plane, query)
@@ -257,8 +253,8 @@ def measures(plane: SqliteStore) -> Iterator[Measure]:
     if path is None:
         yield Measure("bytes", statistics.size_bytes, ("file",))
     else:
-        yield Measure("bytes", _bytes(path), ("file",))
-        yield Measure("bytes", _bytes(path.with_name(f"{path.name}-wal")), ("wal",))
+        yield Measure("bytes", file_bytes(path), ("file",))
+        yield Measure("bytes", file_bytes(path.with_name(f"{path.name}-wal")), ("wal",))
         yield Measure("free_bytes", shutil.disk_usage(path.parent).free)
     yield Measure("reusable_bytes", statistics.reusable_bytes)
     for table, rows in statistics.rows.items():
@@ -290,13 +286,6 @@ def _read_statistics(plane: SqliteStore) -> _Statistics:
         return _Statistics(size_bytes, reusable_bytes, rows, oldest_finished_at, schema_version)
 
     return plane._read(work)
-
-
-def _bytes(path: Path) -> int:
-    try:
-        return path.stat().st_size
-    except FileNotFoundError:
-        return 0
 
 
 def _file_system(path: Path) -> Finding:
@@ -359,7 +348,7 @@ def _size(path: Path) -> Finding:
 
 
 def _wal(path: Path) -> Finding:
-    size = _bytes(path.with_name(f"{path.name}-wal"))
+    size = file_bytes(path.with_name(f"{path.name}-wal"))
     found = f"{size / _MIB:,.1f} MiB"
     if size > WAL_LIMIT_BYTES:
         fix = (

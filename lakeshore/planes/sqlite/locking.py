@@ -251,17 +251,6 @@ def write_lock_for(path: Path | None) -> WriteLock:
         return lock
 
 
-def all_write_locks() -> list[WriteLock]:
-    """Return the locks of this process that have a side file."""
-    return list(_locks.values())
-
-
-def renew_in_child() -> None:
-    """In a forked child, replace the lock that one of the parent's threads may have held."""
-    global _locks_mutex
-    _locks_mutex = Lock()
-
-
 class Forkable(Protocol):
     """The fork hooks of a plane. Both methods run while its write lock is held."""
 
@@ -296,7 +285,7 @@ class _Fork:
 
     def before(self) -> None:
         self._one.acquire()
-        locks = {id(lock): lock for lock in (*all_write_locks(), *(plane._write_lock for plane in _planes))}
+        locks = {id(lock): lock for lock in (*_locks.values(), *(plane._write_lock for plane in _planes))}
         for lock in locks.values():
             lock.mutex.acquire()
             self._held.append(lock)
@@ -315,8 +304,9 @@ class _Fork:
         self._one.release()
 
     def in_child(self) -> None:
+        global _locks_mutex
         self._one = Lock()
-        renew_in_child()
+        _locks_mutex = Lock()  # one of the parent's threads may have held it
         notifier.forget_in_child()
         for lock in self._held:
             lock.reset()

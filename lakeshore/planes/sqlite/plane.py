@@ -28,7 +28,7 @@ from lakeshore.errors import CaptureError, DispatchError, PlaneUnavailable
 from lakeshore.planes import notifier
 from lakeshore.planes.blobs import free_bytes
 from lakeshore.planes.contract import check_name
-from lakeshore.planes.hosted import WithoutHost
+from lakeshore.planes.hosted import HostedPlane
 from lakeshore.planes.sqlite import locking, schema
 from lakeshore.planes.sqlite.connection import (
     BUSY_SECONDS,
@@ -72,7 +72,7 @@ _RESERVE_PAGES = 64
 T = TypeVar("T")
 
 
-class Dispatch(Store, WithoutHost):
+class Dispatch(Store, HostedPlane):
     """A plane in a SQLite file, which all processes on this machine can share.
 
     Parameters
@@ -143,12 +143,6 @@ class Dispatch(Store, WithoutHost):
     def __repr__(self) -> str:
         where = ":memory:" if self._path is None else str(self._path)
         return f"Dispatch({where!r}, ns={self._ns!r})"
-
-    def __enter__(self) -> Dispatch:
-        return self
-
-    def __exit__(self, *exc: object) -> None:
-        self.close()
 
     def __reduce__(self) -> NoReturn:
         raise CaptureError(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gzip
 import io
+import platform
 import shlex
 import tarfile
 from collections.abc import Callable
@@ -12,7 +13,7 @@ from typing import IO, Final
 from lakeshore.errors import NotSupported
 from lakeshore.planes.content.progress import Bar
 from lakeshore.planes.ssh.command import Ssh
-from lakeshore.planes.ssh.packages import Files, is_this_platform
+from lakeshore.planes.ssh.packages import Files
 
 _PROBE: Final = """\
 uname -s; uname -m
@@ -81,7 +82,7 @@ class Host:
     @property
     def is_like_this_machine(self) -> bool:
         """Whether programs that were compiled for this machine can be expected to run on the host."""
-        return is_this_platform(self.system, self.machine)
+        return (self.system, self.machine) == (platform.system(), platform.machine())
 
     @property
     def markers(self) -> dict[str, str]:

@@ -11,7 +11,6 @@ import contextlib
 import functools
 import json
 import os
-import platform
 import sys
 import sysconfig
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -304,11 +303,6 @@ class Environment:
             for name, package in sorted(self.packages.items())
             if name not in left and package.source is None
         }
-
-
-def is_this_platform(system: str, machine: str) -> bool:
-    """Return whether this machine has the given operating system and processor, as `uname` names them."""
-    return (system, machine) == (platform.system(), platform.machine())
 
 
 def too_large(package: Package, files: list[Path]) -> str:

@@ -73,11 +73,6 @@ class Choices:
         setup = (self.setup,) if self.setup else ()
         return short_id(client, repr((self.python, self.gpus, *group, *setup)))
 
-    @classmethod
-    def read(cls, data: Mapping[str, Any]) -> Choices:
-        """Convert the result of `dataclasses.asdict` back."""
-        return known_fields(cls, data)
-
 
 @dataclass(frozen=True, slots=True)
 class SlurmOptions:
@@ -169,7 +164,7 @@ class Registration:
     @classmethod
     def read(cls, data: Mapping[str, Any]) -> Registration:
         """Convert the result of `dataclasses.asdict` back."""
-        return known_fields(cls, data, choices=Choices.read(data["choices"]))
+        return known_fields(cls, data, choices=known_fields(Choices, data["choices"]))
 
 
 @dataclass(frozen=True, slots=True)

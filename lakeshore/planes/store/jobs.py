@@ -13,7 +13,7 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import cache, cached_property, partial
 from itertools import groupby, islice
 from operator import attrgetter
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple, Self, TypeVar
 
 from lakeshore.errors import (
     ClaimLost,
@@ -106,9 +106,13 @@ class _EndingStep(NamedTuple):
 class Store(JournalStore, ChangeStore, RuleStore, ListStore, HolderStore, SpaceStore):
     """A plane that stores its jobs, workers and journals in a SQL database."""
 
-    _ns: str
-    _notifier: notifier.Notifier
     _seen: dict[tuple[str, str], float]
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *exc: object) -> None:
+        self.close()
 
     def _submit(self, queue: str, job: Submission) -> str:
         return self._submit_many(queue, [job])[0]

@@ -6,7 +6,7 @@ import itertools
 import logging
 import math
 from collections.abc import Callable
-from dataclasses import replace
+from dataclasses import fields, replace
 from functools import cache
 from typing import TYPE_CHECKING, Any
 
@@ -27,36 +27,18 @@ def read(read: Callable[[Callable[[Transaction], Any]], Any], ns: str) -> list[S
 
 
 def _schedule(row: Row) -> Schedule:
-    return Schedule(
-        name=row.name,
-        queue=row.queue,
-        cron=row.cron,
-        tz=row.tz,
-        envelope=bytes(row.envelope),
-        missed=row.missed,
-        overlap=bool(row.overlap),
-        paused=bool(row.paused),
-        priority=row.priority,
-        next_at=row.next_at,
-        last_id=row.last_id,
-        tags=tuple(row.tags.split(",")) if row.tags else (),
-    )
+    tags = tuple(row.tags.split(",")) if row.tags else ()
+    row = row._replace(overlap=bool(row.overlap), paused=bool(row.paused), tags=tags)
+    return Schedule(**row._asdict())
 
 
 def columns(ns: str, schedule: Schedule, next_at: float) -> dict[str, Any]:
     """Return the columns of a schedule, as statement parameters."""
-    return {
+    return {field.name: getattr(schedule, field.name) for field in fields(schedule)} | {
         "ns": ns,
-        "name": schedule.name,
-        "queue": schedule.queue,
-        "cron": schedule.cron,
-        "tz": schedule.tz,
-        "missed": schedule.missed,
         "overlap": int(schedule.overlap),
         "paused": int(schedule.paused),
-        "priority": schedule.priority,
         "next_at": next_at,
-        "envelope": schedule.envelope,
         "tags": ",".join(schedule.tags),
     }
 

@@ -24,6 +24,7 @@ from lakeshore.errors import GO_ON_THERE, DispatchError
 from lakeshore.planes import protocol
 from lakeshore.planes.store import content_health, engine
 from lakeshore.planes.store.engine import RESERVED, without_note
+from lakeshore.planes.workers import PRESENT_SECONDS
 from lakeshore.states import State
 
 Row = tuple[Any, ...]
@@ -93,8 +94,6 @@ TABLES: Final = (
     Table("content_piece", 3, ("ns", "name", "start", "body")),
 )
 """The tables that are moved. The others describe one store: its workers, its schema and its counters."""
-PRESENT_SECONDS: Final = 30.0
-"""A worker that polled for jobs within this many seconds counts as running."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -27,8 +27,8 @@ from lakeshore.operations import actions
 from lakeshore.operations.comparison import ROWS
 from lakeshore.planes import protocol
 from lakeshore.planes.contract import check_id, check_name, check_state
-from lakeshore.server.context import EVERYONE, PRODUCERS, Call, ServerContext
-from lakeshore.server.fields import Check, Field, Fields, choice, flag, invocation_id, name, text
+from lakeshore.server.context import EVERYONE, PRODUCERS, Call, Routes, ServerContext, serves
+from lakeshore.server.fields import Check, Field, Fields, choice, invocation_id, name, text
 from lakeshore.server.http import JSON, PROTOCOL, Refusal, in_json, refused
 from lakeshore.server.openapi import TEXT, ApiRoute, Operation, content_of
 from lakeshore.server.page.entry import EntryCodes
@@ -114,43 +114,35 @@ _HEADERS: Final = PROTOCOL | {
 """These headers prevent a browser from executing anything that a job or a client supplied."""
 
 
-def page_routes(context: ServerContext, space: SpaceRoutes) -> list[ApiRoute]:
-    """Return the routes of the web page."""
-    page = Page(context, space)
-    view = protocol.Route("GET", "/page/view")
-    queue = protocol.Route("POST", "/page/{ns}/queue")
-    schedule = protocol.Route("POST", "/page/{ns}/schedule")
-    tag = protocol.Route("POST", "/page/{ns}/tag")
-    answers = content_of(ok=flag())
-    shell = Operation("The web page.", {"text/html": TEXT}, public=True)
-    enter = Operation("Exchange a one-time code for its token.", content_of(JSON, token=text()), public=True)
-    return [
-        ApiRoute("/", page.shell, {"GET": shell}),
-        context.route(protocol.PAGE_CODE, page.issue_code, answers=content_of(code=text())),
-        ApiRoute("/page/enter", page.enter, {"GET": enter}),
-        context.route(view, page.view, query=VIEW, answers={"text/html": TEXT}),
-        context.route(queue, page.change_queue, PRODUCERS, query=QUEUE_CHANGE, answers=answers),
-        context.route(schedule, page.change_schedule, PRODUCERS, query=SCHEDULE_CHANGE, answers=answers),
-        context.route(tag, page.change_tag, PRODUCERS, query=TAG_CHANGE, answers=answers),
-        *(
-            ApiRoute(
-                f"/page/{name}",
-                partial(asset, name),
-                {"GET": Operation("A static file of the web page.", {media: TEXT}, public=True)},
-            )
-            for name, media in ASSETS.items()
-        ),
-    ]
-
-
-class Page:
+class Page(Routes):
     """The request handlers of one server's web page."""
 
     def __init__(self, context: ServerContext, space: SpaceRoutes) -> None:
-        self._context = context
+        super().__init__(context)
         self._space = space
         self._codes = EntryCodes()
 
+    def routes(self) -> list[ApiRoute]:
+        """Return the routes, including those that need no token."""
+        shell = Operation("The web page.", {"text/html": TEXT}, public=True)
+        enter = Operation(
+            "Exchange a one-time code for its token.", content_of(JSON, token=text()), public=True
+        )
+        return [
+            *super().routes(),
+            ApiRoute("/", self.shell, {"GET": shell}),
+            ApiRoute("/page/enter", self.enter, {"GET": enter}),
+            *(
+                ApiRoute(
+                    f"/page/{name}",
+                    partial(asset, name),
+                    {"GET": Operation("A static file of the web page.", {media: TEXT}, public=True)},
+                )
+                for name, media in ASSETS.items()
+            ),
+        ]
+
+    @serves(protocol.PAGE_CODE, answers=content_of(code=text()))
     async def issue_code(self, call: Call) -> dict[str, Any]:
         """Return a one-time code for a link that opens the page."""
         _, _, token = call.request.headers.get("authorization", "").partition(" ")
@@ -178,6 +170,7 @@ class Page:
         text = template("shell.html").render(auth=auth, content=content, version=__version__, mark=mark())
         return html(text)
 
+    @serves(protocol.Route("GET", "/page/view"), query=VIEW, answers={"text/html": TEXT})
     async def view(self, call: Call) -> Response:
         """Return the dynamic part of the page, or 304 if the browser's copy is current."""
         text = await self._render(call)
@@ -186,12 +179,14 @@ class Page:
             return Response(status_code=304, headers={**PROTOCOL, "ETag": tag})
         return html(text, ETag=tag)
 
+    @serves(protocol.Route("POST", "/page/{ns}/queue"), PRODUCERS, query=QUEUE_CHANGE)
     async def change_queue(self, call: Call) -> dict[str, Any]:
         """Pause or resume a queue."""
         queue, is_paused = call.query["name"], call.query["do"] == "pause"
         await self._context.write(actions.set_paused, call.plane, queue, is_paused)
         return {"ok": True}
 
+    @serves(protocol.Route("POST", "/page/{ns}/schedule"), PRODUCERS, query=SCHEDULE_CHANGE)
     async def change_schedule(self, call: Call) -> dict[str, Any]:
         """Run, pause, resume or remove a schedule."""
         plane, name, action = call.plane, call.query["name"], call.query["do"]
@@ -199,6 +194,7 @@ class Page:
             return {"ok": await self._context.write(actions.run_schedule, plane, name) is not None}
         return {"ok": await self._context.write(actions.change_schedule, plane, name, action)}
 
+    @serves(protocol.Route("POST", "/page/{ns}/tag"), PRODUCERS, query=TAG_CHANGE)
     async def change_tag(self, call: Call) -> dict[str, Any]:
         """Add a tag to a job, or remove one."""
         add, remove = ([text] if (text := call.query[verb].strip()) else [] for verb in ("add", "remove"))

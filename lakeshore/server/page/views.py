@@ -35,7 +35,7 @@ from lakeshore.planes.contract import JobRow, check_id, check_name, check_tags
 from lakeshore.planes.search import Search
 from lakeshore.planes.space import Space
 from lakeshore.planes.workers import is_gone
-from lakeshore.server.http import Refusal
+from lakeshore.server.http import Refusal, existing
 from lakeshore.server.namespaces import NamespaceStore
 from lakeshore.states import TERMINAL, State
 from lakeshore.text import parse_argument, parse_moment, plural
@@ -194,10 +194,7 @@ def comparison(plane: NamespaceStore, query: Mapping[str, str]) -> dict[str, Any
 
 
 def _row_of(plane: NamespaceStore, id: str) -> JobRow:
-    row = plane.listed(check_id(id))
-    if row is None:
-        raise Refusal("not_found", f"job {id[:140]!r} not found. Check the id and the namespace.")
-    return row
+    return existing(plane.listed(id), id)
 
 
 def _table(plane: NamespaceStore, rows: list[JobRow]) -> dict[str, Any]:

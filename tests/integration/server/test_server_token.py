@@ -27,6 +27,7 @@ logging.basicConfig(level=1)
 from lakeshore.server import producer
 async def fails(self, call):
     raise RuntimeError("the server's own fault")
+fails.served = producer.ProducerRoutes.workers.served
 producer.ProducerRoutes.workers = fails
 from lakeshore.cli.app import run
 sys.exit(run(sys.argv[1:]))

@@ -15,7 +15,6 @@ from lakeshore.planes.notifier import (
     FifoNotifier,
     MemoryNotifier,
     Notifier,
-    PollingSubscription,
     Subscription,
     digest,
 )
@@ -145,7 +144,7 @@ def test_a_folder_that_is_gone_is_made_again_and_one_that_cannot_be_is_done_with
     (tmp_path / "pipes").rmdir()
     (tmp_path / "pipes").write_text("a file where the folder was")
     subscription = notifier.subscribe("topic")
-    assert isinstance(subscription, PollingSubscription)
+    assert type(subscription) is Subscription
     notifier.notify(["topic"])
     assert is_woken(subscription)
 
@@ -211,7 +210,7 @@ def test_a_folder_of_somebody_elses_is_left_alone(tmp_path: Path, how: str, when
         os.chown(folder, *((65534, 65534) if how == "a stranger's" else (-1, -1)))
     notifier = notifier or FifoNotifier(folder)
     subscription = notifier.subscribe("topic")
-    assert isinstance(subscription, PollingSubscription)
+    assert type(subscription) is Subscription
     assert is_woken(subscription), "a waiter must fall back to polling"
     notifier.notify(["topic"])
     with pytest.raises(BlockingIOError):
