@@ -181,14 +181,14 @@ def test_a_checkpoint_has_its_own_frames_though_responses_are_lost(lossy, connec
     def append(claimed, body):
         return plane.journal_append("a", None, value(body), worker_id="w", fence=claimed.fence)
 
-    seqs = set()
+    ends = set()
 
     def save(claimed, frame, *pieces):
         claim = {"worker_id": "w", "fence": claimed.fence}
         if pieces:
             last = plane.journal_extend("a.checkpoint", pieces, **claim)
-            assert last not in seqs  # a retry with the numbers of an earlier checkpoint would store nothing
-            seqs.add(last)
+            assert last not in ends  # a retry with the numbers of an earlier checkpoint would store nothing
+            ends.add(last)
         plane.checkpoint("a", frame=frame, pieces=len(pieces), **claim)
 
     def saved():

@@ -48,7 +48,10 @@ def test_no_statement_is_made_in_python(path: Path) -> None:
         if not isinstance(node, ast.Call) or not isinstance(node.func, ast.Attribute) or not node.args:
             continue
         where = f"{path.name}:{node.lineno}: {ast.unparse(node)[:100]}"
-        if node.func.attr in RUN:
+        if ast.unparse(node.args[0]).startswith("table.statement(self._sql, "):
+            # A transfer fills a statement of its file with the constant names in `TABLES`.
+            assert all(isinstance(each, ast.Constant) for each in node.args[0].args[1:]), where
+        elif node.func.attr in RUN:
             assert plain(node.args[0], of_a_file=True), where
         elif node.func.attr in NAMED:
             assert plain(node.args[0], of_a_file=False), where
