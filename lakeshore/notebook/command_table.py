@@ -45,6 +45,11 @@ def _state(p: Parser, allowed: Collection[State]) -> None:
     )
 
 
+def _most(p: Parser, default: int, what: str) -> None:
+    what = f"maximum number of {what} (default: {default})"
+    p.add_argument("-n", "--limit", type=positive_integer, default=default, metavar="N", help=what)
+
+
 def _ls(p: Parser) -> None:
     p.add_argument("queue", nargs="?", metavar="QUEUE", help="filter by queue")
     _state(p, tuple(State))
@@ -75,14 +80,7 @@ def _ls(p: Parser) -> None:
         type=parsed_by(parse_moment),
         help="show only jobs submitted before this time, given as an age (2d) or a date",
     )
-    add(
-        "-n",
-        "--limit",
-        type=positive_integer,
-        default=20,
-        metavar="N",
-        help="maximum number of jobs (default: 20)",
-    )
+    _most(p, 20, "jobs")
     add(
         "--before",
         metavar="ID",
@@ -122,14 +120,7 @@ def _compare(p: Parser) -> None:
         help="the jobs to compare. A single job stands for the recent runs of its cell. By default, the cell "
         "that was repeated last is compared.",
     )
-    p.add_argument(
-        "-n",
-        "--limit",
-        type=positive_integer,
-        default=10,
-        metavar="N",
-        help="maximum number of runs of a cell; a sweep counts as one (default: 10)",
-    )
+    _most(p, 10, "runs of a cell; a sweep counts as one")
     _rank(p, "")
     p.add_argument("--text", action="store_true", help="display plain text instead of a widget")
 
@@ -144,13 +135,13 @@ def _logs(p: Parser) -> None:
     p.add_argument("-n", "--tail", type=positive_integer, metavar="N", help="show only the last N lines")
 
 
+def _refs(p: Parser, nargs: str) -> None:
+    what = "job ids, unique id prefixes, idempotency keys, or variables that hold job ids"
+    p.add_argument("refs", nargs=nargs, metavar="REF", help=what)
+
+
 def _wait(p: Parser) -> None:
-    p.add_argument(
-        "refs",
-        nargs="+",
-        metavar="REF",
-        help="job ids, unique id prefixes, idempotency keys, or variables that hold job ids",
-    )
+    _refs(p, "+")
     p.add_argument(
         "--timeout", type=duration, metavar="SECONDS", help="maximum time to wait (the jobs keep running)"
     )
@@ -170,12 +161,7 @@ def _notebook(p: Parser) -> None:
 
 
 def _jobs_or_queue(p: Parser, verb: str, states: str) -> None:
-    p.add_argument(
-        "refs",
-        nargs="*",
-        metavar="REF",
-        help="job ids, unique id prefixes, idempotency keys, or variables that hold job ids",
-    )
+    _refs(p, "*")
     p.add_argument("--queue", metavar="Q", help=f"queue in which to {verb} all jobs (requires --all)")
     p.add_argument(
         "--all", action="store_true", help=f"{verb} all {states} jobs in the queue given by --queue"
@@ -226,7 +212,12 @@ def _limit(p: Parser) -> None:
 
 def _schedules(p: Parser) -> None:
     actions = p.add_subparsers(dest="action", metavar="remove|run|pause|resume", parser_class=Parser)
-    for name, what in SCHEDULE_ACTIONS.items():
+    for name, what in (
+        ("remove", "remove a schedule and keep its jobs"),
+        ("run", "trigger the schedule now"),
+        ("pause", "stop submitting jobs until the schedule is resumed"),
+        ("resume", "resume a paused schedule at its next scheduled time"),
+    ):
         actions.add_parser(name, help=what).add_argument("name", metavar="NAME")
 
 
@@ -358,14 +349,6 @@ def _help(p: Parser) -> None:
 def _no_arguments(p: Parser) -> None:
     pass
 
-
-SCHEDULE_ACTIONS: Mapping[str, str] = {
-    "remove": "remove a schedule and keep its jobs",
-    "run": "trigger the schedule now",
-    "pause": "stop submitting jobs until the schedule is resumed",
-    "resume": "resume a paused schedule at its next scheduled time",
-}
-"""Maps each action of `schedules` to its help."""
 
 COMMANDS: Mapping[str, tuple[Callable[[Parser], None], str]] = {
     "run": (add_run, "run the cell as a job, wait for it, and load its variables"),

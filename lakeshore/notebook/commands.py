@@ -10,9 +10,7 @@ from typing import Any
 
 from IPython.core.error import UsageError
 
-from lakeshore.notebook.arguments import (
-    Parser,
-)
+from lakeshore.notebook.arguments import Parser
 from lakeshore.notebook.command_table import COMMANDS
 from lakeshore.notebook.words import expand_all, split
 from lakeshore.operations.usage import extra_argument
@@ -137,6 +135,16 @@ def flags(command: str) -> list[str]:
     return sorted({flag for action in offered for flag in action.option_strings})
 
 
+def first_argument(words: list[str]) -> argparse.Action | None:
+    """Return the first positional argument of the subcommand, or of its action, that the words start with."""
+    used = _parser_of_action(parser(words[0]), words[1] if len(words) > 1 else "")
+    return next((action for action in used._actions if not action.option_strings), None)
+
+
+def _parser_of_action(parser: argparse.ArgumentParser, action: str | None) -> argparse.ArgumentParser:
+    return next((each for each in _with_actions(parser) if each.prog == f"{parser.prog} {action}"), parser)
+
+
 def _with_actions(parser: argparse.ArgumentParser) -> Iterator[argparse.ArgumentParser]:
     """Yield a parser and its subparsers, such as those of `worker start` and `worker stop`."""
     yield parser
@@ -157,8 +165,7 @@ def parse(command: str, words: list[str]) -> argparse.Namespace:
         if getattr(namespace, "slurm", None) is not None:
             hint = ' Put all options of sbatch in one pair of quotes: --slurm "--gres=gpu:1 --time=8:00:00"'
         if not hint and not word.startswith("-"):
-            program = f"{command_parser.prog} {getattr(namespace, 'action', '')}"
-            used = next((p for p in _with_actions(command_parser) if p.prog == program), command_parser)
+            used = _parser_of_action(command_parser, getattr(namespace, "action", None))
             names = [str(each.metavar or each.dest) for each in used._actions if not each.option_strings]
             used.error(extra_argument(unknown[0], names))
         command_parser.error(f"unknown argument {unknown[0]!r}.{hint}")

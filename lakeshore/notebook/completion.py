@@ -9,51 +9,14 @@ from typing import Any
 from IPython.core import completer as ipython_completer
 
 from lakeshore.errors import LakeshoreError
-from lakeshore.notebook.command_table import COMMANDS, SCHEDULE_ACTIONS
-from lakeshore.notebook.commands import CELL_COMMANDS, flags
-from lakeshore.operations import kernel_help
+from lakeshore.notebook.command_table import COMMANDS
+from lakeshore.notebook.commands import CELL_COMMANDS, first_argument, flags
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 
 _LINE = re.compile(r"^\s*(?:[\w.,\s]+=\s*)?%lakeshore(\s+.*)?$")
 _CELL = re.compile(r"^%%lakeshore(\s+.*)?$")
-_REFS = frozenset(
-    {
-        "load",
-        "notebook",
-        "tag",
-        "stream",
-        "logs",
-        "wait",
-        "result",
-        "table",
-        "compare",
-        "curves",
-        "rename",
-        "show",
-        "cancel",
-        "requeue",
-        "delete",
-        "why",
-    }
-)
 _REF_FLAGS = frozenset({"--after", "--after-any", "--attach"})
-_QUEUES = frozenset(
-    {
-        "run",
-        "auto",
-        "submit",
-        "ls",
-        "start",
-        "stop",
-        "status",
-        "workers",
-        "pause",
-        "resume",
-        "limit",
-        "release",
-    }
-)
 _IDS = 50
 _HAS_CONTEXTS = hasattr(ipython_completer, "context_matcher")  # IPython 8.6 and later; Colab has 7
 
@@ -118,21 +81,18 @@ def _candidates(words: list[str], word: str, plane: Callable[[], Plane], *, cell
         return flags(command)
     if command == "help":
         return list(COMMANDS)
-    if command == "worker" and len(words) == 1:
-        return ["start", "stop", "status"]
-    if command == "kernel" and len(words) == 1:
-        return list(kernel_help.ACTIONS)
-    if command == "schedules" and len(words) == 1:
-        return list(SCHEDULE_ACTIONS)
-    last = words[1] if command == "worker" else command
+    first = first_argument(words)
+    if first is not None and first.choices and len(words) == 1:  # such as the `start` of `worker start`
+        return list(first.choices)
+    kind = None if first is None else first.dest
     try:
         if words == ["auto"]:
             return ["off", *sorted(plane().queues())]
         if command == "schedules":
             return [schedule.name for schedule in capabilities(plane()).schedules()]
-        if words[-1] == "--queue" or (last in _QUEUES and words[-1] not in _REF_FLAGS):
+        if words[-1] == "--queue" or (kind == "queue" and words[-1] not in _REF_FLAGS):
             return sorted(plane().queues())
-        if last in _REFS or words[-1] in _REF_FLAGS:
+        if kind in ("ref", "refs") or words[-1] in _REF_FLAGS:
             return [row["id"] for row in plane().invocations(limit=_IDS)]
     except LakeshoreError:  # completion must not raise if the plane is unavailable
         pass

@@ -25,6 +25,7 @@ from lakeshore.errors import (
     WaitTimeout,
 )
 from lakeshore.notebook.origin import notebook_path
+from lakeshore.notebook.tables import say
 from lakeshore.operations.find import find_ids, nearest_name
 from lakeshore.operations.senders import is_generated, own_among, senders_of
 from lakeshore.operations.wait import Watch, wait_for
@@ -104,7 +105,7 @@ def chosen(
     if len(ids) == 1:
         return ids
     if ids and newest:
-        sys.stdout.write(f"lakeshore: {len(ids)} jobs are named {ref!r}; using the newest, {ids[0]}\n")
+        say([f"{len(ids)} jobs are named {ref!r}; using the newest, {ids[0]}"])
         return ids[:1]
     if ids:
         shown = ", ".join(ids[:5])
@@ -129,8 +130,7 @@ def bring_back_files(plane: Plane, ids: list[str]) -> None:
     if agent_url(plane) is not None:
         from lakeshore.notebook.fetch import bring_back_all  # only a host needs it
 
-        for note in bring_back_all(plane, ids):
-            sys.stdout.write(f"lakeshore: {note}\n")
+        say(bring_back_all(plane, ids))
 
 
 def ids_in(value: object) -> Iterator[str]:
@@ -186,21 +186,6 @@ def map_shape(shape: object, convert: Callable[[Any], Any]) -> Any:
     return convert(shape)
 
 
-def wait(plane: Plane, ids: Sequence[str], *, timeout: float = math.inf) -> list[Any]:
-    """Wait up to `timeout` seconds for all jobs to finish, and return their results.
-
-    Raises
-    ------
-    InvocationFailed, InvocationCancelled
-        For the first job that did not succeed, after all jobs have finished.
-    WaitTimeout
-        After `timeout` seconds.
-    """
-    outcomes = outcomes_of(plane, ids, timeout=timeout)
-    raise_failure(outcomes)
-    return outcomes
-
-
 def raise_failure(outcomes: Iterable[Any]) -> None:
     """Raise the error of the first `Failure`, if there is one."""
     for outcome in outcomes:
@@ -224,7 +209,7 @@ def outcomes_of(
     results: bool = True,
     on_wake: Callable[[], object] | None = None,
 ) -> list[Any]:
-    """Wait like `wait`, but return a `Failure` for each job that did not succeed instead of raising."""
+    """Wait for all jobs, and return the result or the `Failure` of each. This may raise `WaitTimeout`."""
     deadline = time.monotonic() + timeout
     watch = Watch(plane, why)
     outcomes: list[Any] = []
@@ -356,6 +341,6 @@ def log_lines(plane: Plane, id: str) -> Iterator[str]:
 def envelope_of(plane: Plane, id: str) -> wire.Envelope | None:
     """Return a job's envelope, or None for a plain payload."""
     try:
-        return wire.Envelope.from_bytes(plane.envelope(id) or b"")
+        return wire.Envelope.from_bytes(plane.envelope(id) or b"", copy=False)
     except UnpackError:
         return None

@@ -19,6 +19,7 @@ import time
 import weakref
 from collections import deque
 from collections.abc import Iterable
+from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from lakeshore import posix, settings
@@ -66,6 +67,38 @@ _STYLE = (
 )
 
 
+class Options(NamedTuple):
+    """The options of ``%lakeshore worker start``.
+
+    Attributes
+    ----------
+    threads : int
+        The number of jobs that run concurrently, each in a thread of the kernel.
+    process : bool
+        Use a child process instead of threads.
+    detach : bool
+        Use a process that outlives the kernel, which an earlier kernel may have started.
+    root : str, optional
+        The root directory of `run.write` and `run.read`. Defaults to the working directory.
+    """
+
+    threads: int = 1
+    process: bool = False
+    detach: bool = False
+    root: str | None = None
+    allow_pickled: bool = False
+
+    @property
+    def kind(self) -> str:
+        """The `KernelWorker.kind` of such a worker."""
+        if self.detach:
+            return "detached"
+        if self.process:
+            return "process"
+        return "thread" if self.threads == 1 else f"{self.threads} threads"
+
+
+@dataclass(eq=False)
 class KernelWorker:
     """A worker that runs in this kernel, in a child process of the kernel, or in a detached process.
 
@@ -77,23 +110,15 @@ class KernelWorker:
         ``"thread"``, ``"N threads"``, ``"process"``, ``"detached"`` or ``"automatic"``.
     """
 
-    def __init__(
-        self,
-        plane: Plane,
-        queue: str,
-        runner: WorkerThread | _Process | DetachedProcess,
-        *,
-        kind: str,
-        root: str | None,
-        allow_pickled: bool,
-    ) -> None:
-        self.plane = plane
-        self.queue = queue
-        self.root = root
-        self.allow_pickled = allow_pickled
-        self.kind = kind
-        self._runner = runner
-        self._has_asked = isinstance(runner, DetachedProcess) and not runner.record.starts
+    plane: Plane
+    queue: str
+    _runner: WorkerThread | _Process | DetachedProcess
+    kind: str
+    root: str | None
+    allow_pickled: bool
+
+    def __post_init__(self) -> None:
+        self._has_asked = isinstance(self._runner, DetachedProcess) and not self._runner.record.starts
 
     @property
     def is_detached(self) -> bool:
@@ -150,10 +175,7 @@ class KernelWorker:
     @property
     def error(self) -> str | None:
         """The error that ended the worker, or None."""
-        error = self._runner.error
-        if error is None:
-            return None
-        return _error_text(error)
+        return _error_text(self._runner.error)
 
     def tell_to_stop(self, *, drain: bool = True) -> None:
         """Ask the worker to stop, without waiting. If `drain` is false, a thread releases its job at once."""
@@ -178,9 +200,9 @@ class KernelWorker:
         show_worker(self, plane=self.plane, kind=self.kind)
 
 
-def _error_text(error: BaseException | str) -> str:
+def _error_text(error: BaseException | str | None) -> str | None:
     """Describe what ended a worker. A thread reports an exception, and a process reports text."""
-    if isinstance(error, str):
+    if not isinstance(error, BaseException):
         return error
     return f"{type(error).__name__}: {error}"
 
@@ -288,53 +310,31 @@ def _detached(plane: Plane, process: DetachedProcess) -> KernelWorker:
     if process.pid not in _found:
         found = process.record
         kind = "detached" if found.environment is None else "automatic"
-        _found[process.pid] = KernelWorker(
-            plane, found.queue, process, kind=kind, root=found.root, allow_pickled=found.allow_pickled
-        )
+        _found[process.pid] = KernelWorker(plane, found.queue, process, kind, found.root, found.allow_pickled)
     _found[process.pid].plane = plane  # the previous plane may have been closed
     return _found[process.pid]
 
 
-def _attached(
-    plane: Plane, queue: str, *, threads: int, process: bool, root: str | None, allow_pickled: bool
-) -> KernelWorker:
-    """Start a worker that exits with this kernel."""
+def _launch(plane: Plane, queue: str, options: Options) -> KernelWorker:
+    """Start a worker. The caller must hold the lock."""
+    root = options.root
+    allow_pickled = options.allow_pickled
+    if options.detach:
+        return _detached(plane, detached_workers.start(plane, queue, root=root, allow_pickled=allow_pickled))
     q = SyncQueue(queue, dispatch=plane)
     runner: WorkerThread | _Process
-    if process:
+    if options.process:
         runner = _Process(plane, queue, root, allow_pickled=allow_pickled)
-        kind = "process"
     else:
         allowed = {"allow_pickled": True} if allow_pickled else {}  # the default depends on the plane
-        runner = WorkerThread(q, root=root, concurrency=threads, **allowed).start()
-        kind = "thread" if threads == 1 else f"{threads} threads"
-    return KernelWorker(plane, queue, runner, kind=kind, root=root, allow_pickled=allow_pickled)
+        runner = WorkerThread(q, root=root, concurrency=options.threads, **allowed).start()
+    return KernelWorker(plane, queue, runner, options.kind, root, allow_pickled)
 
 
-def start(
-    plane: Plane,
-    queue: str,
-    *,
-    threads: int = 1,
-    process: bool = False,
-    detach: bool = False,
-    root: str | None = None,
-    allow_pickled: bool = False,
-) -> KernelWorker:
+def start(plane: Plane, queue: str, **options: Any) -> KernelWorker:
     """Start this kernel's worker for a queue, or return the running worker unless it is stopping.
 
-    For a process, wait up to `START_SECONDS` until the process requests its first job.
-
-    Parameters
-    ----------
-    threads : int
-        The number of jobs that run concurrently, each in a thread of the kernel.
-    process : bool
-        Use a child process instead of threads.
-    detach : bool
-        Use a process that outlives the kernel. If an earlier kernel has started one, return that worker.
-    root : str, optional
-        The root directory of `run.write` and `run.read`. Defaults to the working directory.
+    For a process, wait up to `START_SECONDS` until the process requests its first job. See `Options`.
 
     Raises
     ------
@@ -348,13 +348,7 @@ def start(
         existing = _workers.get((id(plane), queue))
         if existing is not None and existing.running and not existing.stopping:
             return existing
-        if detach:
-            detached = detached_workers.start(plane, queue, root=root, allow_pickled=allow_pickled)
-            worker = _detached(plane, detached)
-        else:
-            worker = _attached(
-                plane, queue, threads=threads, process=process, root=root, allow_pickled=allow_pickled
-            )
+        worker = _launch(plane, queue, Options(**options))
         if existing is not None:
             _stopping.append(existing)
         _workers[id(plane), queue] = worker
@@ -445,33 +439,17 @@ def _known() -> list[KernelWorker]:
         return list(dict.fromkeys((*_workers.values(), *stopping, *_found.values())))
 
 
-def difference(
-    worker: KernelWorker,
-    *,
-    threads: int,
-    process: bool,
-    root: str | None,
-    allow_pickled: bool = False,
-    detach: bool = False,
-) -> str | None:
+def difference(worker: KernelWorker, wanted: Options) -> str | None:
     """Return a message if the running worker differs from the requested one, otherwise None."""
-    if detach:
-        kind = "detached"
-        flags = ["--detach"]
-    elif process:
-        kind = "process"
-        flags = ["--process"]
-    elif threads > 1:
-        kind = f"{threads} threads"
-        flags = [f"--threads {threads}"]
-    else:  # no kind was requested, so any kind will do
-        kind = worker.kind
-        flags = []
-    if kind == worker.kind and root in (None, worker.root) and allow_pickled <= worker.allow_pickled:
+    has_kind = wanted.kind in ("thread", worker.kind)  # if no kind was requested, any kind will do
+    if has_kind and wanted.root in (None, worker.root) and wanted.allow_pickled <= worker.allow_pickled:
         return None
-    if root is not None:
-        flags.append(f"--root {shlex.quote(root)}")
-    if allow_pickled:
+    flags = [f"--{name}" for name in ("detach", "process") if getattr(wanted, name)]
+    if wanted.threads > 1:
+        flags.append(f"--threads {wanted.threads}")
+    if wanted.root is not None:
+        flags.append(f"--root {shlex.quote(wanted.root)}")
+    if wanted.allow_pickled:
         flags.append("--allow-pickled")
     queue = shlex.quote(worker.queue)
     return (
@@ -633,7 +611,7 @@ class WorkerPanel:
 
     def show(self) -> None:
         """Display the line, and keep it updated while the worker runs if there is a front end."""
-        self._publish(self.text())
+        self._display.show(self._render(self.text()))
         worker = self._worker()
         if worker is None or not worker.running or not surface().live:
             return
@@ -658,7 +636,7 @@ class WorkerPanel:
         text = self.text()
         has_changed = text != self._last_text
         if has_changed:
-            self._publish(text, update=True)
+            self._display.replace(self._render(text))
         self._next = now + UPDATE_SECONDS
         if ended:
             self._over.set()
@@ -698,13 +676,9 @@ class WorkerPanel:
                     return f"{id} {name}"
         return id
 
-    def _publish(self, text: str, *, update: bool = False) -> None:
+    def _render(self, text: str) -> dict[str, str]:
         self._last_text = text
-        bundle = {"text/html": self._html(text), "text/plain": text}
-        if update:
-            self._display.replace(bundle)
-        else:
-            self._display.show(bundle)
+        return {"text/html": self._html(text), "text/plain": text}
 
     def _html(self, text: str) -> str:
         worker = self._worker()

@@ -21,6 +21,7 @@ from lakeshore import hooks, posix, settings
 from lakeshore.errors import DispatchError, UnknownInvocation
 from lakeshore.notebook import commands, job_refs
 from lakeshore.notebook.auto.mode import auto_of
+from lakeshore.notebook.origin import notebook_path
 from lakeshore.notebook.planes import answers, impatient, plane_of, switch_to
 from lakeshore.notebook.selection import (
     find_by_plane,
@@ -132,17 +133,16 @@ class LineCommands:
         saved = last_save(plane, status["last"])
         if saved:
             steps.insert(0, f"%lakeshore load _lakeshore --now loads your last job, which was {saved}")
-        status.shown = {"next": "\n".join(steps), "queues": queues, "workers": workers}
+        shown: dict[str, Any] = {"next": "\n".join(steps), "queues": queues, "workers": workers}
         space = space_of(plane)
         if space is not None:
             status["size_bytes"] = space.size_bytes
             status["largest"] = [job._asdict() for job in space.largest]
             largest = Table(largest_table(plane, space), LARGEST_COLUMNS)
-            status.shown = {
-                **status.shown,
-                "store": space_text(space),
-                **({"largest": largest} if largest else {}),
-            }
+            shown["store"] = space_text(space)
+            if largest:
+                shown["largest"] = largest
+        status.shown = shown
         return status
 
     def _ls(self, options: argparse.Namespace, names: dict[str, Any]) -> Table:
@@ -217,10 +217,10 @@ class LineCommands:
 
     def _wait(self, options: argparse.Namespace, names: dict[str, Any]) -> Any:
         plane, ids = on_one_plane("wait", [find_sweep(self.shell, ref, names) for ref in options.refs])
+        timeout = math.inf if options.timeout is None else options.timeout
         with job_refs.interruptible(plane, ids):
-            results = job_refs.wait(
-                plane, ids, timeout=math.inf if options.timeout is None else options.timeout
-            )
+            results = job_refs.outcomes_of(plane, ids, timeout=timeout)
+        job_refs.raise_failure(results)
         after_waiting(plane, ids)
         return results[0] if len(ids) == 1 else results
 
@@ -320,7 +320,7 @@ class LineCommands:
             clear=options.none,
         )
         if is_changed and name is not None and (note := unknown_name(plane, queue, name)):
-            sys.stdout.write(f"lakeshore: {note}\n")
+            say([note])
         return _limits(plane, queue)
 
     def _schedules(self, options: argparse.Namespace, names: dict[str, Any]) -> Table:
@@ -343,7 +343,6 @@ class LineCommands:
         return prune(self.shell, options, plane_of(options))
 
     def _delete(self, options: argparse.Namespace, names: dict[str, Any]) -> Count:
-        from lakeshore.notebook.origin import notebook_path
         from lakeshore.notebook.space import delete, jobs_to_delete
 
         find = partial(jobs_to_delete, namespace=names, notebook=notebook_path(self.shell))
@@ -354,16 +353,13 @@ class LineCommands:
         from lakeshore.notebook import kernel_workers
 
         if options.action == "start":
-            names_of_options = ("threads", "process", "detach", "root", "allow_pickled")
-            wanted = {name: getattr(options, name) for name in names_of_options}
+            wanted = {name: getattr(options, name) for name in kernel_workers.Options._fields}
             started = kernel_workers.start(plane_of(options), options.queue, **wanted)
-            if difference := kernel_workers.difference(started, **wanted):
-                sys.stdout.write(f"lakeshore: {difference}\n")
+            if difference := kernel_workers.difference(started, kernel_workers.Options(**wanted)):
+                say([difference])
             return started
-        workers = (kernel_workers.stop if options.action == "stop" else kernel_workers.workers_of)(
-            options.queue
-        )
-        return kernel_workers.table(workers, options.queue)
+        select = kernel_workers.stop if options.action == "stop" else kernel_workers.workers_of
+        return kernel_workers.table(select(options.queue), options.queue)
 
     def _workers(self, options: argparse.Namespace, names: dict[str, Any]) -> Table:
         from lakeshore.notebook import kernel_workers
@@ -391,14 +387,14 @@ class LineCommands:
         except KeyboardInterrupt as error:
             vars(error)["_render_traceback_"] = lambda: ["KeyboardInterrupt: not connected"]
             raise
-        sys.stdout.write(f"lakeshore: {connection.text}\n")
+        say([connection.text])
 
     def _disconnect(self, options: argparse.Namespace, names: dict[str, Any]) -> None:
         from lakeshore.notebook.held.commands import disconnect_lines
 
         say(disconnect_lines(self.shell))
         text = connect.close_connection(options.host, stop=options.stop, remove=options.remove)
-        sys.stdout.write(f"lakeshore: {text}\n")
+        say([text])
 
     def _kernel(self, options: argparse.Namespace, names: dict[str, Any]) -> None:
         posix.require("the lakeshore kernel")  # Windows cannot import the commands
@@ -487,7 +483,7 @@ def _jobs_to_change(
 
 def _say_if_unknown(plane: Plane, queue: str | None) -> None:
     if queue is not None and (note := queue_not_found(plane, queue)):
-        sys.stdout.write(f"lakeshore: {visible(note)}\n")
+        say([visible(note)])
 
 
 def _explain(plane: Plane, row: Mapping[str, Any]) -> Why:
@@ -548,7 +544,7 @@ def _plane_with_queue(name: str, names: dict[str, Any]) -> Plane:
                 f"expected a queue name, but {name!r} is a job. To resume the job from its checkpoint, run: "
                 f"%lakeshore requeue {name} --resume"
             )
-        sys.stdout.write(f"lakeshore: {note}\n")
+        say([note])
     return plane
 
 

@@ -15,7 +15,7 @@ from IPython.core.getipython import get_ipython
 
 from lakeshore.errors import NotSupported
 from lakeshore.install import install_command
-from lakeshore.notebook.panels.surface import Display, is_colab
+from lakeshore.notebook.panels.surface import Display, is_colab, widget_bundle
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.http import browser
@@ -117,8 +117,7 @@ def _show(content: str, text: str) -> None:
     """Show the link in a widget, since widget content is not saved. Replace it by text when it expires."""
     view = ipywidgets.HTML(content)
     display = Display()
-    reference = {"model_id": view.model_id, "version_major": 2, "version_minor": 0}
-    display.show({"application/vnd.jupyter.widget-view+json": reference, "text/plain": text})
+    display.show({**widget_bundle(view), "text/plain": text})
 
     def settle() -> None:
         display.replace({"text/plain": text}, last=True)

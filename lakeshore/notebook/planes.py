@@ -56,12 +56,10 @@ def switch_to(where: str) -> None:
 
 
 def plane_of(options: argparse.Namespace) -> Plane:
-    """Return the plane that a magic's ``--plane`` names, or else the default one."""
-    return default_plane() if options.plane is None else plane_at(options.plane)
-
-
-def plane_at(where: str) -> Plane:
-    """Return the plane for a `--plane` value, opening it on first use."""
+    """Return the plane that a magic's ``--plane`` names, which is opened on first use, or the default one."""
+    where = options.plane
+    if where is None:
+        return default_plane()
     place = where if ":" in where else str(Path(where).expanduser().absolute())
     if place not in _named:
         plane = open_at(where)
@@ -80,12 +78,6 @@ def named_planes() -> list[Plane]:
 def flag(plane: Plane) -> str:
     """Return `` --plane WHERE`` for a plane opened with that flag, otherwise an empty string."""
     return next((f" --plane {shlex.quote(where)}" for where, named in _named.values() if named is plane), "")
-
-
-def forget() -> None:
-    """Close the planes opened with `--plane`."""
-    while _named:
-        _named.popitem()[1][1].close()
 
 
 def impatient(plane: Plane, seconds: float = LOOK_SECONDS) -> Plane:

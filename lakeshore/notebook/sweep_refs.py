@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Mapping, Sequence
 from typing import Any
 
 from lakeshore.errors import UnknownInvocation
 from lakeshore.notebook import job_refs
+from lakeshore.notebook.tables import say
 from lakeshore.operations.find import recent_sweeps, stored_members
 from lakeshore.operations.members import Members
 from lakeshore.operations.senders import is_generated
@@ -37,7 +37,7 @@ def resolve(
     if ids:
         found = _named(plane, ref, ids[0])
         if found is None and len(ids) > 1 and len(renamed := _renamed(plane, ref, ids[0])) > 1:
-            sys.stdout.write(f"lakeshore: {ref!r} is a sweep of {len(renamed)} jobs\n")
+            say([f"{ref!r} is a sweep of {len(renamed)} jobs"])
             return renamed
     elif not any(job_refs.ids_in(namespace.get(ref))):  # otherwise its jobs are deleted or on another plane
         found = _recent(plane, ref, notebook)
@@ -56,7 +56,7 @@ def resolve(
     if missing:
         verb = "was" if missing == 1 else "were"
         note += f"; skipping {missing} that {verb} not found"
-    sys.stdout.write(f"lakeshore: {note}\n")
+    say([note])
     return stored
 
 

@@ -13,7 +13,6 @@ import inspect
 import linecache
 import marshal
 import os
-import socket
 import sys
 import threading
 from collections.abc import Awaitable, Callable, Mapping
@@ -25,6 +24,8 @@ from lakeshore.cells.last_value import as_result
 
 RESULT = "__lakeshore_result__"
 """The variable for the cell's last value, or in a generator the parameter that receives `settle`."""
+_PROCESS_TOKEN = os.urandom(8)
+"""Tells this process from one with the same pid elsewhere. A laptop's host name may change."""
 
 
 def make_function(
@@ -73,10 +74,11 @@ def _starting_from(states: Mapping[str, Any]) -> Callable[..., Any]:
 
     The wrapper is a local function, so it is pickled by value and older workers can run the cell.
     """
-    kernel = os.getpid(), socket.gethostname()
+    kernel = os.getpid(), _PROCESS_TOKEN
 
     def start_seeded(cell: tuple[bytes, str, str], namespace: dict[str, Any]) -> Any:
-        is_in_kernel = (os.getpid(), socket.gethostname()) == kernel
+        token = getattr(importlib.import_module("lakeshore.notebook.whole"), "_PROCESS_TOKEN", None)
+        is_in_kernel = (os.getpid(), token) == kernel
         if is_in_kernel and threading.current_thread() is not threading.main_thread():
             return start(cell, namespace)  # the generators are shared with cells that may be running
         with contextlib.ExitStack() as restore:

@@ -19,6 +19,8 @@ from lakeshore.warning import warn_user
 
 IN_ENVELOPE_BYTES: Final = 10 * 1024 * 1024
 """The limit for the files on a plane that cannot store content, where a job must fit into one request."""
+MACHINE_KEY: Final = "lakeshore_machine"
+"""The key in the metadata of such a notebook for the id of its machine, whose host name may change."""
 _OUTSIDE: Final = "this plane only sends what is inside the notebook's directory"
 
 

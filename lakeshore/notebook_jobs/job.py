@@ -15,11 +15,12 @@ from lakeshore import settings
 from lakeshore.functions.thunk import Options, Thunk, thunk
 from lakeshore.install import install_command
 from lakeshore.notebook_jobs import parameters
-from lakeshore.notebook_jobs.carried import carried_files
+from lakeshore.notebook_jobs.carried import MACHINE_KEY, carried_files
 from lakeshore.notebook_jobs.effect import check_effect
 from lakeshore.planes.base import capabilities, stores_content
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.hosted import host_of
+from lakeshore.planes.place import machine_id
 from lakeshore.shipping.shipment import Shipment
 from lakeshore.wire import Envelope
 from lakeshore.worker.outcome import Document
@@ -138,6 +139,8 @@ class Notebook:
         """Return a copy that includes the neighboring files that its code or a parameter names."""
         notebook = copy.copy(self)
         notebook.files = carried_files(Path(self.folder), self.code(), given, stores_content=stores_content)
+        metadata = {**self.content["metadata"], MACHINE_KEY: machine_id()}
+        notebook.content = {**self.content, "metadata": metadata}
         return notebook
 
     async def __call__(self, /, **given: Any) -> Document:

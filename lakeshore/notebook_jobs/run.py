@@ -20,10 +20,12 @@ from nbclient.exceptions import CellExecutionError, DeadKernelError
 from lakeshore import settings, wire
 from lakeshore.metrics.memory import MemoryKills
 from lakeshore.metrics.meter import Meter
+from lakeshore.notebook_jobs.carried import MACHINE_KEY
 from lakeshore.notebook_jobs.effect import check_effect
 from lakeshore.notebook_jobs.inject import inject
 from lakeshore.notebook_jobs.kernel import Kernel, find_kernel
 from lakeshore.notebook_jobs.relay import Receiver, receiving
+from lakeshore.planes.place import is_this_machine
 from lakeshore.text import first_line, size
 from lakeshore.worker import display, output
 from lakeshore.worker.outcome import Document, Reported, how_ended
@@ -63,7 +65,7 @@ async def run_notebook(notebook: Notebook, parameters: Mapping[str, Any]) -> Doc
         content = nbformat.v4.upgrade(nbformat.from_dict(notebook.content))
         _note_doubts(content, parameters)
         inject(content, parameters, Path(scratch))
-        folder = _folder_of(notebook, Path(scratch))
+        folder = _folder_of(notebook, content.metadata.pop(MACHINE_KEY, None), Path(scratch))
         kernel = Kernel(find_kernel(content, _note), Path(scratch))
         client = _Client(content, km=kernel)
         environment = settings.without_token()
@@ -102,11 +104,12 @@ def _note_doubts(content: Any, parameters: Mapping[str, Any]) -> None:
         _note(doubt)
 
 
-def _folder_of(notebook: Notebook, scratch: Path) -> Path:
+def _folder_of(notebook: Notebook, machine: str | None, scratch: Path) -> Path:
     """Return the working directory: the notebook's own, or on another host a copy of the files it sent."""
     own = Path(notebook.folder).absolute()
     # Without files the plane is local, so this is the same machine even if its host name has changed.
-    if (notebook.files is None or notebook.host == socket.gethostname()) and own.is_dir():
+    is_here = notebook.files is None or is_this_machine(machine) or notebook.host == socket.gethostname()
+    if is_here and own.is_dir():
         return own
     if notebook.files is None:
         raise FileNotFoundError(

@@ -8,7 +8,7 @@ from typing import Any
 
 import ipywidgets
 
-from lakeshore_widgets.view import View
+from lakeshore_widgets.view import View, html_part
 
 _CSS = (
     ".lakeshore-choice{width:auto;max-width:100%;align-self:flex-start;height:24px;line-height:24px;"
@@ -33,6 +33,8 @@ class PlotView(View):
         metric is the gesture ``"plot KEY"``.
     """
 
+    plot = html_part("_plots", "The plots.")
+
     def _make_plots(self) -> str:
         """Create the widgets, and return their stylesheet."""
         self._plots = ipywidgets.HTML("")
@@ -53,15 +55,6 @@ class PlotView(View):
                 callback(f"plot {change['new']}")
 
         self._choice.observe(choose, "value")
-
-    @property
-    def plot(self) -> str:
-        """The plots."""
-        return str(self._plots.value)
-
-    @plot.setter
-    def plot(self, value: str) -> None:
-        self._plots.value = value
 
     @property
     def choices(self) -> tuple[Sequence[tuple[str, str]], str]:

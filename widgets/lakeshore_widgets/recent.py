@@ -8,7 +8,7 @@ from typing import Any
 import ipywidgets
 
 from lakeshore_widgets.button import ImmediateButton
-from lakeshore_widgets.view import View, close_parts
+from lakeshore_widgets.view import View, close_parts, html_part
 
 _HINTS = {
     "open": "Show or hide the curves, the log and the result",
@@ -83,6 +83,9 @@ class RecentView(View):
         gesture ``"BUTTON KEY"``.
     """
 
+    head = html_part("_head", "The HTML above the rows.")
+    foot = html_part("_foot", "The HTML below the rows.")
+
     def __init__(self, *, css: str = "", gestures: Sequence[str] = ()) -> None:
         self._head, self._foot, self._list = ipywidgets.HTML(), ipywidgets.HTML(), ipywidgets.VBox()
         self._rows: list[tuple[str, str, Mapping[str, str], str, Any]] = []
@@ -94,24 +97,6 @@ class RecentView(View):
     def on_gesture(self, callback: Callable[[str], Any]) -> None:
         """Call ``callback(gesture)`` on each click, in the thread that receives the widget message."""
         self._callback = callback
-
-    @property
-    def head(self) -> str:
-        """The HTML above the rows."""
-        return str(self._head.value)
-
-    @head.setter
-    def head(self, value: str) -> None:
-        self._head.value = value
-
-    @property
-    def foot(self) -> str:
-        """The HTML below the rows."""
-        return str(self._foot.value)
-
-    @foot.setter
-    def foot(self, value: str) -> None:
-        self._foot.value = value
 
     @property
     def rows(self) -> list[tuple[str, str, Mapping[str, str], str, Any]]:

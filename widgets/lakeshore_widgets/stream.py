@@ -12,6 +12,7 @@ from collections.abc import Sequence
 import ipywidgets
 
 from lakeshore_widgets.plots import PlotView
+from lakeshore_widgets.view import html_part
 
 _LABELS = {
     "cancel": ("Cancel", "Cancel the job"),
@@ -78,6 +79,12 @@ class StreamView(PlotView):
         Assign these to update the panel. Each change sends one message.
     """
 
+    html = html_part("_content", "The panel's content.")
+    figure = html_part(
+        "_figure",
+        "The newest figure, next to the content. It is large and rarely changes, so it is sent alone.",
+    )
+
     def __init__(
         self, html: str = "", *, css: str = "", gestures: Sequence[str] = GESTURES, max_height: str = "280px"
     ) -> None:
@@ -96,24 +103,6 @@ class StreamView(PlotView):
         labels = {gesture: _LABELS[gesture] for gesture in _LABELS if gesture in gestures}
         super().__init__([body], css=_CSS + css, labels=labels)
         self._report: ipywidgets.HTML | None = None
-
-    @property
-    def html(self) -> str:
-        """The panel's content."""
-        return str(self._content.value)
-
-    @html.setter
-    def html(self, value: str) -> None:
-        self._content.value = value
-
-    @property
-    def figure(self) -> str:
-        """The newest figure, next to the content. It is large and rarely changes, so it is sent alone."""
-        return str(self._figure.value)
-
-    @figure.setter
-    def figure(self, value: str) -> None:
-        self._figure.value = value
 
     def offer_load(self) -> None:
         """Show the "Load variables" button, even after `retire`."""

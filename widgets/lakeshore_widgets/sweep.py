@@ -11,6 +11,7 @@ from typing import Any
 import ipywidgets
 
 from lakeshore_widgets.plots import PlotView
+from lakeshore_widgets.view import html_part
 
 _LABELS = {
     "cancel": ("Cancel", "Cancel all unfinished jobs"),
@@ -69,6 +70,10 @@ class SweepView(PlotView):
         The changes in the code, which are shown below the table.
     """
 
+    head = html_part("_head", "The header above the table.")
+    rows = html_part("_rows", "The HTML table. Its own headings are visible only to screen readers.")
+    code = html_part("_code", "The changes in the code.")
+
     def __init__(self, *, css: str = "", gestures: Sequence[str] = tuple(_LABELS)) -> None:
         layout = ipywidgets.Layout
         self._head, self._rows = ipywidgets.HTML(""), ipywidgets.HTML("")
@@ -106,24 +111,6 @@ class SweepView(PlotView):
         """Call ``callback(gesture)`` on each click, in the thread that receives the widget message."""
         self._callback = callback
         super().on_gesture(callback)
-
-    @property
-    def head(self) -> str:
-        """The header above the table."""
-        return str(self._head.value)
-
-    @head.setter
-    def head(self, value: str) -> None:
-        self._head.value = value
-
-    @property
-    def rows(self) -> str:
-        """The HTML table. Its own headings are visible only to screen readers."""
-        return str(self._rows.value)
-
-    @rows.setter
-    def rows(self, value: str) -> None:
-        self._rows.value = value
 
     @property
     def columns(self) -> list[tuple[str, str, bool]]:
@@ -183,15 +170,6 @@ class SweepView(PlotView):
         self._rank = rank
         self._switch.description = f"Rank by {'last' if rank == 'best' else 'best'} value"
         self._ranks.layout.display = None if rank else "none"
-
-    @property
-    def code(self) -> str:
-        """The changes in the code."""
-        return str(self._code.value)
-
-    @code.setter
-    def code(self, value: str) -> None:
-        self._code.value = value
 
     @property
     def has_failed(self) -> bool:

@@ -36,6 +36,15 @@ _CSS = (
 )
 
 
+def html_part(widget: str, doc: str) -> Any:
+    """Return a property for the content of the HTML widget that a view has in the attribute `widget`."""
+
+    def put(view: View, html: str) -> None:
+        getattr(view, widget).value = html
+
+    return property(lambda view: getattr(view, widget).value, put, doc=doc)
+
+
 class View(ipywidgets.VBox):  # type: ignore[misc]  # ipywidgets has no types
     """Content with a row of buttons below it.
 

@@ -18,7 +18,7 @@ import traceback
 from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass
 from types import CodeType
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 
 from IPython.core.extensions import ExtensionManager
 
@@ -35,13 +35,6 @@ if TYPE_CHECKING:
     from lakeshore.notebook.auto.parts import CellParts, Part
 
 _RunCode = Callable[..., Awaitable[Any]]
-
-
-class _Setting(NamedTuple):
-    """The options of ``run`` that `auto` was switched on with, and the cells that it applies to."""
-
-    options: argparse.Namespace
-    requests: Requests
 
 
 @dataclass(slots=True)
@@ -97,27 +90,25 @@ class Auto:
 
     Attributes
     ----------
+    options : argparse.Namespace or None
+        The options of ``run`` that `auto` is switched on with, or None if it is off.
     redirect : Redirect or None
         Set while a part of a cell runs as a job.
     """
 
     def __init__(self, shell: Any) -> None:
+        self.options: argparse.Namespace | None = None
         self.redirect: Redirect | None = None
         self._shell = shell
-        self._setting: _Setting | None = None
+        self._requests = Requests(shell)
         self._patches = Patches()
         self._running: _Running | None = None
         self._is_in_statement = False
 
-    @property
-    def options(self) -> argparse.Namespace | None:
-        """The options of ``run`` that `auto` is switched on with, or None if it is off."""
-        return None if self._setting is None else self._setting.options
-
     def load(self) -> None:
         """Prepare the shell when the extension is loaded, after all other wrappers of `run_code`."""
         self._shell.input_transformers_cleanup.append(without_header)
-        if self._setting is not None:
+        if self.options is not None:
             self._wrap()
 
     def unload(self) -> None:
@@ -130,19 +121,20 @@ class Auto:
 
     def switch_on(self, options: argparse.Namespace) -> None:
         """Redirect the statements that follow. `options` are those of ``run``."""
-        self._setting = _Setting(options, Requests(self._shell))
+        self.options = options
+        self._requests = Requests(self._shell)
         self._wrap()
 
     def switch_off(self) -> None:
         """Run the statements that follow in the kernel."""
-        self._setting = None
+        self.options = None
         self._running = None
 
     def describe(self) -> str:
         """Return the sentence that says where cells run."""
-        if self._setting is None:
+        if self.options is None:
             return "auto is off, so cells run in this kernel"
-        magic = recorded(f"%%lakeshore {_line(self._setting.options)}")
+        magic = recorded(f"%%lakeshore {_line(self.options)}")
         return f"auto is on, so cells run as if they started with {magic}"
 
     def _wrap(self) -> None:
@@ -165,13 +157,13 @@ class Auto:
         self, run_code: _RunCode, code: CodeType, result: Any, kwargs: dict[str, Any]
     ) -> Any:
         """Run, redirect or skip a statement. Like `run_code`, return whether an error ends the cell."""
-        setting = self._setting
-        if setting is None or result is None:
+        options = self.options
+        if options is None or result is None:
             return await run_code(code, result, **kwargs)
-        running = self._cell_of(result, setting.requests)
+        running = self._cell_of(result)
         part = running.start_part(code)
         if part is not None and part.body is not None:
-            redirect = Redirect(setting.options)
+            redirect = Redirect(options)
             has_failed = await self._run_job(run_code, part, redirect, result)
             if redirect.kernel_variable is None:
                 running.was_job = True
@@ -184,7 +176,7 @@ class Auto:
         folder = working_folder()
         has_failed = await run_code(code, result, **kwargs)
         if working_folder() != folder:
-            self._mention_fixed_directory(setting.options)
+            self._mention_fixed_directory(options)
         return has_failed
 
     def _mention_fixed_directory(self, options: argparse.Namespace) -> None:
@@ -201,13 +193,13 @@ class Auto:
                 "move them too, pass their new directory to `%lakeshore connect --cd`",
             )
 
-    def _cell_of(self, result: Any, requests: Requests) -> _Running:
+    def _cell_of(self, result: Any) -> _Running:
         from lakeshore.notebook.auto.parts import CellParts  # this keeps `%load_ext lakeshore` fast
 
         if self._running is None or self._running.result is not result:
             cell = result.info.raw_cell
             parts = None
-            if requests.is_users_cell(result.info) and not is_exempt(cell):
+            if self._requests.is_users_cell(result.info) and not is_exempt(cell):
                 parts = CellParts(self._shell, cell)
             self._running = _Running(result, parts)
         return self._running

@@ -9,7 +9,6 @@ import re
 import sys
 import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from itertools import islice
 from types import BuiltinFunctionType, CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, Final, NamedTuple
 
@@ -18,8 +17,8 @@ from lakeshore.analysis.imports import all_imports
 from lakeshore.analysis.modules import namespace_of
 from lakeshore.analysis.name_flow import required_names
 from lakeshore.analysis.parsing import compile_tree
-from lakeshore.analysis.primitives import ATOMS
 from lakeshore.analysis.scopes import bindings, name_of_alias
+from lakeshore.analysis.search import Search
 from lakeshore.integrations.features import Feature
 from lakeshore.integrations.registry import facts_of, package_of
 from lakeshore.notebook.run.code import INSTALLS, names_in
@@ -52,6 +51,8 @@ _NEEDS: Final = {
 _CHOOSE_BACKEND: Final = frozenset({"parallel_config", "parallel_backend", "Parallel"})
 _SHELL_OF_A_JOB: Final = frozenset({"system", "getoutput", "run_line_magic", "run_cell_magic", "__class__"})
 """The attributes of ``get_ipython()`` that code can also use in a job."""
+_ENTERED: Final = (list, tuple, dict, MethodType, staticmethod, classmethod, functools.partial)
+"""Other objects only count by their class, since a cell may well leave their attributes unused."""
 _MOST_ITEMS: Final = 100
 """How many items of a container are examined. A widget among the others is found when pickling fails."""
 _MOST_OBJECTS: Final = 5000
@@ -127,14 +128,14 @@ class Names:
         for each in trees:
             own |= bindings(each).keys() - required_names(each, flags=flags).keys()
         with tolerating("check whether a cell needs the kernel"):  # a metaclass may raise anything
-            search = _Search(self._shell.user_ns)
-            search.add_cell(codes, own, self._imports)
-            return search.first_need()
+            uses = _Uses(self._shell.user_ns)
+            uses.add_cell(codes, own, self._imports)
+            return uses.first_need()
         return None
 
 
-class _Search:
-    """A walk from a cell through the notebook's functions, classes and containers.
+class _Uses:
+    """What a cell uses, also through the notebook's functions, classes and containers.
 
     It does not enter modules. Those often contain a prompt or a breakpoint that a normal run never reaches.
     """
@@ -169,12 +170,17 @@ class _Search:
 
     def first_need(self) -> str | None:
         """Return the first reason to run in the kernel that the added code gives, or None."""
-        seen = set()
-        for value in islice(self._values, _MOST_OBJECTS):  # the list grows while this loop runs
-            if id(value) not in seen:
-                seen.add(id(value))
-                self._full_names += _full_names(value)
-                self._enter(value)
+        search = Search(
+            _MOST_OBJECTS,
+            most_items=_MOST_ITEMS,
+            code=_definition_parts,
+            skips=lambda kind: kind not in _ENTERED,
+        )
+        while self._values:  # the code that is found adds further values
+            values = self._values
+            self._values = []
+            for value in search.through(values):
+                self._note(value)
         full_names = dict.fromkeys(self._full_names)
         self._needs += filter(None, map(need_of_name, full_names))
         checks = KERNEL_NEEDS.declared({package_of(name) for name in full_names if "." in name})
@@ -203,7 +209,7 @@ class _Search:
     def _add_value(self, value: Any, attributes: Sequence[str] = ()) -> None:
         if issubclass(type(value), ModuleType):
             self._add_member(next(_full_names(value)), attributes)
-        elif type(value) not in ATOMS:
+        else:
             self._values.append(value)
 
     def _add_imports(self, function: CodeType) -> None:
@@ -221,12 +227,14 @@ class _Search:
         if "subprocess" in identifiers and {"pip", "install"} <= literals:
             self._needs.append(INSTALLS_PACKAGES)
 
-    def _enter(self, value: Any) -> None:
-        if type(value) is FunctionType and value.__globals__ is self._namespace:
+    def _note(self, value: Any) -> None:
+        kind = type(value)
+        if not issubclass(kind, ModuleType):
+            self._full_names += _full_names(value)
+        if kind is FunctionType and value.__globals__ is self._namespace:
             self._enter_function(value.__code__)
-        for part in islice(_parts(value), _MOST_ITEMS):
-            if not issubclass(type(part), ModuleType):
-                self._add_value(part)
+        elif kind.__module__ == "__main__":
+            self._values.append(kind)
 
     def _enter_function(self, function: CodeType) -> None:
         for code in bytecode.all_codes(function):
@@ -251,25 +259,12 @@ def _full_names(value: Any) -> Iterator[str]:
             yield f"{base.__module__}.{base.__name__}"
 
 
-def _parts(value: Any) -> list[Any]:
-    """Return what a value contains or calls. Of other objects, only the notebook's own have parts."""
-    kind = type(value)
-    if kind is FunctionType:
-        return [vars(value).get("__wrapped__"), *(value.__defaults__ or ())]
-    if kind is MethodType:
-        return [value.__func__, value.__self__]
-    if kind is staticmethod or kind is classmethod:
-        return [value.__func__]
-    if kind is functools.partial:
-        return [value.func, *value.args]
-    if kind is list or kind is tuple:
-        return list(value[:_MOST_ITEMS])
-    if kind is dict:
-        return list(islice(value.values(), _MOST_ITEMS))
-    if issubclass(kind, type):
-        return [*value.__bases__, *vars(value).values()] if value.__module__ == "__main__" else []
-    if kind.__module__ == "__main__":
-        return [kind]
+def _definition_parts(definition: Any) -> list[Any]:
+    """Return what a function may call besides its globals, or the members of a class of the notebook."""
+    if type(definition) is FunctionType:
+        return [vars(definition).get("__wrapped__"), *(definition.__defaults__ or ())]
+    if issubclass(type(definition), type) and definition.__module__ == "__main__":
+        return [*definition.__bases__, *vars(definition).values()]
     return []
 
 

@@ -18,8 +18,8 @@ class Requests:
     def __init__(self, shell: Any) -> None:
         self._shell = shell
         self._client_without_history: str | None = None
-        request = self._request()
-        if _is_execution(request):
+        request = current_request(self._shell)
+        if is_execution(request):
             content = request["content"]
             if not content.get("silent") and not content.get("store_history", True):
                 self._client_without_history = request["header"]["session"]
@@ -28,8 +28,8 @@ class Requests:
         """Return whether the code that IPython's `ExecutionInfo` describes is a cell that the user runs."""
         if info.silent:
             return False
-        request = self._request()
-        if request and not _is_execution(request):  # such as the message that calls a widget's callback
+        request = current_request(self._shell)
+        if request and not is_execution(request):
             return False
         if info.store_history:
             self._client_without_history = None
@@ -38,14 +38,13 @@ class Requests:
             return False
         return bool(request["content"]["code"] == info.raw_cell)
 
-    def _request(self) -> dict[str, Any]:
-        """Return the message that the kernel is handling. It is empty outside ipykernel."""
-        kernel: Any = getattr(self._shell, "kernel", None)
-        if not hasattr(kernel, "iopub_socket"):
-            return {}
-        request: dict[str, Any] = kernel.get_parent("shell")
-        return request
+
+def current_request(shell: Any) -> dict[str, Any]:
+    """Return the message that the kernel is handling. It is empty in other kernels, such as xeus-python."""
+    kernel: Any = getattr(shell, "kernel", None)
+    return kernel.get_parent("shell") if hasattr(kernel, "iopub_socket") else {}
 
 
-def _is_execution(request: dict[str, Any]) -> bool:
+def is_execution(request: dict[str, Any]) -> bool:
+    """Return whether the front end has sent code, unlike when a widget's callback runs some."""
     return request.get("msg_type") == "execute_request"

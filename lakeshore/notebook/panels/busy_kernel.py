@@ -13,15 +13,14 @@ from __future__ import annotations
 import contextlib
 from typing import Any
 
+from lakeshore.notebook.auto.requests import current_request
+
 _answers_new_pages = False
 
 
 def page_id(shell: Any) -> str | None:
     """Return the id of the connection that has sent the current request. A reopened page has a new one."""
-    kernel: Any = getattr(shell, "kernel", None)
-    if not hasattr(kernel, "iopub_socket"):  # not ipykernel
-        return None
-    session: str | None = kernel.get_parent("shell").get("header", {}).get("session")
+    session: str | None = current_request(shell).get("header", {}).get("session")
     return session
 
 

@@ -656,16 +656,9 @@ class GroupFeed:
     has_variables = False
 
     def __init__(
-        self,
-        plane: Plane,
-        ids: Sequence[str],
-        *,
-        name: str | None = None,
-        rank: str | None = None,
-        clock: Callable[[], float] = time.time,
+        self, plane: Plane, ids: Sequence[str], *, name: str | None = None, rank: str | None = None
     ) -> None:
         self.plane = plane
-        self._clock = clock
         self._reader = reader_of(plane)
         self._extremes = ExtremesReader(impatient(plane))
         self._sweep = Sweep(impatient(plane), ids)
@@ -768,7 +761,7 @@ class GroupFeed:
 
     def parts(self) -> dict[str, Callable[[], Any]]:
         """Map each attribute of the view to the function that renders that part of the live panel."""
-        parts = live_parts(self.panel, self._clock())
+        parts = live_parts(self.panel, time.time())
         return {name: partial(getattr, parts, name) for name in parts._fields}
 
     def ended_parts(self) -> dict[str, Callable[[], Any]]:
@@ -777,11 +770,11 @@ class GroupFeed:
 
     def record(self) -> str:
         """Return the static HTML record."""
-        return sweep_record(self.panel, self._clock())
+        return sweep_record(self.panel, time.time())
 
     def text(self) -> str:
         """Return the record as plain text."""
-        return sweep_text(self.panel, self._clock())
+        return sweep_text(self.panel, time.time())
 
     def notice(self, name: str) -> str:
         """Return the notification text for the finished jobs. `name` is their common name."""
@@ -797,7 +790,7 @@ class GroupFeed:
         return self.text().partition("\n")[0]
 
     def _notes(self) -> list[str]:
-        now = self._clock()
+        now = time.time()
         rows = [job.row for job in self.panel.jobs if job.row is not None]
         running = [row for row in rows if row["state"] == State.RUNNING]
         waiting = next((row for row in rows if row["state"] == State.QUEUED), None)

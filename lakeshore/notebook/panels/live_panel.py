@@ -33,6 +33,7 @@ from lakeshore.notebook.panels.surface import (
     surface,
 )
 from lakeshore.notebook.render.queue import queue_html, queue_text
+from lakeshore.notebook.tables import say
 from lakeshore.planes.contract import Plane
 from lakeshore.states import TERMINAL
 
@@ -470,7 +471,7 @@ def show_jobs(
         if waits:
             hint = "Colab does not show background updates, so this cell draws the panel while it waits"
             place = ReplacedSurface(text=text)
-        sys.stdout.write(f"lakeshore: {hint}\n")
+        say([hint])
     place = place or surface(text=text)
     place.waits = waits
     if len(ids) == 1:

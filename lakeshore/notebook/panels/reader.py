@@ -13,9 +13,9 @@ import queue
 import threading
 import time
 from collections.abc import Callable, Generator, Iterator, Mapping
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from lakeshore import wire
 from lakeshore.errors import (
@@ -82,7 +82,6 @@ class Cursor:
         self.seq = since
         self._assembler = wire.Assembler()
         self._skipping = False
-        self._at_end = False
         self.finished = False
         self.behind = False
         self.gap = 0
@@ -109,15 +108,11 @@ class Cursor:
                 if n % 64 == 0 and time.monotonic() >= deadline:
                     self.behind = True
                     return
-        self.finished = self._at_end
 
     def _frames(self) -> Generator[tuple[int, bytes]]:
-        self._at_end = False
-        try:
+        with suppress(WaitTimeout):  # more frames may follow
             yield from self._plane.journal_read(self._journal, since=self.seq, timeout=0)
-            self._at_end = True
-        except WaitTimeout:
-            return
+            self.finished = True
 
     def _event(self, data: bytes) -> wire.Event | str | None:
         try:
@@ -465,12 +460,13 @@ class BatchReader:
         return True
 
 
+_Shared = TypeVar("_Shared", BatchReader, PlaneThread)
 _readers: dict[int, tuple[Any, BatchReader]] = {}
 _threads: dict[int, tuple[Any, PlaneThread]] = {}
 _lock = Lock()
 
 
-def _of_plane(registry: dict[int, tuple[Any, Any]], plane: Any, make: Callable[[], Any]) -> Any:
+def _of_plane(registry: dict[int, tuple[Any, _Shared]], plane: Any, make: Callable[[], _Shared]) -> _Shared:
     """Return the entry for a plane, creating it on first use. Remove the idle entries of other planes."""
     with _lock:
         for key, (other, entry) in list(registry.items()):
@@ -485,8 +481,7 @@ def reader_of(plane: Plane) -> Plane | BatchReader:
     """Return the shared reader for a control plane, or the plane itself for other planes."""
     if capabilities(plane).remote is None:
         return plane
-    reader: BatchReader = _of_plane(_readers, plane, lambda: BatchReader(plane))
-    return reader
+    return _of_plane(_readers, plane, lambda: BatchReader(plane))
 
 
 def recover(plane: Plane) -> None:
@@ -501,5 +496,4 @@ def thread_of(plane: Plane) -> PlaneThread | None:
     """Return the thread that reads a plane for all of its panels, or None for a SQLite plane."""
     if isinstance(plane, Dispatch):
         return None
-    thread: PlaneThread = _of_plane(_threads, plane, PlaneThread)
-    return thread
+    return _of_plane(_threads, plane, PlaneThread)

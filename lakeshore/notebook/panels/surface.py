@@ -21,6 +21,7 @@ from typing import Any, Protocol
 from IPython.core.getipython import get_ipython
 
 from lakeshore.locks import Lock
+from lakeshore.notebook.auto.requests import current_request, is_execution
 from lakeshore.notebook.panels import busy_kernel
 from lakeshore.notebook.panels.plot_script import PlotScript
 from lakeshore.notebook.render.panel import BLANK, STYLE, hiding, report_html, stand_in_html
@@ -213,13 +214,9 @@ def publish(bundle: dict[str, Any], display_id: str | None = None, *, update: bo
 def cell_header() -> dict[str, Any] | None:
     """Return the request header of the latest known cell, or None outside ipykernel."""
     global _cell_header
-    kernel: Any = getattr(get_ipython(), "kernel", None)
-    # Other kernels, such as xeus-python, do not expose an IOPub socket.
-    if not hasattr(kernel, "iopub_socket"):
-        return _cell_header
-    request = kernel.get_parent("shell")
+    request = current_request(get_ipython())
     # Ignore the code that VS Code runs itself, which it keeps out of the history.
-    if request.get("msg_type") == "execute_request" and request["content"].get("store_history", True):
+    if is_execution(request) and request["content"].get("store_history", True):
         _cell_header = request["header"]
     return _cell_header
 
@@ -263,6 +260,12 @@ class Display:
             kernel.session.send(
                 kernel.iopub_socket, "update_display_data", content, parent=parent, ident=b"display_data"
             )
+
+
+def widget_bundle(widget: Any) -> dict[str, Any]:
+    """Return the MIME bundle that refers to a widget."""
+    reference = {"model_id": widget.model_id, "version_major": 2, "version_minor": 0}
+    return {"application/vnd.jupyter.widget-view+json": reference}
 
 
 def record_bundle(feed: Drawn) -> dict[str, Any]:
@@ -385,14 +388,11 @@ class WidgetSurface(Surface):
         self._send(feed.parts())
         if feed.has_variables:
             self._view.offer_load()
-        self._display.show({**self._reference(), "text/html": feed.opening(), "text/plain": feed.text()})
+        fallbacks = {"text/html": feed.opening(), "text/plain": feed.text()}
+        self._display.show(widget_bundle(self._view) | fallbacks)
         self._stand_in.show({"image/png": BLANK})
         self._opened_at = time.monotonic()
         self._stand_in_at = self._opened_at + HTML_SECONDS
-
-    def _reference(self) -> dict[str, Any]:
-        reference = {"model_id": self._view.model_id, "version_major": 2, "version_minor": 0}
-        return {"application/vnd.jupyter.widget-view+json": reference}
 
     def open_ended(self, feed: Drawn, on_gesture: Callable[[str], None]) -> None:
         """Display the record, or the view if its buttons are still useful."""
@@ -463,7 +463,7 @@ class WidgetSurface(Surface):
             self._view.retire()
         if feed.stays:
             # If the view cannot be shown, the stand-in has all the information.
-            self._display.replace({**self._reference(), "text/plain": ""}, last=True)
+            self._display.replace({**widget_bundle(self._view), "text/plain": ""}, last=True)
             self._stand_in.replace(self._hidden_record(feed), last=True)
         else:
             self._display.replace(record_bundle(feed), last=True)

@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
 from lakeshore.notebook import job_refs
+from lakeshore.notebook.panels.live_panel import Panel
 from lakeshore.notebook.recent import render
 from lakeshore.notebook.render.panel import report_html
 from lakeshore.operations.recent import Listing, RecentJobs, Submission
@@ -22,8 +23,9 @@ _WHY_SECONDS = 5.0
 
 
 class Opened(NamedTuple):
-    """A view below a row, and the name of the button that opened it."""
+    """A panel below a row, its view, and the name of the button that opened it."""
 
+    panel: Panel
     view: Any
     button: str
 

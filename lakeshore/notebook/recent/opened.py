@@ -11,8 +11,6 @@ from lakeshore.notebook.panels.job_feeds import Feed, GroupFeed, JobFeed
 from lakeshore.notebook.panels.live_panel import Panel
 from lakeshore.notebook.panels.reader import recover
 from lakeshore.notebook.panels.surface import Display, Drawn, WidgetSurface
-from lakeshore.operations.recent import Submission
-from lakeshore.operations.runs import Runs
 from lakeshore.planes.contract import Plane
 
 
@@ -42,16 +40,9 @@ class _InnerSurface(WidgetSurface):
         self.settle(feed)
 
 
-def open_comparison(plane: Plane, runs: Runs) -> tuple[Panel, Any]:
-    """Start the panel of a cell's runs, and return it with its view."""
+def open_panel(plane: Plane, ids: list[str], title: str) -> tuple[Panel, Any]:
+    """Start the panel of a job, a sweep or the runs of a cell, and return it with its view."""
     recover(plane)
     surface = _InnerSurface()
-    return Panel(GroupFeed(plane, runs.ids, name=runs.title), surface).show(), surface.view
-
-
-def open_panel(plane: Plane, submission: Submission) -> tuple[Panel, Any]:
-    """Start the panel of a job or a sweep, and return it with its view."""
-    recover(plane)
-    ids, surface = [row["id"] for row in submission.rows], _InnerSurface()
-    feed: Feed = GroupFeed(plane, ids, name=submission.title) if len(ids) > 1 else JobFeed(plane, ids[0])
+    feed: Feed = GroupFeed(plane, ids, name=title) if len(ids) > 1 else JobFeed(plane, ids[0])
     return Panel(feed, surface).show(), surface.view

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from lakeshore.errors import LakeshoreError
 from lakeshore.notebook.origin import notebook_path
-from lakeshore.notebook.panels.live_panel import CONFIRM_SECONDS, Panel
+from lakeshore.notebook.panels.live_panel import CONFIRM_SECONDS
 from lakeshore.notebook.panels.reader import thread_of
 from lakeshore.notebook.panels.surface import (
     STAND_IN_SECONDS,
@@ -57,7 +57,6 @@ class Screen:
         """Functions that the UI thread has yet to call."""
         self._cancels: deque[Submission] = deque()
         """The submissions to cancel before the next poll."""
-        self._panels: dict[str, Panel] = {}
         self._is_polling = self._is_polled = self.over = False
         self._next_poll = self._clicked_at = self._changed_at = time.monotonic()
         self._shown: list[Any] = []
@@ -89,7 +88,7 @@ class Screen:
         """Replace the list by its record. Called only by the UI thread."""
         if not self.over:
             self.over = True
-            for key in list(self._panels):
+            for key in list(self._feed.opened):
                 self._close_panel(key)
             self._surface.settle(self._feed)
 
@@ -112,7 +111,7 @@ class Screen:
         if not (has_changed or self._is_polled):
             return 0
         self._is_polled = False
-        for key in [key for key in self._panels if feed.find(key) is None]:
+        for key in [key for key in feed.opened if feed.find(key) is None]:
             self._close_panel(key)
         if (shown := [make() for make in feed.parts().values()]) != self._shown:
             self._shown, self._changed_at = shown, now
@@ -159,17 +158,17 @@ class Screen:
     def _open(self, each: Submission, button: str) -> None:
         """Open the panel of a row's jobs, or that of the runs of its cell."""
         # A static list needs no widgets.
-        from lakeshore.notebook.recent.opened import open_comparison, open_panel
+        from lakeshore.notebook.recent.opened import open_panel
 
         if button == "open":
-            panel, view = open_panel(self._plane, each)
+            panel, view = open_panel(self._plane, [row["id"] for row in each.rows], each.title)
         else:
             runs = runs_of_cell(self._feed.plane, each.rows[0]["id"])
             if runs is None or len(runs.ids) == 1:
                 self._report(each.key, ONLY_RUN)
                 return
-            panel, view = open_comparison(self._plane, runs)
-        self._later(partial(self._add_panel, each.key, panel, Opened(view, button)))
+            panel, view = open_panel(self._plane, runs.ids, runs.title)
+        self._later(partial(self._add_panel, each.key, Opened(panel, view, button)))
 
     def _confirm(self, each: Submission, at: float) -> None:
         """Cancel on the second click, because an accidental click could discard hours of work."""
@@ -179,14 +178,13 @@ class Screen:
             self._feed.confirming = ""
             self._cancels.append(each)
 
-    def _add_panel(self, key: str, panel: Panel, opened: Opened) -> None:
+    def _add_panel(self, key: str, opened: Opened) -> None:
         self._close_panel(key)
-        self._panels[key], self._feed.opened[key] = panel, opened
+        self._feed.opened[key] = opened
 
     def _close_panel(self, key: str) -> None:
-        if (panel := self._panels.pop(key, None)) is not None:
-            del self._feed.opened[key]
-            panel.freeze()
+        if key in self._feed.opened:
+            self._feed.opened.pop(key).panel.freeze()
 
     def _report(self, key: str, *lines: str) -> None:
         self._later(partial(self._feed.reports.update, {key: list(lines)}))

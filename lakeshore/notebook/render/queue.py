@@ -44,14 +44,15 @@ def queue_html(state: QueueState, now: float) -> str:
         f"<td>seen {escape(precise_duration(now - worker['seen_at']))} ago"
         for worker in state.workers[:LINES_SHOWN]
     )
-    parts = [f'<div class="lk-head">{" · ".join([_name(state.name), *counts_html(state.counts)])}</div>']
+    name = f'<b class="lk-name">{escape(clip(state.name, 80))}</b>'
+    parts = [f'<div class="lk-head">{" · ".join([name, *counts_html(state.counts)])}</div>']
     parts.append(notes_html(state.notes))
     if state.rows:
         parts.append(f'<div class="lk-body"><div>{_table(state.rows, state.names, now)}</div></div>')
     if workers:
         table = f"{caption_html('workers')}<table>{workers}</table>"
         parts.append(f'<div class="lk-body"><div>{table}</div></div>')
-    return _record("".join(parts))
+    return f'<style>{STYLE}</style><div class="{PANEL} lk-record" role="status">{"".join(parts)}</div>'
 
 
 def queue_text(state: QueueState, now: float) -> str:
@@ -64,14 +65,6 @@ def queue_text(state: QueueState, now: float) -> str:
         for worker in state.workers[:LINES_SHOWN]
     ]
     return "\n".join(lines)
-
-
-def _record(inner: str) -> str:
-    return f'<style>{STYLE}</style><div class="{PANEL} lk-record" role="status">{inner}</div>'
-
-
-def _name(name: str) -> str:
-    return f'<b class="lk-name">{escape(clip(name, 80))}</b>'
 
 
 def _table(rows: Sequence[Mapping[str, Any]], names: dict[str, str], now: float) -> str:

@@ -173,6 +173,8 @@ _SWITCHES: dict[int, dict[str, Any]] = {
     23: {"italic": False},
     24: {"underline": False},
     27: {"inverse": False},
+    39: {"fg": ""},
+    49: {"bg": ""},
 }
 
 
@@ -196,10 +198,6 @@ def _sgr(pen: Pen, args: str) -> Pen:
             pen = replace(pen, fg=str(code - 30 if code < 40 else code - 82))
         elif 40 <= code <= 47 or 100 <= code <= 107:
             pen = replace(pen, bg=str(code - 40 if code < 50 else code - 92))
-        elif code == 39:
-            pen = replace(pen, fg="")
-        elif code == 49:
-            pen = replace(pen, bg="")
     return pen
 
 

@@ -37,7 +37,11 @@ class Named(NamedTuple):
 
 
 def texts_of(code: CodeType, namespace: Mapping[str, Any]) -> set[str]:
-    """Return the strings that a statement may pass to C code or a program."""
+    """Return the strings that a statement may pass to C code or a program.
+
+    Unlike a `Search`, this follows only the keys and attributes that the code names. Otherwise `cfg.lr` would
+    download every file whose path is in `cfg`.
+    """
     texts = set(bytecode.string_literals(code))
     names = set(effects.effects_of(code).loads)
     if "get_ipython" in names:

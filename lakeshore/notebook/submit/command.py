@@ -35,7 +35,7 @@ from lakeshore.notebook.recorded_source import recorded
 from lakeshore.notebook.submit import hints, planner, result_calls, seeds, source
 from lakeshore.notebook.submit.duplicates import duplicate_note
 from lakeshore.notebook.submit.following import existing_key_note, follow, variables_hint
-from lakeshore.notebook.tables import Table
+from lakeshore.notebook.tables import Table, say
 from lakeshore.operations.members import Members
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane, Submission
@@ -155,7 +155,7 @@ def submit_notebook(
             "cells"
         )
     if runs_here(file):  # not an error, so that the notebook's other cells still run
-        sys.stdout.write(f"lakeshore: {submits_itself(file)}\n")
+        say([submits_itself(file)])
         return
     _check(shell, options, plane)
     notebook = Notebook(file)
@@ -175,7 +175,7 @@ def _register_source(plan: planner.Plan, code: source.Source) -> None:
 def _warn_of_local_work(plan: planner.Plan) -> None:
     warning = hints.local_work(plan.local.body, plan.label)
     if warning:
-        sys.stdout.write(f"lakeshore: {warning}\n")
+        say([warning])
         sys.stdout.flush()  # show the warning before the local code blocks the kernel
 
 
@@ -232,7 +232,7 @@ def _submit_calls(
             call.id = id
         shape = job_refs.map_shape(shape, lambda call: call.id)
     if repeats is not None:
-        sys.stdout.write(f"lakeshore: {repeats}\n")
+        say([repeats])
     shell.user_ns.update({name: shape for name in (*plan.targets, options.out, "_lakeshore") if name})
     if options.starts_worker:
         detached_workers.ensure_for_submit(plane, options.queue)
@@ -341,11 +341,8 @@ def _calls_of(
     """Return one call with the arguments from `-a`, or a list with a call for each point of `--grid`."""
     __tracebackhide__ = True
 
-    def note(sentence: str) -> None:
-        sys.stdout.write(f"lakeshore: {sentence}\n")
-
     try:
-        points = read_calls(fn, options.arg, options.grid, note=note, namespace=namespace)
+        points = read_calls(fn, options.arg, options.grid, note=lambda line: say([line]), namespace=namespace)
     except ValueError as error:
         raise UsageError(str(error)) from error
     calls = [Call(fn, (), kwargs) for kwargs in points]
@@ -366,7 +363,7 @@ def _warnings_as_lines() -> Iterator[None]:
             if issubclass(
                 category, (EnvironmentWarning, LargeCaptureWarning, NotifyWarning, UndefinedNameWarning)
             ):
-                sys.stdout.write(f"lakeshore: {message}\n")
+                say([message])
             else:
                 show_others(message, category, *place, **more)
 
@@ -491,9 +488,7 @@ def _schedule(plan: planner.Plan, calls: list[Call], options: argparse.Namespace
     )
     if not options.quiet:
         if schedule.name in queues:
-            sys.stdout.write(
-                f"lakeshore: replaced the schedule {schedule.name!r} of queue {queues[schedule.name]!r}\n"
-            )
+            say([f"replaced the schedule {schedule.name!r} of queue {queues[schedule.name]!r}"])
         sys.stdout.write(
             f"lakeshore: schedule {schedule.name} will submit its next job to {schedule.queue} at "
             f"{timestamp(schedule.next_at, tz=schedule.tz)} ({age(schedule.next_at)}). "
@@ -505,7 +500,7 @@ def _schedule(plan: planner.Plan, calls: list[Call], options: argparse.Namespace
         )
 
         if not worker_present(plane, schedule.queue, time.time()):
-            sys.stdout.write(f"lakeshore: {no_worker_note(schedule.queue, plane)}\n")
+            say([no_worker_note(schedule.queue, plane)])
 
 
 def _show(
@@ -527,7 +522,7 @@ def _show(
         for item, id in zip(items, ids, strict=True)
         if id != item.id
     ]
-    sys.stdout.write("".join(f"lakeshore: {line}\n" for line in lines if line))
+    say(filter(None, lines))
     return show_jobs(
         plane,
         ids,

@@ -28,11 +28,12 @@ from lakeshore.analysis.imports import modules_named_by
 from lakeshore.analysis.modules import find_own, is_installed, names_installed_module
 from lakeshore.analysis.name_flow import free_names, required_names
 from lakeshore.analysis.scopes import DEFINITIONS, FUNCTIONS, has_star_import, loads, name_of_alias, yields
+from lakeshore.analysis.syntax import last_name
 from lakeshore.notebook.submit.hints import assigned_names, may_change
 from lakeshore.notebook.submit.result_calls import with_results
 from lakeshore.notebook.submit.source import Source
 from lakeshore.notebook.submit.whole_compiler import compile_module
-from lakeshore.text import nearest, plural
+from lakeshore.text import nearest, one_line, plural
 
 Shape = Literal["call", "def", "cell", "ipython"]
 COLLECT = "__lakeshore_call__"
@@ -142,22 +143,17 @@ class _JobCall(NamedTuple):
     shadowed: frozenset[str]
 
 
+@dataclass
 class _Planner:
-    def __init__(
-        self,
-        source: Source,
-        namespace: Mapping[str, Any],
-        number: str,
-        name: str | None,
-        flags: int,
-    ) -> None:
-        self.source = source
-        self.namespace = namespace
-        self.number = number
-        self.name = name
-        self.flags = flags
-        self.body = source.tree.body
-        self.callees = _Callees(source.bound, namespace)
+    source: Source
+    namespace: Mapping[str, Any]
+    number: str
+    name: str | None
+    flags: int
+
+    def __post_init__(self) -> None:
+        self.body = self.source.tree.body
+        self.callees = _Callees(self.source.bound, self.namespace)
         self.defs = {stmt.name: stmt for stmt in self.body if isinstance(stmt, FUNCTIONS)}
 
     def make(self, shape: Shape, name: str, label: str, local: ast.Module, **fields: Any) -> Plan:
@@ -192,7 +188,7 @@ class _Planner:
         plan = self.make(
             "call",
             calls[0].callee.text.rpartition(".")[2],
-            _short(ast.unparse(value)),
+            one_line(" ".join(ast.unparse(value).split()), 60),
             ast.Module(self.body[:-1], []),
             calls=ast.fix_missing_locations(expression),
             targets=targets,
@@ -340,7 +336,7 @@ class _Planner:
         """Rewrite a loop as a list comprehension if its body is one call that uses the loop variable."""
         match loop:
             case ast.For(target=target, body=[ast.Expr(value=ast.Call() as call)], orelse=[]):
-                if _last_name(call.func) == "print" and [type(arg) for arg in call.args] == [ast.Call]:
+                if last_name(call.func) == "print" and [type(arg) for arg in call.args] == [ast.Call]:
                     _, call, *_ = _calls_below([call])
                 names = {node.id for node in ast.walk(target) if isinstance(node, ast.Name)}
                 callee, *inner = (self.callees.of(each.func) for each in _calls_below([call]))
@@ -414,13 +410,6 @@ def _is_exit(value: object) -> bool:
     return type(value).__module__ == "IPython.core.autocall"
 
 
-def _short(text: str, limit: int = 60) -> str:
-    line = " ".join(text.split())
-    if len(line) <= limit:
-        return line
-    return line[: limit - 1] + "…"
-
-
 @dataclass(frozen=True, slots=True)
 class _Callee:
     """A called function as written in the cell, and its module (None if the cell defines the function)."""
@@ -475,7 +464,7 @@ class _Callees:
         if nodes is None:
             return _is_udf(self._namespace.get(name))
         decorators = [decorator for node in nodes for decorator in getattr(node, "decorator_list", ())]
-        return any("udf" in loads(decorator) or "udf" in _attributes(decorator) for decorator in decorators)
+        return any(last_name(node) == "udf" for decorator in decorators for node in ast.walk(decorator))
 
     def _named(self, name: str) -> _Callee | None:
         nodes = self._bound.get(name)
@@ -497,7 +486,7 @@ class _Callees:
             case [ast.Name(id=other)] if other != name:  # `fast = train`
                 return self._renamed(name, other)
             case [ast.Call(func=wrapper, args=[ast.Name(id=other), *_])] if other != name:
-                if _last_name(wrapper) in _WRAPPERS:  # `fast = partial(train, lr=0.1)`
+                if last_name(wrapper) in _WRAPPERS:  # `fast = partial(train, lr=0.1)`
                     return self._renamed(name, other)
         return None
 
@@ -545,17 +534,6 @@ def _refuse_unknown(node: ast.ImportFrom, home: str, name: str, module: ModuleTy
 def _is_udf(value: object) -> bool:
     home = sys.modules.get("lakeshore.functions.udf")
     return home is not None and isinstance(value, home.UDF)
-
-
-def _last_name(node: ast.expr) -> str | None:
-    match node:
-        case ast.Name(id=name) | ast.Attribute(attr=name):
-            return name
-    return None
-
-
-def _attributes(node: ast.AST) -> set[str]:
-    return {n.attr for n in ast.walk(node) if isinstance(n, ast.Attribute)}
 
 
 def _import(name: str) -> ModuleType | None:

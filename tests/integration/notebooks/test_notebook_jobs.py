@@ -213,6 +213,20 @@ def test_another_host_name_and_a_long_temporary_folder(make, q, tmp_path, monkey
     assert printed(q.result(run(q, call))) == "['train.ipynb']\n"
 
 
+@pytest.mark.parametrize("is_same_machine", [True, False])
+def test_a_notebook_with_its_files_knows_its_machine_under_another_host_name(
+    make, q, monkeypatch, is_same_machine
+):
+    call = notebook_job(make("import os\nprint(os.listdir())"))
+    call.fn.host = "laptop.campus.example"
+    if not is_same_machine:
+        monkeypatch.setattr("lakeshore.notebook_jobs.job.machine_id", lambda: "other")
+    call.fn = call.fn.with_files({})
+    result = q.result(run(q, call))
+    assert printed(result) == ("['train.ipynb']\n" if is_same_machine else "[]\n")
+    assert b"lakeshore_machine" not in result
+
+
 def test_another_kernel_gets_tcp_and_no_options_of_ipykernel(make, q, tmp_path, monkeypatch):
     argv = ["/bin/sh", "-c", 'cp "$1" connection.json; echo $# > count', "sh", "{connection_file}"]
     (tmp_path / "kernels" / "go").mkdir(parents=True)

@@ -121,6 +121,8 @@ def nb(bare_shell: InteractiveShell) -> Iterator[Notebook]:
     bare_shell.run_line_magic("load_ext", "lakeshore")
     yield Notebook(bare_shell, plane)
     bare_shell.run_line_magic("unload_ext", "lakeshore")
-    planes.forget()
+    for named in planes.named_planes():
+        named.close()
+    planes._named.clear()
     set_default_plane(None)
     plane.close()

@@ -40,7 +40,8 @@ def test_a_wait_is_for_the_jobs_of_one_plane(nb: Notebook, tmp_path: Path) -> No
 
 def test_an_id_that_is_on_no_plane_here_is_said_to_be_an_id(nb: Notebook, tmp_path: Path) -> None:
     id = submit(nb, tmp_path / "other.sqlite")
-    planes.forget()
+    planes.named_planes()[0].close()
+    planes._named.clear()
     said = nb.refused("%lakeshore show j")
     assert all(part in said for part in ("variable j", id, "Dispatch(':memory:'", "%lakeshore plane"))
 
